@@ -1,10 +1,20 @@
 //! `kvorum import --from etcd://`, with a real etcd as the source.
 
+use std::fs::{self, Permissions};
+use std::os::unix::fs::PermissionsExt as _;
+
 use kvorum_etcd::Error as EtcdError;
 use kvorum_etcd::messages::*;
 use kvorum_migrate::etcd::{Client, Endpoints, ImportError, Options, Summary};
 
-use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, put, txn};
+use crate::etcdctl::etcdctl;
+use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch, output, put};
+use crate::harness::{txn, watch_from};
+use crate::support::certificates::Certificates;
+use crate::support::child::Ends as _;
+use crate::support::cluster::free_address;
+use crate::support::server::{self, Server};
+use crate::support::until;
 
 const TTL: i64 = 3600;
 
@@ -16,8 +26,67 @@ fn fill(client: &Client) {
     delete("key/007").send(client);
 }
 
+/// Runs the command, and returns its exit code and all that it has printed.
+fn import(servers: &str, url: &str, flags: &[&str]) -> (i32, String) {
+    let mut command = server::kvorum();
+    command.args(["import", "--timeout-ms=60000", "--servers", servers, "--from", url]).args(flags);
+    let output = command.output_in_time().unwrap();
+    let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
+    (output.status.code().unwrap(), text)
+}
+
+#[track_caller]
+fn assert_exit((code, text): (i32, String), expected_code: i32, part: &str) {
+    assert!(code == expected_code && text.contains(part), "exit code {code}: {text}");
+}
+
+fn revision(client: &Client) -> i64 {
+    get("any").send(client).header.unwrap().revision
+}
+
 fn all_keys(client: &Client) -> Vec<KeyValue> {
     get_from("\0").send(client).kvs
+}
+
+#[test]
+fn keys_keep_their_revisions_and_leases_their_remaining_time() {
+    let etcd = Etcd::start();
+    let source = etcd.client();
+    LeaseGrantRequest { id: 7, ttl: TTL }.send(&source);
+    LeaseGrantRequest { id: 8, ttl: TTL }.send(&source);
+    PutRequest { lease: 7, ..put("leased", "") }.send(&source);
+    fill(&source);
+    for key in ["\0", "large/1", "large/2"] {
+        put(key, &"v".repeat(1_500_000)).send(&source);
+    }
+    let mut kvorum = Kvorum::start(3);
+    let (servers, target) = (kvorum.cluster.servers(), kvorum.client(1));
+    let url = format!("etcd://{},{}", free_address(), etcd.endpoint);
+
+    let report = "153 keys (4501909 bytes) and 2 leases at revision 8\n";
+    assert_exit(import(&servers, &url, &["--dry-run"]), 0, &format!("would import {report}"));
+    assert_eq!(revision(&target), 1);
+
+    let lease = LeaseTimeToLiveRequest { id: 7, keys: true };
+    until("the lease has aged", || (lease.send(&source).ttl < TTL - 2).then_some(()));
+    assert_exit(import(&servers, &url, &[]), 0, &format!("imported {report}"));
+    assert_eq!(revision(&source), 8);
+    let LeaseTimeToLiveResponse { ttl, granted_ttl, keys, .. } = lease.send(&target);
+    assert!((TTL / 2..TTL - 1).contains(&ttl) && granted_ttl == TTL && keys == ["leased"], "{ttl}");
+    assert_exit(import(&servers, &url, &[]), 1, "the target's etcd keyspace is not empty");
+
+    (1..=3).for_each(|id| kvorum.cluster.kill(id));
+    kvorum.start_all();
+    let target = kvorum.client(2);
+    assert!(all_keys(&target) == all_keys(&source));
+    assert_eq!(LeaseKeepAliveRequest { id: 8 }.send(&target).ttl, TTL);
+
+    // A client that had seen the source's last revision resumes its watch.
+    let mut watch = open_watch(&target, [WatchAction::Create(watch_from("key/", 9))]);
+    assert!(watch.receive().unwrap().unwrap().created);
+    put("key/050", "third").send(&target);
+    let kv = watch.receive().unwrap().unwrap().events.remove(0).kv.unwrap();
+    assert_eq!((kv.create_revision, kv.mod_revision, kv.version), (3, 10, 3));
 }
 
 /// Imports through the library, and calls `interfere` after the first page.
@@ -60,4 +129,55 @@ fn a_failed_import_leaves_a_target_that_refuses_clients_until_the_next_one() {
     let target = kvorum.client(kvorum.cluster.leader());
     assert_eq!(all_keys(&target), expected);
     assert_eq!(LeaseLeasesRequest {}.send(&target).leases, []);
+}
+
+#[test]
+fn both_sides_can_require_tls_and_passwords() {
+    let (certificates, secure) = (Certificates::new(), free_address());
+    let file = |name| certificates.word(name);
+    let etcd = Etcd::start_with(|endpoint| {
+        vec![
+            format!("--listen-client-urls=http://{endpoint},https://{secure}"),
+            format!("--cert-file={}", file("node.crt")),
+            format!("--key-file={}", file("node.key")),
+            format!("--trusted-ca-file={}", file("ca.crt")),
+            "--client-cert-auth".into(),
+        ]
+    });
+    for words in ["put key value", "user add root:p@ss", "auth enable"] {
+        output(&mut etcdctl(&etcd.endpoint, words));
+    }
+    let password = format!("--password-file={}", file("password"));
+    fs::write(file("password"), "secret").unwrap();
+    fs::set_permissions(file("password"), Permissions::from_mode(0o600)).unwrap();
+    let (port, tls) = (format!("--etcd-listen={}", free_address()), certificates.flags("node"));
+    let flags = [&port, &password].into_iter().chain(&tls[..4]).map(String::as_str);
+    let kvorum = Server::start(&flags.collect::<Vec<_>>());
+
+    let flags = [
+        &*password,
+        &format!("--tls-ca-cert-file={}", file("ca.crt")),
+        &format!("--remote-ca-cert-file={}", file("ca.crt")),
+        &format!("--remote-cert-file={}", file("ada.crt")),
+        &format!("--remote-key-file={}", file("ada.key")),
+    ];
+    let run = |url: String, flags| import(kvorum.address(), &url, flags);
+    let plain = &etcd.endpoint;
+    assert_exit(run(format!("etcd://{plain}"), &flags[..2]), 1, "user name is empty; put a user");
+    assert_exit(run(format!("etcd://{secure}"), &flags[..2]), 1, "use etcds://");
+    assert_exit(run(format!("etcds://root:p%40ss@{secure}"), &flags[..3]), 1, "cannot read etcd");
+    assert_exit(run(format!("etcds://root:wrong@{secure}"), &flags), 1, "authentication failed");
+    assert_exit(run(format!("etcds://root:p%40ss@{secure}"), &flags), 0, "imported 1 key ");
+}
+
+#[test]
+fn mistakes_are_explained() {
+    let (kvorum, without_port) = (Kvorum::start(1), Server::start(&[]));
+    let (servers, own) = (kvorum.cluster.servers(), format!("etcd://{}", kvorum.endpoint(1)));
+    assert_exit(import(without_port.address(), &own, &[]), 1, "start them with --etcd-listen");
+    let named = ["--etcd-servers", kvorum.endpoint(1)];
+    assert_exit(import(without_port.address(), &own, &named), 1, "are one cluster");
+    assert_exit(import(&servers, &format!("etcd://{}", free_address()), &[]), 1, "refused");
+    assert_exit(import(&servers, &own, &["--follow"]), 2, "does not apply");
+    assert_eq!(revision(&kvorum.client(1)), 1);
 }

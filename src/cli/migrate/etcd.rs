@@ -1,1 +1,104 @@
 //! `kvorum import --from etcd://`.
+
+use std::io::{self, Write as _};
+
+use kvorum_migrate::etcd::{self, Endpoints, Options, Summary};
+use kvorum_tls::ClientFiles;
+
+use super::failed;
+use super::remote::Remote;
+use crate::cli::Error;
+use crate::cli::pairs::{ImportFlags, counted, warn};
+use crate::cli::progress::Progress;
+use crate::cli::servers::{ClientFlags, invalid, pause};
+use crate::cli::status::pairs;
+use crate::client::Login;
+
+/// The scheme of a URL, and its default port.
+pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
+
+/// The flags of `kvorum import` for a running etcd.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Importing from a running etcd")]
+pub(in crate::cli) struct EtcdFlags {
+    /// Comma-separated etcd ports of kvorum, as HOST:PORT [default: those that --servers report]
+    #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = address)]
+    #[arg(requires = "from", conflicts_with = "file")]
+    etcd_servers: Vec<String>,
+}
+
+fn address(word: &str) -> Result<String, &'static str> {
+    let parts = word.rsplit_once(':');
+    let is_valid =
+        parts.is_some_and(|(host, port)| !host.contains('/') && port.parse::<u16>().is_ok());
+    is_valid.then(|| word.to_owned()).ok_or("expected HOST:PORT")
+}
+
+pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    let unsupported = [
+        ("--follow", flags.redis.follow),
+        ("--scan", flags.redis.scan),
+        ("--replace", flags.replace),
+        ("--skip-unsupported", flags.skip_unsupported),
+    ];
+    if let Some((flag, _)) = unsupported.into_iter().find(|&(_, is_set)| is_set) {
+        return Err(Error::Usage(invalid(flag, "it does not apply to an import from etcd")));
+    }
+    let (source, target) = (source(flags, url)?, target(flags)?);
+    let mut progress = Progress::new("import", "keys");
+    let summary = etcd::import(source, target, flags.dry_run, |at, of| progress.at(at, Some(of)));
+    let Summary { revision, final_revision, keys, bytes, leases } = summary.map_err(failed)?;
+    progress.end();
+    if final_revision != revision {
+        warn(format!(
+            "warning: etcd advanced from revision {revision} to {final_revision} during the copy, \
+             and those changes are missing; for a complete copy, stop its clients first"
+        ));
+    }
+    let verb = if flags.dry_run { "would import" } else { "imported" };
+    let (keys, leases) = (counted(keys, "key", "keys"), counted(leases, "lease", "leases"));
+    Ok(writeln!(io::stdout(), "{verb} {keys} ({bytes} bytes) and {leases} at revision {revision}")?)
+}
+
+fn source(flags: &ImportFlags, url: &str) -> Result<Endpoints, Error> {
+    let Remote { addresses, login, tls, tls_server_name: server_name } =
+        flags.remote.resolve("--from", url, SCHEME)?;
+    let tls = tls.map(|_| flags.remote.tls_files());
+    // A page of a large etcd can take seconds, so the timeout is not that of kvorum's requests.
+    Ok(endpoints(addresses, Options { tls, server_name, ..Options::default() }, login))
+}
+
+/// The etcd port has the users and the TLS settings of the client port.
+fn target(flags: &ImportFlags) -> Result<Endpoints, Error> {
+    let addresses = match &flags.etcd.etcd_servers[..] {
+        [] => reported_ports(&flags.client)?,
+        given => given.to_vec(),
+    };
+    let crate::client::Options { tls, login, timeout, .. } = flags.client.options()?;
+    let server_name = tls.as_ref().and_then(|tls| tls.server_name.clone());
+    let tls = tls.map(|tls| ClientFiles { authority: tls.authority, identity: tls.identity });
+    Ok(endpoints(addresses, Options { tls, server_name, timeout }, login))
+}
+
+/// Returns the etcd ports in the STATUS lines of the servers.
+fn reported_ports(flags: &ClientFlags) -> Result<Vec<String>, Error> {
+    let mut ports = Vec::new();
+    let mut cause = "no server in --servers has an etcd port; start them with --etcd-listen".into();
+    for (server, status) in flags.statuses(&flags.client()?) {
+        match status {
+            Ok(line) => ports.extend(
+                pairs(&line).into_iter().filter(|it| it.0 == "etcd").map(|it| it.1.to_owned()),
+            ),
+            Err(error) => {
+                cause =
+                    format!("cannot find the etcd port of {server}: {error}; use --etcd-servers");
+            }
+        }
+    }
+    if ports.is_empty() { Err(Error::Migration(cause.into())) } else { Ok(ports) }
+}
+
+fn endpoints(addresses: Vec<String>, options: Options, login: Option<Login>) -> Endpoints {
+    let credentials = login.map(|login| (login.user().to_owned(), login.password().to_owned()));
+    Endpoints::new(addresses, options, credentials, pause)
+}
