@@ -11,7 +11,8 @@ use super::pairs::ImportFlags;
 
 /// Runs `kvorum import --from URL`.
 pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
-    redis::import(flags, url)
+    let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
+    if is_etcd { etcd::import(flags, url) } else { redis::import(flags, url) }
 }
 
 fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {

@@ -92,7 +92,7 @@ impl RemoteFlags {
         })
     }
 
-    fn tls_files(&self) -> ClientFiles {
+    pub(super) fn tls_files(&self) -> ClientFiles {
         let identity = self.remote_cert_file.clone().map(|certificate| {
             let key = self.remote_key_file.clone().unwrap_or_else(|| certificate.clone());
             Identity { certificate, key }

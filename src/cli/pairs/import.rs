@@ -9,6 +9,7 @@ use super::import_redis::{self, Meter};
 use super::json;
 use crate::cli::Error;
 use crate::cli::migrate;
+use crate::cli::migrate::etcd::EtcdFlags;
 use crate::cli::migrate::redis::RedisFlags;
 use crate::cli::migrate::remote::RemoteFlags;
 use crate::cli::servers::ClientFlags;
@@ -21,6 +22,8 @@ use crate::cli::servers::ClientFlags;
 ///
 /// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
 /// then applies each write and reports when it is safe to switch. It never writes to the source.
+///
+/// From a running etcd, it copies the keys and leases at one revision into an empty etcd keyspace.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]
@@ -43,11 +46,14 @@ pub(in crate::cli) struct ImportFlags {
     /// An RDB file, an AOF, an appendonlydir or a JSON file; - for standard input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
-    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], or etcd[s]://
+    /// with one or more comma-separated hosts
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
     from: Option<String>,
     #[command(flatten)]
     pub(in crate::cli) redis: RedisFlags,
+    #[command(flatten)]
+    pub(in crate::cli) etcd: EtcdFlags,
     #[command(flatten)]
     pub(in crate::cli) remote: RemoteFlags,
 }

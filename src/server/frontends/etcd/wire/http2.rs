@@ -15,6 +15,7 @@ use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::authority::AuthorityMask;
 use super::flow::Chunk;
 use super::{Head, Polled, Received, Version};
 use crate::server::frontends::etcd::limits::{HEAD_BYTES_MAX, STREAMS_MAX};
@@ -39,7 +40,7 @@ struct PipeBuffers {
 }
 
 #[derive(Clone, Default)]
-struct Pipe(Rc<RefCell<PipeBuffers>>);
+struct Pipe(Rc<RefCell<PipeBuffers>>, AuthorityMask);
 
 impl AsyncRead for Pipe {
     fn poll_read(
@@ -47,8 +48,10 @@ impl AsyncRead for Pipe {
         _: &mut Context<'_>,
         into: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let PipeBuffers { input, position, .. } = &mut *self.0.borrow_mut();
+        let Pipe(buffers, mask) = self.get_mut();
+        let PipeBuffers { input, position, .. } = &mut *buffers.borrow_mut();
         let count = into.remaining().min(input.len() - *position);
+        mask.apply(&mut input[*position..][..count]);
         into.put_slice(&input[*position..][..count]);
         *position += count;
         if count == 0 { Poll::Pending } else { Poll::Ready(Ok(())) }

@@ -4,6 +4,7 @@
 //! the streams into bytes. A [`Channel`] carries gRPC or JSON messages over a stream. So the calls
 //! depend on neither the HTTP version nor the encoding.
 
+mod authority;
 mod channel;
 mod flow;
 mod framing;
