@@ -169,7 +169,9 @@ mod tests {
         });
         let tls = Some(Tls { authority: Some(path("ca")), ..Tls::default() });
         let home = Home::new(&Options { tls, ..Options::default() }).unwrap();
-        let socket = Socket::connect_soon(place, "localhost:1", &home).unwrap();
+        let socket =
+            Socket::connect_soon(&crate::endpoint::Endpoint::Tcp(place), "localhost:1", &home)
+                .unwrap();
         while !socket.is_connected().unwrap() {
             thread::yield_now();
         }
