@@ -70,31 +70,35 @@ def running(ports, command):
         yield sorted(nodes, key=lambda node: role(node) != "master")
 
 
-def kvorum(program, count=1):
+def kvorum(program, count=1, flags=(), wrapper=()):
     ports = free_ports(2 * count)
     members = [f"--member={n + 1}=127.0.0.1:{ports[n]}/127.0.0.1:{ports[count + n]}" for n in range(count)]
-    return running(ports[:count], lambda n, data: [program, "serve", f"--id={n + 1}", f"--data={data}/{n}", *members])
+    serve = [*wrapper, program, "serve", *members, *flags]
+    return running(ports[:count], lambda n, data: [*serve, f"--id={n + 1}", f"--data={data}/{n}"])
 
 
-def redis(program):
+def redis(program, options=()):
     """Runs a Redis-compatible server that syncs every write."""
     [port] = free_ports(1)
     flags = f"--port {port} --bind 127.0.0.1 --appendonly yes --appendfsync always".split()
     flags += ["--auto-aof-rewrite-percentage", "0", "--save", ""]
-    return running([port], lambda _, data: [program, *flags, "--dir", data])
+    return running([port], lambda _, data: [program, *flags, *options, "--dir", data])
 
 
 def cpu_seconds(nodes):
-    ticks = 0
-    for node in nodes:
-        with open(f"/proc/{node.process.pid}/stat") as stat:
-            ticks += sum(map(int, stat.read().rsplit(")", 1)[1].split()[11:13]))
-    return ticks / os.sysconf("SC_CLK_TCK")
+    # The clock id that clock_getcpuclockid(3) returns. /proc counts only in steps of 10 ms.
+    return sum(time.clock_gettime(~node.process.pid << 3 | 2) for node in nodes)
 
 
-def benchmark(nodes, port, workload, requests=200_000, keys=100_000):
+def resident_bytes(node):
+    """Returns the resident memory without mapped files."""
+    with open(f"/proc/{node.process.pid}/status") as status:
+        return next(int(line.split()[1]) * 1024 for line in status if line.startswith("RssAnon"))
+
+
+def benchmark(nodes, port, workload, requests=200_000, keys=100_000, pipeline=16):
     """Returns the requests per second of redis-benchmark, and the nodes' CPU microseconds per request."""
-    flags = f"-p {port} -n {requests} -c 50 -P 16 -r {keys} --csv {workload}".split()
+    flags = f"-p {port} -n {requests} -c 50 -P {pipeline} -r {keys} --csv {workload}".split()
     before = cpu_seconds(nodes)
     report = subprocess.run(["redis-benchmark", *flags], capture_output=True, check=True, text=True)
     rate = float(report.stdout.splitlines()[-1].split(",")[1].strip('"'))

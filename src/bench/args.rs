@@ -120,6 +120,14 @@ pub struct Args {
     #[arg(long, value_name = "WEIGHT")]
     pub delete: Option<u16>,
 
+    /// RESP only: give each key that is set this TTL
+    #[arg(long, value_name = "SECONDS", value_parser = clap::value_parser!(u32).range(1..))]
+    pub ttl: Option<u32>,
+
+    /// RESP only: use the keys as queues, with LPUSH in place of SET and RPOP in place of GET
+    #[arg(long, conflicts_with_all = ["ttl", "follow"])]
+    pub queue: bool,
+
     /// Set every key before the measurement
     #[arg(long)]
     pub preload: bool,

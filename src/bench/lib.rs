@@ -146,6 +146,8 @@ pub enum BenchError {
     EmptyMix,
     /// `--wait` requires RESP.
     WaitNeedsResp,
+    /// `--ttl` and `--queue` require RESP on both sides.
+    CommandsNeedResp,
     /// `--follow` and `--read-quorum` require the binary protocol.
     NeedsBinary,
     /// `--spread-reads` with both reads and writes requires at least two connections.
@@ -204,6 +206,7 @@ impl fmt::Display for BenchError {
                 f.write_str("nothing to do: give --get, --set or --delete a weight above 0")
             }
             BenchError::WaitNeedsResp => f.write_str("--wait needs --protocol resp"),
+            BenchError::CommandsNeedResp => f.write_str("--ttl and --queue need --protocol resp"),
             BenchError::NeedsBinary => {
                 f.write_str("--follow and --read-quorum need --protocol binary")
             }
@@ -244,6 +247,7 @@ impl std::error::Error for BenchError {
             | BenchError::KeyBytes { .. }
             | BenchError::EmptyMix
             | BenchError::WaitNeedsResp
+            | BenchError::CommandsNeedResp
             | BenchError::NeedsBinary
             | BenchError::TooFewConnections
             | BenchError::NoLeader
@@ -263,6 +267,7 @@ impl BenchError {
                 | BenchError::KeyBytes { .. }
                 | BenchError::EmptyMix
                 | BenchError::WaitNeedsResp
+                | BenchError::CommandsNeedResp
                 | BenchError::NeedsBinary
                 | BenchError::TooFewConnections
                 | BenchError::Window { .. }
@@ -317,6 +322,9 @@ fn check_protocols(args: &Args) -> Result<(), BenchError> {
     let spoken = args.protocols();
     if args.wait.is_some() && !spoken.contains(&Protocol::Resp) {
         return Err(BenchError::WaitNeedsResp);
+    }
+    if (args.ttl.is_some() || args.queue) && spoken != [Protocol::Resp; 2] {
+        return Err(BenchError::CommandsNeedResp);
     }
     if (args.follow || args.read_quorum.is_some()) && !spoken.contains(&Protocol::Binary) {
         return Err(BenchError::NeedsBinary);

@@ -25,6 +25,17 @@ pub(crate) struct Requests {
     filler: Vec<u8>,
 }
 
+/// The variations of the requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RequestOptions {
+    /// The read quorum of the binary protocol; `None` selects the server's.
+    pub(crate) read_quorum: Option<Quorum>,
+    /// The TTL of a RESP write, in seconds.
+    pub(crate) ttl: Option<u32>,
+    /// RESP writes push to a list, and reads pop from it.
+    pub(crate) is_queue: bool,
+}
+
 /// The request for key 0.
 #[derive(Debug)]
 struct Template {
@@ -43,18 +54,17 @@ const FRAME_CRC_BYTES: usize = 4;
 const WAIT_TIMEOUT_MS: u32 = 10_000;
 
 impl Requests {
-    /// Requests of `protocol` for the keys of this format with values of these sizes. Reads of the
-    /// binary protocol consult `read_quorum`, or what the server is configured to.
+    /// Requests of `protocol` for the keys of this format with values of these sizes.
     pub(crate) fn new(
         protocol: Protocol,
         keys: KeyFormat,
         sizes: ValueSizes,
-        read_quorum: Option<Quorum>,
+        options: RequestOptions,
     ) -> Requests {
         let template = |kind, value: &[u8]| match protocol {
-            Protocol::Binary => frame(kind, keys.zero(), value, read_quorum),
+            Protocol::Binary => frame(kind, keys.zero(), value, options.read_quorum),
             Protocol::Text => line(kind, keys.zero(), value),
-            Protocol::Resp => resp(kind, keys.zero(), value),
+            Protocol::Resp => resp(kind, keys.zero(), value, options),
         };
         let bytes = sizes.all().iter().map(|size| size.bytes as usize);
         let longest = bytes.clone().max().unwrap_or(0);
@@ -163,8 +173,11 @@ fn line(kind: Kind, key: &[u8], value: &[u8]) -> Template {
     Template { bytes, key_at: verb.len(), value_key_at, is_frame: false }
 }
 
-fn resp(kind: Kind, key: &[u8], value: &[u8]) -> Template {
+fn resp(kind: Kind, key: &[u8], value: &[u8], options: RequestOptions) -> Template {
     let verb = match kind {
+        Kind::Get if options.is_queue => "*2\r\n$4\r\nRPOP\r\n",
+        Kind::Set if options.is_queue => "*3\r\n$5\r\nLPUSH\r\n",
+        Kind::Set if options.ttl.is_some() => "*5\r\n$3\r\nSET\r\n",
         Kind::Get => "*2\r\n$3\r\nGET\r\n",
         Kind::Set => "*3\r\n$3\r\nSET\r\n",
         Kind::Delete => "*2\r\n$3\r\nDEL\r\n",
@@ -179,6 +192,9 @@ fn resp(kind: Kind, key: &[u8], value: &[u8]) -> Template {
         value_key_at = Some(bytes.len());
         bytes.extend_from_slice(value);
         bytes.extend_from_slice(b"\r\n");
+        if let Some(ttl) = options.ttl.map(|seconds| seconds.to_string()) {
+            bytes.extend_from_slice(format!("$2\r\nEX\r\n${}\r\n{ttl}\r\n", ttl.len()).as_bytes());
+        }
     }
     Template { bytes, key_at, value_key_at, is_frame: false }
 }
@@ -191,7 +207,20 @@ mod tests {
 
     fn requests(protocol: Protocol, key_bytes: usize, value_bytes: &str) -> Requests {
         let keys = KeyFormat::new(key_bytes, 1000).unwrap();
-        Requests::new(protocol, keys, value_bytes.parse().unwrap(), None)
+        Requests::new(protocol, keys, value_bytes.parse().unwrap(), RequestOptions::default())
+    }
+
+    #[test]
+    fn resp_requests_can_have_a_ttl_or_use_a_list() {
+        let words = |kind, options| {
+            let bytes = resp(kind, b"k", b"v", options).bytes;
+            String::from_utf8(bytes).unwrap().replace("\r\n", " ")
+        };
+        let cache = RequestOptions { ttl: Some(60), ..RequestOptions::default() };
+        assert_eq!(words(Kind::Set, cache), "*5 $3 SET $1 k $1 v $2 EX $2 60 ");
+        let queue = RequestOptions { is_queue: true, ..RequestOptions::default() };
+        assert_eq!(words(Kind::Set, queue), "*3 $5 LPUSH $1 k $1 v ");
+        assert_eq!(words(Kind::Get, queue), "*2 $4 RPOP $1 k ");
     }
 
     fn encoded(requests: &Requests, kind: Kind, key: u32, id: u32) -> Vec<u8> {

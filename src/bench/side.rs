@@ -6,7 +6,7 @@ use super::engine::{self, Engine, Measurement, Plan, Progress};
 use super::keys::{KeyChooser, KeyFormat};
 use super::pacer::Amount;
 use super::report::progress_line;
-use super::requests::Requests;
+use super::requests::{RequestOptions, Requests};
 use super::servers::{self, Connected};
 use super::workload::{Kind, Mix, Workload};
 use super::zipf::{YCSB_EXPONENT, Zipf};
@@ -35,7 +35,9 @@ impl<'a> Side<'a> {
             BenchError::KeyBytes { key_bytes: args.key_bytes, key_space: args.key_space };
         let keys = KeyFormat::new(args.key_bytes.into(), args.key_space).ok_or(too_short)?;
         let sizes = args.value_bytes.clone();
-        let requests = Requests::new(args.protocol, keys, sizes, args.read_quorum);
+        let options =
+            RequestOptions { read_quorum: args.read_quorum, ttl: args.ttl, is_queue: args.queue };
+        let requests = Requests::new(args.protocol, keys, sizes, options);
         let window_bytes = requests.bytes_max() * args.pipeline as usize;
         if window_bytes > WINDOW_BYTES_MAX {
             return Err(BenchError::Window { bytes: window_bytes });
