@@ -205,7 +205,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Decodes a record of the packed bytes or of [`Large::ordered`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(self, record: &[u8]) -> Element<'_> {
         match self {
             Self::Packed(kind, _) => Element::decode(kind, record),

@@ -26,6 +26,7 @@ pub struct Field<'a> {
 }
 
 impl<'a> Field<'a> {
+    #[inline]
     pub(crate) fn decode(mut record: &'a [u8]) -> Self {
         let tag = take_varint(&mut record).unwrap_or_default();
         let deadline = if tag & 1 == 1 { take_u64(&mut record) } else { None };
@@ -62,7 +63,7 @@ pub enum Element<'a> {
 }
 
 impl<'a> Element<'a> {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode(kind: Kind, record: &'a [u8]) -> Self {
         match kind {
             Kind::Hash => Self::Field(Field::decode(record)),

@@ -128,7 +128,7 @@ impl Large {
     }
 
     /// Decodes a record of [`Self::ordered`].
-    #[inline]
+    #[inline(always)]
     pub(crate) fn decode_ordered(kind: Kind, record: &[u8]) -> Element<'_> {
         match kind {
             Kind::SortedSet => {
@@ -310,7 +310,7 @@ fn name_hash_in(prefix: u64) -> u64 {
     prefix >> 32
 }
 
-#[inline]
+#[inline(always)]
 fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
     Element::decode(kind, if kind == Kind::List { record } else { &record[size_of::<u32>()..] })
 }

@@ -87,4 +87,6 @@ pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::spelled::{Spelled, command_of};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::traits::Role;
-pub use table::{cluster_version_of, data_commands, first_key, reports_leader, role_of};
+pub use table::{
+    cluster_version_of, data_commands, first_key, likely_read_key, reports_leader, role_of,
+};

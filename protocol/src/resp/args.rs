@@ -45,6 +45,7 @@ impl Args {
     }
 
     /// Clears the arguments and releases the capacity that only large commands need.
+    #[inline]
     pub fn trim(&mut self) {
         self.clear();
         self.ranges.shrink_to(KEPT_ARGS);

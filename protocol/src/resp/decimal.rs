@@ -20,8 +20,7 @@ pub fn parse_integer(word: &[u8]) -> Option<i64> {
 #[inline]
 pub fn encode_number(out: &mut Vec<u8>, kind: u8, number: impl itoa::Integer) {
     out.push(kind);
-    // Pushing the few digits one by one is faster than a call to `memcpy`.
-    itoa::Buffer::new().format(number).bytes().for_each(|digit| out.push(digit));
+    out.extend_from_slice(itoa::Buffer::new().format(number).as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 

@@ -18,9 +18,9 @@ use crate::limits::{Limits, RESP_ARGS_MAX, RESP_BULK_BYTES_MIN, RESP_INLINE_BYTE
 /// connection. Only [`ProtocolError::RequestTooLarge`] is recoverable: call [`skip`](Decoder::skip)
 /// until it returns `None`.
 ///
-/// The decoder resumes an incomplete command where it stopped, and collects the ranges of all
-/// arguments in one more pass when the last arrives. Each framing byte is thus scanned at most
-/// twice, however the input is fragmented.
+/// Most commands arrive whole, and take one pass. The decoder validates an incomplete command as
+/// its bytes arrive, and collects the arguments when the last one is there. Each framing byte is
+/// thus scanned at most three times, however the input is fragmented.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Decoder {
     /// Bytes that hold whole arguments, or an inline command's bytes without a line end;
@@ -133,22 +133,25 @@ impl Decoder {
     ) -> Result<Decoded, ProtocolError> {
         match input.first() {
             None => Ok(Decoded::NeedMore { at_least: 1 }),
-            Some(b'*') => self.decode_array(input, limits, args),
+            Some(b'*') => {
+                match self.is_at_start().then(|| collect(input, limits, args)).flatten() {
+                    Some(consumed) => Ok(Decoded::Command { consumed }),
+                    None => self.validate_array(input, limits, args),
+                }
+            }
             Some(_) => self.decode_inline(input, args),
         }
     }
 
-    #[inline]
-    fn decode_array(
+    /// Continues with an array that is incomplete, invalid or empty, or was so at the last call.
+    #[inline(never)]
+    fn validate_array(
         &mut self,
         input: &[u8],
         limits: &Limits,
         args: &mut Args,
     ) -> Result<Decoded, ProtocolError> {
-        let one_more = Decoded::NeedMore { at_least: input.len() + 1 };
-        args.clear();
-        let resumed = self.scanned != 0;
-        if !resumed {
+        if self.scanned == 0 {
             if input.get(1) == Some(&b'-') {
                 return decode_negative_count(input);
             }
@@ -163,14 +166,12 @@ impl Decoder {
             }
             *self = Decoder { scanned: end, args_total: number, args_left: number, skips: false };
         }
-        let bytes_max = bulk_bytes_max(limits);
         let request_bytes_max = limits.resp_command_bytes_max(self.args_total);
         while self.args_left > 0 {
-            let (start, length) = match take_length(input, self.scanned, bytes_max)? {
-                Length::Line { start, length } => (start, length),
-                Length::Incomplete => return Ok(one_more),
+            let end = match take_length(input, self.scanned, bulk_bytes_max(limits))? {
+                Length::Line { start, length } => start + length,
+                Length::Incomplete => return Ok(Decoded::NeedMore { at_least: input.len() + 1 }),
             };
-            let end = start + length;
             if end + 2 > request_bytes_max {
                 self.skips = true;
                 return Err(ProtocolError::RequestTooLarge { limit: request_bytes_max });
@@ -178,18 +179,12 @@ impl Decoder {
             if let Some(at_least) = check_line_end(input, end)? {
                 return Ok(Decoded::NeedMore { at_least });
             }
-            if !resumed {
-                args.push(start, length);
-            }
             self.scanned = end + 2;
             self.args_left -= 1;
         }
-        let consumed = self.scanned;
         *self = Decoder::default();
-        if resumed {
-            // The command is complete: one more pass collects the arguments that arrived earlier.
-            return self.decode_array(input, limits, args);
-        }
+        // This fails only if a limit was lowered while the command arrived.
+        let consumed = collect(input, limits, args).ok_or(ProtocolError::BulkLength)?;
         Ok(Decoded::Command { consumed })
     }
 
@@ -263,6 +258,46 @@ impl Decoder {
     }
 }
 
+/// Collects the arguments of the array at the front of `input`, and returns its length. Returns
+/// `None` unless it is a complete command within the limits.
+#[inline]
+fn collect(input: &[u8], limits: &Limits, args: &mut Args) -> Option<usize> {
+    args.clear();
+    let (count, mut rest) = split_header(input, b'*')?;
+    if !(1..=RESP_ARGS_MAX).contains(&count) {
+        return None;
+    }
+    let bytes_max = bulk_bytes_max(limits);
+    for _ in 0..count {
+        let (length, content) = split_header(rest, b'$')?;
+        rest = content.get(length..).filter(|_| length <= bytes_max)?.strip_prefix(b"\r\n")?;
+        args.push(input.len() - content.len(), length);
+    }
+    let consumed = input.len() - rest.len();
+    (consumed <= limits.resp_command_bytes_max(count)).then_some(consumed)
+}
+
+/// Returns the number in the header line of an array or a bulk string, and the bytes after that
+/// line. In a complete command, at least six bytes remain at each header.
+#[inline(always)]
+fn split_header(input: &[u8], kind: u8) -> Option<(usize, &[u8])> {
+    let digit = |digit: u8| usize::from(digit & 0xf);
+    let (number, end) = match *input.first_chunk::<6>().filter(|[first, ..]| *first == kind)? {
+        [_, one @ b'0'..=b'9', b'\r', b'\n', _, _] => (digit(one), 4),
+        [_, ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', _] => {
+            (10 * digit(ten) + digit(one), 5)
+        }
+        [_, hundred @ b'1'..=b'9', ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n'] => {
+            (100 * digit(hundred) + 10 * digit(ten) + digit(one), 6)
+        }
+        _ => match take_number(input, 1) {
+            Number::Line { number, end } => (number, end),
+            Number::Incomplete | Number::Malformed => return None,
+        },
+    };
+    Some((number, input.get(end..)?))
+}
+
 #[inline]
 fn bulk_bytes_max(limits: &Limits) -> usize {
     limits.value_bytes_max.max(limits.key_bytes_max).max(RESP_BULK_BYTES_MIN)
@@ -274,7 +309,6 @@ enum Length {
     Incomplete,
 }
 
-#[inline(always)]
 fn take_length(input: &[u8], at: usize, bytes_max: usize) -> Result<Length, ProtocolError> {
     match input.get(at) {
         None => return Ok(Length::Incomplete),
@@ -290,7 +324,6 @@ fn take_length(input: &[u8], at: usize, bytes_max: usize) -> Result<Length, Prot
 }
 
 /// Checks the line ending after an argument. Returns the required input length if it is incomplete.
-#[inline]
 fn check_line_end(input: &[u8], end: usize) -> Result<Option<usize>, ProtocolError> {
     match input.get(end..end + 2) {
         Some(b"\r\n") => Ok(None),
@@ -332,22 +365,7 @@ enum Number {
 
 /// Takes a decimal number of at most nine digits (`limits.rs` asserts that these are enough) and
 /// its line end. Like Redis, no sign and no leading zero.
-#[inline(always)]
 fn take_number(input: &[u8], at: usize) -> Number {
-    let digit = |digit: u8| usize::from(digit - b'0');
-    match input.get(at..).and_then(<[u8]>::first_chunk) {
-        Some(&[one @ b'0'..=b'9', b'\r', b'\n', _]) => {
-            Number::Line { number: digit(one), end: at + 3 }
-        }
-        Some(&[ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n']) => {
-            Number::Line { number: 10 * digit(ten) + digit(one), end: at + 4 }
-        }
-        _ => take_any_number(input, at),
-    }
-}
-
-/// The slow path of `take_number`, for more than two digits and for invalid input.
-fn take_any_number(input: &[u8], at: usize) -> Number {
     let mut number = 0;
     let mut digits = 0;
     loop {

@@ -33,12 +33,16 @@ impl Version {
 /// Appends the header of a bulk string. The caller sends the bytes and [`BULK_END`] after it.
 ///
 /// For sending a long value without copying it; [`encode`] appends a whole reply.
+#[inline(always)]
 pub fn encode_bulk_head(out: &mut Vec<u8>, length: usize) {
     Reply::new(out, Version::Resp2).head(b'$', length as u64);
 }
 
 /// Appends a whole string.
+#[inline]
 pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
+    // Growing for the line end alone would double the buffer of a large value.
+    out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
     encode_bulk_head(out, bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(BULK_END);
@@ -131,8 +135,8 @@ pub struct Reply<'o> {
     pub long: Option<&'o mut Option<SharedLongReply>>,
 }
 
-/// The most digits of a `u64`.
-const DIGITS_MAX: usize = 20;
+/// The most bytes around a bulk string: `$`, the digits of a `u64` and two line ends.
+const BULK_FRAMING_BYTES_MAX: usize = 25;
 
 impl<'o> Reply<'o> {
     /// Creates a writer without a size limit, for replies that are bounded by other means.
@@ -182,7 +186,10 @@ impl<'o> Reply<'o> {
 
     /// `:number`.
     pub fn signed(&mut self, number: i64) {
-        encode_number(self.out, b':', number);
+        match u64::try_from(number) {
+            Ok(number) => self.unsigned(number),
+            Err(_) => encode_number(self.out, b':', number),
+        }
     }
 
     /// `$length` and the bytes.
@@ -191,10 +198,7 @@ impl<'o> Reply<'o> {
         if !self.has_room(bytes.len()) {
             return;
         }
-        self.out.reserve(bytes.len() + DIGITS_MAX + 5);
-        self.head(b'$', bytes.len() as u64);
-        self.out.extend_from_slice(bytes);
-        self.out.extend_from_slice(BULK_END);
+        encode_bulk(self.out, bytes);
     }
 
     /// An array of `count` elements that are printed already, in parts.
@@ -217,10 +221,16 @@ impl<'o> Reply<'o> {
     fn has_room(&mut self, bytes: usize) -> bool {
         let fits = bytes <= self.capacity_left();
         if !fits {
-            let words = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
-            self.error(words.as_bytes());
+            self.too_large();
         }
         fits
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn too_large(&mut self) {
+        let words = format!("ERR the reply is over the limit of {REPLY_BYTES_MAX} bytes");
+        self.error(words.as_bytes());
     }
 
     /// The one null of RESP3; the null bulk string of RESP2.
@@ -335,13 +345,15 @@ impl<'o> Reply<'o> {
 
     /// The kind, a number in decimal, and a line end.
     #[inline(always)]
+    #[expect(clippy::cast_possible_truncation, reason = "only numbers below 1000 are cast")]
     fn head(&mut self, kind: u8, number: u64) {
         // Most lengths are small, and a write of a fixed size is several times faster.
-        match u8::try_from(number) {
-            Ok(digit @ 0..10) => self.out.extend_from_slice(&[kind, b'0' + digit, b'\r', b'\n']),
-            Ok(number @ 10..100) => {
-                let (tens, ones) = (b'0' + number / 10, b'0' + number % 10);
-                self.out.extend_from_slice(&[kind, tens, ones, b'\r', b'\n']);
+        let digit = |power: u16| b'0' + (number as u16 / power % 10) as u8;
+        match number {
+            0..10 => self.out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
+            10..100 => self.out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
+            100..1000 => {
+                self.out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']);
             }
             _ => self.long_head(kind, number),
         }
@@ -361,14 +373,14 @@ mod tests {
     fn integers_are_printed_in_decimal() {
         let mut out = Vec::new();
         let mut reply = Reply::new(&mut out, Version::Resp2);
-        for number in [0, 9, 10, 123, u64::MAX] {
+        for number in [0, 9, 10, 123, 1000, u64::MAX] {
             reply.unsigned(number);
         }
         reply.signed(-1);
         reply.signed(i64::MIN);
         assert_eq!(
             out.escape_ascii().to_string(),
-            ":0\\r\\n:9\\r\\n:10\\r\\n:123\\r\\n:18446744073709551615\\r\\n\
+            ":0\\r\\n:9\\r\\n:10\\r\\n:123\\r\\n:1000\\r\\n:18446744073709551615\\r\\n\
              :-1\\r\\n:-9223372036854775808\\r\\n"
         );
     }

@@ -85,10 +85,14 @@ fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
 fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
     let (mut copied, mut at, mut pairs_left) = (0, 0, 0);
     while at < reply.len() {
+        if reply[at] == b'$' {
+            at = bulk_at(reply, at).1;
+            continue;
+        }
         let (line, mut next) = element_at(reply, at);
         let (kind, word) = (line[0], &line[1..]);
         let is_unchanged = match kind {
-            b'$' | b':' | b'+' | b'-' => true,
+            b':' | b'+' | b'-' => true,
             b'*' => pairs_left == 0 && !matches!(word, [b'0', _, ..]),
             _ => false,
         };
@@ -145,16 +149,23 @@ fn print_as_pairs(out: &mut Vec<u8>, reply: &[u8], mut at: usize, keys: usize) -
 #[inline]
 fn element_at(reply: &[u8], at: usize) -> (&[u8], usize) {
     let rest = &reply[at..];
-    if let [b'$' | b'=', digits @ ..] = rest {
-        let (mut length, mut end) = (0_usize, 0);
-        while digits[end] != b'\r' {
-            length = length.wrapping_mul(10).wrapping_add(usize::from(digits[end] & 0xf));
-            end += 1;
-        }
-        return (&rest[..=end], at + end + length + 5);
+    if let [b'$' | b'=', ..] = rest {
+        let (line_end, next) = bulk_at(reply, at);
+        return (&reply[at..line_end], next);
     }
     let end = rest.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines");
     (&rest[..end - 1], at + end + 1)
+}
+
+/// Returns the end of the first line of the bulk string at `at`, and the offset after the string.
+#[inline(always)]
+fn bulk_at(reply: &[u8], at: usize) -> (usize, usize) {
+    let (mut length, mut end) = (0_usize, at + 1);
+    while reply[end] != b'\r' {
+        length = length.wrapping_mul(10).wrapping_add(usize::from(reply[end] & 0xf));
+        end += 1;
+    }
+    (end, end + length + 4)
 }
 
 fn count(word: &[u8]) -> usize {

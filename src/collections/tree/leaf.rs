@@ -162,7 +162,11 @@ impl<'a> Records<'a> {
     /// Returns the inline bytes and the number of spilled records before `index`.
     pub(crate) fn offsets(&self, index: usize) -> (usize, usize) {
         let measure = |lengths: &[u8]| {
-            let sum = lengths.iter().fold(0u32, |sum, &length| sum.wrapping_add(length.into()));
+            let add_up =
+                |bytes: &[u8]| bytes.iter().fold(0u32, |sum, &it| sum.wrapping_add(it.into()));
+            // The sum of a word's bytes is one instruction.
+            let (words, rest) = lengths.as_chunks::<8>();
+            let sum = words.iter().fold(add_up(rest), |sum, word| sum.wrapping_add(add_up(word)));
             let spilled = match self.spilled {
                 [] => 0,
                 _ => lengths.iter().filter(|&&length| length == SPILLED).count(),

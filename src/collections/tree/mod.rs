@@ -99,9 +99,15 @@ impl Tree {
                     let records = leaf.records();
                     let last = records.clone().next_back().map_or(0, prefix);
                     let (before, after) = records.split_at(guess(last, records.len()));
-                    let ties = ties(before, after, |record| compare(prefix(record)));
-                    let at = bisect(ties, |at| records.get(at).is_some_and(&mut break_tie));
-                    return (rank + at, at.checked_sub(1).and_then(|last| records.get(last)));
+                    // The result is near the split, from where few lengths have to be added up.
+                    let get = |at: usize| match at.checked_sub(before.len()) {
+                        Some(at) => after.get(at),
+                        None => before.get(at),
+                    };
+                    let ties =
+                        ties(before.clone(), after.clone(), |record| compare(prefix(record)));
+                    let at = bisect(ties, |at| get(at).is_some_and(&mut break_tie));
+                    return (rank + at, at.checked_sub(1).and_then(get));
                 }
             }
         }
@@ -388,17 +394,24 @@ impl<'a> From<Records<'a>> for Iter<'a> {
     }
 }
 
-impl<'a> Iterator for Iter<'a> {
-    type Item = &'a [u8];
-
-    #[inline]
-    fn next(&mut self) -> Option<&'a [u8]> {
-        if self.front.len() == 0 && !self.unread.is_empty() {
+impl<'a> Iter<'a> {
+    /// Continues after the records in `front`.
+    fn next_of_next_leaf(&mut self) -> Option<&'a [u8]> {
+        if !self.unread.is_empty() {
             let (records, start) = self.tree?.leaf_at(self.unread.start)?;
             self.front = records.slice(start..records.len().min(start + self.unread.len()));
             self.unread.start += self.front.len();
         }
         self.front.next().or_else(|| self.back.next())
+    }
+}
+
+impl<'a> Iterator for Iter<'a> {
+    type Item = &'a [u8];
+
+    #[inline(always)]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        self.front.next().or_else(|| self.next_of_next_leaf())
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

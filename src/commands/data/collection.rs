@@ -130,7 +130,7 @@ pub(crate) fn charge(reply: &mut Reply<'_>, elements: usize, bytes: usize) -> Ch
 
 /// Appends an element to the reply. If the reply would exceed its limit, the whole command fails,
 /// so a command that writes must reply before it changes the keyspace.
-#[inline]
+#[inline(always)]
 pub(crate) fn put_element(reply: &mut Reply<'_>, element: &[u8]) -> Checked {
     // An empty element takes space too.
     if element.len() >= reply.capacity_left() {

@@ -80,7 +80,7 @@ impl Listing {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn put_one(&self, reply: &mut Reply<'_>, element: Element<'_>) -> Checked {
         match self.form {
             Form::Names | Form::Set => put_element(reply, element.name()),

@@ -20,7 +20,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::command_error::CommandError;
 use crate::stats::observed::CommandNumber;
-use crate::table::spec::{CommandSpec, Handler};
+use crate::table::spec::{CommandSpec, Handler, StateHandler};
 use crate::{acl, admin, data};
 
 const FAMILIES: &[&[CommandSpec]] = &[
@@ -128,8 +128,8 @@ const COUNT: usize = {
 
 const HEAD_BYTES: usize = size_of::<u64>();
 
-/// The load factor is at most one half, so most lookups need one probe.
-const SLOTS: usize = (2 * COUNT).next_power_of_two();
+/// The load factor is at most one quarter, so most lookups need one probe.
+const SLOTS: usize = (4 * COUNT).next_power_of_two();
 
 /// A hash table with linear probing, built at compile time. Each slot holds the [`head`] of a
 /// command's name, its number and its `CommandSpec`.
@@ -157,21 +157,32 @@ static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
     index
 };
 
-/// The first bytes of a name in lower case, as one word: most names are compared in one step.
+/// Returns the first bytes of a name in lower case, as one word, so that most names are compared in
+/// one step. Two names of the same length, up to [`HEAD_BYTES`], have different words.
 #[inline]
 const fn head(name: &[u8]) -> u64 {
-    let (mut head, mut at) = (0, 0);
-    while at < name.len() && at < HEAD_BYTES {
-        head = head << 8 | name[at].to_ascii_lowercase() as u64;
-        at += 1;
-    }
-    head
+    const ONES: u64 = u64::MAX / 0xff;
+    let word = match *name {
+        [a, b, c, d, e, f, g, h, ..] => u64::from_le_bytes([a, b, c, d, e, f, g, h]),
+        [a, b, c, d, ..] => {
+            let [.., e, f, g, h] = *name else { unreachable!() };
+            u64::from_le_bytes([a, b, c, d, e, f, g, h])
+        }
+        [a, .., c] => u64::from_le_bytes([a, name[1], c, 0, 0, 0, 0, 0]),
+        [a] => a as u64,
+        [] => 0,
+    };
+    // The top bit of each byte in `capitals` is set if the byte is in `A..=Z`.
+    let low = word & (0x7f * ONES);
+    let (from_a, after_z) = (low + (0x80 - b'A' as u64) * ONES, low + (0x7f - b'Z' as u64) * ONES);
+    let capitals = from_a & !after_z & !word & (0x80 * ONES);
+    word | capitals >> 2
 }
 
 /// Returns the first slot to probe for this head, by Fibonacci hashing.
 #[inline]
 const fn slot(head: u64) -> usize {
-    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize % SLOTS
+    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
 }
 
 /// All commands, without their subcommands.
@@ -262,6 +273,14 @@ pub fn first_key(args: Arguments<'_>) -> Option<&[u8]> {
     resolve(args).ok()?.keys(args).next().map(|(at, _)| args.get(at))
 }
 
+/// Returns the first argument of a read-only command, which is usually its key.
+#[inline]
+#[must_use]
+pub fn likely_read_key(args: Arguments<'_>) -> Option<&[u8]> {
+    let reads = matches!(command(args.get(0))?.run.state()?, StateHandler::Read(_));
+    (reads && args.len() > 1).then(|| args.get(1))
+}
+
 /// Whether a command's reply names the leader.
 #[must_use]
 pub fn reports_leader(args: Arguments<'_>) -> bool {
@@ -275,7 +294,7 @@ fn command(name: &[u8]) -> Option<&'static CommandSpec> {
 }
 
 /// The command of this name, and its number.
-#[inline]
+#[inline(always)]
 fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
     let head = head(name);
     let mut slot = slot(head);

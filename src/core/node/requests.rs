@@ -23,7 +23,7 @@ pub struct ReadContext {
     pub to: ReplyTo,
     /// The connection's last write, which must be applied before the read.
     pub after: LogIndex,
-    /// The hash of the key, if it was computed for the prefetch.
+    /// The hash of the read's first argument as a key of database 0, if the prefetch computed it.
     pub hash: Option<KeyHash>,
     /// The read quorum and timeout.
     pub options: Options,

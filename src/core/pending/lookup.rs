@@ -2,7 +2,7 @@
 
 use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{Args, SharedLongReply};
+use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
 use crate::output::{Answer, Refusal};
@@ -70,6 +70,7 @@ pub fn look_up<'a>(
     state: &State,
     read: &Read<'_>,
     connection: u64,
+    hash: Option<KeyHash>,
     scratch: &'a mut Vec<u8>,
 ) -> Result<Option<Response<'a>>, Refusal> {
     let store = &state.store;
@@ -82,7 +83,7 @@ pub fn look_up<'a>(
         Read::Exists(keys) => Response::Number(count_existing(state, keys)),
         Read::Length(key) => Response::Number(length(state, key)?),
         Read::Call(_) | Read::Transaction(_) => {
-            if run_into(state, read, connection, scratch)?.is_some() {
+            if run_into(state, read, connection, hash, scratch)?.is_some() {
                 return Ok(None);
             }
             Response::Reply { version: store.applied(), reply: scratch }
@@ -95,12 +96,17 @@ fn run_into(
     state: &State,
     read: &Read<'_>,
     connection: u64,
+    hash: Option<KeyHash>,
     out: &mut Vec<u8>,
 ) -> Result<Option<SharedLongReply>, Refusal> {
     let start = out.len();
-    let mut args = Args::new();
+    let mut args = state.read_args.take();
     let long = match read {
-        Read::Call(call) => run_long_read(&state.view(call.database()), *call, &mut args, out),
+        Read::Call(call) => {
+            let mut view = state.view(call.database());
+            view.announced = hash.and_then(|hash| Some((call.iter().nth(1)?, hash)));
+            run_long_read(&view, *call, &mut args, out)
+        }
         Read::Transaction(transaction) => {
             run_read_transaction(&state.view(0), *transaction, &mut args, out);
             None
@@ -109,6 +115,8 @@ fn run_into(
             unreachable!("no command")
         }
     };
+    args.trim();
+    state.read_args.set(args);
     state.scripts.trace.borrow_mut().end_request(Some(connection));
     if out.len() - start > REPLY_BYTES_MAX {
         out.truncate(start);
@@ -118,7 +126,7 @@ fn run_into(
 }
 
 /// Executes a read now for delivery later, keeping the reply's bytes in `values`. `hash` is the
-/// hash of a GET's key, if known.
+/// hash of its first argument, if known.
 #[inline]
 pub fn look_up_into(
     state: &State,
@@ -139,7 +147,7 @@ pub fn look_up_into(
         Read::Length(key) => length(state, key).map(Answer::Number),
         Read::Call(_) | Read::Transaction(_) => {
             let version = state.store.applied();
-            run_into(state, read, connection, &mut values.bytes).map(|long| match long {
+            run_into(state, read, connection, hash, &mut values.bytes).map(|long| match long {
                 Some(long) => values.keep_long_reply(version, long),
                 None => Answer::Reply { version, start, end: values.bytes.len() },
             })

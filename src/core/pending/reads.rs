@@ -57,7 +57,7 @@ impl Node {
             return Ok(ReadOutcome::Ready(value_response(found), found));
         }
         scratch.clear();
-        match look_up(&self.state, read, asker.to.connection, scratch)? {
+        match look_up(&self.state, read, asker.to.connection, asker.hash, scratch)? {
             Some(response) => Ok(ReadOutcome::Ready(response, None)),
             None => Ok(self.defer_long_reply(now, asker, read)),
         }

@@ -34,6 +34,20 @@ pub struct KeyspaceReader<'a> {
     time: LogTimeMs,
     /// The state of the random number generator. Without one, every random number is 0.
     random: Option<&'a Cell<u64>>,
+    /// The key that the command probably reads.
+    pub(crate) announced: Announced<'a>,
+}
+
+/// A key whose hash, for store index 0, was computed during the prefetch.
+pub(crate) type Announced<'a> = Option<(&'a [u8], KeyHash)>;
+
+/// Returns the hash of a key at a store index.
+#[inline]
+fn hash_of(store: &Store, announced: Announced<'_>, db_index: u8, key: &[u8]) -> KeyHash {
+    match (announced, db_index) {
+        (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => hash,
+        _ => store.hash_in(db_index, key),
+    }
 }
 
 impl<'a> KeyspaceReader<'a> {
@@ -46,7 +60,7 @@ impl<'a> KeyspaceReader<'a> {
         time: LogTimeMs,
         random: Option<&'a Cell<u64>>,
     ) -> KeyspaceReader<'a> {
-        KeyspaceReader { store, metadata, scripts, database, time, random }
+        KeyspaceReader { store, metadata, scripts, database, time, random, announced: None }
     }
 
     fn db_index(&self) -> u8 {
@@ -88,7 +102,8 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        self.store.read(self.store.hash_in(self.db_index(), key), self.db_index(), key).map(found)
+        let hash = hash_of(self.store, self.announced, self.db_index(), key);
+        self.store.read(hash, self.db_index(), key).map(found)
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -174,8 +189,8 @@ pub struct KeyspaceWriter<'a> {
     pub(super) has_written: bool,
     /// The number of random numbers that the entry has drawn.
     drawn: Cell<u64>,
-    /// A key whose hash, for store index 0, was computed during the prefetch.
-    pub(super) announced: Option<(&'a [u8], KeyHash)>,
+    /// The key that the entry probably writes.
+    pub(super) announced: Announced<'a>,
 }
 
 impl<'a> KeyspaceWriter<'a> {
@@ -315,12 +330,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// Returns the hash of a key in the selected database.
     #[inline]
     fn hash(&self, key: &[u8]) -> KeyHash {
-        match (self.announced, self.db_index()) {
-            (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => {
-                hash
-            }
-            (_, db_index) => self.store.hash_in(db_index, key),
-        }
+        hash_of(self.store, self.announced, self.db_index(), key)
     }
 
     /// Returns a read-only view. It has no random number generator.

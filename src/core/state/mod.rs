@@ -63,6 +63,8 @@ pub struct State {
     pub further_keys: u64,
     /// Reusable buffer for command arguments.
     args: Args,
+    /// Like `args`, for reads.
+    pub(crate) read_args: Cell<Args>,
     /// The script interpreter.
     pub(crate) scripts: Scripts,
     /// State of the random number generator for reads such as `RANDOMKEY`.
@@ -104,6 +106,7 @@ impl State {
             slice: Slice::WHOLE,
             further_keys: 0,
             args: Args::new(),
+            read_args: Cell::default(),
             scripts: Scripts::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,

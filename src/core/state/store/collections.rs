@@ -81,7 +81,7 @@ impl Store {
         change: &mut dyn FnMut(&mut Collection),
     ) -> Option<bool> {
         let item = self.shards[shard_of(hash)].find_mut(hash, |item| item.is(database, key))?;
-        let kind = item.large()?.kind();
+        let large = item.large()?;
         let totals = &mut self.databases[usize::from(database)];
         let exists = item.version() >= totals.flushed
             && item.deadline().is_none_or(|deadline| deadline > self.time);
@@ -91,22 +91,26 @@ impl Store {
             return None;
         }
         self.has_lapsed = false;
-        self.item_bytes -= item.bytes();
-        self.field_expiry.remove(item);
-        totals.subtract(item);
+        let (kind, former_version) = (large.kind(), item.version());
+        let (former_summary, former_bytes) = (large.summary(), large.heap_bytes());
+        let former_deadline = CollectionRef::Large(large).first_deadline();
 
         let slot = item.large_mut().expect("it is large");
         let placeholder = self.placeholder.take().unwrap_or_else(|| Large::new(kind));
         let mut collection = Collection::Large(std::mem::replace(slot, placeholder));
         change(&mut collection);
-        let is_empty = collection.as_ref().is_empty();
+        let (is_empty, deadline) =
+            (collection.as_ref().is_empty(), collection.as_ref().first_deadline());
         let Collection::Large(large) = collection else { unreachable!("it stays large") };
+        let summary = large.summary();
+        self.item_bytes = self.item_bytes + large.heap_bytes() - former_bytes;
         self.placeholder = Some(std::mem::replace(slot, large));
         item.set_version(version);
 
-        totals.add(item);
-        self.field_expiry.insert(item);
-        self.item_bytes += item.bytes();
+        totals.update_large(item.key(), (former_version, former_summary), (version, summary));
+        if deadline != former_deadline {
+            self.field_expiry.replace(item, former_deadline);
+        }
         if is_empty {
             self.take(hash, database, key);
         }

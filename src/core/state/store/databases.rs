@@ -1,10 +1,11 @@
 //! Per-database counters, and flushing.
 
+use kvorum_collections::Summary;
 use kvorum_protocol::LogIndex;
 
 use super::item::Item;
 use super::{Shard, Store};
-use crate::state::digest::Sum;
+use crate::state::digest::{self, Sum};
 
 /// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
 /// outcome of log entries depends on it, so it can only change with a cluster version.
@@ -54,6 +55,23 @@ impl Database {
     #[inline]
     pub(super) fn resize(&mut self, item: &Item, value: &[u8]) {
         self.data_bytes = self.data_bytes + value.len() as u64 - item.value().len() as u64;
+    }
+
+    /// Accounts for a change of only the version and the elements of a large collection.
+    #[inline]
+    pub(super) fn update_large(
+        &mut self,
+        key: &[u8],
+        from: (LogIndex, Summary),
+        to: (LogIndex, Summary),
+    ) {
+        let key = digest::key(key);
+        let term = |(version, summary): (LogIndex, Summary)| {
+            digest::item(key, version, &[]).wrapping_add(digest::elements(key, summary.digest))
+        };
+        self.digest.subtract(term(from));
+        self.digest.add(term(to));
+        self.data_bytes = self.data_bytes + to.1.bytes - from.1.bytes;
     }
 
     /// Adds the counters of another part of the same database.

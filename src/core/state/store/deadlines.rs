@@ -50,8 +50,13 @@ impl Deadlines {
     /// Returns the earliest deadline after `time`.
     #[inline]
     pub(super) fn next_after(&self, time: LogTimeMs) -> Option<LogTimeMs> {
-        let first = (LogTimeMs(time.0.saturating_add(1)), KeyHash(0));
-        self.entries.range(first..).next().map(|(deadline, _)| *deadline)
+        // Usually no key has expired, and the first entry is found without comparisons.
+        let first = self.first()?;
+        if first > time {
+            return Some(first);
+        }
+        let later = (LogTimeMs(time.0.saturating_add(1)), KeyHash(0));
+        self.entries.range(later..).next().map(|(deadline, _)| *deadline)
     }
 
     /// Returns the entries that have expired at `time`, earliest first.

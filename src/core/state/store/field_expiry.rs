@@ -26,20 +26,34 @@ pub(super) struct FieldExpiry {
     pub(super) last_entry: LogIndex,
 }
 
-fn entry_of(item: &Item) -> Option<Entry> {
-    let deadline = item.collection()?.first_deadline()?;
-    Some((LogTimeMs(deadline), item.database(), item.key().into()))
+#[inline]
+fn first_deadline(item: &Item) -> Option<u64> {
+    item.collection()?.first_deadline()
+}
+
+fn entry_of(item: &Item, deadline: u64) -> Entry {
+    (LogTimeMs(deadline), item.database(), item.key().into())
 }
 
 impl FieldExpiry {
     pub(super) fn insert(&mut self, item: &Item) {
-        if entry_of(item).is_some_and(|entry| self.entries.insert(entry)) {
+        if first_deadline(item).is_some_and(|it| self.entries.insert(entry_of(item, it))) {
             self.bytes += ENTRY_BYTES + item.key().len();
         }
     }
 
     pub(super) fn remove(&mut self, item: &Item) {
-        if entry_of(item).is_some_and(|entry| self.entries.remove(&entry)) {
+        self.remove_at(item, first_deadline(item));
+    }
+
+    /// Moves the entry of a hash whose earliest deadline was `former`.
+    pub(super) fn replace(&mut self, item: &Item, former: Option<u64>) {
+        self.remove_at(item, former);
+        self.insert(item);
+    }
+
+    fn remove_at(&mut self, item: &Item, deadline: Option<u64>) {
+        if deadline.is_some_and(|it| self.entries.remove(&entry_of(item, it))) {
             self.bytes -= ENTRY_BYTES + item.key().len();
         }
     }

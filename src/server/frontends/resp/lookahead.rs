@@ -1,6 +1,7 @@
 //! Decodes pipelined RESP commands ahead of execution, so that the cache misses of their keys
 //! overlap.
 
+use kvorum_commands::likely_read_key;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 
 use crate::core::state::store::KeyHash;
@@ -31,7 +32,7 @@ pub struct DecodedCommand {
     pub args: Args,
     /// Its length in the input.
     pub length: usize,
-    /// The hash of its key, if it is a plain GET.
+    /// The hash of its first argument as a key of database 0, if it is a read.
     pub hash: Option<KeyHash>,
 }
 
@@ -52,7 +53,7 @@ impl Lookahead {
     }
 
     /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys of
-    /// plain GETs.
+    /// reads. Those of writes are prefetched when their entries are applied.
     #[inline]
     pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next < self.end {
@@ -68,9 +69,7 @@ impl Lookahead {
             let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
             // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
-            let args = next.args.of(rest);
-            let is_get = args.len() == 2 && args.get(0).eq_ignore_ascii_case(b"GET");
-            next.hash = is_get.then(|| store.announce(0, args.get(1)));
+            next.hash = likely_read_key(next.args.of(rest)).map(|key| store.announce(0, key));
             next.length = consumed;
             offset += consumed;
             self.end += 1;
