@@ -21,6 +21,11 @@ const SYNCS: u32 = 3;
 /// No polling after a larger group: its writes amortize the wake-ups.
 const GROUP_BYTES_MAX: u64 = 32 << 10;
 
+/// Polling raises throughput only if the writers wait for each reply and then write again. A streak
+/// of this many groups in close succession shows that, and rarely occurs under a light load.
+const STREAK_MIN: u8 = 12;
+const STREAK_MAX: u8 = 64;
+
 /// Returns the longest polling window, from `--busy-poll-us`. The default is 0 on a single core,
 /// which is never idle during a hand-off.
 pub fn window_max(setting_us: Option<u64>) -> Duration {
@@ -28,10 +33,36 @@ pub fn window_max(setting_us: Option<u64>) -> Duration {
     Duration::from_micros(setting_us.unwrap_or_else(|| if has_cores() { DEFAULT_US } else { 0 }))
 }
 
-/// Returns the polling window after a group of `group_bytes` that took `sync_time`.
-pub fn window(window_max: Duration, sync_time: Duration, group_bytes: u64) -> Duration {
-    let is_worth_it = sync_time <= window_max && group_bytes <= GROUP_BYTES_MAX;
-    if is_worth_it { window_max.min(SYNCS * sync_time) } else { Duration::ZERO }
+/// Derives the polling window from the groups that the log thread writes.
+#[derive(Debug)]
+pub struct Window {
+    max: Duration,
+    /// When the window after the last group would end.
+    end: Instant,
+    /// Rises with each group that starts within that window, and halves with any other.
+    streak: u8,
+}
+
+impl Window {
+    /// Creates the state for windows up to `max`.
+    pub fn new(max: Duration) -> Window {
+        Window { max, end: Instant::default(), streak: 0 }
+    }
+
+    /// Returns the window after a group of `group_bytes`, which took `sync_time` from `start` on.
+    pub fn after_group(
+        &mut self,
+        start: Instant,
+        sync_time: Duration,
+        group_bytes: u64,
+    ) -> Duration {
+        let is_worth_it = sync_time <= self.max && group_bytes <= GROUP_BYTES_MAX;
+        let window = if is_worth_it { self.max.min(SYNCS * sync_time) } else { Duration::ZERO };
+        self.streak =
+            if start <= self.end { STREAK_MAX.min(self.streak + 1) } else { self.streak / 2 };
+        self.end = start.after(sync_time + window);
+        if self.streak >= STREAK_MIN { window } else { Duration::ZERO }
+    }
 }
 
 /// Per-thread polling state. Backs off when polling finds no work.
@@ -112,10 +143,24 @@ mod tests {
         assert_eq!(waits(&mut BusyPoll::default(), 50, 3000), (12, 12));
     }
 
+    /// Returns the window after 100 groups, in microseconds.
+    fn window_us(max_us: u32, sync_us: u32, gap_us: u32, group_bytes: u64) -> u128 {
+        let mut window = Window::new(max_us * US);
+        let starts =
+            (1..=100).map(|number| Instant::default().after(number * (sync_us + gap_us) * US));
+        let last = starts
+            .fold(None, |_, start| Some(window.after_group(start, sync_us * US, group_bytes)));
+        last.unwrap().as_micros()
+    }
+
     #[test]
     fn only_small_groups_on_a_quick_disk_have_a_window() {
-        let window_us = |max, sync, bytes| window(max * US, sync * US, bytes).as_micros();
-        assert_eq!([30, 200, 501].map(|sync| window_us(500, sync, 4096)), [90, 500, 0]);
-        assert_eq!([window_us(500, 30, 1 << 20), window_us(0, 30, 4096)], [0, 0]);
+        assert_eq!([30, 200, 501].map(|sync| window_us(500, sync, 50, 4096)), [90, 500, 0]);
+        assert_eq!([window_us(500, 30, 50, 1 << 20), window_us(0, 30, 50, 4096)], [0, 0]);
+    }
+
+    #[test]
+    fn a_light_load_has_no_window() {
+        assert_eq!([400, 800].map(|gap| window_us(500, 200, gap, 4096)), [500, 0]);
     }
 }

@@ -13,7 +13,8 @@ use mio::Waker;
 
 use super::times::SyncTimes;
 use crate::config::Fsync;
-use crate::server::busy_poll::{self, BusyPoll};
+use crate::server::busy_poll::{BusyPoll, Window};
+use crate::server::clock;
 use crate::storage::{Group, GroupWriter, LogStatus};
 use crate::wal::{WalError, Writer};
 
@@ -22,7 +23,7 @@ use crate::wal::{WalError, Writer};
 pub struct SyncTiming {
     /// The time to write and sync it.
     pub sync_time: Duration,
-    /// How long threads [busy-poll](busy_poll) after it.
+    /// How long threads [busy-poll](crate::server::busy_poll) after it.
     pub window: Duration,
 }
 
@@ -73,7 +74,7 @@ pub struct LogThread {
 
 impl LogThread {
     /// Starts the thread. `waker` interrupts the reactor's poll when the log's status changes.
-    /// `window_max` limits the [polling window](Tempo::window).
+    /// `window_max` limits the [polling window](SyncTiming::window).
     ///
     /// # Errors
     /// The thread cannot be started.
@@ -93,7 +94,7 @@ impl LogThread {
             waker,
             told: None,
             times: Arc::clone(&times),
-            window_max,
+            window: Window::new(window_max),
             busy_poll: BusyPoll::default(),
         };
         let run = move || log_loop.run();
@@ -181,7 +182,7 @@ struct LogLoop {
     waker: Arc<Waker>,
     told: Option<LogStatus>,
     times: Arc<SyncTimes>,
-    window_max: Duration,
+    window: Window,
     busy_poll: BusyPoll,
 }
 
@@ -236,11 +237,11 @@ impl LogLoop {
 
     /// Writes and syncs the staged records, and notifies the reactor.
     fn write(&mut self) -> Result<SyncTiming, WalError> {
-        let bytes_before = self.log.status().appended_bytes;
+        let (start, bytes_before) = (clock::monotonic(), self.log.status().appended_bytes);
         let ((), sync_time) = self.measure(|log| log.write().and_then(|()| log.sync()))?;
         let bytes = self.log.status().appended_bytes - bytes_before;
         let timing =
-            SyncTiming { sync_time, window: busy_poll::window(self.window_max, sync_time, bytes) };
+            SyncTiming { sync_time, window: self.window.after_group(start, sync_time, bytes) };
         self.shared.lock().timing = timing;
         self.publish_status();
         Ok(timing)
