@@ -267,6 +267,7 @@ impl Reactor {
         self.clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&self.group.node));
         self.clients.notify_observers(now, &mut self.group.node);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);
+        self.group.defragmenter.check(now.monotonic, &mut self.group.node);
         if !self.group.out.replies.is_empty() || self.clients.has_unflushed() {
             self.deliver_replies();
         }
@@ -403,7 +404,9 @@ impl Reactor {
         let node = &mut self.group.node;
         let (waiting, applied_before) = (node.writers().waiting, node.applied());
         let began = (waiting > 0).then(clock::monotonic);
-        let is_full = |node: &Node| node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full();
+        let is_full = |node: &Node| {
+            node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full() || node.is_throttled()
+        };
         let was_full = self.clients.has_backlog() && is_full(node);
         node.decide();
         while self.group.run_commands(|group| group.node.poll(&mut group.out)) {

@@ -30,6 +30,7 @@ use crate::raft::log::Log;
 use crate::raft::membership::Membership;
 use crate::raft::quorum::majority;
 use crate::raft::recorder::EventRecorder;
+use crate::raft::throttle::Throttle;
 use crate::raft::versions::Versions;
 use crate::recovery::Recovery;
 use crate::state::State;
@@ -89,6 +90,7 @@ pub struct Node {
     pub(super) outbox: Outbox,
     /// The guaranteed free capacity of the log.
     pub(super) capacity: LogCapacity,
+    pub(super) throttle: Throttle,
     pub(super) hashes: StateHashes,
     pub(super) expiry: Expiry,
     pub(super) evictor: Evictor,
@@ -138,6 +140,7 @@ impl Node {
             outbox: Outbox::default(),
             capacity: LogCapacity::new(log_capacity_bytes),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
+            throttle: Throttle::default(),
             expiry: Expiry::default(),
             evictor: Evictor::default(),
             compactor: Compactor::default(),
@@ -221,6 +224,11 @@ impl Node {
         }
     }
 
+    /// Starts to move the items closer together in memory, in the following ticks.
+    pub fn defragment(&mut self) {
+        self.state.store.start_defragmentation();
+    }
+
     // Output
 
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
@@ -242,6 +250,7 @@ impl Node {
         self.answer_other_writes(out);
         self.answer_forwards(out);
         self.leave_as_nonvoter();
+        self.update_throttle();
         self.submit_forwarded();
         if self.raft.is_leader() {
             self.begin_round();
@@ -289,6 +298,7 @@ impl Node {
     pub(super) fn keep_record(&mut self, (lsn, record): (Lsn, Record)) {
         if let Record::Batch(batch) = &record {
             self.capacity.use_up(batch.bytes().len());
+            self.throttle.note_written(batch.bytes().len());
         }
         self.outbox.push_record(lsn, record);
     }
@@ -318,7 +328,8 @@ impl Node {
         match &self.leading {
             Some(leading) => {
                 let upkeep = self.expiry_deadline().min(self.compaction_deadline());
-                requests.min(leading.deadline(self.is_alone())).min(upkeep)
+                let timers = leading.deadline(self.is_alone()).min(self.throttle.deadline());
+                requests.min(timers).min(upkeep)
             }
             None => {
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();

@@ -36,6 +36,9 @@ impl Node {
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
     pub fn write_capacity_bytes(&self) -> usize {
+        if self.is_throttled() {
+            return 0;
+        }
         let (staged, uncommitted) = (self.log.staged_bytes(), self.log.uncommitted_bytes());
         let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
         let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
@@ -104,7 +107,7 @@ impl Node {
         command: &Command<'_>,
         may_wait: bool,
     ) -> Result<Option<LogIndex>, Refusal> {
-        if self.is_transferring() || self.is_backlogged() {
+        if self.is_transferring() || self.is_backlogged() || self.is_throttled() {
             return Ok(None);
         }
         // Seal before checking the capacity: each record needs its own header and padding.

@@ -5,7 +5,7 @@
 //! - `election`: campaigning, voting and stepping down, with the `election_timer`; `transfer`:
 //!   leadership transfer.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
-//!   follower's side.
+//!   follower's side; `throttle`: slowing writers down for a lagging voter.
 //! - `receive`: message dispatch; `install`: sending and installing snapshots.
 //! - `membership`: the current member list; `member_changes`: membership changes.
 //! - `versions`: the cluster versions that members support; `clock`: log time.
@@ -34,6 +34,7 @@ pub mod quorum;
 mod receive;
 pub(crate) mod recorder;
 pub mod terms;
+pub(crate) mod throttle;
 mod transfer;
 pub(crate) mod versions;
 

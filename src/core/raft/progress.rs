@@ -85,6 +85,10 @@ pub struct Progress {
     pub round: u64,
     /// When its last message of this term arrived.
     pub last_contact: Option<Instant>,
+    /// When it last acknowledged new entries or a part of a snapshot.
+    pub acked_at: Option<Instant>,
+    /// The bytes that it has acknowledged in the [throttle](super::throttle)'s current cycle.
+    pub acked_bytes: u64,
     /// Its connection broke and has not been re-established.
     pub is_disconnected: bool,
     /// The commit index in the last Append sent to it.
@@ -115,6 +119,8 @@ impl Progress {
             durable: LogIndex(0),
             round: 0,
             last_contact: None,
+            acked_at: None,
+            acked_bytes: 0,
             is_disconnected: false,
             sent_commit: LogIndex(0),
             next,
@@ -256,6 +262,10 @@ impl Progress {
         if offset != sending.acked {
             (self.moved_at, self.backoff) = (now, 1);
         }
+        if offset > sending.acked {
+            self.acked_at = Some(now);
+            self.acked_bytes += offset - sending.acked;
+        }
         sending.acked = offset;
         sending.sent = sending.sent.max(offset);
     }
@@ -289,6 +299,8 @@ impl Progress {
         }
         while let Some((_, bytes)) = self.in_flight.pop_front_if(|sent| sent.0 <= self.durable) {
             self.in_flight_bytes -= bytes;
+            self.acked_at = Some(now);
+            self.acked_bytes += bytes as u64;
         }
     }
 

@@ -2,6 +2,7 @@
 //! snapshots.
 
 mod archive;
+mod defragmenter;
 mod isolation;
 mod log_writer;
 mod removal;
@@ -36,6 +37,7 @@ use crate::storage::{LogTail, SnapshotCounts, SnapshotsConfig};
 use crate::wal::Writer;
 
 use archive::ArchiveDriver;
+use defragmenter::Defragmenter;
 use isolation::Isolation;
 use log_writer::LogWriter;
 use removal::Removal;
@@ -84,6 +86,8 @@ pub struct RaftGroup {
     pub removal: Removal,
     /// Tracks how long this node has been without a leader.
     pub isolation: Isolation,
+    /// Decides when to defragment the store.
+    pub defragmenter: Defragmenter,
     context: GroupContext,
     /// The buffer in which replies are built.
     scratch: Vec<u8>,
@@ -123,6 +127,7 @@ impl RaftGroup {
             archive,
             removal: Removal::default(),
             isolation: Isolation::default(),
+            defragmenter: Defragmenter::new(),
             context,
             scratch: Vec::new(),
         })
@@ -157,6 +162,7 @@ impl RaftGroup {
             .min(self.archive.as_ref().map_or(Instant::NEVER, ArchiveDriver::deadline))
             .min(self.peers.as_ref().map_or(Instant::NEVER, Peers::deadline))
             .min(self.removal.deadline())
+            .min(self.defragmenter.deadline())
     }
 
     /// Returns the snapshot and log statistics.

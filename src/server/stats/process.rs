@@ -33,8 +33,8 @@ pub fn descriptors() -> (u64, u64) {
     (open as u64, getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
 }
 
-/// See proc_pid_statm(5).
-fn resident_bytes() -> Option<u64> {
+/// Returns the resident set size; see proc_pid_statm(5).
+pub fn resident_bytes() -> Option<u64> {
     let statm = std::fs::read_to_string("/proc/self/statm").ok()?;
     let pages: u64 = statm.split(' ').nth(1)?.parse().ok()?;
     Some(pages * rustix::param::page_size() as u64)

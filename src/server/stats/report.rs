@@ -55,6 +55,8 @@ pub struct Report {
     pub connections_max: u64,
     /// How often a connection was paused by a rate limit.
     pub slowed_total: u64,
+    /// How long writes have waited for lagging voters.
+    pub throttled_time: Duration,
     /// The numbers of the etcd port, if the node has one.
     pub etcd: Option<EtcdReport>,
     /// The archive's status; `None` without `--archive-dir`.
@@ -127,6 +129,7 @@ impl Report {
             watches: turn.pubsub.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
+            throttled_time: turn.node.throttled_time(),
             etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
             archive: turn.group.archive,
         })

@@ -10,6 +10,9 @@ use super::{SHARDS, Store};
 /// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
 
+/// A larger value fills several pages, and so does not keep much free memory resident.
+const DEFRAGMENTED_BYTES_MAX: usize = 8 << 10;
+
 impl Store {
     /// Whether [`do_maintenance`](Store::do_maintenance) would find anything to do.
     #[inline]
@@ -20,13 +23,14 @@ impl Store {
 
     #[inline]
     fn table_needs_maintenance(&self) -> bool {
-        let moves = self.former.is_some() || self.sweeping.is_some();
+        let moves =
+            self.former.is_some() || self.sweeping.is_some() || self.defragmenting.is_some();
         (moves && self.walk.is_none()) || self.orders.needs_maintenance()
     }
 
     /// Does a bounded amount of maintenance. It frees removed collections, and then works on the
     /// table in order of priority: rehashing under the current secret,
-    /// building ordered indexes, and sweeping flushed items. No item is moved or swept
+    /// building ordered indexes, sweeping flushed items, and defragmenting. No item is moved or swept
     /// during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_maintenance(&mut self) {
         self.discarded.free_slice();
@@ -42,8 +46,32 @@ impl Store {
                 items += 1 + self.shards[shard].len();
                 self.sweep(shard);
                 self.sweeping = Some(shard + 1).filter(|next| *next < SHARDS);
+            } else if let Some(shard) = self.defragmenting {
+                items += 1 + self.defragment(shard);
+                self.defragmenting = Some(shard + 1).filter(|next| *next < SHARDS);
             }
         }
+    }
+
+    /// Starts a pass that copies each small item to a new allocation. The allocator fills one page
+    /// after another with the copies, so pages that held only a few items become free.
+    pub fn start_defragmentation(&mut self) {
+        self.defragmenting.get_or_insert(0);
+    }
+
+    /// Copies the small items of a shard. Returns the work done, in items of typical size.
+    fn defragment(&mut self, shard: usize) -> usize {
+        let mut work = self.shards[shard].len();
+        self.shards[shard].iter().for_each(Item::prefetch);
+        for item in self.shards[shard].iter_mut() {
+            if item.value().len() <= DEFRAGMENTED_BYTES_MAX {
+                work += item.value().len() / 256;
+                self.item_bytes -= item.bytes();
+                *item = item.with_fields(item.version(), &item.fields());
+                self.item_bytes += item.bytes();
+            }
+        }
+        work
     }
 
     fn sweep(&mut self, shard: usize) {

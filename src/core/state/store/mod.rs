@@ -105,6 +105,8 @@ pub struct Store {
     table_bytes: usize,
     /// The next shard to sweep for flushed items, while any may remain.
     sweeping: Option<usize>,
+    /// The next shard to defragment.
+    defragmenting: Option<usize>,
     /// The snapshot walk in progress, if any.
     walk: Option<Walk>,
     /// The secret to switch to once the walk ends.
@@ -143,6 +145,7 @@ impl Store {
             item_bytes: 0,
             table_bytes: 0,
             sweeping: None,
+            defragmenting: None,
             walk: None,
             next_secret: None,
             has_lapsed: false,

@@ -105,6 +105,10 @@ impl Shard {
         self.groups.iter().flat_map(|group| group.items.iter().flatten())
     }
 
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Item> {
+        self.groups.iter_mut().flat_map(|group| group.items.iter_mut().flatten())
+    }
+
     pub(super) fn into_items(self) -> impl Iterator<Item = Item> {
         self.groups.into_iter().flat_map(|group| group.items.into_iter().flatten())
     }

@@ -210,7 +210,7 @@ fn replicas<'a>(
     members.filter_map(|member| Some((member.id, member.copy?)))
 }
 
-const REQUESTS: [Metric; 15] = [
+const REQUESTS: [Metric; 16] = [
     counter("kvorum_requests_total", "Client requests received.", |source, out| {
         source.report().for_each(|report| out.one(report.stats.commands_total));
     }),
@@ -268,6 +268,13 @@ const REQUESTS: [Metric; 15] = [
         "Times that a connection was paused for 10 ms, because its address or user exceeded a \
          rate limit.",
         |source, out| source.report().for_each(|report| out.one(report.slowed_total)),
+    ),
+    counter(
+        "kvorum_writes_throttled_seconds_total",
+        "Time for which this node, as the leader, delayed writes so that a voter could catch up.",
+        |source, out| {
+            source.report().for_each(|report| out.one(report.throttled_time.as_secs_f64()));
+        },
     ),
     gauge("kvorum_watches", "Active key watches.", |source, out| {
         source.report().for_each(|report| out.one(report.watches));
