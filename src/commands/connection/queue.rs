@@ -3,6 +3,7 @@
 use std::borrow::Cow;
 use std::collections::VecDeque;
 
+use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
 use kvorum_protocol::resp::Arguments;
@@ -172,6 +173,11 @@ impl Queue {
             || transaction.bytes() + commands.local_bytes + bytes > limits.request_bytes_max()
         {
             return Err(CommandError::TransactionTooLarge);
+        }
+        if bytes > limits.key_bytes_max.min(limits.value_bytes_max) {
+            let mut call = Vec::new();
+            Call::encode(commands.database, args.from(0), &mut call);
+            check_call(Call::trusted(&call), limits).map_err(CommandError::OverLimit)?;
         }
         commands.database = selected.unwrap_or(commands.database);
         if let Some(state) = state {

@@ -64,3 +64,20 @@ fn they_run_at_the_node_of_the_client_unless_the_transaction_is_refused() {
     let replies = pipeline(client, "MULTI, SET k v, CLIENT SETNAME a, EXEC, CLIENT GETNAME");
     assert!(replies[3].starts_with('-') && replies[4] == "$-1 ", "{replies:?}");
 }
+
+#[test]
+fn queued_commands_obey_the_limits_on_keys_and_values() {
+    let server = Server::start(&["--key-bytes-max", "4", "--value-bytes-max", "8"]);
+    let mut resp = Resp::connect(server.address());
+    for [key, value] in [["key", "ninebytes"], ["five!", "value"]] {
+        let replies = [&["MULTI"][..], &["SET", key, value], &["EXEC"], &["DBSIZE"]].map(|words| {
+            resp.send(words);
+            resp.next()
+        });
+        assert!(
+            replies[1].starts_with("-ERR ") && replies[2].starts_with("-EXECABORT "),
+            "{replies:?}"
+        );
+        assert_eq!(replies[3], ":0 ");
+    }
+}
