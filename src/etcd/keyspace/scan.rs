@@ -86,8 +86,13 @@ impl Scan {
     ) -> Result<RangeResponse, Error> {
         let mut scan = Scan::with_budget(view, request.clone(), *budget)?;
         if scan.revision < view.revision() {
-            // Counting a past revision may have visited every key.
-            scan.budget.spend(scan.summary.count.try_into().unwrap_or(usize::MAX), 0)?;
+            // Reading a past revision may visit every key with a history. Revision -1 skips none,
+            // so the charge does not depend on the shape of the tree.
+            let range = KeyRange::new(&request.key, &request.range_end);
+            let flow = view.keyspace.index.visit(range, -1, false, &mut |_, _| {
+                scan.budget.spend(1, 0).map_or_else(ControlFlow::Break, ControlFlow::Continue)
+            });
+            flow.break_value().map_or(Ok(()), Err)?;
         }
         let response = scan.finish(view)?;
         *budget = scan.budget;
@@ -181,7 +186,8 @@ impl Scan {
             SortTarget::Mod => (change.id.revision, &[][..]),
             SortTarget::Value => (0, change.value),
         };
-        self.budget.spend(0, size_of::<Rank>() + bytes.len())?;
+        // The bytes are refunded, so the work of copying them counts as keys.
+        self.budget.spend(bytes.len() / 256, size_of::<Rank>() + bytes.len())?;
         slice.bytes += bytes.len();
         // Ties are in key order in both directions.
         let tie = if self.is_descending() { usize::MAX - self.matches } else { self.matches };
