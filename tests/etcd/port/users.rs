@@ -43,7 +43,11 @@ fn only_etcd_rules_grant_the_keyspace() {
     assert_eq!(code(txn([Operation::Txn(txn([Operation::Put(put("b", ""))]))]).try_send(&app)), 7);
     assert_eq!(code(CompactionRequest { revision: 2, physical: false }.try_send(&app)), 7);
     let lease = LeaseGrantRequest { ttl: 600, id: 0 }.send(&app).id;
+    let leased = PutRequest { lease, ..put("a/2", "") };
+    leased.clone().send(&app);
     PutRequest { lease, ..put("b", "") }.send(&node.client());
+    assert_eq!(code(txn([Operation::Put(leased.clone())]).try_send(&app)), 7);
+    assert_eq!(code(leased.try_send(&app)), 7);
     assert_eq!(code(LeaseRevokeRequest { id: lease }.try_send(&app)), 7);
     assert_eq!(code(LeaseTimeToLiveRequest { id: lease, keys: true }.try_send(&app)), 7);
     node.redis("GET marker");

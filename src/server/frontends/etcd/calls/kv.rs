@@ -1,5 +1,7 @@
 //! The writes and the transactions of the KV service.
 
+use std::collections::BTreeSet;
+
 use kvorum_commands::acl::EtcdUse::{Read, Write as Change};
 use kvorum_etcd::Write;
 use kvorum_etcd::messages::{
@@ -7,6 +9,7 @@ use kvorum_etcd::messages::{
     ImportResponse, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
+use super::lease::denied_key;
 use crate::server::auth::EtcdNeed;
 use crate::server::frontends::etcd::status::Status;
 use crate::server::frontends::etcd::task::{Advanced, Context, task, view, write_and_respond};
@@ -30,11 +33,46 @@ fn add_txn<'a>(txn: &'a TxnRequest, needs: &mut Vec<EtcdNeed<'a>>) {
     }
 }
 
+/// Adds the leases to which either branch attaches keys.
+fn add_leases(txn: &TxnRequest, leases: &mut BTreeSet<i64>) {
+    for operation in txn.success.iter().chain(&txn.failure).flat_map(|it| &it.request) {
+        match operation {
+            Operation::Put(it) if it.lease != 0 => _ = leases.insert(it.lease),
+            Operation::Txn(nested) => add_leases(nested, leases),
+            _ => {}
+        }
+    }
+}
+
+/// Starts `write` if the caller may change all keys of `leases`. A key of another user would keep
+/// the owner of a lease from revoking it.
+fn write_with_leases(
+    context: &mut Context<'_, '_>,
+    leases: BTreeSet<i64>,
+    write: impl FnOnce() -> Advanced + 'static,
+) -> Advanced {
+    if leases.is_empty() || context.caller.access()?.permits_etcd(EtcdNeed::All(Change)) {
+        return write();
+    }
+    let mut write = Some(write);
+    context.after_barrier(task(move |context| {
+        for lease in &leases {
+            if let Some(key) = denied_key(context, *lease, Change)? {
+                context.authorize(&[EtcdNeed::Range(Change, &key, &[])])?;
+            }
+        }
+        write.take().expect("the task runs once")()
+    }))
+}
+
 pub fn put(context: &mut Context<'_, '_>, request: PutRequest) -> Advanced {
     let mut needs = Vec::new();
     add_write(&request.key, &[], request.prev_kv, &mut needs);
     context.authorize(&needs)?;
-    write_and_respond::<PutResponse>(Write::Put(request))
+    let leases = BTreeSet::from_iter((request.lease != 0).then_some(request.lease));
+    write_with_leases(context, leases, move || {
+        write_and_respond::<PutResponse>(Write::Put(request))
+    })
 }
 
 pub fn delete_range(context: &mut Context<'_, '_>, request: DeleteRangeRequest) -> Advanced {
@@ -49,7 +87,10 @@ pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
     add_txn(&request, &mut needs);
     context.authorize(&needs)?;
     if !request.is_read_only() {
-        return write_and_respond::<TxnResponse>(Write::Txn(request));
+        let mut leases = BTreeSet::new();
+        add_leases(&request, &mut leases);
+        let write = move || write_and_respond::<TxnResponse>(Write::Txn(request));
+        return write_with_leases(context, leases, write);
     }
     let is_serializable = request.is_serializable();
     let read = task(move |context| context.respond(view(context.turn).txn(&request)?));

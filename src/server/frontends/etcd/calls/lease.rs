@@ -36,7 +36,7 @@ pub fn revoke(context: &mut Context<'_, '_>, request: LeaseRevokeRequest) -> Adv
 }
 
 /// Returns a key of a lease that the caller may not use.
-fn denied_key(
+pub(super) fn denied_key(
     context: &Context<'_, '_>,
     lease: i64,
     usage: EtcdUse,
