@@ -30,7 +30,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 pub(in crate::cli) struct RedisFlags {
     /// After the copy, apply the source's writes until SIGINT or SIGTERM
     ///
-    /// Needs an empty target or --replace. The same command resumes an interrupted import.
+    /// Needs an empty target or --replace. Without --replace, it resumes an interrupted import.
     #[arg(long, requires = "from", conflicts_with = "file")]
     pub(super) follow: bool,
     /// Copy with SCAN and DUMP instead of PSYNC; the copy is not a point-in-time snapshot
@@ -69,6 +69,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         replaces: flags.replace,
         scans: flags.redis.scan,
         skips_unsupported: flags.skip_unsupported,
+        ignores_memory_max: flags.ignore_memory_max,
         spool_bytes_max: flags.redis.spool_max,
     };
     let notify = |line: &str| warn(line);
@@ -165,14 +166,15 @@ fn stopped(status: &Status) -> Result<(), Error> {
         _ => Err("before kvorum had all writes of the source"),
     };
     if let Err(when) = state {
-        let reason =
-            format!("stopped {when}; run the same command within {minutes} minutes to resume");
+        let reason = format!(
+            "stopped {when}; to resume, run it again without --replace within {minutes} minutes"
+        );
         return Err(Error::Migration(reason.into()));
     }
     writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
     warn(format_args!(
-        "after the switch, run kvorum import --finish; to resume instead, run the same command \
-         within {minutes} minutes"
+        "after the switch, run kvorum import --finish; to resume instead, run it again without \
+         --replace within {minutes} minutes"
     ));
     Ok(())
 }

@@ -286,6 +286,9 @@ impl User {
         args: Arguments<'_>,
         cluster_version: u16,
     ) -> Result<(), Denial> {
+        if cluster_version >= ETCD && needs_administration(row, args) {
+            self.permits_administration()?;
+        }
         // Report the denial of the selector that got furthest.
         let mut furthest = (Reason::Command, 0, row.name.as_bytes());
         for selector in std::iter::once(&self.root).chain(&self.others) {
@@ -319,6 +322,17 @@ fn is_hash(word: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"$+/=,.-".contains(&byte);
     is_sha256
         || word.starts_with(ARGON2) && word.len() <= HASH_BYTES_MAX && word.bytes().all(is_plain)
+}
+
+/// Whether a command affects other users although it names no key: an import can delete all keys,
+/// and a member's token key can sign an etcd token for any user.
+#[inline]
+fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
+    match row.name {
+        "import|advance" | "import|end" | "import|flushslots" => true,
+        "config|record" => args.len() > 2 && args.get(2).starts_with(b"token-key:"),
+        _ => false,
+    }
 }
 
 #[cfg(test)]

@@ -145,7 +145,7 @@ impl Node {
         let request = Request::Write(entry.command);
         let connection = self.sender_of(entry.index, role);
         let is_slow = self.applying.slow_from.is_some_and(|threshold| took >= threshold);
-        // SLOWLOG needs no permission for the etcd keyspace, so it must not show its keys or values.
+        // SLOWLOG needs no permission for the etcd keyspace, so it must not show its data.
         let is_slow = is_slow && !matches!(entry.command.op, Op::Call(call) if call.is_etcd());
         let slow = connection.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
         TimedWrite { command: command_of(&request), took, connection, slow }

@@ -46,6 +46,14 @@ impl State {
 }
 
 impl KeyspaceWriter<'_> {
+    /// Removes the recorded positions when a client other than an import replaces a database. An
+    /// import that resumed from them would leave the keys before them missing.
+    pub(super) fn invalidate_imports(&mut self) {
+        if self.store.suspended_at().is_none() && is_holding(self.store, self.store.time()) {
+            self.store.remove(SETTINGS, IMPORT_RECORD);
+        }
+    }
+
     /// Keeps a copy of a hash whose expired fields are about to be removed, unless there is one.
     pub(super) fn hold_hash(&mut self, db_index: u8, key: &[u8]) {
         if !is_holding(self.store, self.store.time()) {

@@ -11,7 +11,7 @@ use kvorum_commands::keyspace::{
     Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseDirectory, LeaseOwner, Leases,
     Library, Script, Value,
 };
-use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
@@ -288,7 +288,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// Records an event for the database that is currently mapped to a store index.
     pub(super) fn note_at(&mut self, db_index: u8, what: What<'_>) {
         let is_held_hash = matches!(what, What::Expired(key) | What::Evicted(key)
-            if key.ends_with(HELD_HASH_SUFFIX));
+            if self.metadata.version >= ETCD && key.ends_with(HELD_HASH_SUFFIX));
         if !is_held_hash && let Some(database) = self.metadata.database_at(db_index) {
             self.note(database, what);
         }
@@ -516,6 +516,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn flush(&mut self, database: u8) {
+        self.invalidate_imports();
         let db_index = self.metadata.db_index(database);
         self.store.flush(self.version, db_index, self.has_written);
         self.note(database, What::Replaced);
@@ -526,6 +527,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn swap(&mut self, one: u8, other: u8) {
+        self.invalidate_imports();
         self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
         self.note(one, What::Replaced);

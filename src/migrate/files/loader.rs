@@ -83,6 +83,7 @@ impl<'t> Loader<'t> {
         (self.state, self.commands) = (State::Aof(name), self.target.batch());
         if self.options.replaces {
             self.command(0, 0, &[b"FLUSHALL"])?;
+            self.command(0, 0, &[b"FUNCTION", b"FLUSH"])?;
         }
         self.flush()
     }

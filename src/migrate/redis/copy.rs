@@ -26,7 +26,7 @@ pub fn copy(
     notify: Notify<'_>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<u64, Error> {
-    let topology = survey(source, client, notify)?;
+    let topology = survey(source, client, options)?;
     let (mut target, mut keys, mut has_scanned) = (Target::connect(client)?, 0, false);
     let mut copied = || {
         keys += 1;
@@ -75,12 +75,12 @@ pub fn copy(
     Ok(keys)
 }
 
-/// Returns the shards of the source. Checks that it is not the target, and warns if its data may
-/// not fit there.
+/// Returns the shards of the source. Checks that it is not the target, and that its data fits
+/// there.
 pub(super) fn survey(
     source: &Endpoint,
     client: &Client,
-    notify: Notify<'_>,
+    options: Options,
 ) -> Result<Topology, Error> {
     let (mut nodes, mut needed) = (Nodes::connect(source)?, 0_u64);
     let members = client.members().map(|line| line.to_string()).unwrap_or_default();
@@ -95,11 +95,12 @@ pub(super) fn survey(
         needed = needed.saturating_add(used.unwrap_or(0));
     }
     let max = Capacity::of(client)?.memory.and_then(|memory| memory.max);
-    if let Some(max) = max.filter(|max| *max < needed) {
+    if let Some(max) = max.filter(|max| *max < needed && !options.ignores_memory_max) {
         let (needed, max) = (Bytes(needed), Bytes(max));
-        notify(&format!(
-            "the source's data takes {needed}, and may not fit in --memory-max of {max}"
-        ));
+        return Err(Error::fatal(format!(
+            "the source's data takes {needed}, which may not fit in --memory-max of {max}; nothing \
+             was changed; raise the limit, or pass --ignore-memory-max"
+        )));
     }
     Ok(nodes.topology)
 }

@@ -34,6 +34,8 @@ pub struct Options {
     pub scans: bool,
     /// Reports and skips the keys that kvorum cannot store, instead of failing.
     pub skips_unsupported: bool,
+    /// Imports although the target may run out of memory or evict keys.
+    pub ignores_memory_max: bool,
     /// The size limit of each shard's temporary file in [`follow`].
     pub spool_bytes_max: u64,
 }

@@ -114,6 +114,20 @@ fn a_target_with_data_needs_replace_and_a_finished_import_does_not_resume() {
 }
 
 #[test]
+fn replace_starts_a_new_copy_and_a_target_that_evicts_is_refused() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    source.run("SET theirs 1");
+    for _ in 0..2 {
+        run(server.address(), "SET own 1");
+        let mut importer = Importer::start(server.address(), &format!("{} --replace", source.url));
+        importer.wait_for("safe to switch");
+        assert_equal(server.address(), &source);
+    }
+    let cache = Server::start(&["--memory-max", "1gb", "--evict", "lru"]);
+    cli(cache.address(), &format!("import --follow --from {}", source.url)).expect(1, "evicts");
+}
+
+#[test]
 fn of_two_importers_one_stops_and_nothing_is_applied_twice() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     let mut first = Importer::start(server.address(), &source.url);

@@ -24,7 +24,7 @@ fn a_transaction_applies_only_at_its_position_and_ends_at_its_first_failure() {
     assert_eq!(advance(&server, ("", "1"), "FLUSHALL; INCR counter"), "*3 $-1 $-1 $-1");
     assert!(advance(&server, ("", "1"), "INCR counter").starts_with("*2 -IMPORTCONFLICT"));
     assert_eq!(run(server.address(), "GET counter"), "$1 1");
-    assert_eq!(run(server.address(), "FLUSHALL; IMPORT POSITIONS"), "*2 $4 test $1 1");
+    assert_eq!(run(server.address(), "IMPORT POSITIONS"), "*2 $4 test $1 1");
 
     let replies = advance(&server, ("1", "2"), "SET a x; INCR a; SET b x");
     assert_eq!(replies, "*4 $-1 $-1 -ERR value is not an integer or out of range $-1");
@@ -37,6 +37,25 @@ fn a_transaction_applies_only_at_its_position_and_ends_at_its_first_failure() {
             call(&mut connection, &format!("IMPORT {invalid}")).starts_with("-ERR"),
             "{invalid}"
         );
+    }
+}
+
+#[test]
+fn a_client_that_replaces_a_database_removes_the_positions() {
+    let server = Server::start(&[]);
+    for command in ["FLUSHALL", "FLUSHDB", "SWAPDB 0 1"] {
+        assert_eq!(advance(&server, ("", "1"), "SET a 1"), "*2 $-1 $-1");
+        assert_eq!(run(server.address(), &format!("{command}; IMPORT POSITIONS")), "*0");
+    }
+}
+
+#[test]
+fn imports_and_token_keys_need_an_administrator() {
+    let server = Server::start(&[]);
+    run(server.address(), "ACL SETUSER app on >secret ~app:* +@write +config");
+    for command in ["IMPORT FLUSHSLOTS 0 16383", "IMPORT END", "CONFIG RECORD token-key:9 k"] {
+        let reply = run(server.address(), &format!("AUTH app secret; {command}"));
+        assert!(reply.starts_with("-NOPERM"), "{command}: {reply}");
     }
 }
 

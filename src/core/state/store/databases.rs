@@ -2,6 +2,7 @@
 
 use kvorum_collections::Summary;
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::LEASES;
 
 use super::item::Item;
 use super::{Shard, Store};
@@ -116,8 +117,8 @@ impl Store {
     #[must_use]
     pub fn count(&self, database: u8) -> (usize, usize) {
         let (keys, deadlines) = self.count_with_expired(database);
-        if deadlines == 0 {
-            return (keys, 0);
+        if deadlines == 0 || database == LEASES {
+            return (keys, deadlines);
         }
         // Few keys are expired at any time, unless an import holds them.
         let due = self.due_items(self.time).filter(|item| item.database() == database).count();

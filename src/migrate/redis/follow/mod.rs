@@ -84,8 +84,11 @@ pub fn follow(
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Status),
 ) -> Result<Outcome, Error> {
-    let mut topology = survey(source, client, notify)?;
-    check_target(client, notify)?;
+    let mut topology = survey(source, client, options)?;
+    check_target(client, options)?;
+    if options.replaces {
+        finish(client)?;
+    }
     loop {
         let (may_replace, halt) =
             (may_replace(source, client, &topology, options)?, Arc::default());
@@ -109,8 +112,8 @@ pub fn finish(client: &Client) -> Result<i64, Error> {
     Ok(removed.as_integer().unwrap_or_default())
 }
 
-/// Checks that the target accepts import transactions, and warns if it may evict keys.
-fn check_target(client: &Client, notify: Notify<'_>) -> Result<(), Error> {
+/// Checks that the target accepts import transactions, and does not evict keys.
+fn check_target(client: &Client, options: Options) -> Result<(), Error> {
     let target = client.with(CallOptions::default());
     target.command(&ledger::advance("check", "", "")).map_err(|error| {
         Error::fatal(format!(
@@ -120,13 +123,14 @@ fn check_target(client: &Client, notify: Notify<'_>) -> Result<(), Error> {
     })?;
     let settings = target.command(&["CONFIG", "GET", "maxmemory*"]).ok();
     let setting = |name| field(settings.as_ref()?, name)?.as_bytes();
-    if setting("maxmemory").is_some_and(|limit| limit != b"0")
+    if !options.ignores_memory_max
+        && setting("maxmemory").is_some_and(|limit| limit != b"0")
         && setting("maxmemory-policy").is_some_and(|policy| policy != b"noeviction")
     {
-        notify(
+        return Err(Error::fatal(
             "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
-             a wrong value; use the policy noeviction until the switch",
-        );
+             a wrong value; run it with --evict none until the switch, or pass --ignore-memory-max",
+        ));
     }
     Ok(())
 }
