@@ -206,7 +206,9 @@ impl ClientState {
         let mut emit = Some(emit);
         let emit: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
             &mut |response, item| emit.take().expect("a request has one response")(response, item);
-        self.execute_authorized(turn, tag, request, options, emit)
+        // The hash belongs to the first argument of the original call.
+        let options = RequestOptions { hash: options.hash.filter(|_| named.is_none()), ..*options };
+        self.execute_authorized(turn, tag, request, &options, emit)
     }
 
     #[inline]
