@@ -70,7 +70,7 @@ fn root() -> &'static Path {
 fn pages() -> Vec<Page> {
     let manual = fs::read_dir(root().join("docs")).expect("the manual is there");
     let mut paths: Vec<PathBuf> = manual.map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| path.is_file());
+    paths.retain(|path| path.is_file() && path.extension() != Some("png".as_ref()));
     paths.push(root().join("README.md"));
     paths.sort_unstable();
     let read = |path: PathBuf| Page {

@@ -35,10 +35,15 @@ fn keys_leases_and_the_cluster() {
     run(&format!("lease revoke {lease}"));
     assert_eq!(run("del app/ --prefix"), "1\n");
 
-    let members = run("member list");
-    assert!(kvorum.urls().split(',').all(|url| members.contains(url)), "{members}");
+    // Each member publishes its address through the log after it has started.
+    let members = until("all addresses are published", || {
+        Some(run("member list"))
+            .filter(|list| kvorum.urls().split(',').all(|url| list.contains(url)))
+    });
     assert_eq!(members.matches(", started, ").count(), 3, "{members}");
-    assert_eq!(run("endpoint health --cluster").matches("is healthy").count(), 3);
+    until("all members are healthy", || {
+        (run("endpoint health --cluster").matches("is healthy").count() == 3).then_some(())
+    });
     until("one endpoint is the leader", || {
         let statuses: Vec<Value> = serde_json::from_str(&run("endpoint status -w json")).unwrap();
         let is_leader = |it: &&Value| it["Status"]["leader"] == it["Status"]["header"]["member_id"];
