@@ -187,8 +187,8 @@ mod tests {
 
     #[test]
     fn invalid_servers_are_rejected() {
-        let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a a/b unix://a redis://a/1 \
-                       redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
+        let invalid = "0 70000 a:99999 a:0 a:b a: a,,b 6379:6379 http://a u:p@a a/b unix://a \
+                       redis://a/1 redis://a?db=0 redis://:%zz@a redis://u:p redis://a,rediss://b";
         for list in invalid.split(' ').chain([""]) {
             assert!(servers(list, None).is_err(), "{list}");
         }

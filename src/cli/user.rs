@@ -76,9 +76,10 @@ pub(super) struct SetFlags {
     rules: Vec<OsString>,
 }
 
-/// Rejects a flag after the user name, where every argument is a rule. No rule starts with `--`.
+/// Rejects a flag after the user name, where every argument is a rule. No rule starts with `--`,
+/// and no command has a name of one letter.
 fn rule(word: OsString) -> Result<OsString, String> {
-    match word.to_str().filter(|word| word.starts_with("--")) {
+    match word.to_str().filter(|word| word.starts_with("--") || ["-u", "-p"].contains(word)) {
         Some(flag) => Err(format!("{flag}: flags must come before the user name")),
         None => Ok(word),
     }

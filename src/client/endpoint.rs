@@ -1,6 +1,6 @@
 //! The addresses at which a server accepts connections: TCP, or a Unix domain socket.
 
-use std::io;
+use std::io::{self, ErrorKind};
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs as _};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
@@ -51,7 +51,13 @@ impl Endpoint {
     pub fn connect_soon(&self) -> io::Result<TcpStream> {
         match self {
             Endpoint::Tcp(address) => without_delay(mio::net::TcpStream::connect(*address)?.into()),
-            Endpoint::Unix(path) => Ok(OwnedFd::from(mio::net::UnixStream::connect(path)?).into()),
+            Endpoint::Unix(path) => match mio::net::UnixStream::connect(path) {
+                // A server removes its socket file when it stops.
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    Err(ErrorKind::ConnectionRefused.into())
+                }
+                connected => Ok(OwnedFd::from(connected?).into()),
+            },
         }
     }
 }

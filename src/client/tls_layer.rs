@@ -134,6 +134,7 @@ mod tests {
     use kvorum_tls::{CertificateAuthority, Identity, ServerFiles, Subject, days_from_now};
 
     use super::*;
+    use crate::endpoint::Endpoint;
     use crate::socket::Socket;
     use crate::{Options, Tls};
 
@@ -169,9 +170,7 @@ mod tests {
         });
         let tls = Some(Tls { authority: Some(path("ca")), ..Tls::default() });
         let home = Home::new(&Options { tls, ..Options::default() }).unwrap();
-        let socket =
-            Socket::connect_soon(&crate::endpoint::Endpoint::Tcp(place), "localhost:1", &home)
-                .unwrap();
+        let socket = Socket::connect_soon(&Endpoint::Tcp(place), "localhost:1", &home).unwrap();
         while !socket.is_connected().unwrap() {
             thread::yield_now();
         }

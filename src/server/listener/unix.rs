@@ -21,7 +21,8 @@ pub struct UnixSocket {
 
 impl UnixSocket {
     pub fn bind(path: &Path, mode: u32) -> io::Result<UnixSocket> {
-        let address = SockAddr::unix(path)?;
+        let address = SockAddr::unix(path)
+            .map_err(|_| io::Error::other("the path has more than 107 bytes"))?;
         remove_stale(path, &address)?;
         let socket = new_socket()?;
         socket.bind(&address)?;
