@@ -182,7 +182,7 @@ const fn head(name: &[u8]) -> u64 {
 /// Returns the first slot to probe for this head, by Fibonacci hashing.
 #[inline]
 const fn slot(head: u64) -> usize {
-    (head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - SLOTS.ilog2())) as usize
+    ((head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize * SLOTS) >> 16
 }
 
 /// All commands, without their subcommands.
