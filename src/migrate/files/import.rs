@@ -210,7 +210,7 @@ impl Import<'_> {
 
     /// Returns the bytes that are free if there is a limit, and a description of both.
     fn free_memory(&self, target: &Target) -> Option<(u64, String)> {
-        let Memory { max, used } = target.capacity().memory?;
+        let Memory { max, used, .. } = target.capacity().memory?;
         let (max, used) = (max?, if self.options.replaces { 0 } else { used });
         let free = max.saturating_sub(used);
         Some((free, format!("only {} of --memory-max {} are free", Bytes(free), Bytes(max))))

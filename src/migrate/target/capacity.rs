@@ -19,6 +19,8 @@ pub struct Memory {
     pub max: Option<u64>,
     /// The amount that counts against it.
     pub used: u64,
+    /// Whether keys are evicted at the limit.
+    pub evicts: bool,
 }
 
 impl Capacity {
@@ -45,7 +47,9 @@ impl Capacity {
         let memory = info.and_then(|info| {
             let lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
             let max = number(lines.clone(), "maxmemory:").filter(|max| *max > 0);
-            Some(Memory { max, used: number(lines, "used_memory_dataset:")? })
+            let evicts =
+                max.is_some() && !lines.clone().any(|it| it == "maxmemory_policy:noeviction");
+            Some(Memory { max, evicts, used: number(lines, "used_memory_dataset:")? })
         });
         Ok(Capacity { limits, memory })
     }

@@ -53,8 +53,10 @@ fn a_client_that_replaces_a_database_removes_the_positions() {
 fn imports_and_token_keys_need_an_administrator() {
     let server = Server::start(&[]);
     run(server.address(), "ACL SETUSER app on >secret ~app:* +@write +config");
+    let mut connection = Resp::connect(server.address());
+    assert_eq!(call(&mut connection, "AUTH app secret"), "+OK");
     for command in ["IMPORT FLUSHSLOTS 0 16383", "IMPORT END", "CONFIG RECORD token-key:9 k"] {
-        let reply = run(server.address(), &format!("AUTH app secret; {command}"));
+        let reply = call(&mut connection, command);
         assert!(reply.starts_with("-NOPERM"), "{command}: {reply}");
     }
 }

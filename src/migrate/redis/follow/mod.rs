@@ -27,11 +27,11 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{CallOptions, Client};
 
-use super::connection::{elements, field};
+use super::connection::elements;
 use super::copy::survey;
 use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
-use crate::target::Target;
+use crate::target::{Capacity, Target};
 use ledger::Position;
 use monitor::Monitor;
 pub use monitor::{Phase, Status};
@@ -121,15 +121,11 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
              members must support, and a user with all permissions"
         ))
     })?;
-    let settings = target.command(&["CONFIG", "GET", "maxmemory*"]).ok();
-    let setting = |name| field(settings.as_ref()?, name)?.as_bytes();
-    if !options.ignores_memory_max
-        && setting("maxmemory").is_some_and(|limit| limit != b"0")
-        && setting("maxmemory-policy").is_some_and(|policy| policy != b"noeviction")
-    {
+    let evicts = Capacity::of(client)?.memory.is_some_and(|memory| memory.evicts);
+    if evicts && !options.ignores_memory_max {
         return Err(Error::fatal(
             "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
-             a wrong value; run it with --evict none until the switch, or pass --ignore-memory-max",
+             a wrong value; use --evict none until the switch, or pass --ignore-memory-max",
         ));
     }
     Ok(())
