@@ -30,7 +30,7 @@ Commands:
   Tools      bench, completions, man
 
 Common connection flags:
-  -u, --servers LIST   HOST:PORT, socket path or redis:// URL [default: 127.0.0.1:6379]
+  -u, --servers LIST   HOST:PORT, /PATH or URL [default: 127.0.0.1:6379]
   -p, --port PORT      Server port
 
 `kvorum help` describes each command in one line. `kvorum COMMAND --help` lists
