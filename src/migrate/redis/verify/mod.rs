@@ -32,6 +32,10 @@ const ATTEMPTS_WHILE_FOLLOWING: usize = 5;
 /// An import that does not reach the source's offset within this time is not waited for again.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
+/// The pause before a key is compared again. `HLEN` in the source counts expired fields until its
+/// expiry cycle, which runs ten times a second, has removed them.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The errors with which a key that has changed since the previous step is reported.
@@ -172,6 +176,7 @@ impl Verifier<'_> {
             if suspects.is_empty() {
                 break;
             }
+            Stop::default().wait(RETRY_PAUSE);
             self.catch_up()?;
             let found = self.compare(database, suspects.keys().cloned().collect())?;
             let has_changed =
