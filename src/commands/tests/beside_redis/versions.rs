@@ -55,6 +55,9 @@ fn listed(cluster_version: u16) -> Vec<String> {
     names(alone(cluster_version, "COMMAND LIST").as_bytes())
 }
 
+/// The beginnings of kvorum's own commands that are newer than cluster version 5.
+const OWN: [&str; 4] = ["config|record", "import", "lease|", "locks"];
+
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
@@ -69,7 +72,8 @@ fn a_newer_command_is_unknown_wherever_it_is_applied() {
             assert!(in_transaction(version, &call).starts_with("*1\r\n-ERR unknown "), "{name}");
             assert!(in_script(version, None, &call).starts_with("-ERR Unknown "), "{name}");
             // From version 4 on, rules may name all commands of Redis.
-            let is_of_redis = !name.ends_with("nosuch") && name != "config|record";
+            let is_of_redis =
+                !name.ends_with("nosuch") && !OWN.iter().any(|it| name.starts_with(it));
             let is_nameable = version >= HARDENED && is_of_redis;
             assert_eq!(check("+@all", &call, version), is_nameable.then_some(true), "{name}");
             let rule = alone(version, &format!("ACL SETUSER ada -{name}"));
