@@ -1,4 +1,4 @@
-//! What an RDB export cannot represent, and its flags. `rdb` compares its data.
+//! The limits and the flags of an RDB export. The module `rdb` compares its data.
 
 use std::fs;
 
