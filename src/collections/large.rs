@@ -8,7 +8,7 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::stream::Stream;
-use crate::tree::{Garbage, Tree, prefix, total_len};
+use crate::tree::{Diff, Garbage, Tree, prefix, total_len};
 use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
 
 /// A collection that has outgrown the packed format. Cloning takes constant time, and a later write
@@ -94,7 +94,7 @@ impl Large {
             return Err(Invalid::KIND);
         }
         if self.kind() == Kind::Stream {
-            let stream = &mut Arc::make_mut(&mut self.0).stream;
+            let stream = self.optional_stream_mut();
             return piece.stream_records().try_for_each(|record| Stream::load(stream, record));
         }
         let is_unique = piece.elements().all(|element| self.add(element));
@@ -119,7 +119,23 @@ impl Large {
     }
 
     pub(crate) fn stream_mut(&mut self) -> &mut Stream {
-        Arc::make_mut(&mut self.0).stream.get_or_insert_default()
+        self.optional_stream_mut().get_or_insert_default()
+    }
+
+    /// Returns the contents of a stream, which has none until it gets its metadata.
+    pub(crate) fn optional_stream_mut(&mut self) -> &mut Option<Box<Stream>> {
+        &mut Arc::make_mut(&mut self.0).stream
+    }
+
+    /// Starts comparing the main trees of two collections of one kind.
+    pub(crate) fn diff_from(&self, base: &Self) -> Diff {
+        let (old, new) = (base.0.main.clone(), self.0.main.clone());
+        match self.kind() {
+            Kind::Hash => Diff::sorted(old, new, |record| main_key(Kind::Hash, record)),
+            Kind::Set => Diff::sorted(old, new, |record| main_key(Kind::Set, record)),
+            Kind::SortedSet => Diff::sorted(old, new, |record| main_key(Kind::SortedSet, record)),
+            Kind::List | Kind::Stream => Diff::unsorted(old, new),
+        }
     }
 
     /// Returns the tree whose order is the order of the collection.
@@ -310,8 +326,14 @@ fn name_hash_in(prefix: u64) -> u64 {
     prefix >> 32
 }
 
+/// Returns the name hash and the name in a record of the main tree.
+fn main_key(kind: Kind, record: &[u8]) -> (&[u8], &[u8]) {
+    (&record[..size_of::<u32>()], decode_main(kind, record).name())
+}
+
+/// Decodes a record of the main tree.
 #[inline(always)]
-fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
+pub(crate) fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
     Element::decode(kind, if kind == Kind::List { record } else { &record[size_of::<u32>()..] })
 }
 

@@ -31,7 +31,8 @@
 //!
 //! # File formats
 //!
-//! Snapshots contain the formats below, the name hash and the [`Summary`], so none may change.
+//! Snapshots and logs contain the formats below, the name hash and the [`Summary`], so none may
+//! change.
 //! Fixed-width numbers are little-endian. A varint is an unsigned LEB128 number of minimal length.
 //!
 //! A *record* encodes one element. Its length is stored outside it. Streams have
@@ -48,12 +49,25 @@
 //!
 //! A *piece* is one or more records in the collection's order, each after its length as a varint.
 //!
+//! A *chunk* of [`Changes`] is any number of changes, which apply in order. A change is the byte 0
+//! (put) or 1 (remove), the length of its operand as a varint, and the operand:
+//!
+//! | kind | put | remove |
+//! |---|---|---|
+//! | hash, set, sorted set | a record, which replaces any with its name | the name |
+//! | list | the rank as a varint, and the element to insert there | the rank as a varint |
+//! | stream | a record | the record, of a block only the tag and the last id |
+//!
+//! In a stream, a put replaces the metadata, or a group or consumer with the same name and serial
+//! number. Any other record must be new.
+//!
 //! A *packed collection* is the `u16` `2 * count + flag`, one length byte per record, and the
 //! records. The flag is set in a hash that has a deadline, and in a set in numeric order, whose
 //! members are all `i64` in canonical decimal form. Such a set has at most 512 members. A hash has
 //! at most 512 fields and any other packed collection at most 128 elements, with names and values
 //! of at most 64 bytes. Beyond these limits a collection becomes large. An empty one has no bytes.
 
+mod changes;
 mod collection;
 mod element;
 mod hash;
@@ -68,6 +82,7 @@ mod tree;
 
 use std::fmt;
 
+pub use changes::Changes;
 pub use collection::{Collection, CollectionRef};
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
@@ -122,7 +137,7 @@ impl Kind {
     }
 }
 
-/// The reason why bytes are not a valid collection or piece.
+/// The reason why bytes are not a valid collection, piece or chunk of changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invalid(&'static str);
 
@@ -135,6 +150,8 @@ impl Invalid {
     const ORDER: Self = Self("its elements are out of order");
     const DUPLICATE: Self = Self("an element occurs twice");
     const REFERENCE: Self = Self("it refers to a group or consumer that does not exist");
+    const MISSING: Self = Self("a change refers to an element that does not exist");
+    const IN_USE: Self = Self("a change removes an element that others refer to");
     const KIND: Self = Self("its pieces have different types");
 }
 

@@ -67,7 +67,7 @@ impl<'a> Piece<'a> {
         while !rest.is_empty() {
             let record = take_sized(&mut rest).ok_or(Invalid::LENGTH)?;
             match kind {
-                Kind::Stream => Record::check(record)?,
+                Kind::Stream => _ = Record::check(record)?,
                 _ => _ = Element::check(kind, record)?,
             }
         }

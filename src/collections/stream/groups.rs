@@ -20,7 +20,7 @@ const NO_PARENT: u64 = 0;
 const ABSENT: u64 = u64::MAX;
 
 const STATE_AT: usize = 16;
-const NAME_AT: usize = 40;
+pub(super) const NAME_AT: usize = 40;
 const PENDING_BYTES: usize = 48;
 
 /// Identifies a group within its stream, for as long as the group exists.
@@ -258,6 +258,27 @@ impl Stream {
         Ok(())
     }
 
+    /// Like [`Self::load_member`], but updates the group or consumer if it exists.
+    pub(super) fn update_member(&mut self, record: &[u8]) -> Result<(), Invalid> {
+        if self.rank_of_member(record).is_none() {
+            return self.load_member(record);
+        }
+        let state = [2, 3, 4].map(|index| number_at(record, index));
+        self.put_member(prefix(record), &record[NAME_AT..], state);
+        Ok(())
+    }
+
+    /// Removes the group or consumer of a checked record, unless other records refer to it.
+    pub(super) fn remove_unused_member(&mut self, record: &[u8]) -> Result<(), Invalid> {
+        let rank = self.rank_of_member(record).ok_or(Invalid::MISSING)?;
+        let is_in = |tree| !ranks_of(tree, number_at(record, 1)).is_empty();
+        if is_in(&self.members) || is_in(&self.owned) {
+            return Err(Invalid::IN_USE);
+        }
+        self.remove_members(rank..rank + 1);
+        Ok(())
+    }
+
     /// Adds a pending entry from an untrusted source.
     pub(super) fn load_pending(&mut self, pending: Pending) -> Result<(), Invalid> {
         let ConsumerKey { group, serial } = pending.consumer;
@@ -270,6 +291,12 @@ impl Stream {
     /// Returns the rank for a name in `members`, and its record if it exists.
     fn find_member(&self, parent: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
         find(&self.members, parent, name, |record| &record[NAME_AT..])
+    }
+
+    /// Returns the rank of the group or consumer with the name and the serial numbers of `record`.
+    fn rank_of_member(&self, record: &[u8]) -> Option<usize> {
+        let (rank, found) = self.find_member(prefix(record), &record[NAME_AT..]);
+        (number_at(found?, 1) == number_at(record, 1)).then_some(rank)
     }
 
     fn find_serial(&self, serial: u64) -> (usize, Option<&[u8]>) {

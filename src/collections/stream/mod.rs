@@ -33,6 +33,7 @@
 
 mod block;
 mod builder;
+mod changes;
 mod groups;
 mod id;
 mod records;
@@ -42,6 +43,7 @@ use std::sync::Arc;
 
 pub use block::{BLOCK_ENTRIES_MAX, Block, ENTRY_BYTES_MAX, Entry, Fields, entry_bytes};
 pub use builder::StreamBuilder;
+pub(crate) use changes::Phase;
 pub use groups::{
     Activity, Consumer, ConsumerKey, Group, GroupKey, NAME_BYTES_MAX, Pending, Progress,
 };

@@ -39,6 +39,8 @@ pub(super) enum Tag {
 }
 
 impl Tag {
+    pub(super) const ALL: [Self; 4] = [Self::Metadata, Self::Block, Self::Member, Self::Pending];
+
     /// Returns the share of a record in the summary.
     pub(super) fn summary(self, contents: &[u8]) -> Summary {
         let bytes = contents.len() as u64 + Summary::ELEMENT_OVERHEAD;
@@ -49,20 +51,20 @@ impl Tag {
 /// A well-formed record.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Record<'a> {
-    tag: Tag,
-    contents: &'a [u8],
+    pub(super) tag: Tag,
+    pub(super) contents: &'a [u8],
 }
 
 impl<'a> Record<'a> {
     /// Splits off the tag. Only a record that has passed [`Self::check`] may be used further.
     pub(crate) fn decode(bytes: &'a [u8]) -> Option<Self> {
         let (&tag, contents) = bytes.split_first()?;
-        let tag = *[Tag::Metadata, Tag::Block, Tag::Member, Tag::Pending].get(usize::from(tag))?;
+        let tag = *Tag::ALL.get(usize::from(tag))?;
         Some(Self { tag, contents })
     }
 
     /// Validates untrusted bytes. Their relation to other records is left to [`Stream::load`].
-    pub(crate) fn check(bytes: &'a [u8]) -> Result<(), Invalid> {
+    pub(crate) fn check(bytes: &'a [u8]) -> Result<Self, Invalid> {
         let Self { tag, contents } = Self::decode(bytes).ok_or(Invalid::RECORD)?;
         match tag {
             Tag::Metadata if contents.len() != METADATA_BYTES => Err(Invalid::LENGTH),
@@ -71,7 +73,8 @@ impl<'a> Record<'a> {
             Tag::Block => Block::check(contents).map(drop),
             Tag::Member => check_member(contents),
             Tag::Pending => check_pending(contents),
-        }
+        }?;
+        Ok(Self { tag, contents })
     }
 
     pub(crate) fn summary(self) -> Summary {
@@ -124,8 +127,7 @@ impl Stream {
         let Record { tag, contents } = record;
         match (tag, stream.as_mut()) {
             (Tag::Metadata, None) => {
-                let (metadata, last_serial) = (decode_metadata(contents), number_at(contents, 5));
-                *stream = Some(Box::new(Self { metadata, last_serial, ..Self::default() }));
+                *stream = Some(Box::new(Self::from_metadata_record(contents)));
                 Ok(())
             }
             (Tag::Metadata, Some(_)) => Err(Invalid::DUPLICATE),
@@ -136,7 +138,13 @@ impl Stream {
         }
     }
 
-    fn load_block(&mut self, block: Block<'_>) -> Result<(), Invalid> {
+    /// Returns a stream that has no other record.
+    pub(super) fn from_metadata_record(record: &[u8]) -> Self {
+        let (metadata, last_serial) = (decode_metadata(record), number_at(record, 5));
+        Self { metadata, last_serial, ..Self::default() }
+    }
+
+    pub(super) fn load_block(&mut self, block: Block<'_>) -> Result<(), Invalid> {
         let len = self.len + block.entry_count();
         if self.last_block().is_some_and(|last| last.last_id() >= block.base_id()) {
             return Err(Invalid::ORDER);
@@ -149,7 +157,7 @@ impl Stream {
         Ok(())
     }
 
-    fn metadata_record(&self) -> [u8; METADATA_BYTES] {
+    pub(super) fn metadata_record(&self) -> [u8; METADATA_BYTES] {
         let Metadata { last_id: last, max_deleted_id: deleted, entries_added } = self.metadata;
         numbers(&[last.ms, last.seq, deleted.ms, deleted.seq, entries_added, self.last_serial])
     }

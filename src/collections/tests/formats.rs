@@ -113,7 +113,7 @@ fn invalid_pieces_are_rejected() {
     }
 }
 
-fn mutate(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
+pub(super) fn mutate(rng: &mut SmallRng, bytes: &[u8]) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     for _ in 0..rng.random_range(1..4) {
         let (at, any) = (rng.random_range(0..=bytes.len()), rng.random());

@@ -125,6 +125,11 @@ impl Leaf {
     }
 }
 
+/// Returns whether a record has its own allocation.
+pub(super) fn is_spilled(record: &[u8]) -> bool {
+    record.len() >= SPILLED.into()
+}
+
 /// Returns the length of the concatenation of `parts`.
 pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
     parts.iter().map(|part| part.len()).sum()

@@ -8,12 +8,14 @@
 //! except for the root and the first and last leaf. A write copies the nodes on its path that are
 //! shared with a clone, and changes the others in place.
 
+mod diff;
 mod leaf;
 
 use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub(crate) use diff::{Diff, KeyOf, Step};
 use leaf::{Leaf, WEIGHT_MAX};
 pub(crate) use leaf::{Records, total_len};
 

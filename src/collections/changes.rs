@@ -1,0 +1,177 @@
+//! Changes: the difference between two large collections, in bounded chunks. The crate
+//! documentation specifies the format.
+
+use std::collections::VecDeque;
+
+use crate::element::{Head, take_sized, take_varint};
+use crate::large::decode_main;
+use crate::stream::{Phase, Stream};
+use crate::tree::{Diff, Step, total_len};
+use crate::{Element, Invalid, Kind, Large};
+
+/// The work of descending the trees for one step, in bytes of a chunk.
+const STEP_COST: usize = 32;
+
+const PUT: u8 = 0;
+const REMOVE: u8 = 1;
+
+/// Encodes the difference between two large collections chunk by chunk. It keeps both alive.
+pub struct Changes {
+    base: Large,
+    target: Large,
+    /// The remaining comparisons. Only those of a stream have a phase.
+    passes: VecDeque<(Option<Phase>, Diff)>,
+    /// Encoded changes that are not in a chunk yet.
+    queue: Queue,
+}
+
+/// Encoded changes, in the order in which they apply.
+#[derive(Default)]
+pub(crate) struct Queue(Vec<u8>);
+
+impl Queue {
+    /// Adds a change that stores the concatenation of `parts`.
+    pub(crate) fn put(&mut self, parts: &[&[u8]]) {
+        self.push(PUT, parts);
+    }
+
+    /// Adds a change that removes the element named by the concatenation of `parts`.
+    pub(crate) fn remove(&mut self, parts: &[&[u8]]) {
+        self.push(REMOVE, parts);
+    }
+
+    fn push(&mut self, operation: u8, parts: &[&[u8]]) {
+        self.0.push(operation);
+        self.0.extend_from_slice(Head::varint(total_len(parts) as u64).bytes());
+        parts.iter().for_each(|part| self.0.extend_from_slice(part));
+    }
+}
+
+impl Changes {
+    /// Appends the next chunk to `out` and returns true. Once all chunks have been returned, it
+    /// appends nothing and returns false. The work is proportional to `bytes_max`, so a chunk may
+    /// be empty. It exceeds `bytes_max` only if it concerns one element.
+    pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+        let (start, mut work) = (out.len(), 0);
+        loop {
+            let written = out.len() - start;
+            if written > 0 && written + self.queue.0.len() > bytes_max {
+                return true;
+            }
+            out.append(&mut self.queue.0);
+            if work > 0 && work >= bytes_max {
+                return true;
+            }
+            match self.step() {
+                Some(bytes_read) => work += STEP_COST + bytes_read,
+                None => return work > 0 || out.len() > start,
+            }
+        }
+    }
+
+    /// Queues the changes to at most one element. Returns the bytes read, or `None` at the end.
+    fn step(&mut self) -> Option<usize> {
+        loop {
+            let (phase, diff) = self.passes.front_mut()?;
+            let Some(step) = diff.step() else {
+                self.passes.pop_front();
+                continue;
+            };
+            let bytes_read = step.bytes_read;
+            match phase {
+                None => encode(self.target.kind(), step, &mut self.queue),
+                Some(phase) if phase.is_conflict(step) => {
+                    let empty = Large::new(Kind::Stream);
+                    self.passes = passes(&self.base, &empty);
+                    self.passes.extend(passes(&empty, &self.target));
+                }
+                Some(phase) => phase.encode(step, &mut self.queue),
+            }
+            return Some(bytes_read);
+        }
+    }
+}
+
+impl std::fmt::Debug for Changes {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("Changes").field(&self.base).field(&self.target).finish()
+    }
+}
+
+fn passes(base: &Large, target: &Large) -> VecDeque<(Option<Phase>, Diff)> {
+    if target.kind() != Kind::Stream {
+        return [(None, target.diff_from(base))].into();
+    }
+    Phase::ALL.map(|phase| (Some(phase), phase.diff(base.stream(), target.stream()))).into()
+}
+
+/// Encodes a step through the main trees of collections other than streams.
+fn encode(kind: Kind, step: Step<'_>, queue: &mut Queue) {
+    if kind == Kind::List {
+        let rank = Head::varint(step.rank as u64);
+        if step.old.is_some() {
+            queue.remove(&[rank.bytes()]);
+        }
+        if let Some(item) = step.new {
+            queue.put(&[rank.bytes(), item]);
+        }
+    } else if let Some(record) = step.new {
+        let element = decode_main(kind, record);
+        queue.put(&[element.head().bytes(), element.name(), element.value()]);
+    } else if let Some(record) = step.old {
+        queue.remove(&[decode_main(kind, record).name()]);
+    }
+}
+
+impl Large {
+    /// Returns the changes that turn `base` into this collection. Later writes do not affect them.
+    ///
+    /// Any two collections can be compared. If one descends from a clone of the other, the total
+    /// work is proportional to the writes since then, and not to the size. Panics if the kinds
+    /// differ.
+    pub fn changes_since(&self, base: &Self) -> Changes {
+        assert_eq!(self.kind(), base.kind(), "the caller compares the types");
+        let passes = passes(base, self);
+        Changes { base: base.clone(), target: self.clone(), passes, queue: Queue::default() }
+    }
+
+    /// Applies the next chunk of [`Changes`] to a copy of their base. Each change in it adds,
+    /// replaces or removes one element, and leaves a valid collection, which may be empty.
+    ///
+    /// # Errors
+    ///
+    /// Fails if a change is malformed or contradicts the collection, as by removing an element that
+    /// does not exist. The changes before the error remain applied.
+    pub fn apply_changes(&mut self, mut chunk: &[u8]) -> Result<(), Invalid> {
+        while let Some(&operation) = chunk.split_off_first() {
+            let operand = take_sized(&mut chunk).ok_or(Invalid::LENGTH)?;
+            match (self.kind(), operation) {
+                (Kind::Stream, PUT) => Stream::put_record(self.optional_stream_mut(), operand)?,
+                (Kind::Stream, REMOVE) => {
+                    Stream::remove_record(self.optional_stream_mut(), operand)?;
+                }
+                (Kind::List, PUT | REMOVE) => self.change_item(operation, operand)?,
+                (kind, PUT) => {
+                    let element = Element::check(kind, operand)?;
+                    self.put(self.find(element.name()).0, element);
+                }
+                (_, REMOVE) => self.remove(operand).then_some(()).ok_or(Invalid::MISSING)?,
+                _ => return Err(Invalid::RECORD),
+            }
+        }
+        Ok(())
+    }
+
+    fn change_item(&mut self, operation: u8, mut operand: &[u8]) -> Result<(), Invalid> {
+        let rank = take_varint(&mut operand).and_then(|rank| usize::try_from(rank).ok());
+        match (operation, rank.ok_or(Invalid::RECORD)?) {
+            (PUT, rank) if rank <= self.len() => {
+                self.insert_item(rank, Element::check(Kind::List, operand)?.name());
+            }
+            (REMOVE, _) if !operand.is_empty() => return Err(Invalid::LENGTH),
+            (REMOVE, rank) if rank < self.len() => self.remove_range(rank..rank + 1),
+            _ => return Err(Invalid::MISSING),
+        }
+        Ok(())
+    }
+}
