@@ -277,18 +277,16 @@ fn add<'a>(
     incr: bool,
 ) -> Answered<'a> {
     let (key, (options, first)) = (args.get(1), AddOptions::parse(args, incr)?);
-    // Parsing each score again costs less than allocating space for them.
-    let pairs = || {
-        let pairs = args.pairs_from(first);
-        pairs.map_while(|(score, member)| Some((member, stored(score::parse(score)?))))
-    };
-    if pairs().count() < args.pairs_from(first).len() {
-        return Err(CommandError::Words("ERR value is not a valid float"));
-    }
+    // Parsing further scores again costs less than allocating space for them.
+    let parse = |(score, member)| Some((member, stored(score::parse(score)?)));
+    let others = || args.pairs_from(first + 2).map(parse);
+    let (member, amount) = parse((args.get(first), args.get(first + 1)))
+        .filter(|_| others().all(|pair| pair.is_some()))
+        .ok_or(CommandError::Words("ERR value is not a valid float"))?;
     // A wrong type is reported before a member that is too long.
     check_elements(args.pairs_from(first).map(|(_, member)| member))
         .map_err(|error| sorted_set(keys, key).err().unwrap_or(error))?;
-    if let Some((member, amount)) = options.incr.then(|| pairs().next()).flatten() {
+    if options.incr {
         let former = sorted_set(keys, key)?.score(member);
         let score = former.unwrap_or(0.0) + amount;
         if score.is_nan() && !options.nx {
@@ -302,7 +300,8 @@ fn add<'a>(
         put_score(reply, options.allow(former, score).then_some(score));
         return Ok(());
     }
-    reply.unsigned(add_members(keys, key, options, pairs())?);
+    let pairs = std::iter::once((member, amount)).chain(others().map_while(|pair| pair));
+    reply.unsigned(add_members(keys, key, options, pairs)?);
     Ok(())
 }
 

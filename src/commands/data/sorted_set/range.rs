@@ -208,10 +208,9 @@ impl<'a> Bound<'a> {
         match self {
             Bound::Lowest => 0,
             Bound::Highest => set.len(),
-            Bound::Score { score, is_exclusive } if is_after_equals(is_exclusive) => {
-                set.partition_point(|_, other| other <= score)
+            Bound::Score { score, is_exclusive } => {
+                set.count_below(score, is_after_equals(is_exclusive))
             }
-            Bound::Score { score, .. } => set.partition_point(|_, other| other < score),
             Bound::Member { member, is_exclusive } if is_after_equals(is_exclusive) => {
                 set.partition_point(|other, _| other <= member)
             }
