@@ -151,10 +151,7 @@ impl Large {
                     Stream::remove_record(self.optional_stream_mut(), operand)?;
                 }
                 (Kind::List, PUT | REMOVE) => self.change_item(operation, operand)?,
-                (kind, PUT) => {
-                    let element = Element::check(kind, operand)?;
-                    self.put(self.find(element.name()).0, element);
-                }
+                (kind, PUT) => self.put(Element::check(kind, operand)?, |_| ()),
                 (_, REMOVE) => self.remove(operand).then_some(()).ok_or(Invalid::MISSING)?,
                 _ => return Err(Invalid::RECORD),
             }

@@ -239,7 +239,7 @@ impl<'a> CollectionRef<'a> {
     pub(crate) fn find(self, name: &[u8]) -> Option<Element<'a>> {
         match self {
             Self::Packed(kind, bytes) => packed::find(kind, bytes, name).map(|(_, found)| found),
-            Self::Large(large) => large.find(name).1,
+            Self::Large(large) => large.get(name),
         }
     }
 

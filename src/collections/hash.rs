@@ -78,11 +78,7 @@ impl HashMut<'_> {
                 return rank == len;
             }
         }
-        let large = self.0.make_large();
-        let (slot, former) = large.find(name);
-        let is_new = former.is_none();
-        large.put(slot, element);
-        is_new
+        self.0.make_large().put(element, |former| former.is_none())
     }
 
     /// Removes a field, and returns whether it existed.

@@ -32,17 +32,11 @@ struct Trees {
 
 /// The position of a name in the main tree. It is valid until the next write.
 #[derive(Clone, Copy)]
-pub(crate) struct Slot {
+struct Slot {
     name_hash: u32,
     rank: usize,
     /// The length of the record that has the name, if any.
     record_len: Option<usize>,
-}
-
-impl Slot {
-    fn is_occupied(self) -> bool {
-        self.record_len.is_some()
-    }
 }
 
 impl Large {
@@ -159,28 +153,24 @@ impl Large {
     }
 
     /// Looks up a name in a collection that is not a list.
-    pub(crate) fn find(&self, name: &[u8]) -> (Slot, Option<Element<'_>>) {
-        find(&self.0.main, self.kind(), name)
+    pub(crate) fn get(&self, name: &[u8]) -> Option<Element<'_>> {
+        search(&self.0.main, self.kind(), name).1
     }
 
-    /// Stores an element in the slot of its name.
-    pub(crate) fn put(&mut self, slot: Slot, element: Element<'_>) {
+    /// Stores an element under its name. Returns the result of `inspect` for the former element.
+    pub(crate) fn put<R>(
+        &mut self,
+        element: Element<'_>,
+        inspect: impl FnOnce(Option<Element<'_>>) -> R,
+    ) -> R {
         let trees = Arc::make_mut(&mut self.0);
-        let (name, head) = (element.name(), element.head());
-        let parts = [&slot.name_hash.to_be_bytes(), head.bytes(), name, element.value()];
-        let occupied = slot.rank..slot.rank + usize::from(slot.is_occupied());
-        if slot.record_len == Some(total_len(&parts)) {
-            trees.forget(occupied);
-            trees.main.overwrite(slot.rank, &parts);
-        } else {
-            trees.remove_main(occupied);
-            trees.main.insert(slot.rank, &parts);
+        let (slot, former) = find(&trees.main, trees.kind, element.name());
+        if let Some(former) = former {
+            forget(&mut trees.summary, &mut trees.index, trees.kind, former);
         }
-        if let Some(number) = element.number() {
-            let rank = index_rank(&trees.index, trees.kind, number, name);
-            trees.index.insert(rank, &[&number.to_be_bytes(), name]);
-        }
-        trees.summary += element.summary();
+        let result = inspect(former);
+        trees.store(slot, element);
+        result
     }
 
     /// Inserts an element into a list.
@@ -196,20 +186,16 @@ impl Large {
             self.insert_item(self.len(), item);
             return true;
         }
-        let (slot, _) = self.find(element.name());
-        if !slot.is_occupied() {
-            self.put(slot, element);
-        }
-        !slot.is_occupied()
+        let (slot, None) = find(&self.0.main, self.kind(), element.name()) else { return false };
+        Arc::make_mut(&mut self.0).store(slot, element);
+        true
     }
 
     /// Removes the element with this name, and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let (slot, _) = self.find(name);
-        if slot.is_occupied() {
-            Arc::make_mut(&mut self.0).remove_main(slot.rank..slot.rank + 1);
-        }
-        slot.is_occupied()
+        let (slot, Some(_)) = find(&self.0.main, self.kind(), name) else { return false };
+        Arc::make_mut(&mut self.0).remove_main(slot.rank..slot.rank + 1);
+        true
     }
 
     /// Removes elements by their ranks in the order of the collection.
@@ -232,7 +218,7 @@ impl Large {
             true => Ordering::Less,
             false => Ordering::Greater,
         };
-        self.0.index.search(compare, |_| false).0
+        self.0.index.search(compare, |_| Ordering::Greater).0
     }
 
     pub(crate) fn first_deadline(&self) -> Option<u64> {
@@ -241,7 +227,8 @@ impl Large {
 
     /// Removes the fields whose deadline is `now_ms` or earlier.
     pub(crate) fn remove_expired(&mut self, now_ms: u64) {
-        let (expired, _) = self.0.index.search(|deadline| deadline.cmp(&now_ms), |_| true);
+        let (expired, _) =
+            self.0.index.search(|deadline| deadline.cmp(&now_ms), |_| Ordering::Less);
         if expired > 0 {
             Arc::make_mut(&mut self.0).remove_indexed(0..expired);
         }
@@ -256,7 +243,8 @@ impl Large {
         mut visit: impl FnMut(Element<'a>),
     ) -> u64 {
         let main = &self.0.main;
-        let (start, _) = main.search(|prefix| name_hash_in(prefix).cmp(&cursor), |_| false);
+        let (start, _) =
+            main.search(|prefix| name_hash_in(prefix).cmp(&cursor), |_| Ordering::Greater);
         let mut previous = None;
         for (visited, record) in main.range(start..main.len()).enumerate() {
             let name_hash = name_hash_in(prefix(record));
@@ -271,54 +259,74 @@ impl Large {
 }
 
 impl Trees {
-    /// Removes elements by their ranks in the main tree.
-    fn remove_main(&mut self, ranks: Range<usize>) {
-        if !ranks.is_empty() {
-            self.forget(ranks.clone());
-            self.main.remove(ranks);
+    /// Stores an element in the slot of its name. A former element must have been forgotten.
+    fn store(&mut self, slot: Slot, element: Element<'_>) {
+        let (name, head) = (element.name(), element.head());
+        let parts = [&slot.name_hash.to_be_bytes(), head.bytes(), name, element.value()];
+        if slot.record_len == Some(total_len(&parts)) {
+            self.main.overwrite(slot.rank, &parts);
+        } else {
+            if slot.record_len.is_some() {
+                self.main.remove(slot.rank..slot.rank + 1);
+            }
+            self.main.insert(slot.rank, &parts);
         }
+        if let Some(number) = element.number() {
+            let rank = index_rank(&self.index, self.kind, number, name);
+            self.index.insert(rank, &[&number.to_be_bytes(), name]);
+        }
+        self.summary += element.summary();
     }
 
-    /// Removes elements of the main tree from the summary and from the index.
-    fn forget(&mut self, ranks: Range<usize>) {
-        for record in self.main.range(ranks) {
-            let element = decode_main(self.kind, record);
-            self.summary -= element.summary();
-            if let Some(number) = element.number() {
-                let rank = index_rank(&self.index, self.kind, number, element.name());
-                self.index.remove(rank..rank + 1);
-            }
-        }
+    /// Removes elements by their ranks in the main tree.
+    fn remove_main(&mut self, ranks: Range<usize>) {
+        let Self { kind, summary, main, index, .. } = self;
+        main.drain(ranks, |record| forget(summary, index, *kind, decode_main(*kind, record)));
     }
 
     /// Removes elements by their ranks in the index.
     fn remove_indexed(&mut self, ranks: Range<usize>) {
-        for record in self.index.range(ranks.clone()) {
+        self.index.drain(ranks, |record| {
             if let (slot, Some(element)) = find(&self.main, self.kind, indexed_name(record)) {
                 self.summary -= element.summary();
                 self.main.remove(slot.rank..slot.rank + 1);
             }
-        }
-        self.index.remove(ranks);
+        });
     }
 }
 
-fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
-    let name_hash = (xxh3_64(name) >> 32) as u32;
-    let number = |prefix| name_hash_in(prefix) as f64;
-    let (end, last) = main.search_near(
-        |first, last| fraction(name_hash.into(), number(first), number(last)),
-        |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
-        |record| decode_main(kind, record).name() <= name,
-    );
-    let found = last.map(|record| decode_main(kind, record)).filter(|last| last.name() == name);
-    let record_len = found.and(last).map(<[u8]>::len);
-    (Slot { name_hash, rank: end - usize::from(found.is_some()), record_len }, found)
+/// Removes an element from the summary and from the index.
+fn forget(summary: &mut Summary, index: &mut Tree, kind: Kind, element: Element<'_>) {
+    *summary -= element.summary();
+    if let Some(number) = element.number() {
+        let rank = index_rank(index, kind, number, element.name());
+        index.remove(rank..rank + 1);
+    }
 }
 
-/// Returns how far `number` is on the way from `first` to `last`.
-fn fraction(number: f64, first: f64, last: f64) -> f64 {
-    (number - first) / (last - first)
+/// The one copy of [`search`] that all writes share.
+#[inline(never)]
+fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
+    search(main, kind, name)
+}
+
+#[inline(always)]
+fn search<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
+    let name_hash = (xxh3_64(name) >> 32) as u32;
+    // Name hashes are uniformly distributed, so interpolation is accurate.
+    #[expect(clippy::cast_possible_truncation, reason = "it is only an estimate")]
+    let estimate = |bounds: [u64; 2], len: usize| {
+        let [first, last] = bounds.map(name_hash_in);
+        let scaled = u64::from(name_hash).saturating_sub(first).wrapping_mul(len as u64);
+        (scaled / (last.saturating_sub(first) + 1)) as usize
+    };
+    let (rank, record) = main.search_near(
+        estimate,
+        |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
+        |record| decode_main(kind, record).name().cmp(name),
+    );
+    let slot = Slot { name_hash, rank, record_len: record.map(<[u8]>::len) };
+    (slot, record.map(|record| decode_main(kind, record)))
 }
 
 /// Returns the name hash in the prefix of a record of the main tree.
@@ -343,14 +351,22 @@ fn indexed_name(record: &[u8]) -> &[u8] {
 
 /// Returns the number of records in the index that precede `number` and `name`.
 fn index_rank(index: &Tree, kind: Kind, number: u64, name: &[u8]) -> usize {
-    let break_tie = |record| indexed_name(record) < name;
+    let break_tie = |record| indexed_name(record).cmp(name);
     if kind != Kind::SortedSet {
         return index.search(|other| other.cmp(&number), break_tie).0;
     }
     let score = f64::from_bits(number);
-    let estimate = |first, last| fraction(score, f64::from_bits(first), f64::from_bits(last));
+    #[expect(clippy::cast_possible_truncation, reason = "it saturates, and NaN becomes 0")]
+    let estimate = |bounds: [u64; 2], len: usize| {
+        let [first, last] = bounds.map(f64::from_bits);
+        usize::from(((score - first) / (last - first) * f64::from(len as u16)) as u16)
+    };
     // Unlike `total_cmp`, this treats -0 and 0 as equal, as Redis does.
-    let compare = |other| f64::from_bits(other).partial_cmp(&score).unwrap_or(Ordering::Equal);
+    let compare = |bits| match f64::from_bits(bits) {
+        other if other < score => Ordering::Less,
+        other if other > score => Ordering::Greater,
+        _ => Ordering::Equal,
+    };
     index.search_near(estimate, compare, break_tie).0
 }
 
@@ -379,7 +395,7 @@ impl Large {
             let element = decode_main(*kind, record);
             total += element.summary();
             if *kind != Kind::List {
-                let (slot, found) = self.find(element.name());
+                let (slot, found) = find(main, *kind, element.name());
                 assert_eq!((slot.rank, found), (rank, Some(element)));
             }
             if let Some(number) = element.number() {

@@ -119,11 +119,7 @@ impl SortedSetMut<'_> {
                 return former;
             }
         }
-        let large = self.0.make_large();
-        let (slot, found) = large.find(member);
-        let former = found.and_then(Element::score);
-        large.put(slot, element);
-        former
+        self.0.make_large().put(element, |former| former?.score())
     }
 
     /// Removes a member, and returns whether it existed.

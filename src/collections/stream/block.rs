@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use super::{StreamId, Text};
-use crate::element::{Head, take_sized, take_varint};
+use crate::element::{take_sized, take_varint};
 use crate::{Invalid, packed};
 
 /// Maximum size of an entry, as [`entry_bytes`] counts it.
@@ -277,11 +277,13 @@ fn take_value<'a>(bytes: &mut &'a [u8]) -> Option<Text<'a>> {
     }
 }
 
-fn put_varint(number: u64, out: &mut Vec<u8>) {
-    match u8::try_from(number) {
-        Ok(byte @ ..0x80) => out.push(byte),
-        _ => out.extend_from_slice(Head::varint(number).bytes()),
+#[inline]
+fn put_varint(mut number: u64, out: &mut Vec<u8>) {
+    while number > 0x7f {
+        out.push((number & 0x7f) as u8 | 0x80);
+        number >>= 7;
     }
+    out.push((number & 0x7f) as u8);
 }
 
 fn insert_varint(number: u64, at: usize, out: &mut Vec<u8>) {

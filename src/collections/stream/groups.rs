@@ -3,6 +3,7 @@
 //! All groups of a stream share its trees, so a clone takes constant time however many there are.
 //! Records refer to groups and consumers by serial numbers, and counts are differences of ranks.
 
+use std::cmp::Ordering;
 use std::ops::{Range, RangeInclusive};
 
 use super::records::{Tag, id_at, number_at, numbers};
@@ -236,10 +237,7 @@ impl Stream {
         let (rank, Some(record)) = self.find_member(NO_PARENT, name) else { return };
         let serial = number_at(record, 1);
         let ranks = ranks_of(&self.pending, serial);
-        for record in self.pending.range(ranks.clone()) {
-            self.summary -= Tag::Pending.summary(record);
-        }
-        self.pending.remove(ranks);
+        self.pending.drain(ranks, |record| self.summary -= Tag::Pending.summary(record));
         self.remove_members(ranks_of(&self.members, serial));
         self.remove_members(rank..rank + 1);
     }
@@ -334,13 +332,12 @@ impl Stream {
 
     /// Removes groups or consumers from `members` and from the indexes.
     fn remove_members(&mut self, ranks: Range<usize>) {
-        for record in self.members.range(ranks.clone()) {
+        self.members.drain(ranks, |record| {
             let serial = number_at(record, 1);
             self.summary -= Tag::Member.summary(record);
             self.serials.remove(ranks_of(&self.serials, serial));
             self.owned.remove(ranks_of(&self.owned, serial));
-        }
-        self.members.remove(ranks);
+        });
     }
 
     /// Removes a pending entry from the summary and from its consumer.
@@ -374,9 +371,7 @@ fn find<'a, K: Ord>(
     key: K,
     key_of: impl Fn(&'a [u8]) -> K,
 ) -> (usize, Option<&'a [u8]>) {
-    let (end, last) = tree.search(|first| first.cmp(&number), |record| key_of(record) <= key);
-    let found = last.filter(|last| prefix(last) == number && key_of(last) == key);
-    (end - usize::from(found.is_some()), found)
+    tree.search(|first| first.cmp(&number), |record| key_of(record).cmp(&key))
 }
 
 fn find_id(tree: &Tree, number: u64, id: StreamId) -> (usize, Option<&[u8]>) {
@@ -385,8 +380,8 @@ fn find_id(tree: &Tree, number: u64, id: StreamId) -> (usize, Option<&[u8]>) {
 
 /// Returns the ranks of the records that start with `number`.
 fn ranks_of(tree: &Tree, number: u64) -> Range<usize> {
-    let bound = |includes_ties| tree.search(|first| first.cmp(&number), |_| includes_ties).0;
-    bound(false)..bound(true)
+    let bound = |ties| tree.search(|first| first.cmp(&number), |_| ties).0;
+    bound(Ordering::Greater)..bound(Ordering::Less)
 }
 
 /// Returns the ranks of the records that start with `number` and one of `ids`.

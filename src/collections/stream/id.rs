@@ -122,13 +122,10 @@ impl Digits {
         self.bytes[self.start] = byte;
     }
 
-    fn prepend_number(&mut self, mut number: u64) {
-        loop {
-            self.prepend(b'0' + (number % 10) as u8);
-            number /= 10;
-            if number == 0 {
-                return;
-            }
-        }
+    fn prepend_number(&mut self, number: u64) {
+        let mut buffer = itoa::Buffer::new();
+        let digits = buffer.format(number).as_bytes();
+        self.start -= digits.len();
+        self.bytes[self.start..][..digits.len()].copy_from_slice(digits);
     }
 }

@@ -261,7 +261,7 @@ impl Stream {
         if self.last_block().is_some_and(|block| block.base_id() <= id) {
             return self.sealed.len();
         }
-        self.sealed.search(|ms| ms.cmp(&id.ms), |block| Block(block).last_id() < id).0
+        self.sealed.search(|ms| ms.cmp(&id.ms), |block| Block(block).last_id().cmp(&id)).0
     }
 
     fn change_tail(&mut self, change: impl FnOnce(&mut Vec<u8>)) {

@@ -183,7 +183,7 @@ impl Tree {
     fn anchor(&self, rank: usize) -> Option<(usize, &[u8])> {
         let (records, index) = self.leaf_at(rank)?;
         let next_leaf = rank - index + records.len();
-        let mut rest = (rank..).zip(records.split_at(index).1);
+        let mut rest = (rank..).zip(records.slice(index..records.len()));
         rest.find(|(_, record)| index == 0 || is_spilled(record))
             .or_else(|| Some((next_leaf, self.get(next_leaf)?)))
     }

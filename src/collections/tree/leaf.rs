@@ -79,13 +79,20 @@ impl Leaf {
         self.len += 1;
     }
 
-    pub(super) fn remove(&mut self, range: Range<usize>) {
+    /// Removes records, and calls `visit` with each of them.
+    pub(super) fn drain(&mut self, range: Range<usize>, visit: impl FnMut(&[u8])) {
         let records = self.records();
-        let (start, end) = (records.offsets(range.start), records.offsets(range.end));
-        let lengths_at = records.inline.len();
+        let ((inline, spilled), lengths_at) = (records.extent(range.clone()), records.inline.len());
+        let lengths = &records.lengths[range.clone()];
+        Records {
+            lengths,
+            inline: &self.bytes[inline.clone()],
+            spilled: &self.spilled[spilled.clone()],
+        }
+        .for_each(visit);
         self.bytes.drain(lengths_at + range.start..lengths_at + range.end);
-        self.bytes.drain(start.0..end.0);
-        self.spilled.drain(start.1..end.1);
+        self.bytes.drain(inline);
+        self.spilled.drain(spilled);
         self.len -= range.len();
         // The margin keeps alternating inserts and removals from reallocating every time.
         if self.bytes.capacity() > self.bytes.len() * 3 / 2 + 64 {
@@ -114,8 +121,9 @@ impl Leaf {
             weight += Self::weight_of(length.into());
             weight <= self.weight() / 2
         });
-        let halves: [_; 2] = records.split_at(first_half.count()).into();
-        let [left, right] = halves.map(|half| Self::concat(half, Records::default()));
+        let middle = first_half.count();
+        let [left, right] = [0..middle, middle..self.len]
+            .map(|half| Self::concat(records.slice(half), Records::default()));
         *self = left;
         right
     }
@@ -138,7 +146,7 @@ pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
 /// Writes the concatenation of `parts` to the start of `bytes`.
 fn concat_into(bytes: &mut [u8], parts: &[&[u8]]) {
     let mut offset = 0;
-    for part in parts {
+    for part in parts.iter().filter(|part| !part.is_empty()) {
         bytes[offset..][..part.len()].copy_from_slice(part);
         offset += part.len();
     }
@@ -164,56 +172,94 @@ impl<'a> Records<'a> {
         Self { lengths, inline, spilled: &[] }
     }
 
+    /// Returns the inline bytes and the number of spilled records among some of the `lengths`.
+    #[inline(always)]
+    fn measure(&self, lengths: &[u8]) -> (usize, usize) {
+        let add_up = |bytes: &[u8]| bytes.iter().fold(0u32, |sum, &it| sum.wrapping_add(it.into()));
+        // The sum of a word's bytes is one instruction.
+        let (words, rest) = lengths.as_chunks::<8>();
+        let sum = words.iter().fold(add_up(rest), |sum, word| sum.wrapping_add(add_up(word)));
+        if self.spilled.is_empty() {
+            return (sum as usize, 0);
+        }
+        let spilled = lengths.iter().filter(|&&length| length == SPILLED).count();
+        (sum as usize - spilled * usize::from(SPILLED), spilled)
+    }
+
     /// Returns the inline bytes and the number of spilled records before `index`.
+    #[inline]
     pub(crate) fn offsets(&self, index: usize) -> (usize, usize) {
-        let measure = |lengths: &[u8]| {
-            let add_up =
-                |bytes: &[u8]| bytes.iter().fold(0u32, |sum, &it| sum.wrapping_add(it.into()));
-            // The sum of a word's bytes is one instruction.
-            let (words, rest) = lengths.as_chunks::<8>();
-            let sum = words.iter().fold(add_up(rest), |sum, word| sum.wrapping_add(add_up(word)));
-            let spilled = match self.spilled {
-                [] => 0,
-                _ => lengths.iter().filter(|&&length| length == SPILLED).count(),
-            };
-            (sum as usize - spilled * usize::from(SPILLED), spilled)
-        };
+        if index == 0 { (0, 0) } else { self.offsets_from_nearer_end(index) }
+    }
+
+    fn offsets_from_nearer_end(&self, index: usize) -> (usize, usize) {
         let (before, after) = self.lengths.split_at(index);
         if before.len() <= after.len() {
-            return measure(before);
+            return self.measure(before);
         }
-        let (inline, spilled) = measure(after);
+        let (inline, spilled) = self.measure(after);
         (self.inline.len() - inline, self.spilled.len() - spilled)
     }
 
-    pub(crate) fn slice(&self, range: Range<usize>) -> Self {
-        let (start, end) = (self.offsets(range.start), self.offsets(range.end));
-        Self {
-            lengths: &self.lengths[range],
-            inline: &self.inline[start.0..end.0],
-            spilled: &self.spilled[start.1..end.1],
-        }
+    /// Returns the inline bytes and the spilled records that the records in `range` occupy.
+    #[inline(always)]
+    fn extent(&self, range: Range<usize>) -> (Range<usize>, Range<usize>) {
+        let (start, size) = (self.offsets(range.start), self.measure(&self.lengths[range]));
+        (start.0..start.0 + size.0, start.1..start.1 + size.1)
     }
 
     #[inline]
-    pub(crate) fn split_at(&self, index: usize) -> (Self, Self) {
-        let (offset, spilled_before) = self.offsets(index);
-        let lengths = self.lengths.split_at(index);
-        let inline = self.inline.split_at(offset);
-        let spilled = self.spilled.split_at(spilled_before);
-        (
-            Self { lengths: lengths.0, inline: inline.0, spilled: spilled.0 },
-            Self { lengths: lengths.1, inline: inline.1, spilled: spilled.1 },
-        )
+    pub(crate) fn slice(&self, range: Range<usize>) -> Self {
+        let (inline, spilled) = self.extent(range.clone());
+        Self {
+            lengths: &self.lengths[range],
+            inline: &self.inline[inline],
+            spilled: &self.spilled[spilled],
+        }
+    }
+
+    /// Returns a cursor at the first record.
+    pub(super) fn cursor(self) -> Cursor<'a> {
+        Cursor { records: self, index: 0, offsets: (0, 0) }
     }
 
     pub(crate) fn get(&self, index: usize) -> Option<&'a [u8]> {
-        let length = *self.lengths.get(index)?;
-        let (offset, spilled_before) = self.offsets(index);
+        self.record(*self.lengths.get(index)?, self.offsets(index))
+    }
+
+    #[inline(always)]
+    fn record(&self, length: u8, (offset, spilled_before): (usize, usize)) -> Option<&'a [u8]> {
         match length {
             SPILLED => self.spilled.get(spilled_before).map(|record| &**record),
-            _ => self.inline.get(offset..offset + usize::from(length)),
+            _ => self.inline.get(offset..)?.get(..length.into()),
         }
+    }
+}
+
+/// A position among records, from which it is cheap to reach a neighbour.
+pub(super) struct Cursor<'a> {
+    records: Records<'a>,
+    index: usize,
+    /// The [`Records::offsets`] of `index`.
+    offsets: (usize, usize),
+}
+
+impl<'a> Cursor<'a> {
+    /// Moves to the existing record at `index`, and returns it.
+    #[inline(always)]
+    pub(super) fn seek(&mut self, index: usize) -> &'a [u8] {
+        let (length, (inline, spilled)) = (self.records.lengths[index], self.offsets);
+        let size = |length| if length == SPILLED { (0, 1) } else { (usize::from(length), 0) };
+        self.offsets = if index == self.index.wrapping_add(1) {
+            let size = size(self.records.lengths[self.index]);
+            (inline.wrapping_add(size.0), spilled.wrapping_add(size.1))
+        } else if index + 1 == self.index {
+            (inline.wrapping_sub(size(length).0), spilled.wrapping_sub(size(length).1))
+        } else {
+            self.records.offsets(index)
+        };
+        self.index = index;
+        self.records.record(length, self.offsets).expect("the lengths match the records")
     }
 }
 

@@ -10,8 +10,8 @@
 
 mod diff;
 mod leaf;
+mod search;
 
-use std::cmp::Ordering;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -60,61 +60,6 @@ impl Tree {
         Iter { tree: Some(self), unread: clamp(ranks, self.len()), ..Iter::default() }
     }
 
-    /// Returns the number of leading records that match, and the last of them.
-    ///
-    /// A record matches if `compare` returns `Less` for its [`prefix`], or if it returns `Equal`
-    /// and `break_tie` accepts the record.
-    pub(crate) fn search<'a>(
-        &'a self,
-        compare: impl Fn(u64) -> Ordering,
-        break_tie: impl FnMut(&'a [u8]) -> bool,
-    ) -> (usize, Option<&'a [u8]>) {
-        self.search_near(|_, _| 0.0, compare, break_tie)
-    }
-
-    /// Like [`Self::search`], but starts in each node where the result probably is. `estimate`
-    /// returns that place as a fraction of the way between two prefixes. It affects only the speed.
-    pub(crate) fn search_near<'a>(
-        &'a self,
-        estimate: impl Fn(u64, u64) -> f64,
-        compare: impl Fn(u64) -> Ordering,
-        mut break_tie: impl FnMut(&'a [u8]) -> bool,
-    ) -> (usize, Option<&'a [u8]>) {
-        let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
-        let mut rank = 0;
-        loop {
-            #[expect(clippy::cast_possible_truncation, reason = "it saturates, and NaN becomes 0")]
-            let guess = |last, len: usize| {
-                ((estimate(subtree.prefix, last) * len as f64) as usize).min(len)
-            };
-            match &*subtree.node {
-                Node::Inner(children) => {
-                    let others = &children[1..];
-                    let last = others.last().map_or(0, |child| child.prefix);
-                    let (before, after) = others.split_at(guess(last, others.len()));
-                    let ties = ties(before.iter(), after.iter(), |child| compare(child.prefix));
-                    let at = bisect(ties, |at| others[at].first().is_some_and(&mut break_tie));
-                    rank += children[..at].iter().map(|child| child.len).sum::<usize>();
-                    subtree = &children[at];
-                }
-                Node::Leaf(leaf) => {
-                    let records = leaf.records();
-                    let last = records.clone().next_back().map_or(0, prefix);
-                    let (before, after) = records.split_at(guess(last, records.len()));
-                    // The result is near the split, from where few lengths have to be added up.
-                    let get = |at: usize| match at.checked_sub(before.len()) {
-                        Some(at) => after.get(at),
-                        None => before.get(at),
-                    };
-                    let ties =
-                        ties(before.clone(), after.clone(), |record| compare(prefix(record)));
-                    let at = bisect(ties, |at| get(at).is_some_and(&mut break_tie));
-                    return (rank + at, at.checked_sub(1).and_then(get));
-                }
-            }
-        }
-    }
-
     /// Inserts the concatenation of `parts` as the record at `rank`.
     pub(crate) fn insert(&mut self, rank: usize, parts: &[&[u8]]) {
         let root = self.root.get_or_insert_with(|| Subtree::new(Node::Leaf(Leaf::default())));
@@ -131,13 +76,18 @@ impl Tree {
     }
 
     pub(crate) fn remove(&mut self, ranks: Range<usize>) {
+        self.drain(ranks, |_| {});
+    }
+
+    /// Removes records, and calls `visit` with each of them.
+    pub(crate) fn drain(&mut self, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) {
         let ranks = clamp(ranks, self.len());
-        if ranks.len() == self.len() {
-            self.root = None;
+        if let Some(root) = self.root.take_if(|root| root.len == ranks.len()) {
+            root.for_each(&mut visit);
         } else if let Some(root) = &mut self.root
             && !ranks.is_empty()
         {
-            root.remove(ranks);
+            root.drain(ranks, &mut visit);
             while let Node::Inner(children) = &*root.node
                 && let [only] = children.as_slice()
             {
@@ -177,6 +127,13 @@ impl Subtree {
         }
     }
 
+    fn for_each(&self, visit: &mut impl FnMut(&[u8])) {
+        match &*self.node {
+            Node::Leaf(leaf) => leaf.records().for_each(visit),
+            Node::Inner(children) => children.iter().for_each(|child| child.for_each(visit)),
+        }
+    }
+
     /// Inserts a record, and returns the new right sibling if the node had to split. `is_at_end`
     /// is true if the record becomes the first or last of the whole tree.
     fn insert(&mut self, rank: usize, parts: &[&[u8]], is_at_end: bool) -> Option<Self> {
@@ -204,9 +161,8 @@ impl Subtree {
         if rank == 0 {
             self.prefix = node.prefix();
         }
-        let right = node.split_if_overfull();
-        self.len = self.len + 1 - right.as_ref().map_or(0, |right| right.len);
-        right
+        self.len += 1;
+        node.is_overfull().then(|| node.split()).inspect(|right| self.len -= right.len)
     }
 
     fn overwrite(&mut self, rank: usize, parts: &[&[u8]]) -> &[u8] {
@@ -225,19 +181,19 @@ impl Subtree {
 
     /// Removes some, but not all, records. The node may be left underfull, and so may a chain of
     /// only children below it.
-    fn remove(&mut self, ranks: Range<usize>) {
+    fn drain(&mut self, ranks: Range<usize>, visit: &mut impl FnMut(&[u8])) {
         let node = Arc::make_mut(&mut self.node);
         match node {
-            Node::Leaf(leaf) => leaf.remove(ranks.clone()),
+            Node::Leaf(leaf) => leaf.drain(ranks.clone(), visit),
             Node::Inner(children) => {
                 let (first, mut start) = locate(children, self.len, ranks.start);
                 let (mut at, mut remaining) = (first, ranks.len());
                 while remaining > 0 {
                     let count = remaining.min(children[at].len - start);
                     if count == children[at].len {
-                        children.remove(at);
+                        children.remove(at).for_each(visit);
                     } else {
-                        children[at].remove(start..start + count);
+                        children[at].drain(start..start + count, visit);
                         at += 1;
                     }
                     (start, remaining) = (0, remaining - count);
@@ -267,17 +223,24 @@ impl Node {
         }
     }
 
-    fn split_if_overfull(&mut self) -> Option<Subtree> {
-        let right = match self {
-            Self::Leaf(leaf) if leaf.weight() > WEIGHT_MAX => Self::Leaf(leaf.split()),
-            Self::Inner(children) if children.len() > CHILDREN_MAX => {
+    fn is_overfull(&self) -> bool {
+        match self {
+            Self::Leaf(leaf) => leaf.weight() > WEIGHT_MAX,
+            Self::Inner(children) => children.len() > CHILDREN_MAX,
+        }
+    }
+
+    /// Removes and returns the second half.
+    #[cold]
+    fn split(&mut self) -> Subtree {
+        Subtree::new(match self {
+            Self::Leaf(leaf) => Self::Leaf(leaf.split()),
+            Self::Inner(children) => {
                 let right = children.split_off(children.len() / 2);
                 children.shrink_to_fit();
                 Self::Inner(right)
             }
-            _ => return None,
-        };
-        Some(Subtree::new(right))
+        })
     }
 
     /// Returns the concatenation of two siblings, which may be overfull.
@@ -299,34 +262,41 @@ impl Node {
 }
 
 /// Merges the child at `at`, if there is one, with its siblings until it is no longer underfull.
+#[inline]
 fn refill(children: &mut Vec<Subtree>, mut at: usize) {
     while children.len() > 1 && children.get(at).is_some_and(|child| child.node.is_underfull()) {
         at = at.min(children.len() - 2);
-        let mut merged = children[at].node.concat(&children[at + 1].node);
-        let right = merged.split_if_overfull();
-        children.splice(at..at + 2, std::iter::once(Subtree::new(merged)).chain(right));
+        merge(children, at);
     }
+}
+
+/// Merges the child at `at` with the next one, and splits the result if it is overfull.
+#[cold]
+fn merge(children: &mut Vec<Subtree>, at: usize) {
+    let mut merged = children[at].node.concat(&children[at + 1].node);
+    let right = merged.is_overfull().then(|| merged.split());
+    children.splice(at..at + 2, std::iter::once(Subtree::new(merged)).chain(right));
 }
 
 /// Returns the child that holds `rank`, and the rank within it. The `children` hold `len` records,
 /// and the rank `len` belongs to the last one. Starts from the nearer end.
-fn locate(children: &[Subtree], len: usize, rank: usize) -> (usize, usize) {
-    let (mut at, mut start);
+#[inline]
+fn locate(children: &[Subtree], len: usize, mut rank: usize) -> (usize, usize) {
     if rank < len / 2 {
-        (at, start) = (0, 0);
-        while start + children[at].len <= rank {
-            start += children[at].len;
-            at += 1;
+        for (at, child) in children.iter().enumerate() {
+            let Some(rest) = rank.checked_sub(child.len) else { return (at, rank) };
+            rank = rest;
         }
     } else {
-        at = children.len() - 1;
-        start = len - children[at].len;
-        while start > rank {
-            at -= 1;
-            start -= children[at].len;
+        let mut from_end = len - rank;
+        for (at, child) in children.iter().enumerate().rev() {
+            if from_end <= child.len {
+                return (at, child.len - from_end);
+            }
+            from_end -= child.len;
         }
     }
-    (at, rank - start)
+    unreachable!("the children hold `len` records")
 }
 
 /// Returns the first 8 bytes of a record as a big-endian number, padded with zeros.
@@ -337,28 +307,6 @@ pub(crate) fn prefix(record: &[u8]) -> u64 {
         padded[..record.len()].copy_from_slice(record);
         padded
     }))
-}
-
-/// Returns the positions that compare as `Equal` in a sorted sequence, which is split where the
-/// scan starts. The scan is linear so that its cache misses overlap.
-#[inline]
-fn ties<I: DoubleEndedIterator + ExactSizeIterator>(
-    before: I,
-    after: I,
-    compare: impl Fn(I::Item) -> Ordering,
-) -> Range<usize> {
-    let mut ties = before.len()..before.len();
-    for ordering in after.map(&compare).take_while(|ordering| ordering.is_le()) {
-        ties.start += usize::from(ordering.is_lt());
-        ties.end += 1;
-    }
-    if ties.start == before.len() {
-        for ordering in before.rev().map(&compare).take_while(|ordering| ordering.is_ge()) {
-            ties.start -= 1;
-            ties.end -= usize::from(ordering.is_gt());
-        }
-    }
-    ties
 }
 
 /// Returns the first position in `range` that does not match, by binary search.

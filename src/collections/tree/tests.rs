@@ -152,14 +152,19 @@ fn iterators_meet_in_the_middle() {
 
 #[test]
 fn search_breaks_ties_wherever_it_starts() {
-    let key = |id: u64| [(id / 1000).to_be_bytes(), id.to_be_bytes()].concat();
+    let key = |id: u64| {
+        let padding = vec![0; if id.is_multiple_of(7) { 300 } else { 0 }];
+        [&(id / 1000).to_be_bytes()[..], &id.to_be_bytes(), &padding].concat()
+    };
     let mut tree = Tree::default();
     (0..10_000).for_each(|id| tree.insert(usize::MAX, &[&key(id)]));
     for id in 0..10_000 {
         let compare = |first: u64| first.cmp(&(id / 1000));
-        for estimate in [f64::NAN, -1.0, 0.3, 0.9, f64::INFINITY] {
-            let (rank, last) = tree.search_near(|_, _| estimate, compare, |it| *it < *key(id));
-            assert_eq!((rank as u64, last.map(Vec::from)), (id, id.checked_sub(1).map(key)));
+        for estimate in [0, 7, 31, 90, usize::MAX] {
+            let search = |key: &[u8]| tree.search_near(|_, _| estimate, compare, |it| it.cmp(key));
+            let (rank, present) = (usize::try_from(id).unwrap(), key(id));
+            assert_eq!(search(&present), (rank, Some(&present[..])));
+            assert_eq!(search(&[&present[..], b"+"].concat()), (rank + 1, None));
         }
     }
 }
