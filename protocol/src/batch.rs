@@ -15,6 +15,9 @@
 //! agree on all earlier ones (Raft paper, log matching), and a stale batch in a recycled segment
 //! cannot be mistaken for the next one. `memory` is a [`MemoryLimit`], and 0 before cluster version
 //! 4.
+//!
+//! From cluster version 8 on, a batch may have no entries. Such a *gap* only takes up its `count`
+//! indexes, so that the versions of a group can [overtake those of another](crate::shards).
 
 mod memory_limit;
 
@@ -45,7 +48,7 @@ pub struct Batch {
 pub struct BatchHeader {
     /// Checksum of the batch; the next batch names it in `prev_crc`.
     pub crc: u32,
-    /// The number of entries, at least 1.
+    /// The number of indexes, at least 1. Unless the batch is a gap, each has an entry.
     pub count: u32,
     /// Index of the first entry.
     pub first_index: LogIndex,
@@ -130,6 +133,13 @@ impl Batch {
         &self.bytes
     }
 
+    /// Whether the batch takes up indexes without having entries.
+    #[inline]
+    #[must_use]
+    pub fn is_gap(&self) -> bool {
+        self.bytes.len() == BATCH_HEADER_BYTES
+    }
+
     /// The commands with their indexes, in order.
     pub fn entries(&self) -> impl Iterator<Item = (LogIndex, Command<'_>)> {
         entries(self.header.first_index, &self.bytes)
@@ -151,7 +161,7 @@ pub fn check(bytes: &[u8]) -> Result<BatchHeader, DecodeError> {
     }
     let header = BatchHeader::peek(head)?;
     let mut rest = body;
-    for _ in 0..header.count {
+    for _ in 0..if body.is_empty() { 0 } else { header.count } {
         let entry;
         (entry, rest) = take_entry(rest)?;
         Command::decode(entry)?;
@@ -264,6 +274,16 @@ impl BatchBuilder {
         let index = LogIndex(self.first_index.0 + u64::from(self.count));
         self.count += 1;
         index
+    }
+
+    /// Makes an empty batch a [gap](Batch::is_gap) of `count` indexes. It must be sealed next.
+    ///
+    /// # Panics
+    /// If the batch is not empty, or `count` is 0.
+    pub fn skip(&mut self, count: u32) {
+        assert!(self.is_empty() && count > 0, "a gap is a batch of its own");
+        self.bytes.resize(BATCH_HEADER_BYTES, 0);
+        self.count = count;
     }
 
     #[cold]

@@ -32,8 +32,11 @@ pub const FORWARDING: u16 = STREAMS;
 /// Adds the etcd keyspace.
 pub const ETCD: u16 = 7;
 
+/// Adds [sharding](crate::shards), and gaps in the log.
+pub const SHARDS: u16 = 8;
+
 /// The highest version that this release supports.
-pub const NEWEST: u16 = ETCD;
+pub const NEWEST: u16 = SHARDS;
 
 /// The name of the call in an [`announcement`]. No command has it.
 const ANNOUNCEMENT: &[u8] = b"CLUSTER-VERSION";

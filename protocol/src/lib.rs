@@ -23,6 +23,7 @@ pub mod peer;
 pub mod request;
 pub mod resp;
 pub mod response;
+pub mod shards;
 pub mod size;
 pub mod text;
 pub mod types;

@@ -10,10 +10,12 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::shards::{Map, SlotUsage, StepError};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use crate::acl::User;
 use crate::command_error::CommandError;
+use crate::reach::Target;
 
 pub use crate::data::leases::directory::LeaseDirectory;
 
@@ -295,6 +297,11 @@ pub trait Keyspace {
         None
     }
 
+    /// Returns the cluster as a group of a sharded store, if it is one.
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        None
+    }
+
     /// Identifies the set of keys that the selected database has. `SWAPDB` exchanges two of them.
     fn key_set(&self) -> u8 {
         self.database()
@@ -401,6 +408,16 @@ pub trait KeyspaceMut: Keyspace {
         None
     }
 
+    /// Applies the encoded step of a sharded store, and returns its result. Only a piece has
+    /// `items`.
+    ///
+    /// # Errors
+    /// The reason why the step has not succeeded.
+    fn apply_step(&mut self, envelope: &[u8], items: &[u8]) -> Result<Vec<u8>, StepError> {
+        let _ = (envelope, items);
+        Err(StepError::Refused("there are no slots here".into()))
+    }
+
     /// Runs a script and appends its neutral reply. Returns whether the source compiled.
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
         let _ = script;
@@ -421,14 +438,26 @@ pub(crate) fn within(
     keys.select(before);
 }
 
+/// One group of a sharded store.
+pub trait ShardGroup {
+    /// Returns its view of the store.
+    fn map(&self) -> &Map;
+
+    /// Returns the size of each of its slots, or `None` while this node is counting their keys.
+    fn usage(&self) -> Option<SlotUsage>;
+
+    /// Whether a command may touch a part of the store now.
+    fn serves(&self, target: Target, writes: bool) -> bool;
+}
+
 /// Write access to leases. A lease's keys expire together unless the lease is renewed.
 pub trait Leases {
-    /// Grants a lease, whose id is the index of the entry; `None` when the entry has granted one
-    /// before.
-    fn grant(&mut self, ttl_ms: u64) -> Option<LogIndex>;
+    /// Grants a lease, whose id derives from the index of the entry and its slot, if it has one.
+    /// Returns `None` when the entry has granted it before.
+    fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex>;
 
-    /// Records the user of a lease that was just granted, in place of `default`.
-    fn assign(&mut self, id: LogIndex, user: &[u8]);
+    /// Records the user of the lease that was just granted, in place of `default`.
+    fn assign(&mut self, user: &[u8]);
 
     /// Restarts a lease's TTL and returns it, or `None` if the lease has ended.
     fn renew(&mut self, id: LogIndex) -> Option<u64>;

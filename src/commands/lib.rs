@@ -36,6 +36,7 @@ mod glob;
 pub mod keyspace;
 mod memory;
 pub mod rdb;
+pub mod reach;
 mod run;
 mod script;
 mod stats;
@@ -55,7 +56,7 @@ pub use connection::blocking::each_push;
 pub use connection::pause::counts_as_write;
 pub use connection::push::Push;
 pub use connection::queue::LocalCommand;
-pub use connection::routing::{Mode, SLOTS, hash_slot, reject_by_mode};
+pub use connection::routing::{Mode, reject_by_mode};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
@@ -64,6 +65,7 @@ pub use data::keys::delete_one;
 pub use data::pop::{Blocking, Pop, blocking_of};
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
+pub use data::shards::load_command;
 pub use dispatch::{Action, After, Wait, describe_node, dispatch, execute};
 pub use effects::{
     EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,

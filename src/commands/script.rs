@@ -11,6 +11,7 @@ use crate::acl::User;
 use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
+use crate::reach;
 use crate::table::resolve_in;
 use crate::table::spec::{CommandSpec, StateHandler};
 use crate::table::traits::{Role, ScriptWork};
@@ -191,6 +192,7 @@ fn run<'a>(
         let permitted = user.permits_row(row, args, reply.cluster_version);
         permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
     }
+    check_slots(row, keys, args)?;
     match (row.about.role, &mut *keys) {
         (Role::SelectsDatabase, keys) => {
             let chosen = database(args.get(1))?;
@@ -255,6 +257,20 @@ fn run_on_state<'a>(
             Err(CommandError::Words("ERR Write commands are not allowed from read-only scripts."))
         }
     }
+}
+
+/// Checks that a sharded store serves a command here. A script need not have declared its keys.
+fn check_slots(
+    row: &CommandSpec,
+    keys: &ScriptKeys<'_>,
+    args: Arguments<'_>,
+) -> Result<(), CommandError<'static>> {
+    let Some(group) = keys.state().group() else { return Ok(()) };
+    let (writes, mut is_served) = (matches!(keys, ScriptKeys::Write(..)), true);
+    reach::of_command(row, args, &mut |target| is_served &= group.serves(target, writes));
+    is_served.then_some(()).ok_or(CommandError::Words(
+        "ERR Script attempted to access a non local key in a cluster node",
+    ))
 }
 
 /// Whether a command is an `XREAD` or `XREADGROUP` whose `BLOCK` option would make it wait.

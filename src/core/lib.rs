@@ -8,6 +8,7 @@
 //! - `pending`: pending requests, from admission to reply.
 //! - `forwarding`: requests at a follower, and those that outlive a leadership.
 //! - [`state`]: the state machine, which holds the keys and client sessions.
+//! - `shards`: the leader's work in a sharded store, such as moving slots.
 //! - `recovery`: rebuilds a node from its snapshot and log.
 //!
 //! # The path of a SET
@@ -47,6 +48,7 @@ mod raft;
 mod recovery;
 mod salvage;
 mod sampling;
+mod shards;
 pub mod state;
 mod time;
 mod values;
@@ -74,6 +76,7 @@ pub use raft::{Raft, RaftRole};
 pub use recovery::{Recovery, ReplayError};
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;
+pub use shards::{Lane, StepRequest};
 pub use state::sessions::SessionBounds;
 pub use state::snapshot::SnapshotHead;
 pub use time::{Instant, Now};

@@ -5,6 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::raft::log::LogEnd;
+use crate::shards::StepRequest;
 use crate::values::{Values, value_response};
 use kvorum_commands::{CommandNumber, SlowCommand};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
@@ -28,6 +29,8 @@ pub struct Output {
     pub snapshot_fetches: Vec<SnapshotFetch>,
     /// Snapshot chunks received from the leader, to be written to disk.
     pub snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
+    /// Steps for the other groups of a sharded store.
+    pub steps: Vec<StepRequest>,
     /// Replies to clients.
     pub replies: Vec<Reply>,
     /// The connection and the index of each forwarded write that was applied. Its reply follows.
@@ -266,6 +269,13 @@ pub enum Refusal {
     RequestTooLarge,
     /// A requested snapshot could not be written.
     SnapshotFailed,
+    /// Another group of a sharded store owns a key; not applied.
+    Moved {
+        /// The key's slot.
+        slot: u16,
+    },
+    /// This group of a sharded store does not allow the request, for this reason; not applied.
+    Sharded(&'static str),
 }
 
 impl Refusal {
@@ -278,6 +288,7 @@ impl Refusal {
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
             Refusal::OldMembers | Refusal::WrongType => ErrorCode::BadRequest,
+            Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
             Refusal::MemoryLimit => ErrorCode::MemoryLimit,
@@ -317,6 +328,8 @@ impl Refusal {
                 "not all members are known to run a release that has this command, not applied"
             }
             Refusal::WrongType => WRONG_TYPE,
+            Refusal::Moved { .. } => "another group of the store owns the key, not applied",
+            Refusal::Sharded(cause) => cause,
             Refusal::ReplyTooLarge => "the values together are too large for one reply",
             Refusal::RequestTooLarge => "the request is too large for one log entry",
             Refusal::SnapshotFailed => {
@@ -345,6 +358,7 @@ impl Output {
         self.fetches.clear();
         self.snapshot_fetches.clear();
         self.snapshot_parts.clear();
+        self.steps.clear();
         self.replies.clear();
         self.forwarded.clear();
         self.timed.clear();

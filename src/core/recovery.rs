@@ -251,6 +251,8 @@ impl Recovery {
                 ControlFlow::Continue(())
             },
         );
+        // A gap has no entry that would do this.
+        self.state.store.advance(header.last_index(), header.log_time);
         self.log.committed = LogEnd::of(header);
         let decided = self.lists.partition_point(|(index, _)| *index <= header.last_index());
         self.lists.drain(..decided.saturating_sub(1));

@@ -10,7 +10,9 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
-use kvorum_commands::keyspace::{self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue};
+use kvorum_commands::keyspace::{
+    self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup,
+};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
@@ -218,6 +220,10 @@ impl Keyspace for WriteOverlay<'_> {
         self.state.cluster_version()
     }
 
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.state.group()
+    }
+
     fn database(&self) -> u8 {
         self.database
     }
@@ -399,6 +405,10 @@ impl Keyspace for OtherDatabase<'_, '_> {
 
     fn cluster_version(&self) -> u16 {
         self.state.cluster_version()
+    }
+
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.state.group()
     }
 
     fn database(&self) -> u8 {

@@ -28,7 +28,8 @@ impl<'a> Change<'a> {
             }
             Notification::Skipped { .. }
             | Notification::Named { .. }
-            | Notification::Published { .. } => None,
+            | Notification::Published { .. }
+            | Notification::Handover(_) => None,
         }
     }
 

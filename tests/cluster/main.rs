@@ -21,5 +21,6 @@ mod peer_port;
 mod peer_tls;
 mod scripts;
 mod settings;
+mod sharding;
 
 use kvorum_test_support as support;

@@ -218,6 +218,7 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("lease", -2, Read, false, 2, &[]).with(&[
         entry("attach", -4, Write, false, 2, &[keys(3, -1, 1)]),
         entry("grant", 3, Write, true, 2, &[]),
+        entry("grantfor", 4, Write, true, 8, &[keys(2, 2, 1)]),
         entry("help", 2, Read, false, 2, &[]),
         entry("info", 3, Read, false, 2, &[]),
         entry("keepalive", -3, Write, false, 2, &[]),
@@ -345,6 +346,14 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("setex", 4, Write, true, 2, &[keys(1, 1, 1)]),
     entry("setnx", 3, Write, true, 2, &[keys(1, 1, 1)]),
     entry("setrange", 4, Write, true, 2, &[keys(1, 1, 1)]),
+    entry("shard", -2, Read, false, 8, &[]).with(&[
+        entry("help", 2, Read, false, 8, &[]),
+        entry("map", 2, Read, false, 8, &[]),
+        entry("piece", 4, WriteAlone, true, 8, &[]),
+        entry("slots", 2, Read, false, 8, &[]),
+        entry("step", 3, WriteAlone, false, 8, &[]),
+        entry("usage", 2, Read, false, 8, &[]),
+    ]),
     entry("shutdown", -1, Read, false, 6, &[]),
     entry("sinter", -2, Read, false, 5, &[keys(1, -1, 1)]),
     entry("sintercard", -3, Read, false, 5, &[]),

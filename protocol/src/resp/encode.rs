@@ -54,6 +54,9 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 /// The error of Redis for a command on a key of another type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
+/// The beginnings of the `BAD_REQUEST` messages that have a Redis error code of their own.
+const CODED: [&str; 4] = [WRONG_TYPE, "MOVED ", "CROSSSLOT ", "CLUSTERDOWN "];
+
 /// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";
 
@@ -311,7 +314,7 @@ impl<'o> Reply<'o> {
     #[cold]
     fn failure(&mut self, shape: Shape, code: ErrorCode, message: &str) {
         let word = match code {
-            ErrorCode::BadRequest if message == WRONG_TYPE => {
+            ErrorCode::BadRequest if CODED.iter().any(|code| message.starts_with(code)) => {
                 return self.error(message.as_bytes());
             }
             ErrorCode::UnknownCommand

@@ -17,12 +17,13 @@ use crate::data::string::options::word;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
 use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
     argument, many, optional,
 };
-use crate::table::traits::{Role, Targets};
+use crate::table::traits::{Reach, Role, Targets};
 use crate::table::{all_in, resolve_in};
 use crate::words::{hexadecimal, integer, is};
 
@@ -59,6 +60,7 @@ const ACL: &[CommandSpec] = &[
         run: Handler::Alone(set_user),
         summary: "Creates a user, or changes its passwords and permissions.",
         about: About {
+            reach: Reach::Also(Target::Users),
             targets: Targets::First,
             arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
             secrets: Some(Secrets::From(3)),
@@ -73,7 +75,12 @@ const ACL: &[CommandSpec] = &[
         arity: -3,
         run: Handler::Alone(delete_users),
         summary: "Removes users, and closes their connections.",
-        about: About { targets: Targets::All, arguments: &[many(NAME)], ..ADMIN },
+        about: About {
+            reach: Reach::Also(Target::Users),
+            targets: Targets::All,
+            arguments: &[many(NAME)],
+            ..ADMIN
+        },
     },
     CommandSpec {
         name: "acl|list",
@@ -122,6 +129,7 @@ const ACL: &[CommandSpec] = &[
         run: Handler::Read(run_reading_script),
         summary: "Runs a read-only script with a user's permissions.",
         about: About {
+            role: Role::RunsAsUser,
             flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
             since: "8.4.0",
             arguments: CALL,

@@ -5,11 +5,12 @@ use std::fmt::Write as _;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
+use kvorum_protocol::shards::{SLOTS, hash_slot};
 
 use super::command::help;
 use super::lifecycle::ADMIN;
 use crate::command_error::CommandError;
-use crate::connection::routing::{Mode, SLOTS, hash_slot};
+use crate::connection::routing::Mode;
 use crate::stats::facts::Facts;
 use crate::stats::topology::{MemberFacts, Topology, redis_id};
 use crate::table::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};

@@ -3,9 +3,9 @@
 //! Client libraries choose their behaviour from the server's replies, so a port never changes its
 //! mode. A cluster port presents the Raft group as one shard that has all slots.
 
-use crc::{CRC_16_XMODEM, Crc};
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::{Args, Arguments, Reply};
+use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 
 use super::ConnectionState;
 use super::queue::Exec;
@@ -16,18 +16,11 @@ use crate::table::spec::{CommandSpec, StateHandler};
 use crate::table::{resolve, resolve_numbered};
 use crate::words::is;
 
-/// The number of Redis Cluster's hash slots.
-pub const SLOTS: u16 = 16_384;
-
 /// The commands that a Sentinel port serves.
 const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe punsubscribe quit \
                                  reset role sentinel subscribe unsubscribe";
 
-const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
-
 const EXEC: CommandNumber = CommandNumber::of("exec");
-
-static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
 
 /// The kind of Redis server that a port presents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -50,16 +43,6 @@ impl Mode {
             Mode::Sentinel => "sentinel",
         }
     }
-}
-
-/// Returns the hash slot of a key. If the key has a non-empty `{tag}`, only the first is hashed.
-#[must_use]
-pub fn hash_slot(key: &[u8]) -> u16 {
-    let tag = || {
-        let rest = &key[key.iter().position(|byte| *byte == b'{')? + 1..];
-        Some(&rest[..rest.iter().position(|byte| *byte == b'}')?]).filter(|tag| !tag.is_empty())
-    };
-    CRC16.checksum(tag().unwrap_or(key)) % SLOTS
 }
 
 /// Rejects a command that the connection's mode does not serve here: appends its error to `out`,

@@ -10,12 +10,13 @@ use super::string::options::word;
 use crate::command_error::CommandError;
 use crate::glob;
 use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
-use crate::table::traits::{Role, ScriptWork};
+use crate::table::traits::{Reach, Role, ScriptWork};
 use crate::words::{database, integer, is, short_integer};
 
 pub(crate) const READ_SLOW: About = About {
@@ -26,6 +27,7 @@ pub(crate) const READ_SLOW: About = About {
 };
 
 const FLUSH: About = About {
+    reach: Reach::Also(Target::Flush),
     flags: &[Flag::Write],
     categories: &["@keyspace", "@write", "@slow", "@dangerous"],
     group: "server",
@@ -50,6 +52,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(keys_like),
         summary: "Returns all keys that match a pattern.",
         about: About {
+            reach: Reach::Also(Target::AllKeys),
             script_work: ScriptWork::AllKeys,
             categories: &["@keyspace", "@read", "@slow", "@dangerous"],
             complexity: "O(N) where N is the number of keys",
@@ -63,6 +66,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(scan),
         summary: "Returns some keys and a cursor for the next ones.",
         about: About {
+            reach: Reach::Also(Target::AllKeys),
             script_work: ScriptWork::Scan,
             role: Role::Scans,
             since: "2.8.0",
@@ -76,7 +80,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         arity: 1,
         run: Handler::Read(randomkey),
         summary: "Returns a random key.",
-        about: About { script_work: ScriptWork::RandomKey, ..READ_SLOW },
+        about: About {
+            reach: Reach::Also(Target::AllKeys),
+            script_work: ScriptWork::RandomKey,
+            ..READ_SLOW
+        },
     },
     CommandSpec {
         name: "dbsize",
@@ -84,6 +92,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Read(dbsize),
         summary: "Returns the number of keys.",
         about: About {
+            reach: Reach::Also(Target::AllKeys),
             flags: &[Flag::ReadOnly, Flag::Fast],
             categories: &["@keyspace", "@read", "@fast"],
             group: "server",
@@ -123,6 +132,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(swapdb),
         summary: "Exchanges the keys of two databases.",
         about: About {
+            reach: Reach::Also(Target::Databases),
             flags: &[Flag::Write, Flag::Fast],
             categories: &["@keyspace", "@write", "@fast", "@dangerous"],
             since: "4.0.0",

@@ -9,9 +9,10 @@ use kvorum_protocol::resp::{Arguments, Shape};
 
 use crate::command_error::CommandError;
 use crate::dispatch::Action;
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, optional, token};
-use crate::table::traits::Role;
+use crate::table::traits::{Reach, Role};
 use crate::words::is;
 
 const FAMILY: About = About {
@@ -29,6 +30,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Request(export),
         summary: "Starts an export of all keys as JSON lines, or returns its next part.",
         about: About {
+            reach: Reach::Also(Target::AllKeys),
             role: Role::Exports,
             flags: &[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
             categories: &["@read", "@slow"],

@@ -16,16 +16,18 @@ use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::shards::{SLOTS, hash_slot};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::collection::Checked;
 use super::keys::delete_one;
 use crate::admin::command::help;
 use crate::command_error::CommandError::{Syntax, Words};
-use crate::connection::routing::{SLOTS, hash_slot};
 use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, many};
+use crate::table::traits::Reach;
 use crate::words::{integer, is};
 
 /// The key of the positions in the [`SETTINGS`] database.
@@ -73,6 +75,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Write(advance),
         summary: "Changes a position. A transaction that starts with it runs as on a replica.",
         about: About {
+            reach: Reach::Position(4),
             arguments: &[
                 argument("name", Kind::String),
                 argument("expected", Kind::String),
@@ -95,6 +98,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Write(flush_slots),
         summary: "Removes the keys in ranges of hash slots from the selected database.",
         about: About {
+            reach: Reach::Also(Target::Flush),
             complexity: "O(N) where N is the number of keys",
             arguments: &[many(argument(
                 "range",

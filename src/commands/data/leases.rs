@@ -3,23 +3,26 @@
 pub(crate) mod directory;
 pub(crate) mod owners;
 
+use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::{
     KEYS_PER_LEASE_MAX, LEASE_TTL_MAX_MS, LEASE_TTL_MIN_MS, LEASES, LEASES_MAX,
     LEASES_PER_RENEWAL_MAX, LOCK_VALUE_BYTES_MAX,
 };
 use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::shards::{CROSS_SLOT, hash_slot, slot_of_lease};
 use kvorum_protocol::types::LogIndex;
 
 use super::string::store;
 use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut, Leases};
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
 };
-use crate::table::traits::Role;
+use crate::table::traits::{Reach, Role};
 use crate::words::integer;
 
 const FAMILY: About = About {
@@ -67,7 +70,12 @@ const LEASE: &[CommandSpec] = &[
         arity: 3,
         run: Handler::Write(grant),
         summary: "Grants a lease, which expires unless it is renewed, and returns its id.",
-        about: About { role: Role::GrantsLease, arguments: &[TTL], ..GROW },
+        about: About {
+            reach: Reach::Also(Target::RootLease),
+            role: Role::GrantsLease,
+            arguments: &[TTL],
+            ..GROW
+        },
     },
     CommandSpec {
         name: "lease|keepalive",
@@ -129,6 +137,20 @@ const LEASE: &[CommandSpec] = &[
     directory::LIST,
     directory::OF,
     CommandSpec {
+        name: "lease|grantfor",
+        arity: 4,
+        run: Handler::Write(grant_for),
+        summary: "Grants a lease for the keys in the slot of a key, with which it moves.",
+        about: About {
+            role: Role::GrantsLease,
+            keys: &[KeySpec::one(2, KeyUse::Inspect)],
+            arguments: &[KEY, TTL],
+            since: "8.4.0",
+            cluster_version: SHARDS,
+            ..GROW
+        },
+    },
+    CommandSpec {
         name: "lease|help",
         arity: 2,
         run: Handler::Answer(help),
@@ -140,7 +162,7 @@ const LEASE: &[CommandSpec] = &[
 const ENDED: CommandError<'static> =
     CommandError::Words("NOLEASE there is no such lease, or it has ended");
 
-fn id(word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
+pub(crate) fn id(word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
     let id = u64::try_from(integer(word)?).map_err(|_| CommandError::NotAnInteger)?;
     Ok(LogIndex(id))
 }
@@ -149,8 +171,12 @@ fn leases(keys: &mut dyn KeyspaceMut) -> Result<&mut dyn Leases, CommandError<'s
     keys.leases().ok_or(CommandError::Words("ERR there are no leases here"))
 }
 
-/// Grants a lease with the TTL in `word`.
-fn granted(keys: &mut dyn KeyspaceMut, word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
+/// Grants a lease with the TTL in `word`. With a `key`, the lease belongs to its slot.
+fn granted(
+    keys: &mut dyn KeyspaceMut,
+    word: &[u8],
+    key: Option<&[u8]>,
+) -> Result<LogIndex, CommandError<'static>> {
     const _: () = assert!(LEASE_TTL_MIN_MS == 1000 && LEASE_TTL_MAX_MS == 31_536_000_000);
     const _: () = assert!(LEASES_MAX == 1_048_576);
     let ttl_ms = u64::try_from(integer(word)?).unwrap_or(0);
@@ -165,7 +191,7 @@ fn granted(keys: &mut dyn KeyspaceMut, word: &[u8]) -> Result<LogIndex, CommandE
              not needed",
         ));
     }
-    leases(keys)?.grant(ttl_ms).ok_or(CommandError::Words(
+    leases(keys)?.grant(ttl_ms, key.map(hash_slot)).ok_or(CommandError::Words(
         "ERR one transaction grants one lease; let another one grant the next",
     ))
 }
@@ -175,7 +201,16 @@ fn grant<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    reply.unsigned(granted(keys, args.get(2))?.0);
+    reply.unsigned(granted(keys, args.get(2), None)?.0);
+    Ok(())
+}
+
+fn grant_for<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    reply.unsigned(granted(keys, args.get(3), Some(args.get(2)))?.0);
     Ok(())
 }
 
@@ -211,7 +246,7 @@ fn revoke<'a>(
 fn accepting<'a>(
     keys: &mut dyn KeyspaceMut,
     word: &[u8],
-    mut added: impl ExactSizeIterator<Item = &'a [u8]>,
+    added: impl ExactSizeIterator<Item = &'a [u8]>,
 ) -> Result<LogIndex, CommandError<'static>> {
     const _: () = assert!(KEYS_PER_LEASE_MAX == 65_536);
     let id = id(word)?;
@@ -222,10 +257,15 @@ fn accepting<'a>(
             "ERR at most 65536 keys belong to one lease; grant another one for the rest",
         ));
     }
-    if added.any(|key| leases.holder(key).is_some_and(|holder| holder != id)) {
-        return Err(CommandError::Words(
-            "ERR one of the keys is a lock that another lease holds; use LOCK to wait for it",
-        ));
+    for key in added {
+        if slot_of_lease(id).is_some_and(|slot| slot != hash_slot(key)) {
+            return Err(CommandError::Words(CROSS_SLOT));
+        }
+        if leases.holder(key).is_some_and(|holder| holder != id) {
+            return Err(CommandError::Words(
+                "ERR one of the keys is a lock that another lease holds; use LOCK to wait for it",
+            ));
+        }
     }
     Ok(id)
 }
@@ -287,11 +327,12 @@ fn lock<'a>(
     if value.len() > LOCK_VALUE_BYTES_MAX {
         return Err(CommandError::Words("ERR the value of a lock has at most 4096 bytes"));
     }
-    let id = granted(keys, args.get(2))?;
+    let holder = keys.group().map(|_| key);
+    let id = granted(keys, args.get(2), holder)?;
     let is_taken = leases(keys)?.take(id, key, value);
     reply.array(2);
     reply.unsigned(id.0);
-    // This entry both granted the lease and created the key, so the id is the fencing token.
-    reply.unsigned(if is_taken { id.0 } else { 0 });
+    // The fencing token is the entry that has created the key.
+    reply.unsigned(if is_taken { keys.version().0 } else { 0 });
     Ok(())
 }

@@ -23,6 +23,7 @@ pub(crate) mod requests;
 pub(crate) mod sample;
 pub(crate) mod scripts;
 pub(crate) mod set;
+pub(crate) mod shards;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;

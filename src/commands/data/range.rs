@@ -11,8 +11,10 @@ use super::databases::READ_SLOW;
 use crate::admin::diagnosis::memory_usage;
 use crate::command_error::CommandError;
 use crate::keyspace::Keyspace;
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument, optional, token};
+use crate::table::traits::Reach;
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
@@ -21,6 +23,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     run: Handler::Read(list),
     summary: "Returns keys that begin with a prefix, in order and page by page.",
     about: About {
+        reach: Reach::Also(Target::AllKeys),
         flags: &[Flag::ReadOnly, Flag::KeyPrefix],
         since: "8.4.0",
         complexity: "O(log(N)+M) where N is the number of keys and M that of the page",

@@ -71,6 +71,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::cluster::ROWS,
     admin::sentinel::ROWS,
     data::import::ROWS,
+    data::shards::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
-use super::traits::{Role, ScriptWork, Targets};
+use super::traits::{Reach, Role, ScriptWork, Targets};
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
 use crate::data::collection::Checked;
@@ -162,6 +162,7 @@ pub(crate) struct About {
     pub(crate) arguments: &'static [Argument],
     pub(crate) subcommands: &'static [CommandSpec],
     pub(crate) role: Role,
+    pub(crate) reach: Reach,
     pub(crate) script_work: ScriptWork,
     pub(crate) targets: Targets,
     /// Validates the arguments of a blocking command, and returns what it waits for.
@@ -311,6 +312,7 @@ pub(crate) const ABOUT: About = About {
     arguments: &[],
     subcommands: &[],
     role: Role::Plain,
+    reach: Reach::Keys,
     script_work: ScriptWork::None,
     targets: Targets::Keys,
     blocking: None,

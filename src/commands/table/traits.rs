@@ -1,6 +1,8 @@
 //! Typed properties of a command beyond its flags. Code that treats some commands specially reads
 //! these, and never a command's name.
 
+use crate::reach::Target;
+
 /// A command whose purpose matters outside its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
@@ -35,6 +37,17 @@ pub enum Role {
     UsesLeases(usize),
     /// Lists the leases of the calling user.
     ListsLeases,
+}
+
+/// The parts of a sharded store that a command touches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Reach {
+    /// The slots of its keys and leases.
+    Keys,
+    /// This part too.
+    Also(Target),
+    /// The import position that the argument at this index sets.
+    Position(usize),
 }
 
 /// The work that a script is charged for a command, beyond its arguments and its reply. Step counts

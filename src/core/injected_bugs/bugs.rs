@@ -158,6 +158,20 @@ pub enum Bug {
     EtcdIndexLostAtInstall,
     /// A linearizable read of the etcd keyspace is served from the local state.
     EtcdReadIsLocal,
+    /// The owner of a slot is checked only when a write is admitted.
+    OwnershipOnlyAtAdmission,
+    /// The target is told to take the slots before the move is committed.
+    TakeWithoutGive,
+    /// The target stores a piece of an earlier attempt.
+    PieceOfOldAttempt,
+    /// A key that has changed during a move is not sent again.
+    ChangeNotResent,
+    /// A retry gets `MOVED` although its first attempt was applied.
+    MovedBeforeSession,
+    /// The target's log does not skip past that of the source.
+    VersionsNotRaised,
+    /// An arriving key keeps the version that it had at the source.
+    KeepsSourceVersion,
 }
 
 impl Bug {
@@ -238,6 +252,17 @@ impl Bug {
         Bug::ReadSeesLaterWrite,
         Bug::EtcdIndexLostAtInstall,
         Bug::EtcdReadIsLocal,
+    ];
+
+    /// The bugs that need a store of several groups.
+    pub const OF_SHARDS: [Bug; 7] = [
+        Bug::OwnershipOnlyAtAdmission,
+        Bug::TakeWithoutGive,
+        Bug::PieceOfOldAttempt,
+        Bug::ChangeNotResent,
+        Bug::MovedBeforeSession,
+        Bug::VersionsNotRaised,
+        Bug::KeepsSourceVersion,
     ];
 
     /// Whether the bug affects only [`ODD_NODE`].

@@ -26,6 +26,7 @@ impl Node {
     pub(crate) fn seed_state(&mut self) {
         let has_it = |bug: &Bug| !bug.is_of_one_node() || self.config.id == ODD_NODE;
         self.state.bug = self.bug.filter(has_it);
+        self.state.store.bug = self.state.bug;
     }
 
     /// Corrupts the state by deleting a key without a log entry.

@@ -194,6 +194,11 @@ impl Node {
             let (index, time) = (self.log.applied().next(), batch.header().log_time);
             let term = batch.header().term;
             self.state.history.follow(&batch, index, offset);
+            if batch.is_gap() {
+                self.state.store.advance(batch.header().last_index(), time);
+                self.log.pass_gap(batch.header().last_index());
+                continue;
+            }
             let flow = for_each_entry(
                 batch.bytes(),
                 offset,

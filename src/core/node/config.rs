@@ -10,6 +10,9 @@ use crate::pending::eviction::Evict;
 /// entries.
 const PROMOTION_LAG_MAX: u64 = 16_384;
 
+/// Encoding or applying a piece of small keys takes about half a millisecond.
+const PIECE_BYTES: usize = 128 << 10;
+
 /// The default of `--history-bytes`.
 const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
 
@@ -67,6 +70,8 @@ pub struct NodeConfig {
     pub checkpoint_entries: u64,
     /// Applying pauses until the next tick after this many script steps.
     pub slice_steps: u64,
+    /// The size of the pieces in which a move sends its keys.
+    pub piece_bytes: usize,
     /// Seed of the random number generator.
     pub seed: u64,
 }
@@ -94,6 +99,7 @@ impl NodeConfig {
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
             slice_steps: SLICE_STEPS,
+            piece_bytes: PIECE_BYTES,
             seed: 1,
         }
     }

@@ -65,6 +65,7 @@ impl From<Refusal> for Error {
                 Error::Timeout
             }
             Refusal::WrongType | Refusal::SnapshotFailed => Error::Timeout,
+            Refusal::Moved { .. } | Refusal::Sharded(_) => Error::Timeout,
         }
     }
 }

@@ -33,6 +33,7 @@ use crate::raft::recorder::EventRecorder;
 use crate::raft::throttle::Throttle;
 use crate::raft::versions::Versions;
 use crate::recovery::Recovery;
+use crate::shards::Shards;
 use crate::state::State;
 use crate::time::{Instant, Now};
 
@@ -95,6 +96,7 @@ pub struct Node {
     pub(super) expiry: Expiry,
     pub(super) evictor: Evictor,
     pub(super) compactor: Compactor,
+    pub(super) shards: Shards,
     pub(super) read_counts: ReadCounts,
     pub(super) events: EventRecorder,
     /// The injected bug, if any.
@@ -144,6 +146,7 @@ impl Node {
             expiry: Expiry::default(),
             evictor: Evictor::default(),
             compactor: Compactor::default(),
+            shards: Shards::default(),
             read_counts: ReadCounts::default(),
             events: EventRecorder::default(),
             #[cfg(feature = "seeded-bugs")]
@@ -216,6 +219,7 @@ impl Node {
         self.remove_expired(now);
         self.evict();
         self.compact_etcd();
+        self.tick_shards();
         self.append_queued_writes(now);
         self.state.store.do_maintenance();
         self.applying.resume();
@@ -267,6 +271,7 @@ impl Node {
         self.outbox.drain_replies(out);
         more |= self.answer_forwarded(out);
         self.outbox.drain_peer_output(self.log.durable_lsn(), out);
+        out.steps.append(&mut self.shards.requests);
         more
     }
 
@@ -329,7 +334,7 @@ impl Node {
             Some(leading) => {
                 let upkeep = self.expiry_deadline().min(self.compaction_deadline());
                 let timers = leading.deadline(self.is_alone()).min(self.throttle.deadline());
-                requests.min(timers).min(upkeep)
+                requests.min(timers).min(upkeep).min(self.shards_deadline())
             }
             None => {
                 let votes = self.raft.vote_lsn() > self.log.durable_lsn();

@@ -93,6 +93,7 @@ impl Node {
     pub(crate) fn remove_expired(&mut self, now: &Now) {
         self.expiry.ticked_at = now.monotonic;
         let time = self.state.read_time;
+        self.state.store.skip_frozen(time);
         let leases_until = self.tick_lease_clock();
         self.expiry.is_deferred = leases_until.is_none() && self.state.store.counts_leases();
         let first = self.state.store.first_end().filter(|first| *first <= time);
@@ -104,17 +105,18 @@ impl Node {
         let has_writes = self.log.next_index() > self.expiry.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut lease_keys) = (0, 0);
+        let is_paused =
+            now.monotonic < self.expiry.paused_until || is_holding(&self.state.store, time);
+        self.expiry.is_deferred |= is_paused;
+        let times = [Some(time).filter(|_| !is_paused), leases_until];
+        let visited_max = if self.state.store.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
+        let [keys, leases] = self.state.store.removable(times, visited_max);
         // A lease expires atomically, however many keys it has.
-        let leases = leases_until.into_iter().flat_map(|time| self.state.store.due_leases(time));
         let leases = leases.take_while(|item| {
             let fits = lease_keys < removed_max;
             lease_keys += 1 + self.state.store.keys_ending_with(item);
             fits
         });
-        let is_paused =
-            now.monotonic < self.expiry.paused_until || is_holding(&self.state.store, time);
-        self.expiry.is_deferred |= is_paused;
-        let keys = self.state.store.due_items(time).take_while(|_| !is_paused);
         // A removal cannot name the record of an import, which needs an entry of its own.
         let is_record = |item: &&Item| item.database() == SETTINGS;
         let mut keys = keys.peekable();

@@ -135,6 +135,12 @@ pub fn look_up_into(
     hash: Option<KeyHash>,
     values: &mut Values,
 ) -> Answer {
+    // A move may have been committed while the read was waiting.
+    if state.store.is_sharded()
+        && let Some(refusal) = state.route_read(read).refusal()
+    {
+        return Answer::Refused(refusal);
+    }
     let start = values.bytes.len();
     let answer = match read {
         Read::Get(key) => {

@@ -110,6 +110,9 @@ impl Node {
         if self.is_transferring() || self.is_backlogged() || self.is_throttled() {
             return Ok(None);
         }
+        if self.state.store.is_sharded() && !self.admit_to_slots(now, command)? {
+            return Ok(None);
+        }
         // Seal before checking the capacity: each record needs its own header and padding.
         if self.log.open_bytes() >= BATCH_BYTES_SOFT {
             self.seal_open(self.raft.term(), now);
@@ -155,10 +158,12 @@ impl Node {
         // A session write that is lost with its leader and retried is applied at a later index.
         let may_be_retried = command.session.is_some();
         inject_bug!(self, SessionAnswersBeforeCommit, may_be_retried = false);
+        // An entry of an earlier leader may give the write's slot away.
+        let may_be_moved = || self.state.store.is_sharded() && !self.is_ready();
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
         inject_bug!(self, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
         Ok(match quorum {
-            _ if waits_for_commit && voters < majority => Needed::Majority,
+            _ if voters < majority && (waits_for_commit || may_be_moved()) => Needed::Majority,
             Quorum::Majority => Needed::Majority,
             // With one voter, all equals a majority. With more, `All` includes voters added later.
             Quorum::All if voters == 1 => Needed::Majority,

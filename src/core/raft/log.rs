@@ -207,6 +207,16 @@ impl Log {
         Some(self.stage(batch))
     }
 
+    /// Appends a [gap](Batch::is_gap). It keeps the log time, so that it changes nothing but the
+    /// index.
+    ///
+    /// # Panics
+    /// If the open batch has entries.
+    pub fn skip(&mut self, term: Term, count: u32) -> (Lsn, Record) {
+        self.open.skip(count);
+        self.seal(term, 0).expect("the batch has indexes")
+    }
+
     /// Appends a batch received from the leader.
     ///
     /// # Errors
@@ -360,6 +370,12 @@ impl Log {
             self.apply_offset = BATCH_HEADER_BYTES;
             self.drop_surplus();
         }
+    }
+
+    /// Marks the gap that ends at `last` as applied.
+    pub fn pass_gap(&mut self, last: LogIndex) {
+        self.applied = LogIndex(last.0 - 1);
+        self.mark_applied(last, BATCH_HEADER_BYTES);
     }
 
     /// Drops applied batches beyond the cache limit. Batches that are not durable stay, because

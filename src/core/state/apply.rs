@@ -6,6 +6,7 @@ mod etcd;
 mod memory;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
+mod slots;
 
 use kvorum_commands::keyspace::KeyspaceMut;
 use kvorum_commands::{Pop, delete_one, run, run_slice, run_transaction};
@@ -63,7 +64,9 @@ fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
         state.sessions.open(version, time, window);
         return Outcome { version, applied: Applied::Written };
     }
-    Outcome { version, applied: change(&mut Parts::of(state).1, entry) }
+    let (_, mut parts) = Parts::of(state);
+    let applied = slots::refusal(&mut parts, entry).unwrap_or_else(|| change(&mut parts, entry));
+    Outcome { version, applied }
 }
 
 /// Applies a session write, unless it is a retry of one already applied.
@@ -91,16 +94,20 @@ fn apply_once(
         }
         return outcome;
     }
-    if known.keeps_pops(parts.metadata.version)
+    // A retry has got its first outcome above, even if the slot has moved since. The outcome
+    // `Moved` is recorded too: a late copy of the write must not be applied if the slot returns.
+    let refusal = slots::refusal(&mut parts, entry);
+    if refusal.is_none()
+        && known.keeps_pops(parts.metadata.version)
         && let Op::Call(call) = entry.command.op
         && let Some(pop) = Pop::of(call, parts.args)
     {
         return apply_pop(&mut parts, entry, known, pop);
     }
-    let applied = change(&mut parts, entry);
+    let applied = refusal.unwrap_or_else(|| change(&mut parts, entry));
     let outcome = Outcome { version, applied };
     // A refused write may be sent again with the same sequence number.
-    if parts.slice.is_midway() || applied == Applied::MemoryFull {
+    if parts.slice.is_midway() || matches!(applied, Applied::MemoryFull | Applied::Fenced) {
         return outcome;
     }
     if applied == Applied::Replied {
@@ -297,6 +304,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
     let since = parts.store.previous_time();
     parts.writer(index).record_outage(since);
+    parts.writer(index).lift_fence();
     Applied::Nothing
 }
 
@@ -323,6 +331,7 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
     let evicts_any = parts.metadata.version < HARDENED;
     let has_gone = parts.store.remove_if(db_index, key, |store, item| {
         item.version() == version
+            && !store.is_frozen(db_index, key)
             && match reason {
                 // An import may have started after the leader selected the key.
                 Reason::Ended => store.is_due(item) && !is_holding(store, store.time()),

@@ -137,6 +137,10 @@ pub enum Notification<'a> {
         /// Whether it is a shard channel. Those have their own namespace.
         is_sharded: bool,
     },
+    /// Slots have left the group, or arrived: an encoded [`Handover`].
+    ///
+    /// [`Handover`]: kvorum_protocol::shards::Handover
+    Handover(&'a [u8]),
 }
 
 /// The result of reading one entry.
@@ -315,6 +319,12 @@ impl History {
         self.write(&Note { version, kind, database: 0, key: channel, value });
     }
 
+    /// Records that slots have left the group, or arrived.
+    pub fn note_handover(&mut self, version: LogIndex, handover: &[u8]) {
+        let (kind, value) = (Kind::Handover, Stored::Inline(handover));
+        self.write(&Note { version, kind, database: 0, key: &[], value });
+    }
+
     /// Records that an entry had no effect.
     pub fn note_nothing(&mut self, version: LogIndex) {
         let (kind, value) = (Kind::Nothing, Stored::Absent);
@@ -475,6 +485,7 @@ impl History {
                 let is_sharded = kind == Kind::PublishedSharded;
                 return Some(Notification::Published { channel: key, message: value?, is_sharded });
             }
+            Kind::Handover => return value.map(Notification::Handover),
             Kind::Collection | Kind::Nothing => return None,
         };
         let event = Event { version, database, what };

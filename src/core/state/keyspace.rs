@@ -1,6 +1,8 @@
 //! The keyspace as commands see it: a read-only view, and the writer through which they make all
 //! changes.
 
+mod reader;
+
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -8,178 +10,28 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::HELD_HASH_SUFFIX;
 use kvorum_commands::keyspace::{
-    Found, KeyCount, KeyUsage, Keyspace, KeyspaceMut, Lease, LeaseDirectory, LeaseOwner, Leases,
-    Library, Script, Value,
+    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
 };
 use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 use kvorum_scripting::Scripts;
 
 use crate::state::history::History;
 use crate::state::metadata::StateMetadata;
-use crate::state::store::leases::Directory;
-use crate::state::store::{Item, KeyHash, Store};
+use crate::state::store::{KeyHash, Store};
 use crate::state::{leases, settings};
 
-/// Read-only access to one database.
-#[derive(Clone, Copy)]
-pub struct KeyspaceReader<'a> {
-    store: &'a Store,
-    metadata: &'a StateMetadata,
-    scripts: &'a Scripts,
-    /// The client-visible database number.
-    database: u8,
-    time: LogTimeMs,
-    /// The state of the random number generator. Without one, every random number is 0.
-    random: Option<&'a Cell<u64>>,
-    /// The key that the command probably reads.
-    pub(crate) announced: Announced<'a>,
-}
-
-/// A key whose hash, for store index 0, was computed during the prefetch.
-pub(crate) type Announced<'a> = Option<(&'a [u8], KeyHash)>;
-
-/// Returns the hash of a key at a store index.
-#[inline]
-fn hash_of(store: &Store, announced: Announced<'_>, db_index: u8, key: &[u8]) -> KeyHash {
-    match (announced, db_index) {
-        (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => hash,
-        _ => store.hash_in(db_index, key),
-    }
-}
-
-impl<'a> KeyspaceReader<'a> {
-    /// Creates a view. [`Keyspace::time`] returns `time`.
-    pub fn new(
-        store: &'a Store,
-        metadata: &'a StateMetadata,
-        scripts: &'a Scripts,
-        database: u8,
-        time: LogTimeMs,
-        random: Option<&'a Cell<u64>>,
-    ) -> KeyspaceReader<'a> {
-        KeyspaceReader { store, metadata, scripts, database, time, random, announced: None }
-    }
-
-    fn db_index(&self) -> u8 {
-        self.metadata.db_index(self.database)
-    }
-}
-
-fn found(item: &Item) -> Found<'_> {
-    let (version, created, deadline) = (item.version(), item.created(), item.deadline());
-    let value = item.collection().map_or(Value::String(item.value()), Value::Collection);
-    Found { value, version, created, deadline }
-}
-
-/// Advances a golden-ratio sequence, and returns its mixed value.
-fn next_random(state: &Cell<u64>) -> u64 {
-    state.update(|state| state.wrapping_add(0x9e37_79b9_7f4a_7c15));
-    mix(state.get(), state.get().rotate_left(32) | 1)
-}
-
-impl Keyspace for KeyspaceReader<'_> {
-    fn time(&self) -> LogTimeMs {
-        self.time
-    }
-
-    fn version(&self) -> LogIndex {
-        self.store.applied()
-    }
-
-    fn cluster_version(&self) -> u16 {
-        self.metadata.version
-    }
-
-    fn database(&self) -> u8 {
-        self.database
-    }
-
-    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
-        Box::new(KeyspaceReader { database, ..*self })
-    }
-
-    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        let hash = hash_of(self.store, self.announced, self.db_index(), key);
-        self.store.read(hash, self.db_index(), key).map(found)
-    }
-
-    fn count(&self, database: u8) -> KeyCount {
-        let (keys, with_deadline) = self.store.count(self.metadata.db_index(database));
-        KeyCount { keys, with_deadline }
-    }
-
-    fn scan(
-        &self,
-        cursor: u64,
-        count: usize,
-        each: &mut dyn FnMut(&[u8], &Found<'_>),
-    ) -> Option<u64> {
-        self.store.scan(self.db_index(), cursor, count, |item| each(item.key(), &found(item)))
-    }
-
-    fn range(
-        &self,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
-    ) {
-        self.store.range(self.db_index(), prefix, after, |item| each(item.key(), &found(item)));
-    }
-
-    fn each(&self, each: &mut dyn FnMut(&[u8])) {
-        self.store.each(self.db_index(), |item| each(item.key()));
-    }
-
-    fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.store.any(self.db_index(), self.random()).map(|item| item.key().into())
-    }
-
-    fn random(&self) -> u64 {
-        self.random.map_or(0, next_random)
-    }
-
-    fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
-        // The views of a log entry have no random number generator.
-        self.random?;
-        self.store.usage_of(self.store.item(self.db_index(), key)?)
-    }
-
-    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
-        leases::look(self.store, id, self.time)
-    }
-
-    fn lease_directory(&self) -> Option<Box<dyn LeaseDirectory + '_>> {
-        // The views of a log entry have no random number generator.
-        self.random?;
-        let KeyspaceReader { store, metadata, .. } = *self;
-        Some(Box::new(Directory { store, metadata, db_index: self.db_index() }))
-    }
-
-    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
-        leases::owner(self.store, id)
-    }
-
-    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
-        leases::keys(self.store, id)
-    }
-
-    fn key_set(&self) -> u8 {
-        self.db_index()
-    }
-
-    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
-        self.scripts.limited(|| settings::script_steps_max(self.store)).read(script, self, reply);
-    }
-}
+pub use reader::KeyspaceReader;
+use reader::{Announced, found, hash_of, next_random};
 
 /// Write access for the commands of one entry. The table's order differs between nodes, so methods
 /// that return several keys sort them.
 pub struct KeyspaceWriter<'a> {
     pub(super) store: &'a mut Store,
-    metadata: &'a mut StateMetadata,
+    pub(super) metadata: &'a mut StateMetadata,
     pub(super) history: &'a mut History,
     scripts: &'a Scripts,
     pub(super) database: u8,
@@ -187,6 +39,8 @@ pub struct KeyspaceWriter<'a> {
     pub(super) version: LogIndex,
     /// Whether the entry has changed a key.
     pub(super) has_written: bool,
+    /// The last lease that the entry has granted.
+    pub(super) granted: LogIndex,
     /// The number of random numbers that the entry has drawn.
     drawn: Cell<u64>,
     /// The key that the entry probably writes.
@@ -211,6 +65,7 @@ impl<'a> KeyspaceWriter<'a> {
             database: 0,
             version,
             has_written,
+            granted: LogIndex(0),
             drawn: Cell::new(0),
             announced,
         }
@@ -362,7 +217,9 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
-        Box::new(KeyspaceReader { database, ..self.view() })
+        let mut view = self.view();
+        view.database = database;
+        Box::new(view)
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
@@ -434,6 +291,10 @@ impl Keyspace for KeyspaceWriter<'_> {
 
     fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
         leases::keys(self.store, id)
+    }
+
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.store.is_sharded().then_some(&*self.store)
     }
 
     fn key_set(&self) -> u8 {
@@ -517,6 +378,9 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn flush(&mut self, database: u8) {
         self.invalidate_imports();
+        if database < DATABASES {
+            self.drop_arrival();
+        }
         let db_index = self.metadata.db_index(database);
         self.store.flush(self.version, db_index, self.has_written);
         self.note(database, What::Replaced);
@@ -551,6 +415,13 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.history.note_message(self.version, channel, message, is_sharded);
+        if !is_sharded && self.store.is_sharded() {
+            self.store.published.note(self.version, channel, message);
+        }
+    }
+
+    fn apply_step(&mut self, envelope: &[u8], items: &[u8]) -> Result<Vec<u8>, StepError> {
+        self.step(envelope, items)
     }
 
     fn is_memory_full(&self) -> bool {

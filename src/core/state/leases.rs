@@ -22,6 +22,7 @@ use kvorum_commands::keyspace::{Keyspace as _, Lease, LeaseOwner, Leases};
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
+use kvorum_protocol::shards::lease_id;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use crate::state::keyspace::KeyspaceWriter;
@@ -38,13 +39,13 @@ fn deadline(item: &Item) -> LogTimeMs {
     item.deadline().unwrap_or_default()
 }
 
-fn outages(store: &Store) -> Outages {
+pub(super) fn outages(store: &Store) -> Outages {
     let item = store.item(LEASES, OUTAGES);
     item.map(|item| Outages::decode(item.value()).expect(CHECKED)).unwrap_or_default()
 }
 
 /// Returns when a lease expires unless it is renewed, and the terms that go with this deadline.
-pub(super) fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
+pub(crate) fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
     let (terms, outages) = (terms(item), outages(store));
     let whole_ttl_from = |time: LogTimeMs| time.0.saturating_add(terms.ttl_ms);
     let base = deadline(item).0.max(whole_ttl_from(outages.restarted_at));
@@ -108,7 +109,9 @@ impl KeyspaceWriter<'_> {
             self.record_outage(since);
         }
         let item = self.store.item(LEASES, named.key).filter(|_| named.key != OUTAGES);
-        let Some(item) = item else { return 0 };
+        let Some(item) = item.filter(|_| !self.store.is_frozen(LEASES, named.key)) else {
+            return 0;
+        };
         let (end, terms) = expiry(self.store, item);
         if end > self.store.time() {
             if item.deadline() < Some(end) {
@@ -158,19 +161,20 @@ impl KeyspaceWriter<'_> {
 }
 
 impl Leases for KeyspaceWriter<'_> {
-    fn grant(&mut self, ttl_ms: u64) -> Option<LogIndex> {
-        let id = self.version;
+    fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex> {
+        let id = slot.map_or(self.version, |slot| lease_id(self.version, slot));
         if self.store.lease(id).is_some() {
             return None;
         }
         let user = (self.cluster_version() >= HARDENED).then_some(DEFAULT.as_bytes());
         let (deadline, value) = self.started(Terms { ttl_ms, user, ..Terms::default() });
         self.put_lease(id, deadline, &value);
+        self.granted = id;
         Some(id)
     }
 
-    fn assign(&mut self, id: LogIndex, user: &[u8]) {
-        self.amend(id, |terms| Terms { user: Some(user), ..terms }.encode());
+    fn assign(&mut self, user: &[u8]) {
+        self.amend(self.granted, |terms| Terms { user: Some(user), ..terms }.encode());
     }
 
     fn renew(&mut self, id: LogIndex) -> Option<u64> {

@@ -4,7 +4,7 @@
 //! [`outcome`] for each. Commands access the state only through `keyspace`, which also runs
 //! scripts and manages [`leases`]. [`metadata`] holds the state's metadata, [`digest`] hashes
 //! the state, [`snapshot`] describes it at one index, and [`history`] records recent changes.
-//! `etcd` stores the keyspace of etcd's API.
+//! `etcd` stores the keyspace of etcd's API, and `shards` applies the steps of a sharded store.
 
 pub mod apply;
 pub mod digest;
@@ -18,13 +18,14 @@ pub mod outcome;
 pub(crate) mod replies;
 pub mod sessions;
 pub mod settings;
+pub(crate) mod shards;
 pub mod snapshot;
 pub mod store;
 
 use std::cell::Cell;
 
 use kvorum_protocol::resp::{Args, Slice};
-use kvorum_protocol::{Event, LogIndex, LogTimeMs, cluster_version};
+use kvorum_protocol::{Event, LogIndex, LogTimeMs, Read, Request, cluster_version};
 use kvorum_scripting::Scripts;
 
 use crate::injected_bugs::inject_bug;
@@ -33,6 +34,7 @@ use crate::state::keyspace::KeyspaceReader;
 use crate::state::metadata::StateMetadata;
 use crate::state::replies::Replies;
 use crate::state::sessions::{SessionBounds, Sessions};
+use crate::state::shards::{Route, route};
 use crate::state::store::{HashSecret, Item, KeyHash, Store};
 
 /// The state machine. Only [`apply`](crate::state::apply::apply) changes its replicated
@@ -207,6 +209,15 @@ impl State {
             item.is_string().then(|| (item.version(), item.value()))
         };
         self.history.read(position, applied, find, each)
+    }
+
+    /// Returns the way in which a group of a sharded store treats a read.
+    #[inline(never)]
+    pub(crate) fn route_read(&self, read: &Read<'_>) -> Route {
+        let (mut args, request) = (self.read_args.take(), Request::Read(*read));
+        let route = route(&self.store, &request, (cluster_version::NEWEST, &mut args), |_| {});
+        self.read_args.set(args);
+        route
     }
 
     /// Returns a read-only view of a database.

@@ -38,6 +38,10 @@ pub enum Applied {
     SequenceTooOld,
     /// Not applied: the memory is full. A session does not record this outcome.
     MemoryFull,
+    /// Not applied: a move has fenced a slot. A session does not record this outcome.
+    Fenced,
+    /// Not applied: another group owns this slot.
+    Moved(u16),
 }
 
 impl Outcome {
@@ -58,6 +62,8 @@ impl Outcome {
             Applied::Deleted(count) => Answer::Deleted { version, count },
             Applied::SessionExpired => Answer::Refused(Refusal::SessionExpired),
             Applied::MemoryFull => Answer::Refused(Refusal::MemoryLimit),
+            Applied::Fenced => Answer::Refused(Refusal::Busy),
+            Applied::Moved(slot) => Answer::Refused(Refusal::Moved { slot }),
             Applied::SequenceTooOld => Answer::Refused(Refusal::SequenceTooOld),
         }
     }

@@ -6,8 +6,8 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use kvorum_client::Value;
-use kvorum_commands::{SLOTS, hash_slot};
 use kvorum_protocol::hash::mix;
+use kvorum_protocol::shards::{SLOTS, hash_slot};
 
 use super::connection::{Connection, elements, field, host_of};
 use super::{Endpoint, Error, Stop, Words};

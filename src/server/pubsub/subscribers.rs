@@ -148,7 +148,7 @@ impl Subscribers {
                     recipients.send(&Push::ShardMessage { channel, message }, sender);
                 }
             }
-            Notification::Skipped { .. } => {}
+            Notification::Skipped { .. } | Notification::Handover(_) => {}
             Notification::Named { database, key, name } => {
                 self.notify(database, key, name, notices, sender)
             }

@@ -90,7 +90,7 @@ impl CatchUp {
 
 /// Returns a read that serves only to wait for a read quorum. It succeeds whatever the keys hold.
 pub fn barrier_read() -> Read<'static> {
-    Read::Exists(KeyList::decode(&[1, 0, 0, 0, 0, 0]).expect("a list of one empty key"))
+    Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
 }
 
 fn is_success(response: &Response<'_>) -> bool {

@@ -71,6 +71,10 @@ pub fn load_observed(
         let fault = Fault::Body(DecodeError::Invalid("etcd keyspace"));
         return Err(corrupt(disk, &name, &last, fault));
     }
+    if !state.store.load_record() {
+        let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
+        return Err(corrupt(disk, &name, &last, fault));
+    }
     Ok((head, state))
 }
 

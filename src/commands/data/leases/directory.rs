@@ -14,12 +14,13 @@ use super::{FAMILY, id};
 use crate::acl::User;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, Lease, LeaseOwner};
+use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
 };
-use crate::table::traits::Role;
+use crate::table::traits::{Reach, Role};
 use crate::words::is;
 
 /// The most leases or locks that one call examines.
@@ -63,6 +64,7 @@ pub(super) const LIST: CommandSpec = CommandSpec {
     run: Handler::Read(|args, keys, reply| list(None, args, keys, reply)),
     summary: "Returns the leases that the user may inspect, page by page.",
     about: About {
+        reach: Reach::Also(Target::AllKeys),
         role: Role::ListsLeases,
         arguments: &[optional(token("AFTER", "id", Kind::Integer))],
         ..READ
@@ -83,6 +85,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     run: Handler::Read(locks),
     summary: "Returns the locks that begin with a prefix, with their holders and waiters.",
     about: About {
+        reach: Reach::Also(Target::AllKeys),
         flags: &[Flag::ReadOnly, Flag::NoScript, Flag::KeyPrefix],
         arguments: &[
             argument("prefix", Kind::String),

@@ -72,8 +72,7 @@ impl<'a> Owned<'a> {
         self.authorize(user, keys)?;
         run(self.args, keys, reply)?;
         if self.grants() {
-            let id = keys.version();
-            leases(keys)?.assign(id, self.name);
+            leases(keys)?.assign(self.name);
         }
         Ok(())
     }

@@ -26,9 +26,11 @@ pub(super) enum Kind {
     Collection,
     /// The entry had no effect, because it was a retry.
     Nothing,
+    /// Slots have left or arrived. The value is a `Handover`.
+    Handover,
 }
 
-pub(super) const KINDS: [Kind; 10] = [
+pub(super) const KINDS: [Kind; 11] = [
     Kind::Set,
     Kind::Deleted,
     Kind::Expired,
@@ -39,6 +41,7 @@ pub(super) const KINDS: [Kind; 10] = [
     Kind::PublishedSharded,
     Kind::Collection,
     Kind::Nothing,
+    Kind::Handover,
 ];
 
 /// Where the value or message of a note is.

@@ -40,6 +40,10 @@ impl KeyspaceWriter<'_> {
         while self.store.has_vacated() {
             for name in self.store.take_vacated() {
                 let (db_index, key) = (name[0], &name[1..]);
+                // The source of a move hands its locks over, and sends the result.
+                if !self.store.shows(key) {
+                    continue;
+                }
                 self.revoke_stale_holder(db_index, key);
                 if self.store.item(db_index, key).is_none()
                     && let Some(id) = self.store.next_waiting(db_index, key)

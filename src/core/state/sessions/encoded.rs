@@ -7,16 +7,17 @@
 //! |u64 |  u32   |   u32    |    u64    |    u64    |  u64  |
 //! +----+--------+----------+-----------+-----------+-------+------------ - -
 //! outcome   kind u8; unless it is 0, version u64; if it is 3, count u32; if it is 8, number i32;
-//!           if it is 10, length u32 and the reply
+//!           if it is 10, length u32 and the reply; if it is 11, slot u32
 //! kinds     0 not received, 1 nothing, 2 written, 3 deleted, 4 session expired, 5 too old;
 //!           from cluster version 2 on, a command's reply: 6 OK, 7 null, 8 a number, 9 other;
-//!           from cluster version 6 on, 10 the kept reply of a pop
+//!           from cluster version 6 on, 10 the kept reply of a pop; from version 8 on, 11 moved
 //! ```
 
 use std::collections::vec_deque::VecDeque;
 use std::sync::Arc;
 
 use kvorum_protocol::limits::{SESSION_SLOTS_MAX, SESSION_WINDOW_MAX, SESSIONS_MAX};
+use kvorum_protocol::shards::SLOTS;
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
 use crate::state::outcome::{Applied, Outcome};
@@ -34,6 +35,7 @@ const REPLIED_NULL: u8 = 7;
 const REPLIED_NUMBER: u8 = 8;
 const REPLIED: u8 = 9;
 const KEPT: u8 = 10;
+const MOVED: u8 = 11;
 
 /// Size of the fields before the outcomes.
 const FIXED_BYTES: usize = 40;
@@ -77,7 +79,8 @@ impl Session {
                 },
                 Applied::SessionExpired => (SESSION_EXPIRED, None),
                 Applied::SequenceTooOld => (SEQUENCE_TOO_OLD, None),
-                Applied::MemoryFull => unreachable!("no session records it"),
+                Applied::Moved(slot) => (MOVED, Some(u32::from(*slot))),
+                Applied::MemoryFull | Applied::Fenced => unreachable!("no session records it"),
             };
             out.push(kind);
             out.extend_from_slice(&version.0.to_le_bytes());
@@ -148,6 +151,10 @@ fn decode_outcome(
             }
             *reply = Some(rest.split_off(..length).ok_or(DecodeError::Truncated)?.into());
             Applied::Replied
+        }
+        MOVED => {
+            let slot = u16::try_from(take_u32(rest)?).ok().filter(|slot| *slot < SLOTS);
+            Applied::Moved(slot.ok_or(DecodeError::Invalid("slot of a session's outcome"))?)
         }
         SESSION_EXPIRED => Applied::SessionExpired,
         SEQUENCE_TOO_OLD => Applied::SequenceTooOld,

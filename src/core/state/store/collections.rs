@@ -80,13 +80,13 @@ impl Store {
         (database, key): (u8, &[u8]),
         change: &mut dyn FnMut(&mut Collection),
     ) -> Option<bool> {
+        let needs_pre_image = self.watches_changes();
         let item = self.shards[shard_of(hash)].find_mut(hash, |item| item.is(database, key))?;
         let large = item.large()?;
         let totals = &mut self.databases[usize::from(database)];
         let exists = item.version() >= totals.flushed
             && item.deadline().is_none_or(|deadline| deadline > self.time);
         let keeps_fields = self.keeps_creation && item.has_creation();
-        let needs_pre_image = self.walk.is_some() || self.former.is_some();
         if !exists || !keeps_fields || needs_pre_image || self.leases.may_be_lock(item) {
             return None;
         }
@@ -108,6 +108,9 @@ impl Store {
         item.set_version(version);
 
         totals.update_large(item.key(), (former_version, former_summary), (version, summary));
+        if let Some(sharding) = &mut self.sharding {
+            sharding.census.resize(hash, item, former_summary.bytes, summary.bytes);
+        }
         if deadline != former_deadline {
             self.field_expiry.replace(item, former_deadline);
         }

@@ -2,7 +2,7 @@
 
 use kvorum_collections::Summary;
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::limits::{DATABASES, LEASES};
 
 use super::item::Item;
 use super::{Shard, Store};
@@ -92,6 +92,11 @@ impl Store {
         self.databases.iter().map(|database| database.data_bytes).sum()
     }
 
+    /// Returns the part of [`data_bytes`](Store::data_bytes) that the keys of clients take.
+    pub(crate) fn key_bytes(&self) -> u64 {
+        self.databases[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
+    }
+
     /// Returns a fingerprint of a database that changes with its keys and values.
     #[inline]
     #[must_use]
@@ -110,7 +115,9 @@ impl Store {
     #[must_use]
     pub fn count_with_expired(&self, database: u8) -> (usize, usize) {
         let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
-        (keys, deadlines)
+        let hidden =
+            self.sharding.as_ref().map(|it| it.census.hidden(database)).unwrap_or_default();
+        (keys - hidden.items, deadlines - hidden.deadlines)
     }
 
     /// How many keys exist in a database, and how many of them have a deadline.
@@ -121,7 +128,8 @@ impl Store {
             return (keys, deadlines);
         }
         // Few keys are expired at any time, unless an import holds them.
-        let due = self.due_items(self.time).filter(|item| item.database() == database).count();
+        let is_counted = |item: &&Item| item.database() == database && self.is_visible(item);
+        let due = self.due_items(self.time).filter(is_counted).count();
         (keys - due, deadlines - due)
     }
 
@@ -145,6 +153,8 @@ impl Store {
             self.sweeping = Some(0);
             self.orders.flush(database);
             self.leases.note_flushed(database);
+            self.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
+            self.tracker.take_if(|_| database < DATABASES);
         }
     }
 }

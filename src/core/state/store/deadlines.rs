@@ -1,6 +1,7 @@
 //! The expiry index.
 
 use std::collections::BTreeSet;
+use std::ops::Bound;
 
 use kvorum_protocol::LogTimeMs;
 
@@ -15,6 +16,8 @@ const ENTRY_BYTES: usize = 24;
 #[derive(Debug, Default)]
 pub(super) struct Deadlines {
     entries: BTreeSet<(LogTimeMs, KeyHash)>,
+    /// The entries up to this one are those of frozen items, which must not be removed.
+    skipped: Option<(LogTimeMs, KeyHash)>,
     /// Number of insertions since the counter was last taken.
     pub(super) inserted: usize,
 }
@@ -23,6 +26,33 @@ impl Deadlines {
     pub(super) fn insert(&mut self, deadline: LogTimeMs, hash: KeyHash) {
         self.inserted += 1;
         self.entries.insert((deadline, hash));
+        self.skipped.take_if(|(last, _)| deadline <= *last);
+    }
+
+    /// Leaves the entries up to `last` out of [`unskipped`](Deadlines::unskipped).
+    pub(super) fn skip_through(&mut self, last: (LogTimeMs, KeyHash)) {
+        self.skipped = Some(last);
+    }
+
+    /// Reverts [`skip_through`](Deadlines::skip_through).
+    pub(super) fn rewind(&mut self) {
+        self.skipped = None;
+    }
+
+    /// Like [`due`](Deadlines::due), without the skipped entries.
+    pub(super) fn unskipped(&self, time: LogTimeMs) -> impl Iterator<Item = (LogTimeMs, KeyHash)> {
+        let start = self.skipped.map_or(Bound::Unbounded, Bound::Excluded);
+        let entries = self.entries.range((start, Bound::Unbounded)).copied();
+        entries.take_while(move |(deadline, _)| *deadline <= time)
+    }
+
+    /// Returns the earliest deadline that is not skipped.
+    #[inline]
+    pub(super) fn first_unskipped(&self) -> Option<LogTimeMs> {
+        match self.skipped {
+            None => self.first(),
+            Some(_) => self.unskipped(LogTimeMs(u64::MAX)).next().map(|(deadline, _)| deadline),
+        }
     }
 
     pub(super) fn remove(&mut self, deadline: LogTimeMs, hash: KeyHash) {

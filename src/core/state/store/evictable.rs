@@ -15,6 +15,7 @@ impl Store {
         item.database() < DATABASES
             && item.lease().is_none()
             && !self.is_flushed(item)
+            && !self.is_frozen(item.database(), item.key())
             && self.next_waiting(item.database(), item.key()).is_none()
     }
 

@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use super::{Item, Store};
+use super::{Item, Name, Store, name_of};
 
 /// The memory of an entry without its key.
 const ENTRY_BYTES: usize = 64;
@@ -22,6 +22,8 @@ type Entry = (LogTimeMs, u8, Box<[u8]>);
 pub(super) struct FieldExpiry {
     entries: BTreeSet<Entry>,
     bytes: usize,
+    /// The hidden hashes whose entries were due. They keep their fields until they become visible.
+    parked: BTreeSet<Name>,
     /// The last log entry before which fields were removed. Their hashes have its version.
     pub(super) last_entry: LogIndex,
 }
@@ -87,11 +89,26 @@ impl Store {
         while self.has_expired_fields(self.time) {
             let (_, database, key) = self.field_expiry.entries.pop_first()?;
             self.field_expiry.bytes -= ENTRY_BYTES + key.len();
-            if self.item(database, &key).is_some() {
+            if self.is_hidden(database, &key) {
+                self.field_expiry.parked.insert(name_of(database, &key));
+            } else if self.item(database, &key).is_some() {
                 self.field_expiry.last_entry = self.applied;
                 return Some((database, key));
             }
         }
         None
+    }
+
+    /// Puts the parked hashes back into the index, because their slots may have arrived.
+    pub(super) fn unpark_hashes(&mut self) {
+        let mut index = std::mem::take(&mut self.field_expiry);
+        for name in std::mem::take(&mut index.parked) {
+            match self.item(name[0], &name[1..]) {
+                Some(item) if self.is_visible(item) => index.insert(item),
+                Some(_) => _ = index.parked.insert(name),
+                None => {}
+            }
+        }
+        self.field_expiry = index;
     }
 }

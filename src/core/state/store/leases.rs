@@ -7,11 +7,12 @@ mod records;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::{KEYS_PER_LEASE_MAX, LEASES};
+use kvorum_protocol::shards::slot_of_lease;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::deadlines::Deadlines;
 use super::hasher::KeyHash;
-use super::{Fields, Item, Store, shard_of};
+use super::{Fields, Item, Name, Store, name_of, shard_of};
 
 pub use directory::Directory;
 pub(super) use records::are_sound;
@@ -25,13 +26,6 @@ const KEY_BYTES: usize = 24;
 
 /// The approximate size of a holder or a waiter in the index, without the name of the lock.
 const LOCK_BYTES: usize = 64;
-
-/// The store index of a lock's database, followed by its key.
-type Name = Box<[u8]>;
-
-fn name_of(db_index: u8, key: &[u8]) -> Name {
-    [&[db_index], key].concat().into()
-}
 
 /// Leases by the name of their lock, each in the order of the log.
 type ByLock = BTreeMap<Name, BTreeSet<LogIndex>>;
@@ -47,9 +41,9 @@ fn first(leases: &ByLock, db_index: u8, key: &[u8]) -> Option<LogIndex> {
 #[derive(Debug, Default)]
 pub(super) struct Leases {
     /// All leases.
-    ids: BTreeSet<LogIndex>,
+    pub(super) ids: BTreeSet<LogIndex>,
     /// The deadline of each lease.
-    ends: Deadlines,
+    pub(super) ends: Deadlines,
     /// The keys of each lease, including flushed keys that are not swept yet.
     keys: BTreeMap<LogIndex, BTreeSet<KeyHash>>,
     /// One lease per lock, except while `SWAPDB` rewrites them. Empty before cluster version 4.
@@ -198,10 +192,10 @@ impl Store {
         self.item(LEASES, &id.0.to_be_bytes())
     }
 
-    /// Returns the earliest deadline of a key or a lease.
+    /// Returns the earliest deadline of a key or a lease, unless that is known to be frozen.
     #[must_use]
     pub fn first_end(&self) -> Option<LogTimeMs> {
-        let (key, lease) = (self.first_deadline(), self.leases.ends.first());
+        let (key, lease) = (self.deadlines.first_unskipped(), self.leases.ends.first_unskipped());
         key.into_iter().chain(lease).chain(self.field_expiry.first()).min()
     }
 
@@ -213,11 +207,29 @@ impl Store {
 
     /// Returns the items of leases whose deadline is not after `time`, the earliest first.
     pub fn due_leases(&self, time: LogTimeMs) -> impl Iterator<Item = &Item> {
-        let due = self.leases.ends.due(time);
-        due.filter_map(|(deadline, hash)| {
-            self.items_with(hash)
-                .find(|item| item.database() == LEASES && item.deadline() == Some(deadline))
+        self.leases.ends.due(time).filter_map(|(deadline, hash)| self.lease_with(deadline, hash))
+    }
+
+    pub(super) fn lease_with(&self, deadline: LogTimeMs, hash: KeyHash) -> Option<&Item> {
+        let mut items = self.items_with(hash);
+        items.find(|item| item.database() == LEASES && item.deadline() == Some(deadline))
+    }
+
+    /// Returns the keys of the leases without a slot, whose ids are the lowest.
+    pub(super) fn keys_of_root_leases(&self) -> impl Iterator<Item = &[u8]> {
+        let leases = self.leases.keys.iter().take_while(|(id, _)| slot_of_lease(**id).is_none());
+        leases.flat_map(move |(id, hashes)| {
+            let items = hashes.iter().flat_map(|hash| self.items_with(*hash));
+            items.filter(|item| item.lease() == Some(*id) && !self.is_flushed(item)).map(Item::key)
         })
+    }
+
+    /// Returns the keys of the locks for which a lease without a slot waits.
+    pub(crate) fn keys_awaited_by_root_leases(&self) -> impl Iterator<Item = &[u8]> {
+        let is_root = |id: &LogIndex| slot_of_lease(*id).is_none();
+        let locks =
+            self.leases.waiters.iter().filter(move |(_, ids)| ids.first().is_some_and(is_root));
+        locks.map(|(name, _)| &name[1..])
     }
 
     /// Returns an upper bound of the number of a lease's keys: flushed keys may count.

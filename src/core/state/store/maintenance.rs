@@ -25,12 +25,12 @@ impl Store {
     fn table_needs_maintenance(&self) -> bool {
         let moves =
             self.former.is_some() || self.sweeping.is_some() || self.defragmenting.is_some();
-        (moves && self.walk.is_none()) || self.orders.needs_maintenance()
+        (moves && self.walk.is_none()) || self.orders.needs_maintenance() || self.is_counting()
     }
 
     /// Does a bounded amount of maintenance. It frees removed collections, and then works on the
     /// table in order of priority: rehashing under the current secret,
-    /// building ordered indexes, sweeping flushed items, and defragmenting. No item is moved or
+    /// building ordered indexes, counting the keys of each slot, sweeping flushed items, and defragmenting. No item is moved or
     /// swept during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_maintenance(&mut self) {
         self.discarded.free_slice();
@@ -42,6 +42,8 @@ impl Store {
             } else if self.orders.needs_maintenance() {
                 // Indexing a key costs as much as moving several.
                 items += 1 + 4 * self.put_in_order();
+            } else if self.is_counting() {
+                items += 1 + self.count_next_shard();
             } else if let Some(shard) = self.sweeping {
                 items += 1 + self.shards[shard].len();
                 self.sweep(shard);
@@ -125,6 +127,11 @@ impl Store {
         self.deadlines.first()
     }
 
+    /// Like `first_deadline`, without the keys that are known to be frozen.
+    pub(crate) fn first_removable_deadline(&self) -> Option<LogTimeMs> {
+        self.deadlines.first_unskipped()
+    }
+
     /// Whether a key or a hash field expires after the state's log time and no later than `time`.
     #[inline]
     #[must_use]
@@ -144,7 +151,7 @@ impl Store {
         self.due_items(LogTimeMs(u64::MAX))
     }
 
-    fn item_with(&self, deadline: LogTimeMs, hash: KeyHash) -> Option<&Item> {
+    pub(super) fn item_with(&self, deadline: LogTimeMs, hash: KeyHash) -> Option<&Item> {
         let is_it = |item: &&Item| item.own_deadline() == Some(deadline) && !self.is_flushed(item);
         self.items_with(hash).find(is_it)
     }

@@ -15,6 +15,7 @@ use kvorum_collections::{Kind, Large};
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use crate::shards::Published;
 use crate::state::digest::{self, Sum};
 
 pub use encoded::EncodedItem;
@@ -22,6 +23,8 @@ pub use fields::{Fields, Form};
 pub use hasher::{HashSecret, KeyHash};
 pub use item::{Item, SharedItem, VERSION_END};
 pub use load::{Loaded, ShardLoader};
+pub(crate) use moving::{Name, name_of};
+pub use slots::{SlotState, slot_of};
 pub use usage::Measure;
 pub use walk::WalkSlice;
 
@@ -31,12 +34,15 @@ use field_expiry::FieldExpiry;
 use garbage::Discarded;
 use hasher::KeyHasher;
 use leases::Leases;
+use moving::Tracker;
 use order::Orders;
 use rekeying::Former;
 use shard::Shard;
+use slots::Sharding;
 use usage::Usage;
 use walk::Walk;
 
+mod census;
 mod collections;
 mod databases;
 mod deadlines;
@@ -51,12 +57,14 @@ mod key_set;
 pub mod leases;
 mod load;
 pub mod maintenance;
+mod moving;
 mod order;
 mod recount;
 mod rekeying;
 mod scan;
 mod shard;
 mod size_class;
+mod slots;
 mod usage;
 mod walk;
 mod writes;
@@ -117,6 +125,17 @@ pub struct Store {
     usage: Option<Box<Usage>>,
     /// The memory was full when the command that is being applied began.
     pub(super) is_full: bool,
+    /// The slots, if the cluster is a group of a sharded store.
+    sharding: Option<Box<Sharding>>,
+    /// See [`Store::slots_generation`].
+    slots_generation: u64,
+    /// The changes during a move, at the leader of its source.
+    tracker: Option<Box<Tracker>>,
+    /// The messages that this leader has yet to pass on to the other groups.
+    pub(crate) published: Published,
+    /// The injected bug, if any.
+    #[cfg(feature = "seeded-bugs")]
+    pub bug: Option<crate::injected_bugs::Bug>,
 }
 
 impl Store {
@@ -151,13 +170,19 @@ impl Store {
             has_lapsed: false,
             usage: None,
             is_full: false,
+            sharding: None,
+            slots_generation: 0,
+            tracker: None,
+            published: Published::default(),
+            #[cfg(feature = "seeded-bugs")]
+            bug: None,
         }
     }
 
     /// Returns the number of client keys, including expired ones not removed yet.
     #[must_use]
     pub fn keys(&self) -> usize {
-        self.databases[..usize::from(DATABASES)].iter().map(|database| database.keys).sum()
+        (0..DATABASES).map(|database| self.count_with_expired(database).0).sum()
     }
 
     /// Returns the number of items, including those of internal databases.
@@ -371,7 +396,7 @@ impl Store {
     #[inline]
     pub fn set_hashed(&mut self, hash: KeyHash, version: LogIndex, key: &[u8], value: &[u8]) {
         self.note_use(hash);
-        if self.walk.is_some() || self.former.is_some() {
+        if self.watches_changes() {
             self.before_change(hash, 0, key);
         }
         let shard = &mut self.shards[shard_of(hash)];
@@ -398,6 +423,9 @@ impl Store {
         database.digest.subtract(digest::fields(print, item.version(), &item.fields()));
         database.digest.add(digest::fields(print, version, &fields));
         database.resize(item, value);
+        if let Some(sharding) = &mut self.sharding {
+            sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
+        }
         self.item_bytes -= item.bytes();
         *item = Item::new(version, &fields, key, value);
         self.item_bytes += item.bytes();
@@ -435,7 +463,7 @@ impl Store {
 
     /// As [`remove`](Store::remove), with the hash that was computed for the prefetch.
     pub fn take(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
-        if self.walk.is_some() || self.former.is_some() {
+        if self.watches_changes() {
             self.before_change(hash, database, key);
         }
         self.take_out(hash, database, key)
@@ -465,6 +493,7 @@ impl Store {
         if !self.is_flushed(item) {
             self.databases[usize::from(item.database())].subtract(item);
             self.orders.remove(item);
+            self.sharding.iter_mut().for_each(|sharding| sharding.census.remove(hash, item));
         }
     }
 
@@ -484,6 +513,7 @@ impl Store {
         self.item_bytes += item.bytes();
         self.databases[usize::from(item.database())].add(&item);
         self.orders.insert(&item);
+        self.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));
         if !item.is_string() {
             self.field_expiry.insert(&item);
         }
@@ -513,7 +543,13 @@ impl Store {
         }
     }
 
-    /// Prepares for creating, changing or removing a key during rehashing or a snapshot walk.
+    /// Whether a rehash, a snapshot walk or a move needs [`before_change`](Store::before_change).
+    #[inline]
+    fn watches_changes(&self) -> bool {
+        self.walk.is_some() || self.former.is_some() || self.tracker.is_some()
+    }
+
+    /// Prepares for creating, changing or removing a key.
     #[inline(never)]
     fn before_change(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         if self.former.is_some() {
@@ -522,6 +558,7 @@ impl Store {
         if self.walk.is_some() {
             self.keep_for_walk(hash, database, key);
         }
+        self.track(hash, database, key);
     }
 }
 

@@ -171,7 +171,8 @@ impl Store {
                 self.prefetch(ahead.iter().map(|(hash, _)| *hash));
                 for (hash, key) in ahead.drain(..) {
                     // Expired keys are still in the index, but have no visible item.
-                    let item = self.item_hashed(hash, database, key);
+                    let item =
+                        self.item_hashed(hash, database, key).filter(|it| self.is_visible(it));
                     if item.is_some_and(|item| each(item).is_break()) {
                         return;
                     }

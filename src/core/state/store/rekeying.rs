@@ -41,6 +41,9 @@ impl Store {
         if secret == self.hasher.secret {
             return;
         }
+        // Both go by the position of a key in the table.
+        self.complete_census();
+        self.end_tracking();
         // Finish any earlier rehashing first. The secret changes only once in a cluster's lifetime.
         while self.move_over() {}
         let hasher = std::mem::replace(&mut self.hasher, KeyHasher::new(secret));

@@ -87,7 +87,7 @@ impl Store {
     }
 
     fn exists_in(&self, database: u8, item: &Item) -> bool {
-        item.database() == database && self.exists(item)
+        item.database() == database && self.exists(item) && self.is_visible(item)
     }
 
     /// Returns each shard once, starting at the one that the random value `random` selects.

@@ -35,7 +35,7 @@ impl Store {
             return self.set_hashed(hash, version, key, value);
         }
         self.note_use(hash);
-        if self.walk.is_some() || self.former.is_some() {
+        if self.watches_changes() {
             self.before_change(hash, database, key);
         }
         if self.replace(hash, version, (database, key), deadline, value) {
@@ -79,6 +79,9 @@ impl Store {
         let fields = Fields { created, deadline, lease: None, database, form: Form::String };
         if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
             self.databases[usize::from(database)].resize(item, value);
+            if let Some(sharding) = &mut self.sharding {
+                sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
+            }
             self.item_bytes -= item.bytes();
             *item = Item::new(version, &fields, key, value);
             self.item_bytes += item.bytes();
@@ -169,7 +172,13 @@ impl Store {
 }
 
 /// Returns a copy of `before` with `bytes` written at offset `at`.
-fn longer(before: &Item, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> Item {
+pub(super) fn longer(
+    before: &Item,
+    version: LogIndex,
+    fields: &Fields,
+    at: usize,
+    bytes: &[u8],
+) -> Item {
     if before.value().len() == at {
         return Item::of_parts(version, fields, before.key(), [before.value(), bytes]);
     }

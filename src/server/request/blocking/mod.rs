@@ -232,7 +232,9 @@ impl Waiters {
                     What::Replaced => queues.note_unknown_changes(),
                 },
                 Notification::Skipped { database, key, .. } => queues.note_change(database, key),
-                Notification::Named { .. } | Notification::Published { .. } => {}
+                Notification::Named { .. }
+                | Notification::Published { .. }
+                | Notification::Handover(_) => {}
             });
             match step {
                 Step::Entry => {}

@@ -4,6 +4,7 @@ use std::ops::Bound;
 
 use kvorum_commands::keyspace::LeaseDirectory;
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::LEASES;
 
 use super::{ByLock, Terms, name_of};
 use crate::state::metadata::StateMetadata;
@@ -25,7 +26,8 @@ impl LeaseDirectory for Directory<'_> {
     }
 
     fn next_lease(&self, after: LogIndex) -> Option<LogIndex> {
-        self.store.leases.ids.range((Bound::Excluded(after), Bound::Unbounded)).next().copied()
+        let mut ids = self.store.leases.ids.range((Bound::Excluded(after), Bound::Unbounded));
+        ids.find(|id| !self.store.is_hidden(LEASES, &id.0.to_be_bytes())).copied()
     }
 
     fn some_keys(&self, id: LogIndex, count: usize) -> Vec<(u8, &[u8])> {
@@ -41,7 +43,10 @@ impl LeaseDirectory for Directory<'_> {
     fn next_lock(&self, from: Bound<&[u8]>) -> Option<&[u8]> {
         let from = from.map(|key| name_of(self.db_index, key));
         let indexes: [&ByLock; 2] = [&self.store.leases.holders, &self.store.leases.waiters];
-        let firsts = indexes.map(|locks| locks.range((from.clone(), Bound::Unbounded)).next());
+        let firsts = indexes.map(|locks| {
+            let mut later = locks.range((from.clone(), Bound::Unbounded));
+            later.find(|(name, _)| self.store.shows(&name[1..]))
+        });
         let name = firsts.into_iter().flatten().map(|(name, _)| name).min()?;
         name.strip_prefix(&[self.db_index])
     }

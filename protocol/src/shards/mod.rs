@@ -1,0 +1,91 @@
+//! Sharding: several Raft groups that divide Redis Cluster's hash slots among them.
+//!
+//! A *group* is one Raft cluster, and a *store* is one or more groups. Group 1 is the *root*: it
+//! numbers the other groups, changes the users and orders the moves.
+//!
+//! # Ownership and the map
+//!
+//! The slots that a group owns are part of its replicated state. They are checked when an entry is
+//! applied and when a read is served. The rest of its [`Map`] is a hint: a stale one costs a
+//! redirect, never data.
+//!
+//! Groups communicate only by [`Step`]s. A step is an ordinary write at the receiving group, so it
+//! is durable once it is acknowledged. Any step may arrive twice or late. Each leader sends an
+//! [`Announcement`] to all other groups when its members or slots change, and after its election.
+//! An idle store therefore sends nothing, and no group needs the root to find another.
+//!
+//! # Moving slots
+//!
+//! The leader of the source group S drives a move to the target group T. A group takes part in one
+//! move at a time.
+//!
+//! | log | step | effect | if S loses its leader afterwards |
+//! |---|---|---|---|
+//! | root | `Plan` | The move gets its number. | The root keeps sending its order. |
+//! | S | `Announce` with the order | S records a [`Departure`]. | The next leader starts an attempt. |
+//! | T | `Open` | T rejects older attempts from now on, and has none of their keys. | A new attempt starts. |
+//! | T | `Piece`... | Keys arrive, and stay hidden. S serves them, and resends those that change. | A new attempt starts. |
+//! | S | `Fence` | Writes to the slots wait. | The first entry of a term lifts the fence. |
+//! | T | `Piece` with totals | T has as many keys and bytes as S, and keeps them until it learns the outcome. | As above. `Open` or `Drop` releases T. |
+//! | S | **`Give`** | **The commit point**, valid only during the fence. S replies `MOVED`. | The next leader sends `Take`. |
+//! | T | `Take` | T serves the slots. | The next leader repeats `Take`, to no effect. |
+//! | S | `Purge`... | S deletes its copies. | The next leader continues. |
+//! | S | `Finish` | S announces the [`Verdict`], and the root starts the next move. | The next leader announces it. |
+//!
+//! Before `Give`, S can `Abort` the move; it then sends `Drop` in place of `Take`. A new leader of
+//! T or of the root finds all that it needs in its log. The slots depend on both groups only
+//! between `Give` and `Take`.
+//!
+//! # Versions and time
+//!
+//! A key's version is the index of the entry that wrote it, in every group. Before the leader of T
+//! appends a step, it skips its log past the [index of S](Envelope::index) with a
+//! [gap](crate::Batch::is_gap). Versions and fencing tokens thus keep growing across a move.
+//!
+//! Expiry times are copied unchanged. T accepts no piece while its log time is more than
+//! [`CLOCK_SKEW_MS_MAX`] from that of S, and takes the slots only once its log time has reached
+//! that of `Give`. A key that has expired at S is therefore never visible at T.
+
+mod map;
+mod record;
+mod slots;
+mod status;
+mod steps;
+
+pub use prost::Message;
+
+pub use map::{Claim, Group, GroupMember, Map, ROOT};
+pub use record::{
+    Arrival, Attempt, Departure, Move, MoveState, Phase, RECORD_KEY, Record, Schedule, Verdict,
+};
+pub use slots::{SLOTS, SlotSet, hash_slot, lease_id, slot_of_lease};
+pub use status::{Progress, SlotUsage, Status};
+pub use steps::{
+    Announcement, Envelope, Handover, Invitation, Offer, Piece, Plan, Publication, Publications,
+    Purge, Step, StepError, Totals, User, Users,
+};
+
+/// The most groups in a store.
+pub const GROUPS_MAX: usize = 1024;
+
+/// The most moves in one plan.
+pub const MOVES_MAX: usize = 4096;
+
+/// The longest time for which one step can keep moves from starting.
+pub const HOLD_MS_MAX: u64 = 60_000;
+
+/// The largest difference between the log times of two groups at which a move proceeds.
+pub const CLOCK_SKEW_MS_MAX: u64 = 250;
+
+/// The user as which groups authenticate to each other. The space rules out an ACL user.
+pub const GROUP_USER: &str = "kvorum group";
+
+/// The error for a request whose keys are in several slots.
+pub const CROSS_SLOT: &str = "CROSSSLOT Keys in request don't hash to the same slot";
+
+/// Returns the slot and the address in a `MOVED` error.
+#[must_use]
+pub fn parse_moved(message: &str) -> Option<(u16, &str)> {
+    let mut words = message.strip_prefix("MOVED ")?.split(' ');
+    Some((words.next()?.parse().ok().filter(|slot| *slot < SLOTS)?, words.next()?))
+}

@@ -1,0 +1,152 @@
+//! `SHARD`: the commands by which the groups of a [sharded store](kvorum_protocol::shards), its
+//! operators and its clients cooperate. Arguments and replies are encoded messages.
+
+use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::limits::{FUNCTIONS, LIBRARY};
+use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::shards::Message;
+
+use crate::admin::command::help;
+use crate::command_error::CommandError::Words;
+use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::table::flag::Flag;
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, Secrets, argument,
+};
+
+const FAMILY: About = About {
+    flags: &[Flag::NoScript],
+    categories: &["@slow"],
+    since: "8.4.0",
+    group: "cluster",
+    complexity: "O(N) where N is the number of slots",
+    cluster_version: SHARDS,
+    ..ABOUT
+};
+
+const ENVELOPE: Argument = argument("envelope", Kind::String);
+
+const STEP: About = About {
+    flags: &[Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
+    categories: &["@admin", "@slow", "@dangerous"],
+    arguments: &[ENVELOPE],
+    secrets: Some(Secrets::From(2)),
+    ..FAMILY
+};
+
+pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
+    name: "shard",
+    arity: -2,
+    run: Handler::Subcommand,
+    summary: "Commands with which groups, kvorum shard and the Rust client cooperate.",
+    about: About {
+        flags: &[],
+        complexity: "Depends on the subcommand.",
+        subcommands: SUBCOMMANDS,
+        ..FAMILY
+    },
+}];
+
+const SUBCOMMANDS: &[CommandSpec] = &[
+    CommandSpec {
+        name: "shard|map",
+        arity: 2,
+        run: Handler::Read(map),
+        summary: "Returns the groups and their slots, or null if the cluster is not sharded.",
+        about: FAMILY,
+    },
+    CommandSpec {
+        name: "shard|slots",
+        arity: 2,
+        run: Handler::Read(slots),
+        summary: "Returns the slots of this group, or null if the cluster is not sharded.",
+        about: FAMILY,
+    },
+    CommandSpec {
+        name: "shard|usage",
+        arity: 2,
+        run: Handler::Read(usage),
+        summary: "Returns the size of each slot of this group.",
+        about: About {
+            flags: &[Flag::Admin, Flag::NoScript],
+            categories: STEP.categories,
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "shard|step",
+        arity: 3,
+        run: Handler::Alone(step),
+        summary: "Applies a change of the store, such as a step of a move.",
+        about: STEP,
+    },
+    CommandSpec {
+        name: "shard|piece",
+        arity: 4,
+        run: Handler::Alone(step),
+        summary: "Stores keys of the slots that are moving to this group.",
+        about: About {
+            flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
+            complexity: "O(N) where N is the number of items",
+            arguments: &[ENVELOPE, argument("items", Kind::String)],
+            ..STEP
+        },
+    },
+    CommandSpec {
+        name: "shard|help",
+        arity: 2,
+        run: Handler::Answer(help),
+        summary: "Lists the subcommands.",
+        about: About { flags: &[Flag::Loading, Flag::Stale], complexity: "O(1)", ..FAMILY },
+    },
+];
+
+/// Returns the command that loads an item of an internal database into another group, before the
+/// item's value as its last argument. Only the sources of scripts and functions have one.
+#[must_use]
+pub fn load_command(database: u8, key: &[u8]) -> Option<[&'static [u8]; 2]> {
+    match (database, key.first()?) {
+        (LIBRARY, b'l' | b'e') => Some([b"SCRIPT", b"LOAD"]),
+        (FUNCTIONS, b'c') => Some([b"FUNCTION", b"LOAD"]),
+        _ => None,
+    }
+}
+
+fn put_message(message: Option<&impl Message>, reply: &mut Reply<'_>) -> Answered<'static> {
+    match message {
+        Some(message) => reply.bulk(&message.encode_to_vec()),
+        None => reply.null(),
+    }
+    Ok(())
+}
+
+fn map<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    put_message(keys.group().map(|group| group.map()), reply)
+}
+
+fn slots<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    let map = keys.group().map(|group| group.map());
+    put_message(map.map(|map| map.slots_of(map.own)).as_ref(), reply)
+}
+
+fn usage<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    // The progress of the count differs between nodes, so a log entry must not see it.
+    keys.lease_directory().ok_or(Words("ERR SHARD USAGE is not allowed beside a write"))?;
+    let group =
+        keys.group().ok_or(Words("ERR this cluster is not sharded; run kvorum shard add"))?;
+    let usage = group.usage().ok_or(Words("TRYAGAIN the keys are still being counted"))?;
+    put_message(Some(&usage), reply)
+}
+
+/// `SHARD STEP envelope` and `SHARD PIECE envelope items`.
+fn step<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match keys.apply_step(args.get(2), args.from(3).next().unwrap_or_default()) {
+        Ok(result) => reply.bulk(&result),
+        Err(error) => reply.error(error.to_string().replace(['\r', '\n'], " ").as_bytes()),
+    }
+    Ok(())
+}

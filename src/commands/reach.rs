@@ -1,0 +1,103 @@
+//! The parts of a sharded store that a request touches.
+
+use kvorum_protocol::command::{Call, Op, Transaction};
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::{Args, Arguments};
+use kvorum_protocol::shards::{hash_slot, slot_of_lease};
+
+use crate::data::leases;
+use crate::table::resolve_in;
+use crate::table::spec::CommandSpec;
+use crate::table::traits::{Reach, Role};
+
+/// One part that a request touches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// A key, a lease or a shard channel in this slot.
+    Slot(u16),
+    /// All keys or leases of the group, which the request lists or counts.
+    AllKeys,
+    /// All keys of the group, which the request deletes.
+    Flush,
+    /// The numbers of the databases.
+    Databases,
+    /// Keys whose names depend on the data.
+    UnnamedKeys,
+    /// A lease without a slot.
+    RootLease,
+    /// The users.
+    Users,
+    /// The position of an import.
+    Import,
+}
+
+/// Calls `each` for the parts that a request touches under a cluster version. A script may touch
+/// further parts, which are checked while it runs. `args` is a scratch buffer.
+#[inline]
+pub fn each_target(
+    request: &Request<'_>,
+    cluster_version: u16,
+    args: &mut Args,
+    each: &mut dyn FnMut(Target),
+) {
+    let mut slot = |key: &[u8]| each(Target::Slot(hash_slot(key)));
+    match *request {
+        Request::Read(Read::Get(key) | Read::Length(key)) => slot(key),
+        Request::Read(Read::GetMany(keys) | Read::Exists(keys)) => keys.iter().for_each(slot),
+        Request::Read(Read::Call(call)) => of_call(call, cluster_version, args, each),
+        Request::Read(Read::Transaction(all)) => of_transaction(all, cluster_version, args, each),
+        Request::Write(command) => match command.op {
+            Op::Set { key, .. } | Op::Delete { key } => slot(key),
+            Op::SetMany(pairs) => pairs.iter().for_each(|(key, _)| slot(key)),
+            Op::DeleteMany(keys) => keys.iter().for_each(slot),
+            Op::Call(call) if call.is_etcd() => {}
+            Op::Call(call) => of_call(call, cluster_version, args, each),
+            Op::Transaction(all) => of_transaction(all, cluster_version, args, each),
+            Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => {}
+            Op::Membership(_) | Op::Raise { .. } => {}
+        },
+        _ => {}
+    }
+}
+
+fn of_transaction(
+    transaction: Transaction<'_>,
+    cluster_version: u16,
+    args: &mut Args,
+    each: &mut dyn FnMut(Target),
+) {
+    transaction.checks().for_each(|check| each(Target::Slot(hash_slot(check.key))));
+    for call in transaction.calls(true).chain(transaction.calls(false)) {
+        of_call(call, cluster_version, args, each);
+    }
+}
+
+fn of_call(call: Call<'_>, cluster_version: u16, args: &mut Args, each: &mut dyn FnMut(Target)) {
+    let args = args.load(call);
+    let Ok(row) = resolve_in(args, cluster_version) else { return };
+    if row.about.role != Role::RunsAsUser {
+        return of_command(row, args, each);
+    }
+    if let Ok(row) = resolve_in(args.rest(3), cluster_version) {
+        of_command(row, args.rest(3), each);
+    }
+}
+
+/// Calls `each` for the parts that one command touches.
+pub(crate) fn of_command(row: &CommandSpec, args: Arguments<'_>, each: &mut dyn FnMut(Target)) {
+    if let Role::UsesLeases(count) = row.about.role {
+        let ids = args.from(2).take(count).filter_map(|word| leases::id(word).ok());
+        ids.for_each(|id| each(slot_of_lease(id).map_or(Target::RootLease, Target::Slot)));
+    }
+    row.keys(args).for_each(|(at, _)| each(Target::Slot(hash_slot(args.get(at)))));
+    if row.about.reads_unnamed_keys.is_some_and(|reads| reads(args)) {
+        each(Target::UnnamedKeys);
+    }
+    match row.about.reach {
+        Reach::Keys => {}
+        Reach::Also(target) => each(target),
+        // An empty position only removes one.
+        Reach::Position(at) if args.get(at).is_empty() => {}
+        Reach::Position(_) => each(Target::Import),
+    }
+}

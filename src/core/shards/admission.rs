@@ -1,0 +1,111 @@
+//! Admits requests in a sharded store. This spares the log most requests for foreign slots, and
+//! lets requests wait during a handover. The state machine has the final word.
+
+use kvorum_commands::reach::Target;
+use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::shards::{Envelope, Message as _, Step};
+use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
+
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::output::Refusal;
+use crate::state::shards::{Route, route};
+use crate::state::store::VERSION_END;
+use crate::time::Now;
+
+/// Returns the envelope of a step from another group.
+fn envelope_of(command: &Command<'_>) -> Option<Envelope> {
+    let Op::Call(call) = command.op else { return None };
+    let mut words = call.iter();
+    words.next().filter(|name| name.eq_ignore_ascii_case(b"SHARD"))?;
+    Envelope::decode(words.nth(1)?).ok()
+}
+
+impl Node {
+    /// Returns whether a write may be appended now. If not, it must be retried.
+    ///
+    /// # Errors
+    /// The reason for refusing it.
+    #[inline(never)]
+    pub(crate) fn admit_to_slots(
+        &mut self,
+        now: &Now,
+        command: &Command<'_>,
+    ) -> Result<bool, Refusal> {
+        if let Some(envelope) = envelope_of(command) {
+            return self.admit_step(now, &envelope);
+        }
+        self.shards.client_requests += 1;
+        let is_ready = self.is_ready();
+        let mut gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
+        let (mut is_gated, state) = (false, &mut self.state);
+        let scratch = (state.metadata.version, state.read_args.get_mut());
+        let route = route(&state.store, &Request::Write(*command), scratch, |target| {
+            is_gated |= gate.as_ref().is_some_and(|gate| match target {
+                Target::Slot(slot) => gate.slots.contains(slot),
+                other => other == Target::Flush,
+            });
+        });
+        let has_session = command.session.is_some();
+        inject_bug!(self, MovedBeforeSession, has_session = false);
+        match route {
+            Route::Serve => Ok(gate.take_if(|_| is_gated).is_none_or(|gate| gate.admit())),
+            // A member's forwarded writes are one queue, which a stalled source must not block.
+            Route::Awaited(_) if command.session.is_some_and(SessionSequence::is_forwarded) => {
+                Ok(true)
+            }
+            Route::Fenced | Route::Awaited(_) => Ok(false),
+            // The write may be a retry, whose first outcome only the log can give.
+            _ if has_session => Ok(true),
+            // The entries of an earlier leader may bring the slot here.
+            Route::Moved(_) if !is_ready => Ok(false),
+            other => other.refusal().map_or(Ok(true), Err),
+        }
+    }
+
+    /// Checks that the memory suffices for a move, and skips the log past the sender's.
+    fn admit_step(&mut self, now: &Now, envelope: &Envelope) -> Result<bool, Refusal> {
+        let record = self.state.store.record().expect("the store is sharded");
+        if (envelope.store, envelope.to) != (record.map.store, record.map.own) {
+            return Ok(true);
+        }
+        if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, self.config.memory_max) {
+            // The keys of an earlier attempt are deleted first, and the offer is then repeated.
+            let is_clean = record.arrival.is_none() && self.state.store.leftovers() == 0;
+            if is_clean && offer.memory_bytes.saturating_add(self.state.bytes() as u64) > max {
+                return Err(Refusal::Sharded(
+                    "the slots do not fit into its --memory-max; raise it, or move fewer slots",
+                ));
+            }
+        }
+        inject_bug!(self, VersionsNotRaised, return Ok(true));
+        if envelope.index >= VERSION_END.0 / 2 {
+            return Err(Refusal::Sharded("the sender's log index is too high"));
+        }
+        let missing = (envelope.index + 1).saturating_sub(self.log.next_index().0);
+        if missing > 0 {
+            self.seal_open(self.raft.term(), now);
+            if self.capacity.request(BATCH_HEADER_BYTES) {
+                let gap = self.log.skip(self.raft.term(), missing.try_into().unwrap_or(u32::MAX));
+                self.keep_record(gap);
+            } else if self.capacity.is_last() {
+                return Err(Refusal::DiskFull);
+            }
+        }
+        Ok(self.log.next_index().0 > envelope.index)
+    }
+
+    /// Returns whether a read may go on now. If not, it must be retried.
+    ///
+    /// # Errors
+    /// The reason for refusing it.
+    #[inline(never)]
+    pub(crate) fn admit_read_to_slots(&mut self, read: &Read<'_>) -> Result<bool, Refusal> {
+        self.shards.client_requests += 1;
+        match self.state.route_read(read) {
+            Route::Awaited(_) => Ok(false),
+            Route::Moved(_) if self.leads() && !self.is_ready() => Ok(false),
+            other => other.refusal().map_or(Ok(true), Err),
+        }
+    }
+}

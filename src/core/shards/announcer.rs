@@ -1,0 +1,207 @@
+//! Keeps every group informed about this one, the group itself included.
+//!
+//! For each group the leader derives what it should know from the state, and sends that until it
+//! is acknowledged. A later announcement replaces an earlier one, so none has to be remembered.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_protocol::ClusterId;
+use kvorum_protocol::limits::USERS;
+use kvorum_protocol::shards::{
+    Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
+    Users,
+};
+
+use super::{Backoff, Lane, Leader};
+use crate::node::Node;
+use crate::state::store::Store;
+use crate::time::Instant;
+
+/// The facts about this group that are not in its record.
+#[derive(Default)]
+pub(super) struct Description {
+    cluster: u64,
+    members: Vec<GroupMember>,
+    /// Counts the changes of the two fields above; 0 until the shell has reported them.
+    pub(super) revision: u64,
+    /// The root's users and their fingerprint. Followers collect them too, because that takes a
+    /// pass over the table, which a new leader has no time for.
+    users: (u64, Vec<User>),
+}
+
+impl Description {
+    pub(super) fn set_members(&mut self, cluster: ClusterId, members: Vec<GroupMember>) {
+        if (self.cluster, &self.members) != (cluster.0, &members) {
+            (self.cluster, self.members) = (cluster.0, members);
+            self.revision += 1;
+        }
+    }
+
+    /// Whether this is the root, and its users have changed since they were collected.
+    pub(super) fn has_other_users(&self, store: &Store) -> bool {
+        self.users.0 != store.print_of(USERS) && store.record().is_some_and(|it| it.map.own == ROOT)
+    }
+
+    /// Collects the users if they have changed, and returns whether they have.
+    pub(super) fn follow_users(&mut self, store: &Store) -> bool {
+        let has_changed = self.has_other_users(store);
+        if has_changed {
+            self.users = (store.print_of(USERS), Vec::new());
+            store.each(USERS, |item| {
+                self.users.1.push(User { name: item.key().into(), rules: item.value().into() });
+            });
+        }
+        has_changed
+    }
+}
+
+/// Identifies the contents of an announcement.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+struct Stamp {
+    revision: u64,
+    last_taken: u64,
+    /// For the root: the number of the last finished move.
+    verdict: u64,
+    /// From the root: the number and the state of the recipient's move.
+    order: Option<(u64, MoveState)>,
+    /// From the root: the fingerprint of the users.
+    users: Option<u64>,
+    /// From the root: the number of groups with members, and of removed ones.
+    roster: Option<(usize, usize)>,
+}
+
+/// The progress of the announcements to one group.
+#[derive(Default)]
+struct Recipient {
+    acknowledged: Stamp,
+    sent: Stamp,
+    backoff: Backoff,
+}
+
+/// The progress of the announcements of one leadership.
+#[derive(Default)]
+pub(super) struct Announcer {
+    recipients: BTreeMap<u32, Recipient>,
+}
+
+impl Announcer {
+    pub(super) fn on_reply(&mut self, now: Instant, group: u32, outcome: &Result<(), StepError>) {
+        let recipient = self.recipients.entry(group).or_default();
+        match outcome {
+            Ok(()) => {
+                *recipient = Recipient { acknowledged: recipient.sent, ..Recipient::default() }
+            }
+            // Even a refusal may end: another cluster may have had the group's address for a while.
+            Err(_) => recipient.backoff.fail(now),
+        }
+    }
+
+    fn acknowledged(&self, group: u32) -> Stamp {
+        self.recipients.get(&group).map(|it| it.acknowledged).unwrap_or_default()
+    }
+}
+
+impl Node {
+    /// Returns the move that the root should order from a group. Its target must have the users
+    /// before it gets any data.
+    fn order_for<'r>(
+        &self,
+        announcer: &Announcer,
+        record: &'r Record,
+        to: u32,
+    ) -> Option<&'r Move> {
+        let users = Some(self.shards.description.users.0);
+        record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
+            MoveState::Running => {
+                it.target == ROOT || announcer.acknowledged(it.target).users == users
+            }
+            state => state == MoveState::Cancelling,
+        })
+    }
+
+    /// Returns the groups that have not acknowledged the present facts, with the stamp of these.
+    fn outdated(&self, announcer: &Announcer) -> Vec<(u32, Stamp)> {
+        let Some(record) = self.state.store.record() else { return Vec::new() };
+        let (map, description) = (&record.map, &self.shards.description);
+        let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
+        let roster = (others.clone().count(), map.removed.len());
+        let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
+            let is_from_root = map.own == ROOT && to != ROOT;
+            let stamp = Stamp {
+                revision: description.revision,
+                last_taken: if to == map.own { 0 } else { record.last_taken },
+                verdict: if to == ROOT { record.verdict.number } else { 0 },
+                order: self.order_for(announcer, record, to).map(|it| (it.number, it.state())),
+                users: is_from_root.then(|| self.state.store.print_of(USERS)),
+                roster: is_from_root.then_some(roster),
+            };
+            (to, stamp)
+        });
+        stamps.filter(|(to, stamp)| *stamp != announcer.acknowledged(*to)).collect()
+    }
+
+    /// Returns the groups that have not acknowledged the present facts.
+    pub(super) fn uninformed(&self, announcer: &Announcer) -> Vec<u32> {
+        self.outdated(announcer).into_iter().map(|(group, _)| group).collect()
+    }
+
+    fn announcement(&self, announcer: &Announcer, to: u32, stamp: &Stamp) -> Announcement {
+        let record = self.state.store.record().expect("the store is sharded");
+        let (whole, description) = (&record.map, &self.shards.description);
+        let known = announcer.acknowledged(to);
+        let mut map = Map { store: whole.store, own: whole.own, ..Map::default() };
+        if stamp.roster != known.roster {
+            map = whole.clone();
+        } else {
+            map.claims.extend(whole.claims.iter().filter(|claim| claim.group == whole.own));
+        }
+        let group = Group {
+            number: whole.own,
+            cluster: description.cluster,
+            term: self.raft.term().0,
+            revision: description.revision,
+            leader: self.config.id.0.into(),
+            members: description.members.clone(),
+        };
+        map.merge(&Map { groups: vec![group], ..Map::default() });
+        let users = || Users { version: self.applied().0, users: description.users.1.clone() };
+        Announcement {
+            map,
+            verdict: (to == ROOT).then(|| record.verdict.clone()),
+            order: self.order_for(announcer, record, to).cloned(),
+            users: (stamp.users != known.users).then(users),
+        }
+    }
+
+    /// Sends the announcements that are due, and ends the root's hold when its time is over.
+    pub(super) fn announce(&mut self, leader: &mut Leader) {
+        let Some(record) = self.state.store.record() else { return };
+        let (own, schedule) = (record.map.own, &record.schedule);
+        let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
+        if is_waiting && schedule.held_until_ms > 0 {
+            match schedule.held_until_ms.saturating_sub(self.state.read_time.0) {
+                0 => _ = self.append_step(leader, Step::Hold(0)),
+                left_ms => leader.wake(self.now.after(Duration::from_millis(left_ms))),
+            }
+        }
+        if self.shards.description.revision == 0 {
+            return;
+        }
+        for (to, stamp) in self.outdated(&leader.announcer) {
+            let retry_at = leader.announcer.recipients.entry(to).or_default().backoff.until;
+            if retry_at > self.now {
+                leader.wake(retry_at);
+            } else if self.is_lane_free(to, Lane::Announce) {
+                let step = Step::Announce(self.announcement(&leader.announcer, to, &stamp));
+                if to != own {
+                    self.send_step(Lane::Announce, &self.envelope(to, step), &[]);
+                    leader.announcer.recipients.entry(to).or_default().sent = stamp;
+                } else if self.append_step(leader, step) {
+                    // The entry is committed unless this leadership ends.
+                    leader.announcer.recipients.entry(to).or_default().acknowledged = stamp;
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,358 @@
+//! Drives the move of which this group is the source. One step is in flight at a time.
+//!
+//! An *attempt* opens the move at the target, and sends rounds of pieces. Once a round is short, the
+//! leader raises the fence, sends the rest with the totals, and commits the move. If the rounds do
+//! not get shorter, it throttles the writers.
+
+use std::time::Duration;
+
+use kvorum_protocol::shards::{
+    self, Departure, Envelope, Move, Offer, Phase, Piece, Progress, Step, StepError, Verdict,
+    hash_slot,
+};
+
+use super::copier::{Copier, Pinned};
+use super::throttle::Gate;
+use super::{Backoff, Lane, Leader, RETRY_MAX};
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::state::State;
+use crate::time::Instant;
+
+/// Writers wait at most this long for a fence, or for a piece while they are throttled.
+const PAUSE_MAX: Duration = Duration::from_secs(1);
+
+/// The fence is raised after a round with at most this many pieces.
+const LAST_ROUND_PIECES: u64 = 2;
+
+/// A leader aborts a move after this many attempts.
+const ATTEMPTS_MAX: u64 = 16;
+
+/// The leader's progress in the present move.
+#[derive(Default)]
+pub(super) struct Mover {
+    /// The number of the move that the other fields belong to.
+    number: u64,
+    attempts: u64,
+    attempt: Option<Attempt>,
+    /// The step that the target has yet to acknowledge.
+    pending: Option<Pending>,
+    backoff: Backoff,
+    /// The last error of the pending step.
+    waits_for: Option<String>,
+    /// The reason to abort the move.
+    failure: Option<String>,
+    /// The index of the fence that is in place, and when it is lifted.
+    fence: Option<(u64, Instant)>,
+    /// The target has acknowledged `Take` or `Drop`.
+    is_confirmed: bool,
+}
+
+struct Attempt {
+    id: shards::Attempt,
+    copier: Copier,
+    gate: Gate,
+    /// The items of the next piece.
+    items: Vec<u8>,
+    pieces: u64,
+    sent_bytes: u64,
+    /// The pieces and the keys before this round.
+    round_start: (u64, u64),
+    /// The number of pieces in the round before this one.
+    last_round_pieces: u64,
+    /// The index of the fence whose totals the target has confirmed.
+    ready_for: Option<u64>,
+}
+
+struct Pending {
+    step: Step,
+    items: Vec<u8>,
+    /// The index of the fence, if the step has the totals.
+    fence: Option<u64>,
+    /// Set while it is in flight: see [`Node::begin_work`].
+    began: Option<(Instant, u64)>,
+}
+
+impl Pending {
+    fn new(step: Step) -> Pending {
+        Pending { step, items: Vec::new(), fence: None, began: None }
+    }
+}
+
+impl Mover {
+    /// Returns the limit on the writes to the moving slots, while an attempt runs.
+    #[inline]
+    pub(super) fn gate(&mut self) -> Option<&mut Gate> {
+        self.attempt.as_mut().map(|attempt| &mut attempt.gate)
+    }
+
+    pub(super) fn end_attempt(&mut self, state: &mut State) {
+        if let Some(attempt) = self.attempt.take() {
+            attempt.copier.release(state);
+            self.pending = None;
+            state.store.advance_slots_generation();
+        }
+    }
+
+    pub(super) fn progress(&self, state: &State) -> Progress {
+        let attempt = self.attempt.as_ref();
+        Progress {
+            percent: state.store.tracker().map_or(0, |tracker| tracker.percent()),
+            sent_bytes: attempt.map_or(0, |it| it.sent_bytes),
+            backlog: attempt.map_or(0, |it| it.copier.backlog(state) as u64),
+            is_throttling: attempt.is_some_and(|it| it.gate.is_throttling()),
+            waits_for: self.waits_for.clone(),
+        }
+    }
+
+    /// Ends the attempt, and aborts the move if it has had too many.
+    fn restart(&mut self, state: &mut State, cause: &str) {
+        self.end_attempt(state);
+        if self.attempts >= ATTEMPTS_MAX {
+            self.failure = Some(format!("{ATTEMPTS_MAX} attempts have failed; the last: {cause}"));
+        }
+    }
+
+    fn refuse(&mut self, Pinned(slot): Pinned) {
+        self.failure = Some(format!(
+            "a lease without a slot uses a key in slot {slot}; revoke the lease, or let it expire"
+        ));
+    }
+}
+
+impl Node {
+    /// Takes the next step of the move, if one is due.
+    pub(super) fn drive_move(&mut self, leader: &mut Leader) {
+        let departure = self.state.store.record().and_then(|record| record.departure.clone());
+        let number = departure.as_ref().map_or(0, |it| it.order.number);
+        if number != leader.mover.number {
+            leader.mover.end_attempt(&mut self.state);
+            leader.mover = Mover { number, ..Mover::default() };
+        }
+        let Some(departure) = departure else { return };
+        let step = match departure.phase() {
+            // The entry may be a step of this move, which the state does not show yet.
+            _ if leader.own_entry.is_some() => None,
+            Phase::Copying | Phase::Fenced => self.copy(leader, &departure),
+            Phase::Given => self.conclude(&mut leader.mover, Step::Take(departure.handover())),
+            Phase::Aborted => self.conclude(&mut leader.mover, Step::Drop(number)),
+        };
+        if let Some(step) = step {
+            let is_fence = matches!(step, Step::Fence(_));
+            let is_closed = self.append_step(leader, step) && is_fence;
+            leader.mover.gate().into_iter().for_each(|gate| gate.is_closed = is_closed);
+        }
+        self.send_pending(leader, departure.order.target);
+    }
+
+    /// Reports the outcome to the target. Returns `Finish` once it is confirmed, and the leftovers
+    /// are deleted.
+    fn conclude(&mut self, mover: &mut Mover, outcome: Step) -> Option<Step> {
+        mover.end_attempt(&mut self.state);
+        if !mover.is_confirmed && mover.pending.is_none() {
+            (mover.pending, mover.backoff) = (Some(Pending::new(outcome)), Backoff::default());
+        }
+        let is_done = mover.is_confirmed && self.state.store.leftovers() == 0;
+        is_done.then_some(Step::Finish(mover.number))
+    }
+
+    /// Advances an uncommitted move. Returns the step for the own log, if one is due.
+    fn copy(&mut self, leader: &mut Leader, departure: &Departure) -> Option<Step> {
+        let (number, mover) = (departure.order.number, &mut leader.mover);
+        let fence = (departure.phase() == Phase::Fenced).then_some(departure.index);
+        if fence != mover.fence.map(|(index, _)| index) {
+            mover.fence = fence.map(|index| (index, self.now.after(PAUSE_MAX)));
+        }
+        mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
+        if mover.attempt.is_some() && self.state.store.tracker().is_none() {
+            mover.restart(&mut self.state, "the source was flushed, or too many keys have changed");
+        }
+        if mover.failure.is_some() {
+            return Some(Step::Abort(Verdict { number, failure: mover.failure.clone() }));
+        }
+        if let Some((index, lifted_at)) = mover.fence {
+            let ready_for = mover.attempt.as_ref().map(|attempt| attempt.ready_for);
+            if ready_for == Some(fence) {
+                inject_bug!(self, TakeWithoutGive, {
+                    let take = Pending::new(Step::Take(departure.handover()));
+                    mover.pending.get_or_insert(take);
+                });
+                return Some(Step::Give(index));
+            }
+            if ready_for.is_none() || lifted_at <= self.now {
+                return Some(Step::Lift(number));
+            }
+            leader.wake(lifted_at);
+        }
+        let mover = &mut leader.mover;
+        if mover.pending.is_some() {
+            return None;
+        }
+        let next_at = match mover.attempt {
+            _ if mover.backoff.until > self.now && fence.is_none() => mover.backoff.until,
+            None => self.open_attempt(mover, &departure.order),
+            Some(_) => {
+                if fence.is_none() && self.end_round(mover) {
+                    return Some(Step::Fence(number));
+                }
+                let encoded = self.encode_piece(mover, &departure.order, fence);
+                encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
+                self.now
+            }
+        };
+        if leader.mover.pending.is_none() {
+            leader.wake(next_at);
+        }
+        None
+    }
+
+    /// Starts an attempt if the table allows it. Otherwise returns when to try again.
+    fn open_attempt(&mut self, mover: &mut Mover, order: &Move) -> Instant {
+        let store = &mut self.state.store;
+        if !store.is_settled() || store.is_counting() {
+            return self.now.after(RETRY_MAX);
+        }
+        store.begin_tracking(order.slots.clone());
+        mover.attempts += 1;
+        let (number, term) = (order.number, self.raft.term().0);
+        let id = shards::Attempt { number, term, count: mover.attempts };
+        mover.attempt = Some(Attempt {
+            id,
+            copier: Copier::default(),
+            gate: Gate::new(order.slots.clone()),
+            items: Vec::new(),
+            pieces: 0,
+            sent_bytes: 0,
+            round_start: (0, 0),
+            last_round_pieces: u64::MAX,
+            ready_for: None,
+        });
+        mover.pending = Some(Pending::new(Step::Open(Offer {
+            attempt: id,
+            source: order.source,
+            slots: order.slots.clone(),
+            memory_bytes: store.totals(order.slots.iter()).bytes,
+            cluster_version: self.state.metadata.version.into(),
+        })));
+        self.now
+    }
+
+    /// Starts the next round if one has ended. Returns true if the fence is due instead.
+    fn end_round(&mut self, mover: &mut Mover) -> bool {
+        let attempt = mover.attempt.as_mut().expect("an attempt runs");
+        if !attempt.copier.has_ended_round(&self.state) || !attempt.items.is_empty() {
+            return false;
+        }
+        let start = (attempt.pieces, attempt.copier.keys);
+        let (pieces, keys) = (start.0 - attempt.round_start.0, start.1 - attempt.round_start.1);
+        if pieces <= LAST_ROUND_PIECES {
+            return true;
+        }
+        if pieces > attempt.last_round_pieces / 4 * 3 {
+            attempt.gate.tighten(keys, pieces);
+        }
+        (attempt.round_start, attempt.last_round_pieces) = (start, pieces);
+        attempt.copier.begin_round(&mut self.state);
+        false
+    }
+
+    /// Adds items to the next piece, and makes it the pending step once it is complete.
+    fn encode_piece(
+        &mut self,
+        mover: &mut Mover,
+        order: &Move,
+        fence: Option<u64>,
+    ) -> Result<(), Pinned> {
+        let Attempt { id, copier, items, pieces, .. } = mover.attempt.as_mut().expect("it runs");
+        let (state, piece_bytes) = (&mut self.state, self.config.piece_bytes);
+        if fence.is_some() && copier.has_ended_round(state) {
+            copier.begin_round(state);
+        }
+        copier.fill(state, piece_bytes, items)?;
+        let has_ended = copier.has_ended_round(state);
+        let fence = fence.filter(|_| has_ended && copier.backlog(state) == 0);
+        if fence.is_some() {
+            let mut awaited = state.store.keys_awaited_by_root_leases().map(hash_slot);
+            awaited
+                .find(|slot| order.slots.contains(*slot))
+                .map_or(Ok(()), |it| Err(Pinned(it)))?;
+        }
+        if fence.is_some() || items.len() >= piece_bytes || has_ended && !items.is_empty() {
+            let totals = fence.map(|_| state.store.totals(order.slots.iter()));
+            let step = Step::Piece(Piece { attempt: *id, sequence: *pieces, totals });
+            mover.pending =
+                Some(Pending { step, items: std::mem::take(items), fence, began: None });
+        }
+        Ok(())
+    }
+
+    /// Sends the pending step, unless it is in flight or has to wait.
+    fn send_pending(&mut self, leader: &mut Leader, target: u32) {
+        let mover = &mut leader.mover;
+        let Some(pending) = &mut mover.pending else { return };
+        if let Some((sent_at, _)) = pending.began {
+            let stalled_at = sent_at.after(PAUSE_MAX);
+            match mover.gate().filter(|gate| gate.is_throttling()) {
+                Some(gate) if stalled_at <= self.now => gate.open(),
+                Some(_) => leader.wake(stalled_at),
+                None => {}
+            }
+        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > self.now {
+            let retry_at = mover.backoff.until;
+            leader.wake(retry_at);
+        } else if self.is_lane_free(target, Lane::Move) {
+            pending.began = Some(self.begin_work());
+            let (index, time_ms) = (self.applied().0, self.state.read_time.0);
+            let envelope =
+                Envelope { index, time_ms, ..self.envelope(target, pending.step.clone()) };
+            self.send_step(Lane::Move, &envelope, &pending.items);
+            if mover.gate().is_some_and(|gate| gate.is_throttling()) {
+                leader.wake(self.now.after(PAUSE_MAX));
+            }
+        }
+    }
+
+    /// Takes the target's reply to the last step sent.
+    pub(super) fn on_move_reply(&mut self, mover: &mut Mover, outcome: Result<(), StepError>) {
+        // The step may have been replaced by one that waits for the lane.
+        let Some(began) = mover.pending.as_mut().and_then(|it| it.began.take()) else { return };
+        let Err(error) = outcome else { return self.on_acknowledged(mover, began) };
+        mover.backoff.fail(self.now);
+        mover.gate().into_iter().for_each(Gate::open);
+        let departure = self.state.store.record().and_then(|record| record.departure.as_ref());
+        let target = departure.map_or(0, |departure| departure.order.target);
+        let (StepError::Retry(cause) | StepError::Restart(cause) | StepError::Refused(cause)) =
+            &error;
+        let cause = format!("group {target}: {cause}");
+        match error {
+            // The outcome of a move is final, so the target gets it until it acknowledges it.
+            _ if mover.attempt.is_none() => {}
+            StepError::Retry(_) => {}
+            StepError::Restart(_) => mover.restart(&mut self.state, &cause),
+            StepError::Refused(_) => {
+                mover.end_attempt(&mut self.state);
+                mover.failure = Some(cause.clone());
+            }
+        }
+        mover.waits_for = Some(cause);
+    }
+
+    fn on_acknowledged(&mut self, mover: &mut Mover, began: (Instant, u64)) {
+        let pending = mover.pending.take().expect("a step was in flight");
+        (mover.backoff, mover.waits_for) = (Backoff::default(), None);
+        let Some(attempt) = &mut mover.attempt else {
+            mover.is_confirmed = true;
+            return;
+        };
+        attempt.pieces += u64::from(matches!(pending.step, Step::Piece(_)));
+        attempt.sent_bytes += pending.items.len() as u64;
+        attempt.ready_for = pending.fence;
+        if attempt.gate.is_throttling() {
+            attempt.gate.refill();
+            self.state.store.advance_slots_generation();
+        } else if attempt.last_round_pieces == u64::MAX {
+            // Later rounds do not yield, because they race with the writers.
+            mover.backoff.until = self.yield_until(began);
+        }
+    }
+}

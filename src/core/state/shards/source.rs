@@ -1,0 +1,135 @@
+//! The steps of a move at its source. Each is ignored unless the move is in the expected phase.
+
+use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::shards::{
+    Departure, Handover, Message as _, Move, MoveState, Phase, Purge, Record, Verdict,
+};
+
+use super::{Stepped, refused};
+use crate::state::keyspace::KeyspaceWriter;
+
+/// The failure of a cancelled move.
+pub(super) const CANCELLED: &str = "cancelled by the operator";
+
+const OTHER_PHASE: &str = "the move is in another phase";
+
+impl KeyspaceWriter<'_> {
+    fn enter(&self, departure: &mut Departure, phase: Phase) {
+        departure.set_phase(phase);
+        (departure.index, departure.time_ms) = (self.version.0, self.store.time().0);
+    }
+
+    /// Starts, or cancels, the move that the root has ordered.
+    pub(super) fn accept_order(&mut self, record: &mut Record, order: Move) {
+        let (number, is_cancelled) = (order.number, order.state() == MoveState::Cancelling);
+        if record.departure.is_some() || number <= record.verdict.number {
+            if is_cancelled {
+                self.abort(record, Verdict { number, failure: Some(CANCELLED.into()) });
+            }
+            return;
+        }
+        let Move { source, target, ref slots, .. } = order;
+        let is_possible = slots.is_valid()
+            && slots.iter().all(|slot| record.map.owner(slot) == source)
+            && number > record.map.epoch_of(slots)
+            && target != source
+            && record.arrival.is_none();
+        let failure = if is_cancelled {
+            CANCELLED.into()
+        } else if !is_possible {
+            format!("group {source} does not own the slots; make the plan again")
+        } else if self.is_importing() {
+            format!("group {source} is following an import; finish the import first")
+        } else {
+            let started_ms = self.store.time().0;
+            let departure = Departure { order, started_ms, ..Departure::default() };
+            return self.enter(record.departure.insert(departure), Phase::Copying);
+        };
+        record.verdict = Verdict { number, failure: Some(failure) };
+    }
+
+    pub(super) fn fence(&mut self, mut record: Record, number: u64) -> Stepped {
+        let is_due =
+            |it: &&mut Departure| (it.order.number, it.phase()) == (number, Phase::Copying);
+        let Some(departure) = record.departure.as_mut().filter(is_due) else {
+            return refused(OTHER_PHASE);
+        };
+        self.enter(departure, Phase::Fenced);
+        self.save(record)
+    }
+
+    pub(super) fn lift(&mut self, mut record: Record, number: u64) -> Stepped {
+        let is_due = |it: &&mut Departure| (it.order.number, it.phase()) == (number, Phase::Fenced);
+        let Some(departure) = record.departure.as_mut().filter(is_due) else {
+            return refused(OTHER_PHASE);
+        };
+        self.leave_uncommitted(departure, Phase::Copying);
+        self.save(record)
+    }
+
+    /// Lifts the fence, if any. A new leader cannot know what the target has received.
+    pub(in crate::state) fn lift_fence(&mut self) {
+        let Some(record) = self.store.record() else { return };
+        if let Some(departure) = record.departure.as_ref().filter(|it| it.phase() == Phase::Fenced)
+        {
+            _ = self.lift(record.clone(), departure.order.number);
+        }
+    }
+
+    fn leave_uncommitted(&mut self, departure: &mut Departure, phase: Phase) {
+        if departure.phase() == Phase::Fenced {
+            // The leases of the slots could not be renewed.
+            self.record_outage(LogTimeMs(departure.time_ms));
+        }
+        self.enter(departure, phase);
+    }
+
+    pub(super) fn give(&mut self, mut record: Record, fence: u64) -> Stepped {
+        let is_due = |it: &&mut Departure| (it.index, it.phase()) == (fence, Phase::Fenced);
+        let Some(departure) = record.departure.as_mut().filter(is_due) else {
+            return refused(OTHER_PHASE);
+        };
+        self.enter(departure, Phase::Given);
+        let handover = departure.handover();
+        record.map.assign(&handover.order.slots, handover.order.target, handover.order.number);
+        self.save(record).inspect(|_| self.note_handover(&handover))
+    }
+
+    pub(super) fn note_handover(&mut self, handover: &Handover) {
+        self.history.note_handover(self.version, &handover.encode_to_vec());
+    }
+
+    pub(super) fn abort(&mut self, record: &mut Record, verdict: Verdict) {
+        let may_abort = |it: &&mut Departure| {
+            it.order.number == verdict.number
+                && matches!(it.phase(), Phase::Copying | Phase::Fenced)
+        };
+        if let Some(departure) = record.departure.as_mut().filter(may_abort) {
+            departure.order.failure = verdict.failure.unwrap_or_default();
+            self.leave_uncommitted(departure, Phase::Aborted);
+        }
+    }
+
+    /// Deletes leftovers, without events: no client could see them.
+    pub(super) fn purge(&mut self, purge: &Purge) -> Stepped {
+        for (database, key) in purge.names.iter().filter_map(|name| name.split_first()) {
+            if self.store.is_leftover(*database, key) {
+                self.store.remove_if(*database, key, |_, _| true);
+            }
+        }
+        Ok(Vec::new())
+    }
+
+    pub(super) fn finish(&mut self, mut record: Record, number: u64) -> Stepped {
+        let Some(departure) = record.departure.take_if(|it| it.order.number == number) else {
+            return refused(OTHER_PHASE);
+        };
+        let failure = match departure.phase() {
+            Phase::Copying | Phase::Fenced => return refused(OTHER_PHASE),
+            Phase::Given => None,
+            Phase::Aborted => Some(departure.order.failure),
+        };
+        record.verdict = Verdict { number, failure };
+        self.save(record)
+    }
+}

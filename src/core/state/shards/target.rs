@@ -1,0 +1,224 @@
+//! The steps of a move at its target.
+
+use kvorum_commands::keyspace::Keyspace as _;
+use kvorum_commands::{load_command, run};
+use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::{DATABASES, LEASES};
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::shards::{
+    Arrival, Attempt, CLOCK_SKEW_MS_MAX, Handover, Offer, Piece, Record, SlotSet, StepError,
+    slot_of_lease,
+};
+
+use super::{MALFORMED, Stepped, refused};
+use crate::injected_bugs::inject_bug;
+use crate::shards::items::MovedItem;
+use crate::state::keyspace::KeyspaceWriter;
+use crate::state::leases::outages;
+use crate::state::store::leases::{Lock, Terms};
+use crate::state::store::{EncodedItem, Fields, Form, slot_of};
+
+fn restart(cause: &str) -> Stepped {
+    Err(StepError::Restart(cause.into()))
+}
+
+const SUPERSEDED: &str = "the target has dropped the attempt, because of a flush or a later one";
+
+impl KeyspaceWriter<'_> {
+    /// Checks that this entry's log time is close to the sender's.
+    fn check_clock(&self, sender_ms: u64) -> Result<(), StepError> {
+        match self.store.time().0.abs_diff(sender_ms) {
+            ..=CLOCK_SKEW_MS_MAX => Ok(()),
+            skew => Err(StepError::Retry(format!(
+                "the clocks of the groups differ by {skew} ms, or the step took that long; the \
+                 limit is {CLOCK_SKEW_MS_MAX} ms"
+            ))),
+        }
+    }
+
+    pub(super) fn open(&mut self, mut record: Record, offer: Offer, time_ms: u64) -> Stepped {
+        let Offer { attempt, source, slots, cluster_version, .. } = offer;
+        if attempt <= record.last_attempt {
+            let is_open = attempt == record.last_attempt && record.arrival.is_some();
+            return if is_open { Ok(Vec::new()) } else { restart(SUPERSEDED) };
+        }
+        let map = &record.map;
+        let is_foreign = slots.is_valid() && slots.iter().all(|slot| map.owner(slot) != map.own);
+        if !is_foreign || attempt.number <= map.epoch_of(&slots) || record.departure.is_some() {
+            return refused("it owns some of the slots, or takes part in another move");
+        }
+        if cluster_version > self.cluster_version().into() {
+            return refused("it runs an older release than the source; upgrade all its members");
+        }
+        if self.is_importing() {
+            return refused("it is following an import; finish the import first");
+        }
+        if record.arrival.take().is_some() {
+            self.save(record.clone())?;
+        }
+        if self.store.leftovers() > 0 {
+            return Err(StepError::Retry("it is deleting the keys of an earlier attempt".into()));
+        }
+        self.check_clock(time_ms)?;
+        record.last_attempt = attempt;
+        record.arrival = Some(Arrival { source, slots, pieces: 0, is_ready: false });
+        self.save(record)
+    }
+
+    pub(super) fn piece(
+        &mut self,
+        mut record: Record,
+        piece: &Piece,
+        time_ms: u64,
+        items: &[u8],
+    ) -> Stepped {
+        let is_current = piece.attempt == record.last_attempt;
+        inject_bug!(self.store, PieceOfOldAttempt, is_current = true);
+        let Some(arrival) = record.arrival.as_mut().filter(|_| is_current) else {
+            return restart(SUPERSEDED);
+        };
+        if piece.sequence < arrival.pieces {
+            return Ok(Vec::new());
+        }
+        self.check_clock(time_ms)?;
+        let received = match piece.sequence == arrival.pieces {
+            true => self.receive_all(&arrival.slots, items),
+            false => Err("a piece is missing"),
+        };
+        let is_complete = |totals| totals == self.store.totals(arrival.slots.iter());
+        let checked = received.and_then(|()| match piece.totals.is_none_or(is_complete) {
+            true => Ok(()),
+            false => Err("the target has other keys than the source"),
+        });
+        (arrival.pieces, arrival.is_ready) = (arrival.pieces + 1, piece.totals.is_some());
+        record.arrival.take_if(|_| checked.is_err());
+        self.save(record)?;
+        checked.map_or_else(restart, |()| Ok(Vec::new()))
+    }
+
+    fn receive_all(&mut self, slots: &SlotSet, mut items: &[u8]) -> Result<(), &'static str> {
+        while !items.is_empty() {
+            let item;
+            (item, items) = MovedItem::decode(items).or(Err(MALFORMED))?;
+            let (database, key) = item.name();
+            if let (Some(command), MovedItem::Whole(item)) = (load_command(database, key), &item) {
+                self.load(command, item.value);
+                continue;
+            }
+            let slot = slot_of(database, key).filter(|slot| slots.contains(*slot));
+            // A key that has expired here may not have at the source, which can still change it.
+            self.store.suspend_expiry();
+            let received = slot.and_then(|slot| self.receive(slot, &item));
+            self.store.resume_expiry();
+            received.ok_or(MALFORMED)?;
+        }
+        Ok(())
+    }
+
+    /// Loads a script or a function library, unless the group has one with the same name.
+    fn load(&mut self, [command, subcommand]: [&[u8]; 2], source: &[u8]) {
+        let mut call = Vec::new();
+        Call::encode(0, [command, subcommand, source].into_iter(), &mut call);
+        run(self, Call::trusted(&call), &mut Args::new(), &mut Vec::new());
+    }
+
+    /// Stores one item of a slot. Returns `None` if no source can have sent it.
+    fn receive(&mut self, slot: u16, moved: &MovedItem<'_>) -> Option<()> {
+        let (database, key) = moved.name();
+        let (database, version) = (self.metadata.db_index(database), self.version);
+        let (MovedItem::Whole(item) | MovedItem::Part { item, .. } | MovedItem::Changes(_, item)) =
+            moved
+        else {
+            self.store.remove(database, key);
+            return Some(());
+        };
+        inject_bug!(self.store, KeepsSourceVersion, version = item.version);
+        let fields = Fields { database, ..item.fields };
+        let is_new = item.version < self.version;
+        inject_bug!(self.store, VersionsNotRaised, is_new = true);
+        inject_bug!(
+            self.store,
+            VersionsNotRaised,
+            fields = Fields { created: fields.created.min(version), ..fields }
+        );
+        if !is_new || fields.lease.is_some_and(|id| slot_of_lease(id) != Some(slot)) {
+            return None;
+        }
+        let (store, name) = (&mut *self.store, (&fields, key));
+        match (moved, fields.form) {
+            (MovedItem::Whole(item), _) if database == LEASES => self.receive_lease(slot, item),
+            _ if database >= DATABASES => None,
+            (MovedItem::Whole(_), Form::String | Form::Packed(_)) => {
+                store.receive(version, &fields, key, item.value);
+                Some(())
+            }
+            (MovedItem::Whole(_), Form::Large(kind) | Form::Continuation(kind)) => {
+                let (piece, base) = (item.piece()?, (kind, !item.is_key()));
+                store.receive_large(version, name, base, |large| large.extend(piece)).ok()
+            }
+            (&MovedItem::Part { total, at, .. }, Form::String) => {
+                if at == 0 {
+                    store.receive(version, &fields, key, &vec![0; total]);
+                }
+                store.receive_part(version, (database, key), at, item.value).then_some(())
+            }
+            (&MovedItem::Changes(kind, _), Form::String) => {
+                let base = (kind, true);
+                store.receive_large(version, name, base, |it| it.apply_changes(item.value)).ok()
+            }
+            _ => None,
+        }
+    }
+
+    /// Stores a lease, whose deadline includes the source's outages.
+    fn receive_lease(&mut self, slot: u16, item: &EncodedItem<'_>) -> Option<()> {
+        let terms = Terms::decode(item.value)?;
+        let is_elsewhere = |lock: Lock<'_>| slot_of(0, lock.key) != Some(slot);
+        if item.fields.lease.is_some() || terms.lock.is_some_and(is_elsewhere) {
+            return None;
+        }
+        let lock =
+            terms.lock.map(|it| Lock { db_index: self.metadata.db_index(it.db_index), ..it });
+        let paused_ms = outages(self.store).paused_ms;
+        let value = Terms { paused_ms, has_used_grace: false, lock, ..terms }.encode();
+        self.store.receive(self.version, &item.fields, item.key, &value);
+        Some(())
+    }
+
+    pub(super) fn take_slots(&mut self, mut record: Record, handover: &Handover) -> Stepped {
+        let number = handover.order.number;
+        if number <= record.last_taken {
+            return Ok(Vec::new());
+        }
+        let is_awaited = |it: &mut Arrival| it.is_ready && record.last_attempt.number == number;
+        let Some(arrival) = record.arrival.take_if(is_awaited) else {
+            return refused("it does not have the keys of the move");
+        };
+        if self.store.time().0 < handover.time_ms {
+            return Err(StepError::Retry("its clock is behind that of the source".into()));
+        }
+        record.map.assign(&arrival.slots, record.map.own, number);
+        (record.last_attempt, record.last_taken) = (Attempt::last_of(number), number);
+        self.save(record)?;
+        self.note_handover(handover);
+        // The holders of the leases need time to find this group.
+        self.record_outage(LogTimeMs(handover.time_ms));
+        self.expire_fields();
+        Ok(Vec::new())
+    }
+
+    pub(super) fn drop_move(&mut self, mut record: Record, number: u64) -> Stepped {
+        if record.last_attempt.number <= number {
+            (record.last_attempt, record.arrival) = (Attempt::last_of(number), None);
+        }
+        self.save(record)
+    }
+
+    /// Drops the open attempt, because a flush is about to remove some of its keys.
+    pub(in crate::state) fn drop_arrival(&mut self) {
+        if let Some(record) = self.store.record().filter(|record| record.arrival.is_some()) {
+            _ = self.save(Record { arrival: None, ..record.clone() });
+        }
+    }
+}

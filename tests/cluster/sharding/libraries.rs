@@ -1,0 +1,1 @@
+//! Unmodified cluster clients during moves and failovers.

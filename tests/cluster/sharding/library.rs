@@ -1,0 +1,1 @@
+//! The Rust client in a sharded store.

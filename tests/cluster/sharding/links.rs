@@ -1,0 +1,1 @@
+//! The steps between groups, users and leaders.

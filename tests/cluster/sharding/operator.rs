@@ -1,0 +1,1 @@
+//! `kvorum shard` and the reports about a store.

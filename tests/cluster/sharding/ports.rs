@@ -1,0 +1,1 @@
+//! The behaviour of each port in a sharded store.
