@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Op, PairList, Quorum, Read, Request};
+use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Op, PairList, Read, Request};
 
 use super::check::{check, check_read_quorum, check_write_quorum};
 use super::cluster::{Cluster, Outcome};
@@ -12,9 +12,13 @@ use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
 use super::reply::Reply;
 use super::route::{Kind, ReadFrom, RetryState};
+use super::shards::Reach;
 
 /// A scratch buffer that has grown beyond this size is freed.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
+
+/// How long a routed call waits for a server or a leader before it checks the map.
+const GROUP_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A value and its version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,9 +43,35 @@ pub struct Deleted {
 pub struct Calls<'a> {
     pub(super) cluster: &'a Cluster,
     pub(super) options: CallOptions,
+    pub(super) scope: Scope,
 }
 
-impl Calls<'_> {
+/// The servers that may execute a call.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Scope {
+    /// The cluster, or any group of its store.
+    Store,
+    /// The cluster alone.
+    Cluster,
+    /// The cluster alone, as one attempt of a routed call.
+    Attempt,
+}
+
+impl<'a> Calls<'a> {
+    pub(super) fn new(cluster: &'a Cluster, options: CallOptions) -> Calls<'a> {
+        Calls {
+            cluster,
+            options,
+            scope: if cluster.routes { Scope::Store } else { Scope::Cluster },
+        }
+    }
+
+    /// Returns these calls without routing.
+    pub(super) fn direct(&self) -> Calls<'a> {
+        let scope = if self.scope == Scope::Store { Scope::Cluster } else { self.scope };
+        Calls { scope, ..*self }
+    }
+
     /// Returns the value of a key, or `None` if it is absent.
     ///
     /// # Errors
@@ -115,29 +145,52 @@ impl Calls<'_> {
     }
 
     pub(super) fn read(&self, read: &Read<'_>) -> Result<Reply, Error> {
+        self.route(|| Reach::of_read(read), |calls, now| calls.read_here(read, now))
+    }
+
+    pub(super) fn write(&self, op: Op<'_>) -> Result<Reply, Error> {
+        self.route(|| Reach::of_write(op), |calls, now| calls.write_here(op, now))
+    }
+
+    /// Runs `act` at the group of a request. It gets the start time, and must not route.
+    #[inline]
+    pub(super) fn route<T>(
+        &self,
+        reach: impl FnOnce() -> Reach,
+        act: impl Fn(&Calls<'_>, Instant) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        self.either(
+            |now| act(self, now),
+            |routed| routed.send(reach(), |calls| act(calls, Instant::now())),
+        )
+    }
+
+    pub(super) fn read_here(&self, read: &Read<'_>, now: Instant) -> Result<Reply, Error> {
         let level = self.options.read_quorum.or(self.cluster.options.read_quorum);
         check_read_quorum(level)?;
         let from = self.options.read_from.unwrap_or(self.cluster.options.read_from);
         let head =
             RequestHead { level, min_version: self.options.min_version, ..RequestHead::default() };
-        self.once(Kind::Read(from), head, &Request::Read(*read))
+        self.once(Kind::Read(from), head, &Request::Read(*read), now)
     }
 
-    pub(super) fn write(&self, op: Op<'_>) -> Result<Reply, Error> {
+    pub(super) fn write_here(&self, op: Op<'_>, now: Instant) -> Result<Reply, Error> {
         let level = self.options.write_quorum.or(self.cluster.options.write_quorum);
         check_write_quorum(level)?;
-        if self.cluster.options.exactly_once {
-            return self.write_in_session(op, level);
-        }
         let head = RequestHead { level, ..RequestHead::default() };
-        let request = Request::Write(Command::new(op));
-        self.once(Kind::Write { may_repeat: false }, head, &request)
+        if self.cluster.options.exactly_once {
+            return self.write_in_session(op, head, now);
+        }
+        self.once(Kind::Write { may_repeat: false }, head, &Request::Write(Command::new(op)), now)
     }
 
-    fn write_in_session(&self, op: Op<'_>, level: Option<Quorum>) -> Result<Reply, Error> {
-        let head = RequestHead { level, ..RequestHead::default() };
+    fn write_in_session(
+        &self,
+        op: Op<'_>,
+        head: RequestHead,
+        mut now: Instant,
+    ) -> Result<Reply, Error> {
         check(&Request::Write(Command::new(op)))?;
-        let mut now = Instant::now();
         let deadline = now + self.timeout();
         let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         loop {
@@ -145,7 +198,7 @@ impl Calls<'_> {
             let open = || self.open_session(window(), deadline).map_err(Error::before_sending);
             let number = self.cluster.session.number(deadline, open)?;
             let command = Command { session: Some(number.sequence()), op };
-            match self.cluster.run(&mut course, head, &Request::Write(command), now)? {
+            match self.attempt(&mut course, head, &Request::Write(command), now)? {
                 Outcome::Reply(reply) => return Ok(reply),
                 Outcome::NewSession => number.expired(),
             }
@@ -157,11 +210,30 @@ impl Calls<'_> {
     pub(super) fn open_session(&self, window: u32, deadline: Instant) -> Result<u64, Error> {
         let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         let request = Request::Write(Command::new(Op::OpenSession { window }));
-        let run = self.cluster.run(&mut course, RequestHead::default(), &request, Instant::now());
-        match run? {
+        match self.attempt(&mut course, RequestHead::default(), &request, Instant::now())? {
             Outcome::Reply(reply) => written(reply).map(|version| version.0),
             Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
         }
+    }
+
+    /// Executes a request at this cluster, as [`Cluster::run`] does.
+    #[inline]
+    pub(super) fn attempt(
+        &self,
+        course: &mut RetryState,
+        head: RequestHead,
+        request: &Request<'_>,
+        now: Instant,
+    ) -> Result<Outcome, Error> {
+        if self.scope != Scope::Attempt {
+            return self.cluster.run(course, head, request, now);
+        }
+        course.give_up_at(now + GROUP_TIMEOUT);
+        let outcome = self.cluster.run(course, head, request, now)?;
+        if let Outcome::Reply(reply) = &outcome {
+            self.cluster.observe(reply);
+        }
+        Ok(outcome)
     }
 
     /// Sends a request that is not a key read or write, routed according to its type.
@@ -174,14 +246,19 @@ impl Calls<'_> {
             // The leader has the freshest information; other members are the fallback.
             _ => Kind::Read(ReadFrom::Leader),
         };
-        self.once(kind, RequestHead::default(), request)
+        self.once(kind, RequestHead::default(), request, Instant::now())
     }
 
-    fn once(&self, kind: Kind, head: RequestHead, request: &Request<'_>) -> Result<Reply, Error> {
+    fn once(
+        &self,
+        kind: Kind,
+        head: RequestHead,
+        request: &Request<'_>,
+        now: Instant,
+    ) -> Result<Reply, Error> {
         check(request)?;
-        let now = Instant::now();
         let mut course = RetryState::new(kind, now + self.timeout());
-        match self.cluster.run(&mut course, head, request, now)? {
+        match self.attempt(&mut course, head, request, now)? {
             Outcome::Reply(reply) => Ok(reply),
             // This request has no session that could expire.
             Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),

@@ -67,7 +67,8 @@ impl Client {
         }
         // A random seed, so that programs started together do not retry in lockstep.
         let seed = RandomState::new().build_hasher().finish();
-        let cluster = Arc::new(Cluster::new(&servers, options, seed)?);
+        let router = Router::new(servers.iter().map(String::as_str), seed);
+        let cluster = Arc::new(Cluster::new(router, options)?);
         Ok((Client { cluster }, servers))
     }
 
@@ -158,7 +159,7 @@ impl Client {
     /// Returns a view of this client with per-call options.
     #[must_use]
     pub fn with(&self, options: CallOptions) -> Calls<'_> {
-        Calls { cluster: &self.cluster, options }
+        Calls::new(&self.cluster, options)
     }
 
     /// Creates a pipeline, which keeps thousands of requests in flight from one thread, on its own
@@ -167,8 +168,7 @@ impl Client {
     /// # Errors
     /// The options are invalid, or the event poller cannot be created.
     pub fn pipeline(&self, options: PipelineOptions) -> Result<Pipeline, Error> {
-        let Cluster { home, options: own, .. } = &*self.cluster;
-        Pipeline::with_router(self.cluster.fork_router(), home.clone(), own, options)
+        Pipeline::of(&self.cluster, options)
     }
 
     pub(super) fn calls(&self) -> Calls<'_> {

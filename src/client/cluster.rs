@@ -1,11 +1,13 @@
 //! State shared by all clones of a client: routing information and connection pools.
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::{ErrorCode, MembersLine, Request};
+use kvorum_protocol::shards::parse_moved;
+use kvorum_protocol::{ErrorCode, LogIndex, MembersLine, Request};
 
 use super::collections::PopSessions;
 use super::error::{Cause, Error};
@@ -17,6 +19,7 @@ use super::pool::{Answer, Call, Miss, Pool};
 use super::reply::Reply;
 use super::route::{End, EndReason, Heard, NodeIndex, RetryState, Router, Step, Verdict};
 use super::session::Session;
+use super::shards::Store;
 
 /// The server's timeout is shorter than the call's, so that its error arrives in time. The margin
 /// is the remaining time divided by this, within the bounds below.
@@ -32,6 +35,14 @@ pub(super) struct Cluster {
     pub(super) pop_sessions: PopSessions,
     pub(super) home: Home,
     pub(super) keeper: Keeper,
+    /// Whether calls follow their keys to other groups. False for the client of one group.
+    pub(super) routes: bool,
+    /// The store, once a client that routes has its map.
+    pub(super) store: OnceLock<Store>,
+    /// The number of this group in a store's view; 0 outside of one.
+    pub(super) number: u32,
+    /// The highest version in a reply to a routed call.
+    reached: AtomicU64,
     state: Mutex<State>,
 }
 
@@ -75,12 +86,45 @@ impl Cluster {
     ///
     /// # Errors
     /// The TLS files are unusable.
-    pub(super) fn new(servers: &[String], options: Options, seed: u64) -> Result<Cluster, Error> {
-        let router = Router::new(servers.iter().map(String::as_str), seed);
-        let state = Mutex::new(State { router, pools: Vec::new() });
-        let (home, keeper) = (Home::new(&options)?, Keeper::default());
-        let (session, pop_sessions) = (Session::new(), PopSessions::default());
-        Ok(Cluster { options, session, pop_sessions, home, keeper, state })
+    pub(super) fn new(router: Router, options: Options) -> Result<Cluster, Error> {
+        Ok(Cluster::at_home(router, Home::new(&options)?, options))
+    }
+
+    fn at_home(router: Router, home: Home, options: Options) -> Cluster {
+        Cluster {
+            options,
+            session: Session::new(),
+            pop_sessions: PopSessions::default(),
+            home,
+            keeper: Keeper::default(),
+            routes: true,
+            store: OnceLock::new(),
+            number: 0,
+            reached: AtomicU64::new(0),
+            state: Mutex::new(State { router, pools: Vec::new() }),
+        }
+    }
+
+    /// Creates the state of one group, with the options of this client.
+    pub(super) fn pinned(&self, number: u32, router: Router, home: Home) -> Cluster {
+        let group = Cluster::at_home(router, home, self.options.clone());
+        group.session.narrow(self.session.window());
+        Cluster { routes: false, number, ..group }
+    }
+
+    /// Returns a log index that this group is known to have reached.
+    pub(super) fn reached(&self) -> LogIndex {
+        LogIndex(self.reached.load(Ordering::Relaxed))
+    }
+
+    /// Records the version in a reply of this group.
+    pub(super) fn observe(&self, reply: &Reply) {
+        if let Reply::Written { version }
+        | Reply::Deleted { version, .. }
+        | Reply::Value { version, .. } = reply
+        {
+            self.reached.fetch_max(version.0, Ordering::Relaxed);
+        }
     }
 
     /// Executes a request with redirects and retries, starting at `now`.
@@ -351,8 +395,10 @@ impl FailedAttempt {
         FailedAttempt { at, failure: None, message }
     }
 
-    fn error(self, end: End) -> Error {
+    fn error(self, mut end: End) -> Error {
         let FailedAttempt { at, failure, message } = self;
+        // `MOVED` is the outcome of all attempts in a session, and only those are repeated.
+        end.is_open &= message.as_deref().and_then(parse_moved).is_none();
         let error = Error::of(end, failure).at(at.address());
         match message {
             Some(message) => error.with_message(message),

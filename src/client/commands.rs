@@ -1,7 +1,7 @@
 //! Redis commands (`docs/commands.md`): [`Calls::command`] runs any of them, and the common ones
 //! have typed methods.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
@@ -12,6 +12,7 @@ use super::client::Client;
 use super::error::{Error, ErrorKind};
 use super::reply::Reply;
 use super::scan::Scan;
+use super::shards::Reach;
 use super::transaction::{Check, Command};
 use super::value::Value;
 
@@ -232,10 +233,37 @@ impl<'a> Calls<'a> {
         checks: &[Check],
         commands: &[Command],
     ) -> Result<Option<Vec<Value>>, Error> {
+        if !commands.iter().any(|command| command.attached().is_some()) {
+            return self.transact(checks, commands);
+        }
+        self.either(
+            |_| self.direct().transact(checks, commands),
+            |routed| {
+                let commands = commands.iter().map(|command| routed.with_slot_lease(command));
+                let commands = commands.collect::<Result<Vec<_>, _>>()?;
+                routed.calls().transact(checks, &commands)
+            },
+        )
+    }
+
+    fn transact(
+        &self,
+        checks: &[Check],
+        commands: &[Command],
+    ) -> Result<Option<Vec<Value>>, Error> {
         let mut builder = TransactionBuilder::default();
         checks.iter().try_for_each(|check| check.add_to(&mut builder))?;
         commands.iter().try_for_each(|command| command.add_to(&mut builder))?;
-        let answered = with_scratch(|scratch| {
+        match self.execute(&builder)?.1 {
+            Value::Array(answers) if answers.len() == commands.len() => Ok(Some(answers)),
+            Value::Null => Ok(None),
+            _ => Err(wrong_answer(UNKNOWN)),
+        }
+    }
+
+    /// Executes a transaction and returns its log index and reply.
+    pub(super) fn execute(&self, builder: &TransactionBuilder) -> Result<(LogIndex, Value), Error> {
+        with_scratch(|scratch| {
             scratch.clear();
             builder.encode(scratch);
             let transaction = Transaction::decode(scratch)?;
@@ -243,12 +271,7 @@ impl<'a> Calls<'a> {
                 true => answer(self.read(&Read::Transaction(transaction))?, ErrorKind::NotApplied),
                 false => answer(self.write(Op::Transaction(transaction))?, UNKNOWN),
             }
-        })?;
-        match answered.1 {
-            Value::Array(answers) if answers.len() == commands.len() => Ok(Some(answers)),
-            Value::Null => Ok(None),
-            _ => Err(wrong_answer(UNKNOWN)),
-        }
+        })
     }
 
     /// Iterates over the keys that start with `prefix`, in no particular order. A key that exists
@@ -299,7 +322,8 @@ impl<'a> Calls<'a> {
         }
     }
 
-    /// Executes a command and returns its log index and reply.
+    /// Executes a command and returns its log index and reply. The index is 0 if the reply combines
+    /// those of several groups.
     pub(super) fn run<W: AsRef<[u8]>>(&self, words: &[W]) -> Result<(LogIndex, Value), Error> {
         if words.is_empty() {
             return Err(Error::wrong_usage("the command is empty"));
@@ -308,10 +332,17 @@ impl<'a> Calls<'a> {
             scratch.clear();
             Call::encode(0, words.iter().map(AsRef::as_ref), scratch);
             let call = Call::decode(scratch)?;
-            match is_read(call) {
-                true => answer(self.read(&Read::Call(call))?, ErrorKind::NotApplied),
-                false => answer(self.write(Op::Call(call))?, UNKNOWN),
-            }
+            let send = |calls: &Calls<'_>, now| match is_read(call) {
+                true => answer(calls.read_here(&Read::Call(call), now)?, ErrorKind::NotApplied),
+                false => answer(calls.write_here(Op::Call(call), now)?, UNKNOWN),
+            };
+            self.either(
+                |now| send(self, now),
+                |routed| match routed.everywhere(call) {
+                    Some(reply) => Ok((LogIndex(0), reply?)),
+                    None => routed.send(Reach::of_call(call), |calls| send(calls, Instant::now())),
+                },
+            )
         })
     }
 }

@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{DecodeError, ErrorCode};
 
 use super::failure::{Failure, is_of_login};
@@ -101,6 +102,39 @@ impl Error {
             self.0.kind = ErrorKind::NotApplied;
         }
         self
+    }
+
+    /// Marks the error as having occurred after a part of the call was applied.
+    pub(super) fn after_applying(mut self) -> Error {
+        self.0.kind = ErrorKind::OutcomeUnknown;
+        self
+    }
+
+    /// Creates the redirect for a slot that a group has not shown.
+    pub(super) fn moved(slot: u16) -> Error {
+        Error::wrong_usage(&format!("MOVED {slot} "))
+    }
+
+    /// Returns the message with which the server, and not a script, has refused the request.
+    fn refusal(&self) -> Option<&str> {
+        self.message().filter(|_| self.0.cause == Cause::BadRequest)
+    }
+
+    /// Returns the slot of a `MOVED` error.
+    pub(super) fn moved_slot(&self) -> Option<u16> {
+        Some(parse_moved(self.refusal()?)?.0)
+    }
+
+    /// Whether the request was refused because the store is sharded.
+    pub(super) fn is_sharded(&self) -> bool {
+        self.0.kind == ErrorKind::WrongUsage
+            && self.refusal().is_some_and(|message| message.starts_with("SHARDED "))
+    }
+
+    /// Whether nothing was applied because the cluster is unreachable or has no leader.
+    pub(super) fn is_unavailable(&self) -> bool {
+        self.0.kind == ErrorKind::NotApplied
+            && matches!(self.0.cause, Cause::NoServer(_) | Cause::NoLeader | Cause::Lost(_))
     }
 
     /// Creates the error for a request that is rejected before sending.

@@ -2,16 +2,19 @@
 //! identity.
 //!
 //! The preface, the optional login and a MEMBERS request are sent together, to save round trips.
-//! Nothing else is sent until the reply is [admitted](Home::admit).
+//! A connection to one group of a sharded store adds `SHARD AWARE`. Nothing else is sent until the
+//! reply is [admitted](Home::admit).
 
 use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use kvorum_protocol::binary::{
     CONNECTION_ID, PREFACE, PrefaceError, RequestHead, ResponseFrame, decode_preface,
     decode_response, encode_request,
 };
-use kvorum_protocol::{ClusterMark, ErrorCode, Kinship, Password, Request, Response};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{ClusterMark, ErrorCode, Kinship, Password, Quorum, Read, Request, Response};
 use kvorum_tls::Session;
 
 use super::access::{Access, Login};
@@ -26,6 +29,7 @@ const REFUSAL_BYTES_MAX: usize = 512;
 /// The request ids of the handshake.
 pub const MEMBERS_ID: u32 = 0;
 const LOGIN_ID: u32 = 1;
+const AWARE_ID: u32 = 2;
 
 /// The client's cluster identity, taken from the first server that answered, and its TLS settings
 /// and credentials. Clones share the state.
@@ -34,6 +38,12 @@ pub struct Home {
     /// `None` disables the cluster identity check.
     begun: Option<Arc<Mutex<Option<Begun>>>>,
     access: Arc<Access>,
+    /// Whether a server has reported that its cluster is a group of a store.
+    is_sharded: Arc<AtomicBool>,
+    /// Whether the handshake has `SHARD AWARE`.
+    is_aware: bool,
+    /// The required value of `group=` in the MEMBERS line: the store id and the group number.
+    group: Option<Arc<str>>,
 }
 
 #[derive(Debug)]
@@ -62,7 +72,28 @@ impl Home {
     }
 
     fn with(access: Arc<Access>) -> Home {
-        Home { begun: Some(Arc::default()), access }
+        let (begun, is_sharded) = (Some(Arc::default()), Arc::default());
+        Home { begun, access, is_sharded, is_aware: false, group: None }
+    }
+
+    /// Returns a copy whose connections send `SHARD AWARE`.
+    pub(crate) fn aware(&self) -> Home {
+        Home { is_aware: true, ..self.clone() }
+    }
+
+    /// Returns an aware copy that accepts only the members of one group of a store.
+    pub(crate) fn of_group(&self, store: u64, number: u32) -> Home {
+        Home { group: Some(format!("{store:016x}:{number}").into()), ..self.elsewhere().aware() }
+    }
+
+    /// Whether the cluster is known to be a group of a store.
+    #[inline]
+    pub(crate) fn is_sharded(&self) -> bool {
+        self.is_sharded.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_sharded(&self) {
+        self.is_sharded.store(true, Ordering::Relaxed);
     }
 
     /// Returns a copy with the same TLS settings and credentials, not yet bound to a cluster.
@@ -72,12 +103,12 @@ impl Home {
 
     /// Returns a copy with other credentials.
     pub fn as_user(&self, login: Login) -> Home {
-        Home { begun: self.begun.clone(), access: Arc::new(self.access.as_user(login)) }
+        Home { access: Arc::new(self.access.as_user(login)), ..self.clone() }
     }
 
     /// Returns a copy that accepts any server, even one that has not joined a cluster.
     pub(crate) fn anywhere(&self) -> Home {
-        Home { begun: None, access: Arc::clone(&self.access) }
+        Home { begun: None, ..self.elsewhere() }
     }
 
     /// Creates the TLS session for a connection to `HOST:PORT`; `None` if TLS is off.
@@ -112,6 +143,13 @@ impl Home {
         }
         if self.begun.is_some() {
             ask(MEMBERS_ID, &Request::Members);
+        }
+        if self.is_aware {
+            let mut call = Vec::new();
+            Call::encode(0, [&b"SHARD"[..], b"AWARE"].into_iter(), &mut call);
+            let level = Some(Quorum::Count(1));
+            let head = RequestHead { id: AWARE_ID, level, ..RequestHead::default() };
+            encode_request(&mut bytes, &head, &Request::Read(Read::Call(Call::written(&call))));
         }
         bytes
     }
@@ -148,10 +186,16 @@ impl Home {
         let Some((response, bytes)) = answer_to(MEMBERS_ID, &received[length..])? else {
             return Ok(None);
         };
-        match response {
-            Response::Members(line) => Ok(Some((Some(line.to_owned()), length + bytes))),
-            response => Err(refused(&response)),
+        let Response::Members(line) = response else { return Err(refused(&response)) };
+        length += bytes;
+        if self.is_aware {
+            // An older release rejects the command, and is not sharded either.
+            let Some((_, bytes)) = answer_to(AWARE_ID, &received[length..])? else {
+                return Ok(None);
+            };
+            length += bytes;
         }
+        Ok(Some((Some(line.to_owned()), length)))
     }
 
     /// Consumes and verifies the server's [introduction](Home::introduction), once it is complete.
@@ -183,20 +227,28 @@ impl Home {
     pub fn admit(&self, address: &str, line: &str) -> Result<(), Failure> {
         let Some(begun) = &self.begun else { return Ok(()) };
         let theirs = ClusterMark::parse(line).map_err(|_| Failure::NotIntroduced)?;
+        let group = line.split(' ').find_map(|pair| pair.strip_prefix("group="));
+        match (self.group.as_deref(), group) {
+            (Some(_), None) => return Err(Failure::NotIntroduced),
+            (Some(ours), Some(theirs)) if ours != theirs => {
+                return Err(Failure::OtherCluster { began_at: format!("group {ours}") });
+            }
+            _ => {}
+        }
         // Ignore poisoning: every update leaves the mark consistent.
         let mut begun = begun.lock().unwrap_or_else(PoisonError::into_inner);
-        let Some(Begun { at, mark }) = &mut *begun else {
-            *begun = Some(Begun { at: address.to_owned(), mark: theirs });
-            return Ok(());
-        };
-        match mark.compare(&theirs) {
-            Kinship::Same => {
-                mark.learn(&theirs);
-                Ok(())
-            }
-            Kinship::Other => Err(Failure::OtherCluster { began_at: at.clone() }),
-            Kinship::Unknown => Err(Failure::NotIntroduced),
+        match &mut *begun {
+            None => *begun = Some(Begun { at: address.to_owned(), mark: theirs }),
+            Some(Begun { at, mark }) => match mark.compare(&theirs) {
+                Kinship::Same => mark.learn(&theirs),
+                Kinship::Other => return Err(Failure::OtherCluster { began_at: at.clone() }),
+                Kinship::Unknown => return Err(Failure::NotIntroduced),
+            },
         }
+        if group.is_some() {
+            self.set_sharded();
+        }
+        Ok(())
     }
 }
 
@@ -314,6 +366,20 @@ mod tests {
         assert_eq!(home.introduction(&received[..9]), Ok(None));
         assert_eq!(home.introduction(received), Err(busy));
         assert!(matches!(home.introduction(b"HTTP/1.1 400"), Err(Failure::Preface(_))));
+    }
+
+    #[test]
+    fn a_group_of_another_store_is_not_admitted() {
+        let admit = |home: &Home, pair| home.admit("a:1", &format!("id=1 cluster=1 {pair}"));
+        let (seed, ours) = (Home::default(), "group=0000000000000007:2");
+        assert!(admit(&seed, "").is_ok() && !seed.is_sharded());
+        assert!(admit(&seed, ours).is_ok() && seed.is_sharded());
+        let home = seed.of_group(7, 2);
+        assert_eq!(admit(&home, ""), Err(Failure::NotIntroduced));
+        for other in ["group=0000000000000008:2", "group=0000000000000007:3"] {
+            assert!(admit(&home, other).is_err_and(|failure| failure.is_of_another_cluster()));
+        }
+        assert_eq!(admit(&home, ours), Ok(()));
     }
 
     #[test]

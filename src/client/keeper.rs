@@ -1,5 +1,9 @@
 //! Renews all leases of a client from one thread, which runs only while there are leases.
+//!
+//! In a sharded store, a lease takes only the keys of one slot. One [`Held`] then has a grant for
+//! each slot. Its grants are renewed in the same round, and if one ends, the others are revoked.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
@@ -7,11 +11,13 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::LEASES_PER_RENEWAL_MAX;
+use kvorum_protocol::shards::slot_of_lease;
 
 use super::calls::{Calls, wrong_answer};
 use super::cluster::Cluster;
 use super::error::{Error, ErrorKind};
 use super::options::CallOptions;
+use super::transaction::Command;
 use super::value::Value;
 
 /// Renewals per TTL, so that two renewals may be lost.
@@ -25,6 +31,9 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 /// The minimum timeout of a renewal; a shorter one could not succeed.
 const TIMEOUT_MIN: Duration = Duration::from_millis(50);
+
+/// How long the revocation of a lost lease may delay the renewal of others.
+const REVOKE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A callback for a lost lease.
 type OnLost = Box<dyn FnOnce() + Send>;
@@ -46,8 +55,9 @@ struct State {
 
 /// A lease that is kept alive.
 pub(super) struct Held {
+    /// The id of the first grant.
     pub(super) id: LogIndex,
-    ttl: Duration,
+    pub(super) ttl: Duration,
     /// Whether the lease counts as lost as soon as it may have expired, without confirmation by the
     /// cluster.
     is_strict: bool,
@@ -55,12 +65,26 @@ pub(super) struct Held {
 }
 
 struct HeldState {
-    /// When the last successful renewal was sent. The cluster's timer starts later.
-    renewed_at: Instant,
+    /// The grants by slot. There is at least one.
+    grants: BTreeMap<Option<u16>, Grant>,
     renews_at: Instant,
-    /// The cluster reported that the lease no longer exists.
+    /// The cluster reported that a grant no longer exists.
     has_ended: bool,
     on_lost: Vec<OnLost>,
+}
+
+/// One lease of the servers.
+struct Grant {
+    id: LogIndex,
+    /// When the last successful renewal was sent. The cluster's timer starts later.
+    renewed_at: Instant,
+}
+
+impl HeldState {
+    /// Returns the time up to which all grants are renewed.
+    fn renewed_at(&self) -> Instant {
+        self.grants.values().map(|grant| grant.renewed_at).min().expect("there is a grant")
+    }
 }
 
 impl fmt::Debug for Held {
@@ -73,12 +97,28 @@ impl Held {
     /// Creates a lease that was granted to a request sent at `sent_at`.
     pub(super) fn new(id: LogIndex, ttl: Duration, is_strict: bool, sent_at: Instant) -> Held {
         let state = HeldState {
-            renewed_at: sent_at,
+            grants: [(slot_of_lease(id), Grant { id, renewed_at: sent_at })].into(),
             renews_at: sent_at + ttl / RENEWAL_PART,
             has_ended: false,
             on_lost: Vec::new(),
         };
         Held { id, ttl, is_strict, state: Mutex::new(state) }
+    }
+
+    /// Returns the grant for the keys of a slot.
+    pub(super) fn grant_for(&self, slot: u16) -> Option<LogIndex> {
+        self.lock().grants.get(&Some(slot)).map(|grant| grant.id)
+    }
+
+    /// Adds the grant of a request sent at `sent_at`, and returns its id. If another thread has
+    /// added one for the slot meanwhile, returns that one and lets the new one expire.
+    pub(super) fn add(&self, id: LogIndex, sent_at: Instant) -> LogIndex {
+        self.lock().grants.entry(slot_of_lease(id)).or_insert(Grant { id, renewed_at: sent_at }).id
+    }
+
+    /// Returns the ids of all grants.
+    pub(super) fn ids(&self) -> Vec<LogIndex> {
+        self.lock().grants.values().map(|grant| grant.id).collect()
     }
 
     /// Returns the time for which the lease is guaranteed not to expire.
@@ -89,7 +129,7 @@ impl Held {
     fn left_of(&self, state: &HeldState) -> Duration {
         match state.has_ended {
             true => Duration::ZERO,
-            false => (state.renewed_at + self.ttl).saturating_duration_since(Instant::now()),
+            false => (state.renewed_at() + self.ttl).saturating_duration_since(Instant::now()),
         }
     }
 
@@ -126,19 +166,27 @@ impl Held {
     /// Returns the time of the next renewal or loss notification.
     fn due_at(&self) -> Instant {
         let state = self.lock();
-        let end = state.renewed_at + self.ttl;
+        let end = state.renewed_at() + self.ttl;
         let notifies = self.is_strict && !state.on_lost.is_empty();
         if notifies { state.renews_at.min(end) } else { state.renews_at }
     }
 
-    /// Records the result of a renewal sent at `sent_at`.
-    fn renewed(&self, sent_at: Instant, has_ended: bool) {
+    /// Records the result of a grant's renewal that was sent at `sent_at`.
+    fn renewed(&self, id: LogIndex, sent_at: Instant, has_ended: bool) {
         let mut state = self.lock();
         state.has_ended |= has_ended;
         if !has_ended {
-            state.renewed_at = sent_at;
-            state.renews_at = sent_at + self.ttl / RENEWAL_PART;
+            state.grants.insert(slot_of_lease(id), Grant { id, renewed_at: sent_at });
         }
+    }
+
+    /// Sets the time of the next renewal, after a round that began at `sent_at`.
+    fn schedule(&self, sent_at: Instant) {
+        let mut state = self.lock();
+        state.renews_at = match state.renewed_at() >= sent_at {
+            true => sent_at + self.ttl / RENEWAL_PART,
+            false => Instant::now() + RETRY_PAUSE,
+        };
     }
 
     fn lock(&self) -> MutexGuard<'_, HeldState> {
@@ -175,6 +223,11 @@ impl Keeper {
         Ok(())
     }
 
+    /// Returns the lease with this id, if it is being renewed.
+    pub(super) fn find(&self, id: LogIndex) -> Option<Arc<Held>> {
+        self.lock().leases.iter().find(|lease| lease.id == id).cloned()
+    }
+
     /// Stops renewing a lease. Returns false if it was not being renewed.
     pub(super) fn let_go(&self, id: LogIndex) -> bool {
         let mut state = self.lock();
@@ -184,19 +237,21 @@ impl Keeper {
         state.leases.len() < before
     }
 
-    /// Stops renewing all leases and returns their ids.
+    /// Stops renewing all leases and returns the ids of their grants.
     pub(super) fn let_all_go(&self) -> Vec<LogIndex> {
         let leases = std::mem::take(&mut self.lock().leases);
         self.changed.notify_all();
-        leases.into_iter().map(|lease| lease.id).collect()
+        leases.iter().flat_map(|lease| lease.ids()).collect()
     }
 
     fn run(&self, cluster: &Cluster) {
         while let Some(Round { due, timeout }) = self.next_round() {
-            for part in due.chunks(LEASES_PER_RENEWAL_MAX) {
-                renew(cluster, part, timeout);
-            }
+            renew(cluster, &due, timeout);
             due.iter().for_each(|lease| lease.notify_if_lost());
+            let ended = due.iter().filter(|lease| lease.lock().has_ended).map(|lease| lease.ids());
+            let rest: Vec<_> = ended.filter(|ids| ids.len() > 1).flatten().collect();
+            // On failure, the grants expire later by themselves.
+            let _ = revoke(&within(cluster, timeout.min(REVOKE_TIMEOUT)), &rest);
             self.lock().leases.retain(|lease| !lease.lock().has_ended);
         }
     }
@@ -227,32 +282,64 @@ impl Keeper {
     }
 }
 
-/// Renews these leases in one request.
+fn within(cluster: &Cluster, timeout: Duration) -> Calls<'_> {
+    Calls::new(cluster, CallOptions { timeout: Some(timeout), ..CallOptions::default() })
+}
+
+/// Renews all grants of these leases.
 fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
     let sent_at = Instant::now();
     // Return by the earliest expiry, so that loss callbacks run on time.
     let ends = leases.iter().map(|lease| lease.left()).filter(|left| !left.is_zero());
     let timeout = ends.fold(timeout, Duration::min).max(TIMEOUT_MIN);
-    let options = CallOptions { timeout: Some(timeout), ..CallOptions::default() };
-    match renewed(&Calls { cluster, options }, leases) {
-        Ok(alive) => {
-            leases.iter().zip(alive).for_each(|(lease, alive)| lease.renewed(sent_at, !alive));
+    let grants = leases.iter().flat_map(|lease| lease.ids().into_iter().map(move |id| (id, lease)));
+    let holders: BTreeMap<_, _> = grants.collect();
+    let ids: Vec<_> = holders.keys().copied().collect();
+    // After a failure, `schedule` sets an early retry.
+    let _ = in_batches(&within(cluster, timeout), &ids, |calls, ids| {
+        for (id, is_alive) in ids.iter().zip(keep_alive(calls, ids)?) {
+            holders[id].renewed(*id, sent_at, !is_alive);
         }
-        Err(_) => leases.iter().for_each(|lease| {
-            lease.lock().renews_at = Instant::now() + RETRY_PAUSE;
-        }),
-    }
+        Ok(())
+    });
+    leases.iter().for_each(|lease| lease.schedule(sent_at));
 }
 
-/// Sends `LEASE KEEPALIVE` and returns which of the leases still exist.
-fn renewed(calls: &Calls<'_>, leases: &[Arc<Held>]) -> Result<Vec<bool>, Error> {
-    let ids = leases.iter().map(|lease| lease.id.to_string());
-    let words: Vec<String> =
-        ["LEASE", "KEEPALIVE"].map(String::from).into_iter().chain(ids).collect();
+/// Sends `LEASE KEEPALIVE` and returns which of the grants still exist.
+fn keep_alive(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<Vec<bool>, Error> {
+    let name = ["LEASE", "KEEPALIVE"].map(String::from);
+    let words: Vec<_> = name.into_iter().chain(ids.iter().map(LogIndex::to_string)).collect();
     match calls.command(&words)? {
-        Value::Array(left) if left.len() == leases.len() => {
+        Value::Array(left) if left.len() == ids.len() => {
             Ok(left.iter().map(|left| *left != Value::Integer(0)).collect())
         }
         _ => Err(wrong_answer(ErrorKind::OutcomeUnknown)),
     }
+}
+
+/// Revokes grants, in one log entry for each batch.
+pub(super) fn revoke(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<(), Error> {
+    let words = |id: &LogIndex| ["LEASE".to_owned(), "REVOKE".to_owned(), id.to_string()];
+    in_batches(calls, ids, |calls, ids| {
+        if let [id] = ids {
+            return calls.command(&words(id)).map(drop);
+        }
+        let commands: Vec<_> = ids.iter().map(|id| Command::new(&words(id))).collect();
+        calls.transaction(&[], &commands)?.iter().flatten().try_for_each(|reply| match reply {
+            Value::Error(words) => Err(Error::failed(words)),
+            _ => Ok(()),
+        })
+    })
+}
+
+/// Runs `act`, which may be repeated, for batches of grants that are in one group.
+fn in_batches(
+    calls: &Calls<'_>,
+    ids: &[LogIndex],
+    act: impl Fn(&Calls<'_>, &[LogIndex]) -> Result<(), Error> + Sync,
+) -> Result<(), Error> {
+    let each = |calls: &Calls<'_>, ids: &[LogIndex]| {
+        ids.chunks(LEASES_PER_RENEWAL_MAX).try_for_each(|batch| act(calls, batch))
+    };
+    calls.either(|_| each(&calls.direct(), ids), |routed| routed.send_leases(ids.to_vec(), &each))
 }

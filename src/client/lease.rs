@@ -4,14 +4,17 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::shards::hash_slot;
 
-use super::calls::wrong_answer;
+use super::calls::{Calls, wrong_answer};
 use super::client::Client;
 use super::commands::milliseconds;
 use super::error::{Error, ErrorKind};
-use super::keeper::{Held, Keeper};
+use super::keeper::{Held, Keeper, revoke};
 use super::options::CallOptions;
+use super::shards::Routed;
 use super::transaction::Command;
+use super::value::Value;
 
 /// How long dropping a lease may block. If revoking takes longer, the lease expires by itself.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -21,7 +24,8 @@ fn at_the_end() -> CallOptions {
 }
 
 /// A lease, whose keys are deleted when it is dropped or is not renewed within its TTL. A
-/// background thread of the client renews it.
+/// background thread of the client renews it. In a sharded store, it stands for one lease in each
+/// slot that has one of its keys, and these are renewed and lost together.
 ///
 /// ```no_run
 /// # use std::time::Duration;
@@ -46,9 +50,7 @@ impl Client {
     /// As [`Calls::command`](super::Calls::command).
     pub fn lease(&self, ttl: Duration) -> Result<Lease, Error> {
         let (sent_at, ms) = (Instant::now(), milliseconds(ttl));
-        let id = self.command(&["LEASE", "GRANT", &ms])?.as_integer();
-        let id = id.and_then(|id| u64::try_from(id).ok()).map(LogIndex);
-        let id = id.ok_or_else(|| wrong_answer(ErrorKind::OutcomeUnknown))?;
+        let id = granted(&self.command(&["LEASE", "GRANT", &ms])?)?;
         Lease::keep(self, Held::new(id, ttl, false, sent_at))
     }
 
@@ -57,7 +59,38 @@ impl Client {
     pub fn end_leases(&self) {
         for id in self.cluster.keeper.let_all_go() {
             // On failure, the lease expires later by itself.
-            let _ = self.with(at_the_end()).command(&["LEASE", "REVOKE", &id.to_string()]);
+            let _ = revoke(&self.with(at_the_end()), &[id]);
+        }
+    }
+}
+
+fn granted(reply: &Value) -> Result<LogIndex, Error> {
+    let id = reply.as_integer().and_then(|id| u64::try_from(id).ok());
+    id.map(LogIndex).ok_or_else(|| wrong_answer(ErrorKind::OutcomeUnknown))
+}
+
+impl Routed<'_> {
+    /// Returns the grant of a lease that takes a key, and requests it if necessary.
+    fn slot_lease(&self, held: &Held, key: &[u8]) -> Result<LogIndex, Error> {
+        if held.is_lost() {
+            return Err(Error::failed("NOLEASE there is no such lease, or it has ended"));
+        }
+        if let Some(id) = held.grant_for(hash_slot(key)) {
+            return Ok(id);
+        }
+        let (sent_at, ms) = (Instant::now(), milliseconds(held.ttl));
+        let reply = self.calls().command(&[b"LEASE", &b"GRANTFOR"[..], key, ms.as_bytes()]);
+        // A grant whose reply is lost has no keys, and expires.
+        let id = reply.and_then(|reply| granted(&reply)).map_err(Error::before_sending)?;
+        Ok(held.add(id, sent_at))
+    }
+
+    /// Returns a command, with the grant for its key if it is from [`Lease::attach`].
+    pub(super) fn with_slot_lease(&self, command: &Command) -> Result<Command, Error> {
+        let keeper = &self.calls().cluster.keeper;
+        match command.attached().and_then(|(id, key)| Some((keeper.find(id)?, key))) {
+            Some((held, key)) => Ok(Command::attach(self.slot_lease(&held, key)?, key)),
+            None => Ok(command.clone()),
         }
     }
 }
@@ -70,7 +103,7 @@ impl Lease {
         Ok(Lease { client: client.clone(), held })
     }
 
-    /// Returns the lease id.
+    /// Returns the lease id. In a sharded store, the keys are attached to other ids.
     #[must_use]
     pub fn id(&self) -> LogIndex {
         self.held.id
@@ -82,17 +115,22 @@ impl Lease {
     /// # Errors
     /// As [`Calls::command`](super::Calls::command). If the lease has expired, nothing is stored.
     pub fn set(&self, key: impl AsRef<[u8]>, value: impl AsRef<[u8]>) -> Result<LogIndex, Error> {
-        let id = self.id().to_string();
-        let words = [b"LEASE", &b"SET"[..], id.as_bytes(), key.as_ref(), value.as_ref()];
-        Ok(self.client.calls().run(&words)?.0)
+        let (calls, key) = (self.client.calls(), key.as_ref());
+        let set = |calls: Calls<'_>, id: LogIndex| {
+            let id = id.to_string();
+            Ok(calls.run(&[b"LEASE", &b"SET"[..], id.as_bytes(), key, value.as_ref()])?.0)
+        };
+        calls.either(
+            |_| set(calls.direct(), self.id()),
+            |routed| routed.slot_lease(&self.held, key).and_then(|id| set(routed.calls(), id)),
+        )
     }
 
     /// Returns a command that attaches a key, written earlier in the same transaction, to the
     /// lease. CAVEAT: if the lease has expired, this command fails but the others take effect.
     #[must_use]
     pub fn attach(&self, key: impl AsRef<[u8]>) -> Command {
-        let id = self.id().to_string();
-        Command::new(&[b"LEASE", &b"ATTACH"[..], id.as_bytes(), key.as_ref()])
+        Command::attach(self.id(), key.as_ref())
     }
 
     /// Returns the guaranteed remaining lifetime, by the local clock. The lease may last longer,
@@ -127,8 +165,7 @@ impl Lease {
         if !self.client.cluster.keeper.let_go(self.id()) {
             return Ok(());
         }
-        let id = self.id().to_string();
-        self.client.with(options).command(&["LEASE", "REVOKE", &id]).map(drop)
+        revoke(&self.client.with(options), &self.held.ids())
     }
 }
 

@@ -69,6 +69,8 @@
 //!   servers are treated as down ([`Failure::OtherCluster`]), and a call fails immediately if only
 //!   such servers remain. A cluster restored from a backup counts as another cluster, so programs
 //!   must restart.
+//! - **Calls are routed by slot** in a sharded store, and keep these guarantees while slots move.
+//!   The keys of one call must then be in one slot. A single cluster gets no extra request.
 //! - **Connections are pooled.** Threads share them ([`pool`]), at most
 //!   [`Options::connections_max`] per server.
 //!
@@ -78,6 +80,7 @@
 //! - [`route`] selects servers and decides on retries, without I/O.
 //! - [`pool`] holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
+//! - `shards` has one `cluster` for each group of a sharded store, and routes calls among them.
 //! - [`Calls`], `commands` and `collections` are the public API.
 //! - `keeper` renews the leases of `lease` and `lock`, and `watch` uses a dedicated connection.
 
@@ -107,6 +110,7 @@ pub mod route;
 mod scan;
 mod script;
 mod session;
+mod shards;
 mod socket;
 mod tls_layer;
 mod transaction;

@@ -93,6 +93,8 @@ struct QueueEntry {
     lease: Lease,
     /// 0 while it waits.
     token: LogIndex,
+    /// The entry that added it to the queue; 0 if it does not wait.
+    queued_at: LogIndex,
 }
 
 impl Client {
@@ -171,12 +173,12 @@ impl Client {
         let wrong = || wrong_answer(ErrorKind::OutcomeUnknown);
         let (sent_at, ms) = (Instant::now(), milliseconds(ttl));
         let words = [b"LOCK", name, ms.as_bytes(), value];
-        let answer = if does_wait {
-            self.command(&words)?
+        let (queued_at, answer) = if does_wait {
+            self.calls().run(&words)?
         } else {
             let answers = self.transaction(&[Check::absent(name)], &[Command::new(&words)])?;
             let Some(answers) = answers else { return Ok(None) };
-            answers.into_iter().next().ok_or_else(wrong)?
+            (LogIndex(0), answers.into_iter().next().ok_or_else(wrong)?)
         };
         let (id, token) = match answer {
             Value::Array(numbers) => match numbers[..] {
@@ -189,7 +191,7 @@ impl Client {
             _ => return Err(wrong()),
         };
         let lease = Lease::keep(self, Held::new(id, ttl, true, sent_at))?;
-        Ok(Some(QueueEntry { lease, token }))
+        Ok(Some(QueueEntry { lease, token, queued_at }))
     }
 
     fn wait_for_turn(
@@ -203,7 +205,7 @@ impl Client {
             return Ok(Turn::Come(entry.token));
         }
         let id = entry.lease.id();
-        let mut watch = self.watch_key(name, WatchFrom::Version(id))?;
+        let mut watch = self.watch_key(name, WatchFrom::Version(entry.queued_at))?;
         loop {
             let now = Instant::now();
             if until.is_some_and(|until| until <= now) {
@@ -298,7 +300,8 @@ impl Lock {
     }
 
     /// Executes commands atomically if this program still holds the lock, and returns their
-    /// replies. Otherwise returns `None` and changes nothing.
+    /// replies. Otherwise returns `None` and changes nothing. In a sharded store, their keys must
+    /// be in the slot of the lock's name.
     ///
     /// # Errors
     /// As [`Calls::transaction`](super::Calls::transaction).

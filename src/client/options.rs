@@ -76,7 +76,8 @@ pub struct CallOptions {
     pub read_quorum: Option<Quorum>,
     /// The minimum log index that a read must reflect, on any server and with any R. Pass the
     /// version of your last write to read your own writes on any replica. A lagging server waits
-    /// until it reaches the index. Default: 0, any state.
+    /// until it reaches the index. In a sharded store, an index that the key's group is not known
+    /// to have reached makes the read linearizable instead. Default: 0, any state.
     pub min_version: LogIndex,
 }
 

@@ -3,8 +3,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::shards::{SlotSet, hash_slot};
+
 use super::calls::{Calls, wrong_answer};
 use super::error::{Cause, Error, ErrorKind};
+use super::shards::{Routed, split};
 use super::value::Value;
 
 /// The `COUNT` hint: roughly how many keys a server examines per page.
@@ -18,23 +21,44 @@ const PAUSE: Duration = Duration::from_millis(20);
 pub struct Scan<'a> {
     calls: Calls<'a>,
     pattern: Vec<u8>,
-    /// The cursor of the next page; `None` after the last page.
-    cursor: Option<Vec<u8>>,
+    /// The slots that have more pages.
+    runs: Vec<Run>,
     page: std::vec::IntoIter<Value>,
 }
 
+/// Slots that are scanned together.
+#[derive(Clone, Debug)]
+struct Run {
+    slots: SlotSet,
+    /// The cursor of the next page. The slots start again if they have left its group.
+    cursor: Vec<u8>,
+    /// The group of the cursor; `None` for the client's own cluster.
+    group: Option<u32>,
+}
+
+const START: &[u8] = b"0";
+
 impl<'a> Scan<'a> {
     pub(super) fn new(calls: Calls<'a>, prefix: &[u8]) -> Scan<'a> {
-        let cursor = Some(b"0".to_vec());
-        Scan { calls, pattern: pattern(prefix), cursor, page: Vec::new().into_iter() }
+        let runs = vec![Run { slots: SlotSet::all(), cursor: START.to_vec(), group: None }];
+        Scan { calls, pattern: pattern(prefix), runs, page: Vec::new().into_iter() }
     }
 
-    /// Asks for the page at a cursor.
-    fn fetch(&mut self, cursor: &[u8]) -> Result<(), Error> {
-        let words = [b"SCAN", cursor, b"MATCH", &self.pattern, b"COUNT", KEYS_PER_PAGE.as_bytes()];
+    /// Fetches the next page of a run.
+    fn fetch(&mut self, run: Run) -> Result<(), Error> {
+        let words = |cursor| {
+            vec![&b"SCAN"[..], cursor, b"MATCH", &self.pattern, b"COUNT", KEYS_PER_PAGE.as_bytes()]
+        };
+        let alone = |_| Ok((self.calls.direct().command(&words(&run.cursor))?, None));
+        let sharded = |routed: &Routed<'_>| {
+            let own = run.group.unwrap_or(routed.store.seed);
+            let cursor = |group| if group == own { &run.cursor } else { START };
+            let part = routed.part(&run.slots, |group| words(cursor(group)))?;
+            Ok((part.value, Some((part.group, part.slots))))
+        };
         let deadline = Instant::now() + self.calls.timeout();
-        let answer = loop {
-            match self.calls.command(&words) {
+        let (answer, shown) = loop {
+            match self.calls.either(alone, sharded) {
                 Err(error) if *error.cause() == Cause::Busy && Instant::now() < deadline => {
                     thread::sleep(PAUSE);
                 }
@@ -43,12 +67,21 @@ impl<'a> Scan<'a> {
         };
         let wrong = || wrong_answer(ErrorKind::NotApplied);
         let Value::Array(parts) = answer else { return Err(wrong()) };
-        let [Value::Bytes(next), Value::Array(keys)] =
+        let [Value::Bytes(cursor), Value::Array(mut keys)] =
             <[Value; 2]>::try_from(parts).map_err(|_| wrong())?
         else {
             return Err(wrong());
         };
-        self.cursor = (next != b"0").then_some(next);
+        let next = match shown {
+            None => Run { cursor, ..run },
+            Some((group, shown)) => {
+                let (slots, rest) = split(&run.slots, &shown);
+                keys.retain(|key| key.as_bytes().is_none_or(|key| slots.contains(hash_slot(key))));
+                self.runs.extend((!rest.is_empty()).then_some(Run { slots: rest, ..run }));
+                Run { slots, cursor, group: Some(group) }
+            }
+        };
+        self.runs.extend((next.cursor != START).then_some(next));
         self.page = keys.into_iter();
         Ok(())
     }
@@ -62,13 +95,14 @@ impl Iterator for Scan<'_> {
             match self.page.next() {
                 Some(Value::Bytes(key)) => return Some(Ok(key)),
                 Some(_) => {
-                    (self.cursor, self.page) = (None, Vec::new().into_iter());
+                    (self.runs, self.page) = (Vec::new(), Vec::new().into_iter());
                     return Some(Err(wrong_answer(ErrorKind::NotApplied)));
                 }
                 None => {}
             }
-            let cursor = self.cursor.take()?;
-            if let Err(error) = self.fetch(&cursor) {
+            let run = self.runs.pop()?;
+            if let Err(error) = self.fetch(run) {
+                self.runs.clear();
                 return Some(Err(error));
             }
         }

@@ -1,13 +1,15 @@
 //! Server-side Lua scripts.
 
+use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 
 use kvorum_protocol::LogIndex;
 
-use super::calls::wrong_answer;
+use super::calls::{Calls, wrong_answer};
 use super::client::Client;
 use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
+use super::shards::Reach;
 use super::value::Value;
 
 /// A Lua script. It is loaded into the cluster once, and then called by its SHA-1 digest.
@@ -29,7 +31,8 @@ pub struct Script {
     client: Client,
     options: CallOptions,
     source: String,
-    loaded: Mutex<Option<Loaded>>,
+    /// By the number of the group, because each has its own scripts.
+    loaded: Mutex<BTreeMap<u32, Loaded>>,
 }
 
 /// A script's digest, and the index of the log entry that loaded it.
@@ -44,7 +47,7 @@ impl Client {
     #[must_use]
     pub fn script(&self, source: impl Into<String>) -> Script {
         let (client, options) = (self.clone(), CallOptions::default());
-        Script { client, options, source: source.into(), loaded: Mutex::new(None) }
+        Script { client, options, source: source.into(), loaded: Mutex::default() }
     }
 }
 
@@ -88,39 +91,50 @@ impl Script {
         keys: &[K],
         arguments: &[A],
     ) -> Result<Value, Error> {
+        let reach = || Reach::of_keys(keys.iter().map(AsRef::as_ref));
+        let call = |calls: &Calls<'_>, _| self.call_at(&calls.direct(), command, keys, arguments);
+        self.client.with(self.options).route(reach, call)
+    }
+
+    fn call_at<K: AsRef<[u8]>, A: AsRef<[u8]>>(
+        &self,
+        calls: &Calls<'_>,
+        command: &[u8],
+        keys: &[K],
+        arguments: &[A],
+    ) -> Result<Value, Error> {
         let count = keys.len().to_string();
-        let mut loaded = self.known().clone();
+        let mut loaded = self.known().get(&calls.cluster.number).cloned();
         let mut attempts = ATTEMPTS;
         loop {
             let Loaded { name, version } = match loaded.take() {
                 Some(loaded) => loaded,
-                None => self.load()?,
+                None => self.load(calls)?,
             };
             let mut words: Vec<&[u8]> = vec![command, name.as_bytes(), count.as_bytes()];
             words.extend(keys.iter().map(AsRef::as_ref));
             words.extend(arguments.iter().map(AsRef::as_ref));
             // The replica that answers a read must have loaded the script.
-            let min_version = self.options.min_version.max(version);
-            let options = CallOptions { min_version, ..self.options };
+            let min_version = calls.options.min_version.max(version);
+            let options = CallOptions { min_version, ..calls.options };
             attempts -= 1;
-            match self.client.with(options).command(&words) {
+            match (Calls { options, ..*calls }).command(&words) {
                 Err(error) if attempts > 0 && is_no_script(&error) => {}
                 answer => return answer,
             }
         }
     }
 
-    fn known(&self) -> MutexGuard<'_, Option<Loaded>> {
+    fn known(&self) -> MutexGuard<'_, BTreeMap<u32, Loaded>> {
         self.loaded.lock().expect("no thread panics while it holds the lock")
     }
 
-    fn load(&self) -> Result<Loaded, Error> {
-        let calls = self.client.with(self.options);
+    fn load(&self, calls: &Calls<'_>) -> Result<Loaded, Error> {
         let (version, name) = calls.run(&["SCRIPT", "LOAD", &self.source])?;
         let name = name.as_bytes().and_then(|name| str::from_utf8(name).ok());
         let name = name.ok_or_else(|| wrong_answer(ErrorKind::NotApplied))?.to_owned();
         let loaded = Loaded { name, version };
-        *self.known() = Some(loaded.clone());
+        self.known().insert(calls.cluster.number, loaded.clone());
         Ok(loaded)
     }
 }

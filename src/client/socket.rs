@@ -251,6 +251,13 @@ impl Socket {
         }
     }
 
+    /// Waits until one of the sockets is readable or the timeout passes.
+    pub(super) fn wait_for_any(sockets: &[&Socket], timeout: Duration) {
+        let polled = sockets.iter().map(|socket| PollFd::new(&socket.stream, PollFlags::IN));
+        // The next read reports an error.
+        let _ = poll(&mut polled.collect::<Vec<_>>(), Timespec::try_from(timeout).ok().as_ref());
+    }
+
     /// Shuts the connection down, which wakes all threads blocked on it.
     pub(super) fn shut_down(&self) {
         // Ignore the error if it is already closed.

@@ -130,6 +130,21 @@ impl Command {
         Command::new(&[b"PEXPIRE", key.as_ref(), milliseconds(ttl).as_bytes()])
     }
 
+    /// Attaches a key to a lease.
+    pub(super) fn attach(lease: LogIndex, key: &[u8]) -> Command {
+        Command::new(&[b"LEASE", &b"ATTACH"[..], lease.to_string().as_bytes(), key])
+    }
+
+    /// Returns the lease and the key of a command from [`attach`](Command::attach).
+    pub(super) fn attached(&self) -> Option<(LogIndex, &[u8])> {
+        match &self.words[..] {
+            [lease, attach, id, key] if lease == b"LEASE" && attach == b"ATTACH" => {
+                Some((LogIndex(str::from_utf8(id).ok()?.parse().ok()?), key))
+            }
+            _ => None,
+        }
+    }
+
     pub(super) fn add_to(&self, builder: &mut TransactionBuilder) -> Result<(), Error> {
         if self.words.is_empty() {
             return Err(Error::wrong_usage("the command is empty"));

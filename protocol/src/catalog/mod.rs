@@ -134,6 +134,13 @@ fn check_long_call(call: Call<'_>, limits: &Limits) -> Result<(), DecodeError> {
     })
 }
 
+/// Returns the keys that a call has at fixed positions. It may have others.
+pub fn fixed_keys(call: Call<'_>) -> impl Iterator<Item = &[u8]> {
+    let keys = resolve(call).map_or(&[][..], |entry| entry.keys);
+    let is_key = move |at| keys.iter().any(|range| range.contains(at, call.len()));
+    call.iter().enumerate().filter_map(move |(at, argument)| is_key(at).then_some(argument))
+}
+
 /// Returns whether a call is read-only. An unknown command counts as read-only.
 #[must_use]
 pub fn is_read(call: Call<'_>) -> bool {

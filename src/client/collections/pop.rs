@@ -19,9 +19,10 @@ use crate::check::{check, check_write_quorum};
 use crate::cluster::Outcome;
 use crate::commands::answer;
 use crate::error::{Cause, Error, ErrorKind};
-use crate::options::TIMEOUT_MAX;
+use crate::options::{CallOptions, TIMEOUT_MAX};
 use crate::reply::Reply;
 use crate::route::{Kind, RetryState};
+use crate::shards::Reach;
 
 /// A session that was idle for this long is not reused. If it expired during a call, a lost
 /// connection would leave the outcome unknown.
@@ -111,8 +112,31 @@ fn is_transient(error: &Error) -> bool {
 impl Calls<'_> {
     /// Sends a pop. A blocking command has a `wait`, which becomes its last argument.
     fn pop(&self, words: &[&[u8]], wait: Option<Duration>) -> Result<Reply, Error> {
-        let start = Instant::now();
-        let deadline = start + self.timeout() + wait.unwrap_or_default();
+        let (timeout, waits_until) = (self.timeout(), wait.map(|wait| Instant::now() + wait));
+        let total = Some(timeout + wait.unwrap_or_default());
+        let calls = Calls { options: CallOptions { timeout: total, ..self.options }, ..*self };
+        let reach = || {
+            // The timeout gives a blocking command its arity.
+            let words: Vec<_> = words.iter().copied().chain(wait.map(|_| &b"0"[..])).collect();
+            let mut call = Vec::new();
+            Call::encode(0, words.into_iter(), &mut call);
+            Call::decode(&call).map_or(Reach::Any, Reach::of_call)
+        };
+        calls.route(reach, |calls, now| {
+            let deadline = now + calls.timeout();
+            let options = CallOptions { timeout: Some(timeout), ..calls.options };
+            let wait = waits_until.map(|until| until.saturating_duration_since(now));
+            Calls { options, ..*calls }.pop_here(words, wait, now, deadline)
+        })
+    }
+
+    fn pop_here(
+        &self,
+        words: &[&[u8]],
+        wait: Option<Duration>,
+        start: Instant,
+        deadline: Instant,
+    ) -> Result<Reply, Error> {
         if !self.cluster.options.exactly_once {
             return self.send_pop(None, words, wait, false, deadline);
         }
@@ -130,7 +154,8 @@ impl Calls<'_> {
                 // attempt has already popped.
                 Err(error) if wait.is_some() && error.kind() == ErrorKind::OutcomeUnknown => {
                     let deadline = deadline.max(Instant::now() + self.timeout());
-                    self.send_pop(Some(name), words, Some(WAIT_MIN), true, deadline).or(Err(error))
+                    let resolved = self.send_pop(Some(name), words, Some(WAIT_MIN), true, deadline);
+                    resolved.map_err(|last| if last.moved_slot().is_some() { last } else { error })
                 }
                 result => result,
             };
@@ -189,7 +214,7 @@ impl Calls<'_> {
             (RequestHead { level, ..Default::default() }, Request::Write(command));
         check(&request)?;
         let mut course = RetryState::new(Kind::Write { may_repeat }, deadline);
-        match self.cluster.run(&mut course, head, &request, Instant::now())? {
+        match self.attempt(&mut course, head, &request, Instant::now())? {
             Outcome::Reply(reply) => Ok(reply),
             Outcome::NewSession => Err(Error::new(ErrorKind::NotApplied, Cause::SessionExpired)),
         }

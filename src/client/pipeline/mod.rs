@@ -37,7 +37,8 @@
 //!   [`OutcomeUnknown`](crate::ErrorKind::OutcomeUnknown).
 //! - Concurrent requests have no guaranteed order; to order two, wait for the first. In practice,
 //!   writes and leader reads are applied in queue order, even across a leader change, unless a
-//!   server rejects one and accepts the next.
+//!   server rejects one and accepts the next. In a sharded store, this holds for the requests of
+//!   each slot, also while it moves.
 //!
 //! [`plan`] describes the retry rules.
 //!
@@ -46,24 +47,28 @@
 //!   Replies that are never taken accumulate in memory.
 //! - A pipeline sends and receives only while it is called. A server pauses a client that does not
 //!   read, and may close the connection if too much is unread.
+//! - After a redirect to another group, any call may block briefly to fetch the map.
 
+mod groups;
 mod link;
 mod options;
 pub mod plan;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::command::{check_key, check_value};
 use kvorum_protocol::{DecodeError, ErrorCode, Limits, LogIndex};
 use mio::{Events, Poll, Token};
 
+use super::cluster::Cluster;
 use super::error::Error;
 use super::failure::Failure;
-use super::greeting::Home;
 use super::options::Options;
-use super::route::{End, NodeIndex, Router};
+use super::route::{End, NODES_MAX, NodeIndex, Router};
+use groups::{Group, Routes};
 use link::{Link, no_server};
-use plan::{Asked, Plan};
+use plan::{Asked, GroupIndex, Plan};
 
 pub use options::PipelineOptions;
 pub use plan::{Outcome, Ticket};
@@ -83,9 +88,9 @@ const EVENTS_PER_POLL: usize = 64;
 #[derive(Debug)]
 pub struct Pipeline {
     plan: Plan,
-    home: Home,
-    /// Indexed by [`NodeIndex`].
-    links: Vec<Link>,
+    /// Indexed by [`GroupIndex`].
+    groups: Vec<Group>,
+    routes: Routes,
     poll: Poll,
     events: Events,
     in_flight_max: usize,
@@ -107,21 +112,19 @@ impl Pipeline {
         options: PipelineOptions,
     ) -> Result<Pipeline, Error> {
         let router = Router::new(servers, rand::random());
-        Pipeline::with_router(router, Home::new(client)?, client, options)
+        Pipeline::of(&Arc::new(Cluster::new(router, client.clone())?), options)
     }
 
     /// Creates a pipeline from a client's routing state, bound to that client's cluster.
-    pub(super) fn with_router(
-        router: Router,
-        home: Home,
-        client: &Options,
-        options: PipelineOptions,
-    ) -> Result<Pipeline, Error> {
-        let terms = options.terms(client)?;
+    pub(super) fn of(cluster: &Arc<Cluster>, options: PipelineOptions) -> Result<Pipeline, Error> {
+        let mut plan = Plan::new(options.terms(&cluster.options)?, cluster.fork_router());
+        if cluster.routes {
+            plan.follow_moves();
+        }
         Ok(Pipeline {
-            plan: Plan::new(terms, router),
-            home,
-            links: Vec::new(),
+            plan,
+            groups: vec![Group { cluster: Arc::clone(cluster), links: Vec::new() }],
+            routes: Routes::default(),
             poll: Poll::new().map_err(no_server)?,
             events: Events::with_capacity(EVENTS_PER_POLL),
             in_flight_max: options.in_flight_max.max(1),
@@ -273,9 +276,7 @@ impl Pipeline {
         let is_calm = self.send(before);
         let timeout = match wait {
             Wait::ForAnswers if is_calm => {
-                let opening = self.links.iter().filter_map(Link::wakes_at);
-                let wakes_at = opening.chain(self.plan.wakes_at(before)).min();
-                wakes_at.map(|at| at.saturating_duration_since(before))
+                self.wakes_at(before).map(|at| at.saturating_duration_since(before))
             }
             Wait::ForAnswers | Wait::No => Some(Duration::ZERO),
         };
@@ -286,49 +287,78 @@ impl Pipeline {
         let now = Instant::now();
         let events = std::mem::replace(&mut self.events, Events::with_capacity(0));
         for event in &events {
-            let node = NodeIndex(event.token().0);
+            let (group, node) = server_of(event.token());
+            self.plan.select(group);
             if event.is_writable() {
-                match self.links[node.0].writable() {
+                match self.link(group, node).writable() {
                     Ok(taken) => self.plan.taken(node, taken, now),
                     Err(failure) => {
-                        self.lose(node, failure, now);
+                        self.lose(group, node, failure, now);
                         continue;
                     }
                 }
             }
-            let has_more = event.is_readable() || event.is_read_closed() || event.is_error();
-            if has_more && let Err(failure) = self.receive(node, event.is_read_closed(), now) {
-                self.lose(node, failure, now);
+            let is_closed = event.is_read_closed();
+            let has_more = event.is_readable() || is_closed || event.is_error();
+            if has_more && let Err(failure) = self.receive(group, node, is_closed, now) {
+                self.lose(group, node, failure, now);
             }
         }
         self.events = events;
         self.plan.expire(now);
-        while let Some(node) = self.plan.silent(now) {
-            self.lose(node, Failure::Silent, now);
+        for group in self.indexes() {
+            self.plan.select(group);
+            while let Some(node) = self.plan.silent(now) {
+                self.lose(group, node, Failure::Silent, now);
+            }
+            while let Some((node, head, request)) = self.plan.next_inquiry(now) {
+                self.link(group, node).append(&head, &request);
+            }
         }
-        while let Some((node, head, request)) = self.plan.next_inquiry(now) {
-            self.links[node.0].append(&head, &request);
-        }
+    }
+
+    fn indexes(&self) -> impl Iterator<Item = GroupIndex> + use<> {
+        (0..=GroupIndex::MAX).take(self.groups.len())
+    }
+
+    fn link(&mut self, group: GroupIndex, node: NodeIndex) -> &mut Link {
+        &mut self.groups[usize::from(group)].links[node.0]
+    }
+
+    /// Returns the time of the next timer of any group.
+    fn wakes_at(&mut self, now: Instant) -> Option<Instant> {
+        let timers = self.indexes().filter_map(|group| {
+            self.plan.select(group);
+            self.plan.wakes_at(now)
+        });
+        let links = self.groups.iter().flat_map(|group| &group.links);
+        links.filter_map(Link::wakes_at).chain(timers).min()
     }
 
     /// Sends as much as possible. Returns false if a connection failed.
     fn send(&mut self, now: Instant) -> bool {
+        self.update_routes(now);
         self.plan.begin_turn(now);
+        self.indexes().fold(true, |is_calm, group| self.send_to(group, now) && is_calm)
+    }
+
+    fn send_to(&mut self, group: GroupIndex, now: Instant) -> bool {
+        self.plan.select(group);
+        let Group { cluster, links } = &mut self.groups[usize::from(group)];
         while let Some((node, head, request)) = self.plan.next_sending(now) {
-            if node.0 >= self.links.len() {
-                self.links.resize_with(node.0 + 1, || Link::new(&self.home));
+            if node.0 >= links.len() {
+                links.resize_with(node.0 + 1, || Link::new(&cluster.home));
             }
-            self.links[node.0].append(&head, &request);
+            links[node.0].append(&head, &request);
         }
         let mut is_calm = true;
-        for at in 0..self.links.len() {
-            let node = NodeIndex(at);
+        for node in (0..links.len()).map(NodeIndex) {
+            let link = &mut self.groups[usize::from(group)].links[node.0];
             let address = self.plan.router().address(node);
-            let registry = self.poll.registry();
-            match self.links[at].flush(address, registry, Token(at), now) {
+            match link.flush(address, self.poll.registry(), token(group, node), now) {
                 Ok(taken) => self.plan.taken(node, taken, now),
                 Err(failure) => {
-                    self.lose(node, failure, now);
+                    self.lose(group, node, failure, now);
                     is_calm = false;
                 }
             }
@@ -336,9 +366,15 @@ impl Pipeline {
         is_calm
     }
 
-    /// Receives and processes a server's replies.
-    fn receive(&mut self, node: NodeIndex, is_closed: bool, now: Instant) -> Result<(), Failure> {
-        let link = &mut self.links[node.0];
+    /// Receives and processes the replies of a server of the selected group.
+    fn receive(
+        &mut self,
+        group: GroupIndex,
+        node: NodeIndex,
+        is_closed: bool,
+        now: Instant,
+    ) -> Result<(), Failure> {
+        let link = &mut self.groups[usize::from(group)].links[node.0];
         loop {
             let received = link.receive(is_closed);
             self.plan.is_there(node, now);
@@ -357,10 +393,11 @@ impl Pipeline {
         }
     }
 
-    /// Closes a failed connection and retries or fails its requests.
+    /// Closes a failed connection of the selected group, and retries or fails its requests.
     #[cold]
-    fn lose(&mut self, node: NodeIndex, failure: Failure, now: Instant) {
-        let link = &mut self.links[node.0];
+    fn lose(&mut self, group: GroupIndex, node: NodeIndex, failure: Failure, now: Instant) {
+        self.routes.unreachable = Some(group);
+        let link = self.link(group, node);
         let was_sent = link.may_have_arrived();
         link.close();
         if matches!(failure, Failure::Refused { code: Some(ErrorCode::TooLarge), .. }) {
@@ -375,6 +412,15 @@ impl Pipeline {
             None => failure,
         });
     }
+}
+
+fn token(group: GroupIndex, node: NodeIndex) -> Token {
+    Token(usize::from(group) * NODES_MAX + node.0)
+}
+
+fn server_of(Token(token): Token) -> (GroupIndex, NodeIndex) {
+    let group = GroupIndex::try_from(token / NODES_MAX).expect("the token is of a group");
+    (group, NodeIndex(token % NODES_MAX))
 }
 
 /// Whether `turn` blocks.

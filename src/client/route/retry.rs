@@ -89,6 +89,9 @@ pub enum EndReason {
 pub struct RetryState {
     kind: Kind,
     deadline: Instant,
+    /// From this time on, the call fails instead of waiting for a leader, if it can still be sent
+    /// to another group.
+    gives_up_at: Option<Instant>,
     search: Search,
     /// Servers that belong to another cluster or reject this client.
     foreign_servers: Tried,
@@ -105,6 +108,7 @@ impl RetryState {
         RetryState {
             kind,
             deadline,
+            gives_up_at: None,
             search: Search::default(),
             foreign_servers: Tried::NONE,
             open: None,
@@ -124,6 +128,22 @@ impl RetryState {
         self.deadline = deadline;
     }
 
+    /// Stops waiting for a server or a leader at this time, unless an attempt may have been
+    /// applied.
+    pub(crate) fn give_up_at(&mut self, time: Instant) {
+        self.gives_up_at = Some(time);
+    }
+
+    fn gives_up(&self, now: Instant) -> bool {
+        use EndReason::{Lost, NoLeaderFound, Refused, Unreachable};
+        self.gives_up_at.is_some_and(|time| time <= now)
+            && self.open.is_none()
+            && matches!(
+                self.reason,
+                Unreachable | Lost | NoLeaderFound | Refused(ErrorCode::NoLeader)
+            )
+    }
+
     /// Returns the next action. After [`Step::Send`] the router counts a request in flight.
     pub fn next(&mut self, router: &mut Router, now: Instant) -> Step {
         if now >= self.deadline {
@@ -136,6 +156,7 @@ impl RetryState {
         };
         let node = match self.search.next(router, target, now) {
             Found::Node(node) => node,
+            Found::Wait(_) if self.gives_up(now) => return Step::Fail(self.end(self.reason)),
             Found::Wait(until) => return Step::Wait(until.min(self.deadline)),
         };
         router.sent(node);
@@ -430,6 +451,22 @@ mod tests {
             }
         };
         assert_eq!(end, End { reason: EndReason::Lost, is_open: false });
+    }
+
+    #[test]
+    fn a_write_gives_up_early_only_if_no_attempt_can_have_arrived() {
+        for was_sent in [false, true] {
+            let mut call = Call::new(WRITE);
+            call.course.give_up_at(call.now);
+            let end = loop {
+                match call.next() {
+                    Step::Send(node) => assert_eq!(call.lose(node, was_sent), Verdict::Again),
+                    Step::Wait(until) => call.now = until,
+                    Step::Fail(end) => break end,
+                }
+            };
+            assert_eq!((end.is_open, call.now == call.course.deadline()), (was_sent, was_sent));
+        }
     }
 
     #[test]

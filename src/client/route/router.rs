@@ -133,6 +133,11 @@ impl Router {
         Some(NodeIndex(self.nodes.len() - 1))
     }
 
+    /// Adds a server, as if it were a seed address.
+    pub(crate) fn add(&mut self, address: &str) {
+        self.index_of(address);
+    }
+
     /// Where a server listens.
     #[must_use]
     pub fn address(&self, node: NodeIndex) -> &str {

@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::{RequestHead, ResponseFrame, encode_request};
+use kvorum_protocol::shards::{Handover, Message as _};
 use kvorum_protocol::{KeyList, Limits, LogIndex, MembersLine, Read, Request, Response, Watch};
 
 use super::{WatchEvent, event};
@@ -17,12 +18,13 @@ use crate::greeting::Home;
 use crate::input::Input;
 use crate::route::{End, EndReason, NodeIndex};
 use crate::socket::{OPEN_TIMEOUT, Ready, Socket};
+use crate::value::Value;
 
 /// The silence after which a probe is sent, and the timeout of the probe.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The request ids of the watch and of the probes. The handshake uses 0.
+/// The request ids of the watch and of the probes. The handshake is over before they are used.
 const WATCH_ID: u32 = 1;
 const PROBE_ID: u32 = 2;
 
@@ -47,6 +49,8 @@ pub enum Message {
     Changed { event: WatchEvent, version: LogIndex, is_last: bool },
     /// All changes up to this entry have been sent.
     Progress(LogIndex),
+    /// This entry has moved slots to or from the group.
+    Handover(LogIndex, Box<Handover>),
     /// The server's history no longer contains the next changes.
     Behind,
     /// The server rejected the watch, or has lost contact with the cluster.
@@ -166,6 +170,11 @@ fn message(frame: &ResponseFrame<'_>) -> Result<Option<Message>, Failure> {
             Message::Changed { event: event(&change, frame.is_collection), version, is_last }
         }
         Response::Progress { version } => Message::Progress(version),
+        Response::Reply { version, reply } => {
+            let handover =
+                Value::decode(reply).and_then(|it| Handover::decode(it.as_bytes()?).ok());
+            Message::Handover(version, Box::new(handover.ok_or(Failure::Unasked)?))
+        }
         Response::Behind { .. } => Message::Behind,
         _ => return Err(Failure::Unasked),
     }))

@@ -4,27 +4,33 @@
 //! completely. If the connection breaks or the server loses contact with the cluster, the watch
 //! resumes from that entry on another server. Only if no server still has the next changes does it
 //! resynchronize: it yields [`WatchEvent::Reset`], then all pairs ([`pages`]), then changes.
+//!
+//! In a sharded store, a watch has one such [`stream`] for each group that it reads ([`groups`]),
+//! and [`merge`] orders them.
 
+mod groups;
 mod link;
+mod merge;
 mod pages;
+mod stream;
 
 use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Request};
 
-use self::link::{Link, Message};
+use self::merge::{Merge, Trail};
 use self::pages::{Page, Pages};
+use self::stream::{Item, Stream};
 use super::check::check;
 use super::client::Client;
 use super::error::{Cause, Error, ErrorKind};
-use super::route::{End, EndReason, Found, NodeIndex, Router, Search, Target, Tried};
 use super::socket::Socket;
 
-/// The delay before a failed page request is retried.
+/// The delay before a failed request is retried.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// An event of a watch.
@@ -89,7 +95,8 @@ pub enum WatchFrom {
     /// With the next change.
     #[default]
     Now,
-    /// After this log entry.
+    /// After this log entry. Once a store has moved slots, one version cannot give the position of
+    /// a prefix in all groups, so such a watch begins as with [`AllKeys`](WatchFrom::AllKeys).
     Version(LogIndex),
     /// With a [`Reset`](WatchEvent::Reset) and all existing keys.
     AllKeys,
@@ -100,27 +107,34 @@ pub enum WatchFrom {
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
-    router: Router,
-    search: Search,
-    /// Servers that belong to another cluster or reject this client.
-    foreign_servers: Tried,
     keys: WatchedKeys,
-    /// The last entry whose changes were queued in `events`. `None` starts at the server's
-    /// position.
-    position: Option<LogIndex>,
-    link: Option<Link>,
-    /// A server lacks the required history. Another that was not restarted may still have it.
-    is_behind: bool,
+    order: Order,
+    streams: Vec<Stream>,
+    /// The groups that need a stream, each with its starting position.
+    unopened: Vec<(u32, LogIndex)>,
+    /// When the map was last fetched because a group was unreachable.
+    refreshed_at: Option<Instant>,
     /// Set while all pairs are being listed.
     pages: Option<Pages>,
-    /// Pages that are more recent than `position`.
+    /// Pages that are more recent than the stream of their group.
     ahead: Vec<Page>,
-    /// The changes of the log entry that is being received.
-    entry: Vec<WatchEvent>,
     events: VecDeque<WatchEvent>,
     stopper: WatchStopper,
-    /// The error of the last failed attempt.
+    /// The error of the last failed request.
     last_error: Option<Error>,
+}
+
+/// The streams that a watch reads, and their order.
+#[derive(Debug)]
+enum Order {
+    /// One cluster's stream.
+    Single,
+    /// The single stream has met a move after this entry, and must be replaced.
+    Entering(LogIndex),
+    /// The streams of a store are yet to be found.
+    Starting(WatchFrom),
+    Prefix(Box<Merge>),
+    Key(Trail),
 }
 
 /// The keys that a watch reports.
@@ -135,6 +149,11 @@ impl WatchedKeys {
     fn strings(prefix: &[u8]) -> WatchedKeys {
         WatchedKeys { prefix: prefix.to_vec(), is_whole_key: false, with_collections: false }
     }
+
+    fn request(&self, from: Option<LogIndex>) -> kvorum_protocol::Watch<'_> {
+        let (prefix, is_whole_key) = (&self.prefix[..], self.is_whole_key);
+        kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from }
+    }
 }
 
 /// Ends a [`Watch`] from another thread.
@@ -144,8 +163,8 @@ pub struct WatchStopper(Arc<Stop>);
 #[derive(Debug, Default)]
 struct Stop {
     is_stopped: AtomicBool,
-    /// The socket on which the watch may be blocked.
-    socket: Mutex<Option<Arc<Socket>>>,
+    /// The sockets on which the watch may be blocked.
+    sockets: Mutex<Vec<Weak<Socket>>>,
 }
 
 impl WatchStopper {
@@ -153,9 +172,7 @@ impl WatchStopper {
     /// server.
     pub fn stop(&self) {
         self.0.is_stopped.store(true, Ordering::SeqCst);
-        if let Some(socket) = &*self.socket() {
-            socket.shut_down();
-        }
+        self.sockets().iter().filter_map(Weak::upgrade).for_each(|socket| socket.shut_down());
     }
 
     /// Whether the watch was stopped.
@@ -164,9 +181,19 @@ impl WatchStopper {
         self.0.is_stopped.load(Ordering::SeqCst)
     }
 
-    fn socket(&self) -> MutexGuard<'_, Option<Arc<Socket>>> {
+    /// Registers a new socket of the watch.
+    fn interrupts(&self, socket: &Arc<Socket>) {
+        let mut sockets = self.sockets();
+        sockets.retain(|socket| socket.strong_count() > 0);
+        sockets.push(Arc::downgrade(socket));
+        if self.is_stopped() {
+            socket.shut_down();
+        }
+    }
+
+    fn sockets(&self) -> MutexGuard<'_, Vec<Weak<Socket>>> {
         // Ignore poisoning: no update can be left half done.
-        self.0.socket.lock().unwrap_or_else(PoisonError::into_inner)
+        self.0.sockets.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -226,47 +253,48 @@ impl Client {
 
 impl Watch {
     fn begin(client: &Client, keys: WatchedKeys, from: WatchFrom) -> Result<Watch, Error> {
+        check(&Request::Watch(keys.request(None)))?;
         let mut watch = Watch {
             client: client.clone(),
-            router: client.cluster.fork_router(),
-            search: Search::default(),
-            foreign_servers: Tried::NONE,
             keys,
-            position: None,
-            link: None,
-            is_behind: false,
+            order: Order::Single,
+            streams: Vec::new(),
+            unopened: Vec::new(),
+            refreshed_at: None,
             pages: None,
             ahead: Vec::new(),
-            entry: Vec::new(),
             events: VecDeque::new(),
             stopper: WatchStopper::default(),
             last_error: None,
         };
-        check(&Request::Watch(watch.request()))?;
+        if client.calls().is_sharded() {
+            watch.restart(from);
+        } else {
+            let position = if let WatchFrom::Version(at) = from { Some(at) } else { None };
+            watch.streams.push(Stream::new(&client.cluster, position));
+        }
         match from {
             WatchFrom::Now => watch.find_now()?,
-            WatchFrom::Version(version) => watch.position = Some(version),
+            WatchFrom::Version(_) => {}
             WatchFrom::AllKeys => watch.reset(),
         }
         Ok(watch)
     }
 
-    /// Obtains the starting index from a server.
+    /// Obtains the starting indexes from the servers.
     fn find_now(&mut self) -> Result<(), Error> {
         let deadline = Instant::now() + self.client.calls().timeout();
-        while self.position.is_none() {
+        while matches!(self.order, Order::Starting(_))
+            || self.streams.iter().any(|stream| stream.position.is_none())
+        {
             if Instant::now() >= deadline {
                 let late = Error::new(ErrorKind::NotApplied, Cause::Timeout);
-                return Err(self.last_error.take().unwrap_or(late));
+                let last = self.streams.first().and_then(|stream| stream.last_error.clone());
+                return Err(last.or(self.last_error.take()).unwrap_or(late));
             }
             self.step(deadline)?;
         }
         Ok(())
-    }
-
-    fn request(&self) -> kvorum_protocol::Watch<'_> {
-        let (prefix, is_whole_key) = (&self.keys.prefix[..], self.keys.is_whole_key);
-        kvorum_protocol::Watch { database: 0, prefix, is_whole_key, from: self.position }
     }
 
     /// Returns the next event, or `None` on timeout or if the watch was stopped. A zero timeout
@@ -303,151 +331,101 @@ impl Watch {
         self.stopper.clone()
     }
 
-    /// Makes one step of progress: receives, lists a page, or reconnects.
+    /// Makes one step of progress: receives, lists a page, or connects.
     fn step(&mut self, deadline: Instant) -> Result<(), Error> {
-        if self.link.is_some() {
-            return self.receive(deadline);
-        }
-        if self.pages.is_some() {
-            return self.list();
-        }
-        // Any member can serve a watch.
-        let target = Target::Read(self.client.cluster.options.read_from);
-        match self.search.next(&mut self.router, target, Instant::now()) {
-            Found::Node(node) => return self.connect(node),
-            // No server still has the required history.
-            Found::Wait(_) if self.is_behind => self.reset(),
-            Found::Wait(until) => {
-                thread::sleep(until.min(deadline).saturating_duration_since(Instant::now()));
-            }
+        let result = match (&self.order, self.unopened.last()) {
+            (Order::Entering(_) | Order::Starting(_), _) => self.start(),
+            (_, Some(&(group, from))) => self.open_stream(group, from),
+            _ if self.pages.is_some() => self.list(),
+            (Order::Single, _) => match self.receive(deadline) {
+                Err(error) if !self.client.calls().is_redirected(&error) => return Err(error),
+                result => result,
+            },
+            (Order::Prefix(_) | Order::Key(_), _) => return self.step_streams(deadline),
+        };
+        let Err(error) = result else { return Ok(()) };
+        if matches!(self.order, Order::Single) && self.client.calls().is_redirected(&error) {
+            self.enter_store();
+        } else if error.kind() == ErrorKind::WrongUsage || error.is_of_another_cluster() {
+            return Err(error);
+        } else {
+            self.last_error = Some(error);
+            thread::sleep(PAUSE);
         }
         Ok(())
     }
 
-    /// Waits for a message until `deadline`. If it yields no event, as when an entry changes
-    /// several keys, continues with the messages that have already arrived.
+    /// Waits for an item of the single stream until `deadline`. If it yields no event, continues
+    /// with those that have already arrived.
     fn receive(&mut self, mut deadline: Instant) -> Result<(), Error> {
-        while let Some(link) = self.link.as_mut().filter(|_| self.events.is_empty()) {
-            match link.receive(deadline) {
-                Ok(Some(message)) => self.take(message)?,
-                Ok(None) => break,
-                Err(failure) => self.leave(Error::new(ErrorKind::NotApplied, Cause::Lost(failure))),
-            }
+        while self.events.is_empty()
+            && let Some(item) = self.streams[0].next(&self.keys, &self.stopper, deadline)?
+        {
+            self.take(0, item);
             deadline = Instant::now();
         }
         Ok(())
     }
 
-    fn connect(&mut self, node: NodeIndex) -> Result<(), Error> {
-        self.router.sent(node);
-        let address = self.router.address(node).to_owned();
-        let (home, request) = (&self.client.cluster.home, self.request());
-        match Link::open(&address, home, node, &request, self.keys.with_collections) {
-            Ok((link, line)) => {
-                *self.stopper.socket() = Some(Arc::clone(link.socket()));
-                self.router.met(node, line.id);
-                self.router.learn_members(&line, Instant::now());
-                self.link = Some(link);
-                self.foreign_servers.clear();
-                if self.stopper.is_stopped() {
-                    // The watch was stopped before this socket was registered.
-                    self.stopper.stop();
-                }
+    /// Processes an item of the stream at `at`.
+    fn take(&mut self, at: usize, item: Item) {
+        let stream = &mut self.streams[at];
+        let group = stream.group();
+        let is_ahead = |page: &Page, version| page.group != group || page.version > version;
+        match item {
+            Item::Entry(version) => {
+                let is_new = match &mut self.order {
+                    Order::Prefix(merge) => merge.pass(group, version),
+                    Order::Key(trail) => {
+                        trail.change(version);
+                        true
+                    }
+                    _ => true,
+                };
+                self.events.extend(stream.changes.drain(..).filter(|event| {
+                    let key = key_of(event).expect("a change has a key");
+                    is_new && !self.ahead.iter().any(|page| page.shows(key, version))
+                }));
+                self.ahead.retain(|page| is_ahead(page, version));
             }
-            Err(failure) => {
-                self.router.failed(node, Instant::now());
-                if failure.is_lasting() {
-                    self.foreign_servers.insert(node);
-                }
-                let end = End { reason: EndReason::Unreachable, is_open: false };
-                let error = Error::of(end, Some(failure)).at(&address);
-                if self.router.knows_only(&self.foreign_servers) {
-                    return Err(error);
-                }
-                self.last_error = Some(error);
-            }
-        }
-        Ok(())
-    }
-
-    /// Drops the connection, so that the next step tries another server.
-    fn leave(&mut self, error: Error) {
-        let Some(link) = self.link.take() else { return };
-        self.last_error = Some(error.at(self.router.address(link.node)));
-        self.router.failed(link.node, Instant::now());
-        // The next server resends the whole entry.
-        self.entry.clear();
-    }
-
-    /// Processes a message from the server.
-    fn take(&mut self, message: Message) -> Result<(), Error> {
-        match message {
-            Message::Begun(from) => {
-                self.position.get_or_insert(from);
-            }
-            Message::Changed { event, version, is_last } => {
-                let key = key_of(&event).expect("a change has a key");
-                if !self.ahead.iter().any(|page| page.shows(key, version)) {
-                    self.entry.push(event);
-                }
-                if is_last {
-                    self.advance_to(version);
-                    self.events.extend(self.entry.drain(..));
-                }
-            }
-            Message::Progress(version) => {
-                self.advance_to(version);
+            Item::Progress(version) => {
+                self.ahead.retain(|page| is_ahead(page, version));
+                let version = match &mut self.order {
+                    Order::Prefix(merge) => {
+                        merge.pass(group, version);
+                        Some(merge.version())
+                    }
+                    Order::Key(trail) => trail.progress(version).then_some(version),
+                    _ => Some(version),
+                };
                 // While a page is ahead of the stream, the keys are not from one consistent point.
-                if self.ahead.is_empty() {
-                    self.events.push_back(WatchEvent::Progress { version });
-                }
+                let version = version.filter(|_| self.ahead.is_empty());
+                self.events.extend(version.map(|version| WatchEvent::Progress { version }));
             }
-            Message::Behind => {
-                let link = self.link.take().expect("the message came from the link");
-                self.router.answered(link.node, None);
-                self.is_behind = true;
-            }
-            Message::Refused(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
-            Message::Refused(error) => self.leave(error),
+            Item::Handover(version, handover) => self.hand_over(at, version, *handover),
+            Item::Behind => self.reset(),
         }
-        Ok(())
-    }
-
-    /// Records that all changes up to this entry were received.
-    fn advance_to(&mut self, version: LogIndex) {
-        self.search.succeeded();
-        self.is_behind = false;
-        self.position = Some(version);
-        self.ahead.retain(|page| page.version > version);
     }
 
     /// Starts a full resynchronization.
     fn reset(&mut self) {
-        self.is_behind = false;
-        self.entry.clear();
+        if !matches!(self.order, Order::Single) {
+            return self.reset_in_store();
+        }
         self.ahead.clear();
-        self.position = None;
-        self.pages = Some(Pages::default());
+        self.streams[0].position = None;
+        self.pages = Some(Pages::new(None));
         self.events.push_back(WatchEvent::Reset);
     }
 
-    /// Asks for the next page of keys.
+    /// Fetches the next page of keys.
     fn list(&mut self) -> Result<(), Error> {
+        let calls = self.client.with(self.options());
         let pages = self.pages.as_mut().expect("checked by the caller");
-        let calls = self.client.calls();
-        let page = match pages.next(calls, &self.keys, &mut self.events) {
-            Ok(page) => page,
-            Err(error) if error.kind() == ErrorKind::WrongUsage => return Err(error),
-            Err(error) if *error.cause() == Cause::CommandFailed => return Err(error),
-            Err(error) if error.is_of_another_cluster() => return Err(error),
-            Err(_) => {
-                thread::sleep(PAUSE);
-                return Ok(());
-            }
-        };
+        let page = pages.next(calls, &self.keys, &mut self.events)?;
         // Resume from the first page's index, to replay changes made while later pages are read.
-        self.position.get_or_insert(page.version);
-        if page.is_last() {
+        self.streams[0].position.get_or_insert(page.version);
+        if pages.is_done() {
             self.pages = None;
         }
         self.ahead.push(page);

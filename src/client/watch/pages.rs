@@ -2,49 +2,67 @@
 //! as the previous one. Changes that a page already reflects are not delivered again.
 
 use std::collections::VecDeque;
+use std::time::Instant;
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::shards::{SlotSet, hash_slot};
 
 use super::{WatchEvent, WatchedKeys};
 use crate::calls::{Calls, Versioned};
 use crate::error::Error;
 use crate::list;
+use crate::shards::split;
 
 /// The position of the listing.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Pages {
-    /// The last key received.
-    after: Option<Vec<u8>>,
+    /// The slots that are still to be listed, each set with the last key received. Outside a store,
+    /// there is one element without slots.
+    rest: Vec<(Option<SlotSet>, Option<Vec<u8>>)>,
     /// The log index of the last page. The next page must not be older, even with stale reads.
     version: LogIndex,
 }
 
-/// The key range and log index of one page.
+/// The keys and the log index of one page.
 #[derive(Debug)]
 pub struct Page {
     /// The exclusive lower bound; `None` for the first page.
     after: Option<Vec<u8>>,
     /// The inclusive upper bound; `None` for the last page.
     last: Option<Vec<u8>>,
+    /// `None` for all slots.
+    slots: Option<SlotSet>,
+    /// The group that has returned it.
+    pub group: u32,
     /// The log index that the page reflects.
     pub version: LogIndex,
 }
 
 impl Page {
-    /// Whether this is the last page.
-    pub fn is_last(&self) -> bool {
-        self.last.is_none()
-    }
-
-    /// Whether the page already reflects the change of `key` at `version`.
+    /// Whether the page already reflects the change of `key` at `version`, in whichever group.
     pub fn shows(&self, key: &[u8], version: LogIndex) -> bool {
         version <= self.version
             && self.after.as_deref().is_none_or(|after| key > after)
             && self.last.as_deref().is_none_or(|last| key <= last)
+            && has_key(self.slots.as_ref(), key)
     }
 }
 
+fn has_key(slots: Option<&SlotSet>, key: &[u8]) -> bool {
+    slots.is_none_or(|slots| slots.contains(hash_slot(key)))
+}
+
 impl Pages {
+    /// Starts to list these slots of a store, or a single cluster.
+    pub fn new(slots: Option<SlotSet>) -> Pages {
+        Pages { rest: vec![(slots, None)], version: LogIndex(0) }
+    }
+
+    /// Whether all pages were fetched.
+    pub fn is_done(&self) -> bool {
+        self.rest.is_empty()
+    }
+
     /// Fetches the next page and appends its keys to `events`.
     ///
     /// # Errors
@@ -56,26 +74,41 @@ impl Pages {
         events: &mut VecDeque<WatchEvent>,
     ) -> Result<Page, Error> {
         let WatchedKeys { ref prefix, is_whole_key, with_collections } = *target;
-        // A key sorts before all other keys that have it as a prefix.
-        let mut options: Vec<&[u8]> = if is_whole_key { vec![b"LIMIT", b"1"] } else { Vec::new() };
-        options.extend(with_collections.then_some(&b"WITHTYPES"[..]));
-        calls.options.min_version = calls.options.min_version.max(self.version);
-        let mut listed = list::Page::ask(&calls, prefix, self.after.as_deref(), true, &options)?;
-        let version = listed.version;
-        self.version = version;
+        let (wanted, after) = self.rest.last().expect("the listing is not done").clone();
+        let mut words = list::Page::command(prefix, after.as_deref(), true);
+        if is_whole_key {
+            // A key sorts before all other keys that have it as a prefix.
+            words.extend([&b"LIMIT"[..], b"1"]);
+        }
+        words.extend(with_collections.then_some(&b"WITHTYPES"[..]));
+        let (group, value, slots, others) = match wanted {
+            None => {
+                calls.options.min_version = calls.options.min_version.max(self.version);
+                (calls.cluster.number, calls.direct().command(&words)?, None, SlotSet::default())
+            }
+            Some(wanted) => {
+                let part = calls.routed(Instant::now())?.part(&wanted, |_| words.clone())?;
+                let (slots, others) = split(&wanted, &part.slots);
+                (part.group, part.value, Some(slots), others)
+            }
+        };
+        let mut listed = list::Page::parse(value, true)?;
+        self.version = listed.version;
         let mut last = None;
         while let Some((key, Versioned { version, value })) = listed.next()? {
             last = Some(key.clone());
             let type_name = with_collections.then(|| listed.next_type()).transpose()?;
-            if !is_whole_key || key == *prefix {
+            if (!is_whole_key || key == *prefix) && has_key(slots.as_ref(), &key) {
                 events.push_back(match type_name.filter(|name| name != "string") {
                     Some(type_name) => WatchEvent::CollectionChanged { key, type_name, version },
                     None => WatchEvent::Set { key, value, version },
                 });
             }
         }
-        let has_more = listed.has_more && !is_whole_key;
-        let after = std::mem::replace(&mut self.after, last.clone());
-        Ok(Page { after, last: last.filter(|_| has_more), version })
+        let last = last.filter(|_| listed.has_more && !is_whole_key);
+        self.rest.pop();
+        self.rest.extend((!others.is_empty()).then(|| (Some(others), after.clone())));
+        self.rest.extend(last.is_some().then(|| (slots.clone(), last.clone())));
+        Ok(Page { after, last, slots, group, version: listed.version })
     }
 }

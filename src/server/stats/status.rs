@@ -38,7 +38,10 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
         // The mark after the line includes the cluster id.
         cluster: None,
     };
-    let line = format!("{line} {}", mark(turn));
+    let mut line = format!("{line} {}", mark(turn));
+    if let Some(record) = turn.node.store().record() {
+        line += &format!(" group={:016x}:{}", record.map.store, record.map.own);
+    }
     Response::Members(in_scratch(turn, &line))
 }
 

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{ErrorCode, MembersLine, Response};
 
 use super::lane::Entry;
@@ -18,10 +19,10 @@ impl Plan {
 
     /// Processes the MEMBERS line from a successful handshake.
     pub fn introduced(&mut self, node: NodeIndex, line: &str, now: Instant) {
-        self.foreign_servers.clear();
+        self.group.foreign_servers.clear();
         if let Ok(line) = MembersLine::parse(line) {
-            self.router.met(node, line.id);
-            self.router.learn_members(&line, now);
+            self.group.router.met(node, line.id);
+            self.group.router.learn_members(&line, now);
         }
     }
 
@@ -62,8 +63,13 @@ impl Plan {
             _ => return Err(Confused),
         };
         self.answered(node, id, now);
+        if self.routing.selected != 0
+            && let Answer::Set { version } | Answer::Deleted { version, .. } = answer
+        {
+            self.group.reached = self.group.reached.max(version);
+        }
         if self.is_streamed(slot) {
-            self.stream.in_flight -= 1;
+            self.group.stream.in_flight -= 1;
             let is_write = self.slots.get(slot).is_write();
             self.trust(node, if is_write { Trust::Leads } else { Trust::Answers });
         }
@@ -78,14 +84,14 @@ impl Plan {
     /// connection; [`lost`](Plan::lost) follows. Fails the longest request, which must be over the
     /// limit if any is.
     pub fn called_too_long(&mut self, node: NodeIndex) {
-        let Some(lane) = self.lanes.get(node.0) else { return };
+        let Some(lane) = self.group.lanes.get(node.0) else { return };
         let bytes = |slot: SlotIndex| self.slots.get(slot).bytes() as u64;
         let longest = lane.requests().max_by_key(|(_, slot)| bytes(*slot));
         let Some((id, slot)) = longest.filter(|(_, slot)| bytes(*slot) > REQUEST_BYTES_SURE) else {
             return;
         };
         self.lane(node).forget(id);
-        self.router.abandoned(node);
+        self.group.router.abandoned(node);
         self.leaves_stream(slot);
         self.fail(slot, EndReason::Refused(ErrorCode::TooLarge));
     }
@@ -99,8 +105,8 @@ impl Plan {
         if in_flight == 0 {
             return;
         }
-        (1..in_flight).for_each(|_| self.router.abandoned(node));
-        self.router.failed(node, now);
+        (1..in_flight).for_each(|_| self.group.router.abandoned(node));
+        self.group.router.failed(node, now);
         self.stop_stream(node);
         // Requeue in reverse, so that the oldest request ends up first.
         for entry in entries.into_iter().rev() {
@@ -122,12 +128,14 @@ impl Plan {
     /// Records that the server just [`lost`](Plan::lost) belongs to another cluster or rejects this
     /// client. If that is true of all known servers, the waiting requests fail.
     pub fn met_stranger(&mut self, node: NodeIndex) {
-        self.foreign_servers.insert(node);
-        if !self.router.knows_only(&self.foreign_servers) {
+        self.group.foreign_servers.insert(node);
+        if !self.group.router.knows_only(&self.group.foreign_servers) {
             return;
         }
-        self.foreign_servers.clear();
-        for waiting in [self.stream.waiting.extract(|_| true), self.reads.extract(|_| true)] {
+        self.group.foreign_servers.clear();
+        for waiting in
+            [self.group.stream.waiting.extract(|_| true), self.group.reads.extract(|_| true)]
+        {
             for slot in waiting {
                 let open = self.slots.get(slot).open;
                 self.fail(slot, open.unwrap_or(EndReason::Unreachable));
@@ -139,10 +147,11 @@ impl Plan {
     /// [`heard`](Plan::heard).
     pub fn expire(&mut self, now: Instant) {
         while let Some(slot) = self.slots.oldest_under_way() {
-            let it = self.slots.get_mut(slot);
-            if it.deadline.is_none_or(|deadline| deadline > now) {
+            if self.slots.get(slot).deadline.is_none_or(|deadline| deadline > now) {
                 return;
             }
+            self.select(self.slots.get(slot).group);
+            let it = self.slots.get_mut(slot);
             let end = match it.state {
                 State::Sent(node, id) => {
                     // An earlier quorum timeout is more informative than this timeout.
@@ -154,7 +163,7 @@ impl Plan {
                     }
                     let end = it.end(reason);
                     self.lane(node).forget(id);
-                    self.router.abandoned(node);
+                    self.group.router.abandoned(node);
                     self.leaves_stream(slot);
                     end
                 }
@@ -162,10 +171,15 @@ impl Plan {
                     // The cause of an unknown outcome is more informative than later rejections.
                     let end = it.end(it.open.unwrap_or(it.reason));
                     let streamed = self.is_streamed(slot);
-                    let waiting = if streamed { &mut self.stream.waiting } else { &mut self.reads };
+                    let waiting = if streamed {
+                        &mut self.group.stream.waiting
+                    } else {
+                        &mut self.group.reads
+                    };
                     waiting.remove(slot, |slot| self.slots.get(slot).serial);
                     end
                 }
+                State::Unrouted => it.end(EndReason::Late),
                 state => unreachable!("a request in flight is {state:?}"),
             };
             self.finish(slot, Err(end));
@@ -175,7 +189,7 @@ impl Plan {
     #[inline]
     fn answered(&mut self, node: NodeIndex, id: u32, now: Instant) {
         let round_trip = self.lane(node).answered(id, now);
-        self.router.answered(node, round_trip);
+        self.group.router.answered(node, round_trip);
     }
 
     /// Processes the reply to an internal request: OPEN_SESSION, PING or MEMBERS.
@@ -200,16 +214,17 @@ impl Plan {
         self.answered(node, id, now);
         match entry {
             Entry::OpenSession => self.on_session_reply(node, response, now),
-            Entry::Members if is_refusal => self.router.knows_no_members(node),
+            Entry::Members if is_refusal => self.group.router.knows_no_members(node),
             _ => {}
         }
         if let Some(line) = members {
-            self.router.met(node, line.id);
-            self.router.learn_members(&line, now);
+            self.group.router.met(node, line.id);
+            self.group.router.learn_members(&line, now);
             // A server that has proven its leadership outweighs another server's hint.
-            let goes_on = self.stream.trust == Trust::Leads || self.router.leader().is_none();
-            if !goes_on && self.stream.node != self.router.leader() {
-                self.stream.node = None;
+            let goes_on =
+                self.group.stream.trust == Trust::Leads || self.group.router.leader().is_none();
+            if !goes_on && self.group.stream.node != self.group.router.leader() {
+                self.group.stream.node = None;
             }
         }
         Ok(())
@@ -219,6 +234,12 @@ impl Plan {
     #[cold]
     fn refused(&mut self, node: NodeIndex, slot: SlotIndex, response: &Response<'_>, now: Instant) {
         self.leaves_stream(slot);
+        if let Response::Error { code: ErrorCode::BadRequest, message } = response
+            && self.routing.follows_moves
+            && parse_moved(message).is_some()
+        {
+            return self.redirect(slot, now);
+        }
         let (refusal, reason) = self.learn(node, self.is_streamed(slot), response, now);
         match refusal {
             Advice::NoLeader | Advice::Busy => self.send_again(slot, reason),
@@ -226,7 +247,7 @@ impl Plan {
             Advice::SessionOver if self.slots.get(slot).open.is_none() => {
                 match self.slots.get_mut(slot).number.take() {
                     Some(number) => {
-                        self.sequences.expired(number.session);
+                        self.group.sequences.expired(number.session);
                         self.send_again(slot, reason);
                     }
                     // The request had no session, so a new one would not help.
@@ -247,8 +268,8 @@ impl Plan {
     ) -> (Advice, EndReason) {
         let (refusal, reason) = match response {
             Response::NotLeader { leader } => {
-                self.router.leads_not(node);
-                self.router.learn_leader(leader);
+                self.group.router.leads_not(node);
+                self.group.router.learn_leader(leader);
                 (Advice::NoLeader, EndReason::NoLeaderFound)
             }
             Response::Error { code, .. } => (Advice::from(*code), EndReason::Refused(*code)),
@@ -256,15 +277,15 @@ impl Plan {
         };
         let leads_not = matches!(refusal, Advice::NoLeader | Advice::Open { leads_not: true });
         if leads_not && !matches!(response, Response::NotLeader { .. }) {
-            self.router.leads_not(node);
+            self.group.router.leads_not(node);
         }
         match refusal {
             Advice::Final | Advice::SessionOver => {}
-            _ if !is_streamed => self.router.rest(node, now),
+            _ if !is_streamed => self.group.router.rest(node, now),
             Advice::Busy => {
                 // Back off once for a whole batch of BUSY replies.
-                if self.stream.node == Some(node) {
-                    self.stream.search.end_round(&mut self.router, now);
+                if self.group.stream.node == Some(node) {
+                    self.group.stream.search.end_round(&mut self.group.router, now);
                 }
                 self.stop_stream(node);
             }
@@ -279,7 +300,7 @@ impl Plan {
     fn on_session_reply(&mut self, node: NodeIndex, response: &Response<'_>, now: Instant) {
         self.session_not_opened();
         if let Response::Written { version } = response {
-            self.sequences.opened(version.0);
+            self.group.sequences.opened(version.0);
             self.trust(node, Trust::Leads);
             return;
         }
@@ -289,7 +310,7 @@ impl Plan {
         }
         // Without a session no write can go on.
         let slots = &self.slots;
-        let unnumbered = self.stream.waiting.extract(|slot| {
+        let unnumbered = self.group.stream.waiting.extract(|slot| {
             let slot = slots.get(slot);
             slot.is_write() && slot.number.is_none()
         });
@@ -299,8 +320,8 @@ impl Plan {
     }
 
     fn session_not_opened(&mut self) {
-        self.stream.is_opening_session = false;
-        self.stream.in_flight -= 1;
+        self.group.stream.is_opening_session = false;
+        self.group.stream.in_flight -= 1;
     }
 
     /// Handles an attempt that may have been applied: retries the request if that is safe.
@@ -320,7 +341,7 @@ impl Plan {
         let it = self.slots.get_mut(slot);
         (it.state, it.reason) = (State::Waiting, reason);
         let streamed = self.is_streamed(slot);
-        let waiting = if streamed { &mut self.stream.waiting } else { &mut self.reads };
+        let waiting = if streamed { &mut self.group.stream.waiting } else { &mut self.group.reads };
         waiting.put_back(slot, |slot| self.slots.get(slot).serial);
     }
 
@@ -332,7 +353,7 @@ impl Plan {
     #[inline]
     fn finish(&mut self, slot: SlotIndex, result: Result<Answer, End>) {
         if let Some(number) = self.slots.get(slot).number {
-            self.sequences.resolve(number);
+            self.group.sequences.resolve(number);
         }
         self.slots.finish(slot, result);
     }

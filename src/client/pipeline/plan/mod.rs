@@ -20,8 +20,11 @@
 //!   Such a write is retried if it has a sequence number, and fails otherwise.
 //! - SESSION_EXPIRED fails a write whose outcome is unknown. Any other write is renumbered in a new
 //!   session.
+//! - In a sharded store, each group has its own stream and session, and `MOVED` passes a request
+//!   to the new owner of its key.
 
 mod answers;
+mod groups;
 mod lane;
 mod slots;
 mod waiting;
@@ -31,13 +34,13 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Command, LogIndex, Op, Quorum, Request};
 
-use crate::route::{
-    End, Found, NodeIndex, Numbered, ReadFrom, Router, Search, Sequences, Target, Tried,
-};
+use crate::route::{End, Found, NodeIndex, Numbered, ReadFrom, Router, Search, Target, Tried};
+use groups::{Group, Routing};
 use lane::{Entry, Lane, Silence};
 use slots::{Answer, SlotIndex, Slots, State};
 use waiting::Waiting;
 
+pub(crate) use groups::GroupIndex;
 pub use slots::Asked;
 
 /// Identifies a request in its pipeline. Tickets are never reused.
@@ -108,22 +111,16 @@ pub type Sending<'a> = (NodeIndex, RequestHead, Request<'a>);
 #[derive(Debug)]
 pub struct Plan {
     terms: Terms,
-    router: Router,
-    sequences: Sequences,
     slots: Slots,
-    lanes: Vec<Lane>,
     /// Queued since the last turn: without a deadline.
     fresh: Vec<SlotIndex>,
-    stream: Stream,
-    /// Reads that any server may answer.
-    reads: Waiting,
-    /// Servers that rejected this client or belong to another cluster, since the last successful
-    /// handshake.
-    foreign_servers: Tried,
+    /// The selected group.
+    group: Group,
+    routing: Routing,
 }
 
 /// The ordered requests for the leader.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 struct Stream {
     waiting: Waiting,
     /// The destination; `None` until a server is found.
@@ -137,9 +134,10 @@ struct Stream {
 }
 
 /// How far the stream's server has been verified.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 enum Trust {
     /// Unverified. It gets one request, so that a follower or a dead server is not sent thousands.
+    #[default]
     None,
     /// It has answered a read, which a follower can do too.
     Answers,
@@ -153,29 +151,17 @@ impl Plan {
     pub fn new(terms: Terms, router: Router) -> Plan {
         Plan {
             terms,
-            router,
-            sequences: Sequences::new(terms.window.unwrap_or(1)),
             slots: Slots::new(),
-            lanes: Vec::new(),
             fresh: Vec::new(),
-            stream: Stream {
-                waiting: Waiting::default(),
-                node: None,
-                trust: Trust::None,
-                in_flight: 0,
-                search: Search::default(),
-                waits_until: None,
-                is_opening_session: false,
-            },
-            reads: Waiting::default(),
-            foreign_servers: Tried::NONE,
+            group: Group::new(&terms, router, LogIndex(u64::MAX)),
+            routing: Routing::default(),
         }
     }
 
     /// Returns the routing state.
     #[must_use]
     pub fn router(&self) -> &Router {
-        &self.router
+        &self.group.router
     }
 
     /// How many requests have no answer yet.
@@ -205,7 +191,7 @@ impl Plan {
     /// Whether a request to this server has no answer yet.
     #[must_use]
     pub fn is_asking(&self, node: NodeIndex) -> bool {
-        self.lanes.get(node.0).is_some_and(Lane::is_asking)
+        self.group.lanes.get(node.0).is_some_and(Lane::is_asking)
     }
 
     // Called by the application
@@ -269,59 +255,47 @@ impl Plan {
 
     // Called by the I/O layer
 
-    /// Starts a turn: queued requests become sendable, and their timeouts start.
-    pub fn begin_turn(&mut self, now: Instant) {
-        let deadline = Some(now + self.terms.timeout);
-        for slot in self.fresh.drain(..) {
-            let it = self.slots.get_mut(slot);
-            (it.deadline, it.state) = (deadline, State::Waiting);
-            let to_leader = it.is_write() || self.terms.read_from == ReadFrom::Leader;
-            let waiting = if to_leader { &mut self.stream.waiting } else { &mut self.reads };
-            waiting.push_newest(slot);
-        }
-    }
-
     /// Returns the next request and its destination; `None` if nothing more can be sent now.
     #[inline]
     pub fn next_sending(&mut self, now: Instant) -> Option<Sending<'_>> {
-        if let Some(slot) = self.stream.waiting.first()
+        if let Some(slot) = self.group.stream.waiting.first()
             && let Some(node) = self.stream_node(now)
         {
             match self.number(slot) {
                 Numbered::As(_) => {
-                    self.stream.waiting.remove_first();
-                    self.stream.in_flight += 1;
+                    self.group.stream.waiting.remove_first();
+                    self.group.stream.in_flight += 1;
                     return Some(self.send(node, slot, now));
                 }
-                Numbered::NoSession if !self.stream.is_opening_session => {
-                    self.stream.is_opening_session = true;
-                    self.stream.in_flight += 1;
+                Numbered::NoSession if !self.group.stream.is_opening_session => {
+                    self.group.stream.is_opening_session = true;
+                    self.group.stream.in_flight += 1;
                     return Some(self.open_session(node, now));
                 }
                 Numbered::NoSession | Numbered::Full => {}
             }
         }
-        let slot = self.reads.first()?;
-        let node = self.router.for_read(self.terms.read_from, &Tried::NONE, now)?;
-        self.reads.remove_first();
+        let slot = self.group.reads.first()?;
+        let node = self.group.router.for_read(self.terms.read_from, &Tried::NONE, now)?;
+        self.group.reads.remove_first();
         Some(self.send(node, slot, now))
     }
 
     /// Returns the next internal request: a PING for a silent server that owes a reply, or MEMBERS
     /// when the member list needs a refresh.
     pub fn next_inquiry(&mut self, now: Instant) -> Option<Sending<'static>> {
-        for node in (0..self.lanes.len()).map(NodeIndex) {
-            let lane = &mut self.lanes[node.0];
+        for node in (0..self.group.lanes.len()).map(NodeIndex) {
+            let lane = &mut self.group.lanes[node.0];
             let entry = if lane.silence(now) == Some(Silence::Long) {
                 lane.pinged(now);
                 Entry::Ping
-            } else if lane.is_asking() && self.router.asks_members(node, now) {
+            } else if lane.is_asking() && self.group.router.asks_members(node, now) {
                 Entry::Members
             } else {
                 continue;
             };
             let head = RequestHead { id: lane.push(entry, now), ..RequestHead::default() };
-            self.router.sent(node);
+            self.group.router.sent(node);
             let is_ping = entry == Entry::Ping;
             return Some((node, head, if is_ping { Request::Ping } else { Request::Members }));
         }
@@ -333,30 +307,32 @@ impl Plan {
     #[must_use]
     pub fn silent(&self, now: Instant) -> Option<NodeIndex> {
         let is_silent = |lane: &Lane| lane.silence(now) == Some(Silence::TooLong);
-        self.lanes.iter().position(is_silent).map(NodeIndex)
+        self.group.lanes.iter().position(is_silent).map(NodeIndex)
     }
 
     /// Returns the time of the next timer.
     #[must_use]
     pub fn wakes_at(&self, now: Instant) -> Option<Instant> {
         let oldest = self.slots.oldest_under_way().and_then(|slot| self.slots.get(slot).deadline);
-        let search = self.stream.waits_until.filter(|_| !self.stream.waiting.is_empty());
-        let rest = if self.reads.is_empty() { None } else { self.router.rested_at(now) };
-        let silences = self.lanes.iter().filter_map(|lane| match lane.silence(now)? {
+        let search =
+            self.group.stream.waits_until.filter(|_| !self.group.stream.waiting.is_empty());
+        let rest =
+            if self.group.reads.is_empty() { None } else { self.group.router.rested_at(now) };
+        let silences = self.group.lanes.iter().filter_map(|lane| match lane.silence(now)? {
             Silence::Short(until) => Some(until),
             Silence::Long | Silence::TooLong => Some(now),
         });
-        [oldest, search, rest].into_iter().flatten().chain(silences).min()
+        [oldest, search, rest, self.routing.resumes_at].into_iter().flatten().chain(silences).min()
     }
 
     // Sending
 
     /// Returns the stream's server, if a request may be sent to it now.
     fn stream_node(&mut self, now: Instant) -> Option<NodeIndex> {
-        let Stream { node, trust, in_flight, search, waits_until, .. } = &mut self.stream;
+        let Stream { node, trust, in_flight, search, waits_until, .. } = &mut self.group.stream;
         if node.is_none() && *in_flight == 0 {
             *trust = Trust::None;
-            match search.next(&mut self.router, Target::Leader, now) {
+            match search.next(&mut self.group.router, Target::Leader, now) {
                 Found::Node(found) => (*node, *waits_until) = (Some(found), None),
                 Found::Wait(until) => *waits_until = Some(until),
             }
@@ -373,7 +349,7 @@ impl Plan {
         if !slot.is_write() || self.terms.window.is_none() || slot.number.is_some() {
             return NONE;
         }
-        let numbered = self.sequences.number();
+        let numbered = self.group.sequences.number();
         if let Numbered::As(number) = numbered {
             slot.number = Some(number);
         }
@@ -383,18 +359,21 @@ impl Plan {
     #[inline]
     fn send(&mut self, node: NodeIndex, slot: SlotIndex, now: Instant) -> Sending<'_> {
         let id = self.lane(node).push(Entry::Request(slot), now);
-        self.router.sent(node);
+        self.group.router.sent(node);
         let it = self.slots.get_mut(slot);
         it.state = State::Sent(node, id);
         let level = if it.is_write() { self.terms.write_quorum } else { self.terms.read_quorum };
         let left = it.deadline.map_or(Duration::ZERO, |at| at.saturating_duration_since(now));
-        let head = RequestHead { level, timeout_ms: server_timeout_ms(left), ..it.head(id) };
+        let mut head = RequestHead { level, timeout_ms: server_timeout_ms(left), ..it.head(id) };
+        if head.min_version > self.group.reached {
+            (head.min_version, head.level) = (self.group.reached, Some(Quorum::Majority));
+        }
         (node, head, it.request())
     }
 
     fn open_session(&mut self, node: NodeIndex, now: Instant) -> Sending<'static> {
         let id = self.lane(node).push(Entry::OpenSession, now);
-        self.router.sent(node);
+        self.group.router.sent(node);
         let window = self.terms.window.expect("a session requires a window");
         let timeout_ms = server_timeout_ms(self.terms.timeout);
         let head = RequestHead { id, timeout_ms, ..RequestHead::default() };
@@ -403,10 +382,10 @@ impl Plan {
 
     #[inline]
     fn lane(&mut self, node: NodeIndex) -> &mut Lane {
-        if node.0 >= self.lanes.len() {
-            self.lanes.resize_with(node.0 + 1, Lane::new);
+        if node.0 >= self.group.lanes.len() {
+            self.group.lanes.resize_with(node.0 + 1, Lane::new);
         }
-        &mut self.lanes[node.0]
+        &mut self.group.lanes[node.0]
     }
 
     // The stream
@@ -418,26 +397,26 @@ impl Plan {
 
     fn leaves_stream(&mut self, slot: SlotIndex) {
         if self.is_streamed(slot) {
-            self.stream.in_flight -= 1;
+            self.group.stream.in_flight -= 1;
         }
     }
 
     /// Raises the trust in the stream's server to `shown`.
     #[inline]
     fn trust(&mut self, node: NodeIndex, shown: Trust) {
-        if self.stream.node != Some(node) {
+        if self.group.stream.node != Some(node) {
             return;
         }
-        self.stream.trust = self.stream.trust.max(shown);
-        self.stream.search.succeeded();
+        self.group.stream.trust = self.group.stream.trust.max(shown);
+        self.group.stream.search.succeeded();
         if shown == Trust::Leads {
-            self.router.leads(node);
+            self.group.router.leads(node);
         }
     }
 
     fn stop_stream(&mut self, node: NodeIndex) {
-        if self.stream.node == Some(node) {
-            self.stream.node = None;
+        if self.group.stream.node == Some(node) {
+            self.group.stream.node = None;
         }
     }
 }

@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use kvorum_protocol::{Command, LogIndex, Op, Read, Request, SessionSequence, binary::RequestHead};
 
+use super::GroupIndex;
 use crate::route::{End, EndReason, NodeIndex};
 
 /// A buffer that has grown beyond this size is freed when its slot is released.
@@ -41,6 +42,8 @@ pub(super) enum State {
     Free,
     /// Queued since the last turn.
     Fresh,
+    /// Waits for a group to send it to.
+    Unrouted,
     /// Waits for a server to send it to.
     Waiting,
     /// Sent to this server with this id.
@@ -55,6 +58,10 @@ pub(super) struct Slot {
     pub(super) serial: u64,
     pub(super) state: State,
     pub(super) asked: Asked,
+    /// The group at which it waits or is in flight.
+    pub(super) group: GroupIndex,
+    /// Whether a group has replied `MOVED` to it.
+    pub(super) is_redirected: bool,
     key_bytes: usize,
     /// The request's key and value, or the value returned by a completed GET.
     bytes: Vec<u8>,
@@ -93,6 +100,11 @@ impl Slot {
     #[inline]
     pub(super) fn is_write(&self) -> bool {
         self.asked != Asked::Get
+    }
+
+    #[inline]
+    pub(super) fn key(&self) -> &[u8] {
+        &self.bytes[..self.key_bytes]
     }
 
     /// How many bytes it holds.
@@ -181,6 +193,12 @@ impl Slots {
         (self.under_way.first != NONE).then_some(self.under_way.first)
     }
 
+    /// Returns the requests under way, in queue order.
+    pub(super) fn all_under_way(&self) -> impl Iterator<Item = SlotIndex> {
+        let next = |slot: &SlotIndex| Some(self.get(*slot).next).filter(|next| *next != NONE);
+        std::iter::successors(self.oldest_under_way(), next)
+    }
+
     pub(super) fn first_ready(&self) -> Option<SlotIndex> {
         (self.ready.first != NONE).then_some(self.ready.first)
     }
@@ -199,6 +217,7 @@ impl Slots {
         slot.serial = self.next_serial;
         slot.state = State::Fresh;
         slot.asked = asked;
+        slot.is_redirected = false;
         slot.key_bytes = key.len();
         slot.bytes.clear();
         slot.bytes.extend_from_slice(key);
@@ -220,6 +239,8 @@ impl Slots {
             serial: 0,
             state: State::Free,
             asked: Asked::Get,
+            group: 0,
+            is_redirected: false,
             key_bytes: 0,
             bytes: Vec::new(),
             min_version: LogIndex(0),

@@ -1,10 +1,16 @@
 //! Keys with a prefix, in order and page by page.
 
+mod merge;
+
+use std::time::Instant;
+
 use kvorum_protocol::LogIndex;
 
+use self::merge::{Merge, Pair};
 use super::calls::{Calls, Versioned, wrong_answer};
 use super::client::Client;
 use super::error::{Error, ErrorKind};
+use super::shards::Routed;
 use super::value::Value;
 
 /// An iterator over keys and values in key order, from [`Calls::list`]. It stops after the first
@@ -26,6 +32,8 @@ struct Pages<'a> {
     /// More pages may follow.
     has_more: bool,
     page: Option<Page>,
+    /// The rest of the listing, in a sharded store.
+    merge: Option<Merge>,
 }
 
 /// One page of keys, read atomically.
@@ -40,21 +48,21 @@ pub(super) struct Page {
 }
 
 impl Page {
-    /// Fetches the keys that start with `prefix` and sort after `after`. `options` are extra
-    /// command arguments. The page is at least as recent as the `min_version` of `calls`, on any
-    /// server.
-    pub(super) fn ask(
-        calls: &Calls<'_>,
-        prefix: &[u8],
-        after: Option<&[u8]>,
+    /// Returns the command for the keys that start with `prefix` and sort after `after`.
+    pub(super) fn command<'w>(
+        prefix: &'w [u8],
+        after: Option<&'w [u8]>,
         has_values: bool,
-        options: &[&[u8]],
-    ) -> Result<Page, Error> {
+    ) -> Vec<&'w [u8]> {
         let mut words = vec![b"LIST", prefix];
         words.extend(after.into_iter().flat_map(|after| [&b"AFTER"[..], after]));
         words.extend(has_values.then_some(&b"WITHVALUES"[..]));
-        words.extend(options);
-        let Value::Array(words) = calls.command(&words)? else { return Err(wrong()) };
+        words
+    }
+
+    /// Reads the reply to that command.
+    pub(super) fn parse(reply: Value, has_values: bool) -> Result<Page, Error> {
+        let Value::Array(words) = reply else { return Err(wrong()) };
         let mut words = words.into_iter();
         let (Some(Value::Integer(more)), Some(version)) = (words.next(), words.next()) else {
             return Err(wrong());
@@ -94,7 +102,7 @@ impl Page {
 impl<'a> Pages<'a> {
     fn new(calls: Calls<'a>, prefix: &[u8], has_values: bool) -> Pages<'a> {
         let prefix = prefix.to_vec();
-        Pages { calls, prefix, has_values, after: None, has_more: true, page: None }
+        Pages { calls, prefix, has_values, after: None, has_more: true, page: None, merge: None }
     }
 
     fn next(&mut self) -> Result<Option<(Vec<u8>, Versioned)>, Error> {
@@ -107,11 +115,23 @@ impl<'a> Pages<'a> {
                 }
                 return Ok(Some(found));
             }
+            if let Some(merge) = &mut self.merge {
+                while merge.wanted().is_some() {
+                    let routed = self.calls.routed(Instant::now())?;
+                    add_page(merge, routed, &self.prefix, self.has_values)?;
+                }
+                return Ok(merge.pop());
+            }
             if !self.has_more {
                 return Ok(None);
             }
-            let after = self.after.as_deref();
-            let page = Page::ask(&self.calls, &self.prefix, after, self.has_values, &[])?;
+            let words = Page::command(&self.prefix, self.after.as_deref(), self.has_values);
+            let alone = |_| self.calls.direct().command(&words).map(Some);
+            let Some(reply) = self.calls.either(alone, |_| Ok(None))? else {
+                self.merge = Some(Merge::new(self.after.take()));
+                continue;
+            };
+            let page = Page::parse(reply, self.has_values)?;
             // Monotonic reads: no page is older than the previous one.
             let seen = &mut self.calls.options.min_version;
             *seen = (*seen).max(page.version);
@@ -122,10 +142,27 @@ impl<'a> Pages<'a> {
     fn next_or_end(&mut self) -> Option<Result<(Vec<u8>, Versioned), Error>> {
         let next = self.next();
         if next.is_err() {
-            (self.has_more, self.page) = (false, None);
+            (self.has_more, self.page, self.merge) = (false, None, None);
         }
         next.transpose()
     }
+}
+
+/// Fetches the page that a merge wants.
+fn add_page(
+    merge: &mut Merge,
+    mut routed: Routed<'_>,
+    prefix: &[u8],
+    has_values: bool,
+) -> Result<(), Error> {
+    let run = merge.wanted().expect("checked by the caller");
+    routed.options.min_version = routed.options.min_version.max(run.version);
+    let part =
+        routed.part(&run.slots, |_| Page::command(prefix, run.after.as_deref(), has_values))?;
+    let mut page = Page::parse(part.value, has_values)?;
+    let pairs = std::iter::from_fn(|| page.next().transpose()).collect::<Result<Vec<Pair>, _>>()?;
+    merge.add(&part.slots, page.version, pairs, page.has_more);
+    Ok(())
 }
 
 fn wrong() -> Error {
@@ -168,7 +205,8 @@ impl<'a> Calls<'a> {
     /// ```
     ///
     /// The iterator is lazy and fetches pages of up to 1 MiB. Each page is read atomically, and is
-    /// at least as recent as the previous one.
+    /// at least as recent as the previous one. In a sharded store, the pages of all groups are
+    /// merged.
     #[must_use]
     pub fn list(&self, prefix: impl AsRef<[u8]>) -> List<'a> {
         List(Pages::new(*self, prefix.as_ref(), true))
