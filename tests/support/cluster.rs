@@ -239,7 +239,9 @@ impl Cluster {
             let first = named.next().expect("a node");
             let leader = first.parse::<usize>().ok().filter(|leader| ids.contains(leader))?;
             named.all(|name| name == first).then_some(())?;
-            let is_served = self.text(leader).ask("GET nothing") == "NOT_FOUND";
+            let reply = self.text(leader).ask("GET nothing");
+            // In a sharded store, another group may own that key.
+            let is_served = reply == "NOT_FOUND" || reply.starts_with("ERROR BAD_REQUEST MOVED ");
             (is_served && self.node(leader).status("role") == "leader").then_some(leader)
         })
     }

@@ -34,6 +34,7 @@ pub mod resources;
 pub mod resp;
 pub mod server;
 pub mod snapshot_workload;
+pub mod store;
 pub mod strace;
 pub mod terminal;
 
