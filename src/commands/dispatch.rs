@@ -69,6 +69,8 @@ pub enum After {
     Transfer(Option<String>),
     /// Ask the leader, which is another node, to transfer leadership. A failure replaces the reply.
     RequestTransfer,
+    /// Append the reply of `SHARD STATUS`.
+    ShardStatus,
     /// Apply this effect to the node, and keep the connection open.
     Effect(ServerEffect),
     /// Close it when all its replies are sent.

@@ -53,10 +53,11 @@ pub use admin::sentinel;
 pub use command_error::code_of_refusal;
 pub use connection::ConnectionState;
 pub use connection::blocking::each_push;
+pub use connection::keyless::{may_need_all_keys, runs_keyless_script};
 pub use connection::pause::counts_as_write;
 pub use connection::push::Push;
 pub use connection::queue::LocalCommand;
-pub use connection::routing::{Mode, reject_by_mode};
+pub use connection::routing::{Destination, Mode, SLOT_NOT_SERVED, reject_by_mode};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
@@ -87,7 +88,7 @@ pub use stats::observed::{AuditClass, CommandNumber, Observed};
 pub use stats::script_trace::{ScriptCalls, ScriptTrace};
 pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::spelled::{Spelled, command_of};
-pub use stats::topology::{MemberFacts, Topology};
+pub use stats::topology::{MemberFacts, Topology, cluster_master_of};
 pub use table::traits::Role;
 pub use table::{
     cluster_version_of, data_commands, first_key, likely_read_key, reports_leader, role_of,

@@ -145,6 +145,12 @@ pub struct ServeFlags {
     #[arg(long, value_name = "forward|redirect", help_heading = "Consistency and durability")]
     pub follower_writes: Option<String>,
 
+    /// In a sharded store, transfer leadership to even out the number of leaders on each host
+    /// [default: true]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Consistency and durability")]
+    pub spread_leaders: Option<String>,
+
     /// When to call fdatasync: before each acknowledgement, every MS milliseconds, or never
     /// [default: always]
     #[arg(long, value_name = "always|MS|never", help_heading = "Consistency and durability")]
@@ -350,6 +356,7 @@ impl ServeFlags {
             ("read_quorum", self.read_quorum.as_slice()),
             ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
             ("follower_writes", self.follower_writes.as_slice()),
+            ("spread_leaders", self.spread_leaders.as_slice()),
             ("fsync", self.fsync.as_slice()),
             ("busy_poll_us", self.busy_poll_us.as_slice()),
             ("heartbeat_ms", self.heartbeat_ms.as_slice()),

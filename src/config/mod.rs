@@ -146,6 +146,8 @@ pub struct Config {
     pub quorum_timeout_ms: u64,
     /// How a node that is not the leader serves RESP writes.
     pub follower_writes: FollowerWrites,
+    /// Whether a leader of a sharded store may pass leadership to a host with fewer leaders.
+    pub spread_leaders: bool,
     /// When a write counts as durable.
     pub fsync: Fsync,
     /// The maximum time that threads poll before they sleep. `None` selects it for the machine.
@@ -321,6 +323,7 @@ impl Config {
             quorum_timeout_ms: number(raw, "quorum_timeout_ms", 5000, TIMEOUT_MS_MAX)?,
             follower_writes: given(raw, "follower_writes", value::follower_writes)?
                 .unwrap_or_default(),
+            spread_leaders: given(raw, "spread_leaders", value::boolean)?.unwrap_or(true),
             fsync: given(raw, "fsync", value::fsync)?.unwrap_or(Fsync::Always),
             busy_poll_us: given(raw, "busy_poll_us", value::busy_poll_us)?,
             heartbeat_ms: number(raw, "heartbeat_ms", 50, TIMEOUT_MS_MAX)?,

@@ -78,6 +78,7 @@ fn the_defaults_are_those_of_the_contract() {
         read_quorum: Quorum::Majority,
         quorum_timeout_ms: 5000,
         follower_writes: FollowerWrites::default(),
+        spread_leaders: true,
         fsync: Fsync::Always,
         busy_poll_us: None,
         heartbeat_ms: 50,
@@ -159,8 +160,8 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
         let raw = raw(&[("config", file.path().to_str().unwrap())], &[]).unwrap();
         raw.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
     };
-    let switches =
-        "audit_reads repair_from_peers require_login tls_require_client_cert trace_peers";
+    let switches = "audit_reads repair_from_peers require_login spread_leaders \
+                    tls_require_client_cert trace_peers";
     for key in switches.split(' ') {
         assert_eq!(given(&format!("{key} = true"), key), ["true"]);
         assert_eq!(given(&format!("{key} = 'false'"), key), ["false"]);

@@ -10,6 +10,7 @@
 //! - `pubsub`: watchers, subscribers and client-side cache tracking;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
+//! - `shards`: links to the other groups of a sharded store, and redirects to them;
 //! - `peer`: connections to the other cluster members;
 //! - `admin`: metrics, health checks and a status page, on their own thread and port;
 //! - `console`: the data browser, whose sessions are clients of this node;
@@ -38,6 +39,7 @@ mod pubsub;
 mod reactor;
 mod request;
 mod service_manager;
+mod shards;
 mod startup;
 mod stats;
 mod workers;

@@ -214,6 +214,7 @@ impl Reactor {
     fn apply_committed(&mut self, events: &mut Events, now: &mut Now) -> Result<Halving, Fatal> {
         let halving = self.begin_group_commit(events, now)?;
         self.group.receive(now)?;
+        self.clients.receive_from_groups(now, &mut self.group);
         self.group.tick(now);
         if !self.group.node.leads() && !self.group.log.is_busy() {
             // Write the leader's new entries while the committed ones are applied.
@@ -261,14 +262,16 @@ impl Reactor {
 
     /// Step 5. Sends watch events and `MONITOR` lines, advances snapshots, and checks timeouts.
     fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
-        self.admin.report_events(now, &mut self.group.node);
+        self.admin.report_events(now, &mut self.group.node, &mut self.clients.server);
         self.clients.follow_cluster(now, &mut self.group);
+        self.clients.maintain_store(now, &mut self.group);
         self.clients.notify_watchers(now, &self.group.node);
         self.clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&self.group.node));
         self.clients.notify_observers(now, &mut self.group.node);
         self.group.advance_snapshots(now, is_idle, &mut self.clients);
         self.group.defragmenter.check(now.monotonic, &mut self.group.node);
         if !self.group.out.replies.is_empty() || self.clients.has_unflushed() {
+            self.clients.follow_store(now, &mut self.group);
             self.deliver_replies();
         }
         self.clients.sweep(now);
@@ -428,9 +431,10 @@ impl Reactor {
         }
     }
 
-    /// Routes the core's output to the log, peers, snapshots and clients.
+    /// Routes the core's output to the log, peers, snapshots, other groups and clients.
     fn deliver(&mut self, now: &Now) {
         self.group.route_output(now);
+        self.clients.follow_store(now, &mut self.group);
         self.clients.note_forwarded(&self.group.node, &self.group.out.forwarded);
         self.clients.notify_before_replies(now, &mut self.group.node);
         self.clients.server.waiters.note_applied(&self.group.node);

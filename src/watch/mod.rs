@@ -2,14 +2,17 @@
 //!
 //! Once per turn, after applying, [`Watchers`] reads each new entry of the node's history once for
 //! all live watches. An [`Index`] finds the watches that match a key, and `progress` schedules
-//! periodic progress notifications.
+//! periodic progress notifications. `handover` decides what a move of slots means for a watch.
 
 mod change;
+mod handover;
 mod index;
 mod progress;
 mod watchers;
 
 use kvorum_protocol::{KeyChange, Response};
+
+use crate::core::{Node, Refusal};
 
 pub use index::{Index, Target};
 pub use watchers::{TooMany, WatchRequest, Watchers};
@@ -38,4 +41,14 @@ pub trait Listeners {
 
     /// Reports a collection that was written. The value of `change` is the name of its type.
     fn report_collection(&mut self, connection: u64, tag: u32, change: &KeyChange<'_>);
+
+    /// Whether a connection routes by slot, so that its watches continue across a handover.
+    fn is_aware(&mut self, _connection: u64) -> bool {
+        false
+    }
+
+    /// Sends the error that ends the watch `tag` of a connection.
+    fn refuse(&mut self, connection: u64, tag: u32, refusal: Refusal, node: &Node) {
+        self.answer(connection, tag, &refusal.response(node.members()));
+    }
 }

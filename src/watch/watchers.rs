@@ -15,6 +15,7 @@ use slab::Slab;
 use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
 use crate::watch::change::Change;
+use crate::watch::handover::Marker;
 use crate::watch::index::{Index, Target};
 use crate::watch::progress::Progress;
 use crate::watch::{Backpressure, Listeners};
@@ -302,7 +303,9 @@ impl Watchers {
             node.skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
+            let mut handover = None;
             let step = node.read_whole_history(&mut live, |item| match *item {
+                Notification::Handover(encoded) => handover = Some(encoded),
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
                 }
@@ -319,6 +322,9 @@ impl Watchers {
                     self.on_history_lost(before.told(), node.applied());
                     live = node.here();
                 }
+            }
+            if let Some(encoded) = handover {
+                self.hand_over_live(Marker { version: live.told(), encoded }, node, listeners);
             }
         }
         self.live = Some(live);
@@ -397,6 +403,33 @@ impl Watchers {
         self.found = found;
     }
 
+    /// Passes a handover to the live watches. It is rare, and so ignores backpressure.
+    #[cold]
+    fn hand_over_live(&mut self, marker: Marker<'_>, node: &Node, listeners: &mut impl Listeners) {
+        let is_due =
+            |it: &Watch| matches!(it.state, State::Live { from, .. } if from < marker.version);
+        let all = self.watches.iter().filter(|(_, watch)| is_due(watch));
+        for id in all.map(|(id, _)| id).collect::<Vec<_>>() {
+            self.hand_over(id, marker, node, listeners);
+        }
+    }
+
+    /// Passes a handover to one watch. Returns whether the watch has ended.
+    fn hand_over(
+        &mut self,
+        id: usize,
+        marker: Marker<'_>,
+        node: &Node,
+        listeners: &mut impl Listeners,
+    ) -> bool {
+        let Watch { connection, tag, ref target, delivered, .. } = self.watches[id];
+        let has_ended = marker.send((connection, tag), target, delivered, node, listeners);
+        if has_ended {
+            self.remove(id);
+        }
+        has_ended
+    }
+
     /// Advances lagging watches toward `live`.
     fn catch_up(&mut self, node: &Node, live: LogIndex, listeners: &mut impl Listeners) {
         let mut entries_left = TURN_ENTRIES;
@@ -433,11 +466,13 @@ impl Watchers {
             *entries_left -= 1;
             let before = position;
             events.clear();
-            let (mut is_replaced, mut has_gap) = (false, false);
+            let (mut is_replaced, mut has_gap, mut handover) = (false, false, None);
             let (watch, target) = (&self.watches[id], &self.watches[id].target);
             let step = node.read_whole_history(&mut position, |item| {
                 if let Notification::Skipped { database, key, .. } = *item {
                     has_gap |= target.contains(database, key);
+                } else if let Notification::Handover(encoded) = *item {
+                    handover = Some(encoded);
                 }
                 let Some(change) = Change::of(item).filter(|it| watch.reports(it)) else { return };
                 match change.event.what.key() {
@@ -469,6 +504,10 @@ impl Watchers {
                     self.progress.schedule(id);
                     return self.set_live(id, live);
                 }
+            }
+            let marker = handover.map(|encoded| Marker { version: position.told(), encoded });
+            if marker.is_some_and(|marker| self.hand_over(id, marker, node, listeners)) {
+                return;
             }
         }
         self.set_lagging(id, ResumeAt::At(position), false);

@@ -347,10 +347,12 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("setnx", 3, Write, true, 2, &[keys(1, 1, 1)]),
     entry("setrange", 4, Write, true, 2, &[keys(1, 1, 1)]),
     entry("shard", -2, Read, false, 8, &[]).with(&[
+        entry("aware", 2, Read, false, 8, &[]),
         entry("help", 2, Read, false, 8, &[]),
         entry("map", 2, Read, false, 8, &[]),
         entry("piece", 4, WriteAlone, true, 8, &[]),
         entry("slots", 2, Read, false, 8, &[]),
+        entry("status", 2, Read, false, 8, &[]),
         entry("step", 3, WriteAlone, false, 8, &[]),
         entry("usage", 2, Read, false, 8, &[]),
     ]),

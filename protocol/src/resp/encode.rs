@@ -55,7 +55,7 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
 /// The beginnings of the `BAD_REQUEST` messages that have a Redis error code of their own.
-const CODED: [&str; 4] = [WRONG_TYPE, "MOVED ", "CROSSSLOT ", "CLUSTERDOWN "];
+const CODED: [&str; 5] = [WRONG_TYPE, "MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "SHARDED "];
 
 /// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";

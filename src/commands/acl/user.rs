@@ -3,6 +3,7 @@
 use std::fmt;
 
 use kvorum_protocol::cluster_version::{COMMANDS, ETCD, HARDENED, NEWEST};
+use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
 use super::selector::{STORED, Selector};
@@ -289,6 +290,12 @@ impl User {
         if cluster_version >= ETCD && needs_administration(row, args) {
             self.permits_administration()?;
         }
+        match row.name {
+            // Every client must be able to find the group of its keys.
+            "shard|map" | "shard|slots" | "shard|aware" => return Ok(()),
+            "shard|status" if self.permits_request(&Request::Status).is_ok() => return Ok(()),
+            _ => {}
+        }
         // Report the denial of the selector that got furthest.
         let mut furthest = (Reason::Command, 0, row.name.as_bytes());
         for selector in std::iter::once(&self.root).chain(&self.others) {
@@ -325,11 +332,12 @@ fn is_hash(word: &str) -> bool {
 }
 
 /// Whether a command affects other users although it names no key: an import can delete all keys,
-/// and a member's token key can sign an etcd token for any user.
+/// a step can replace the users, and a member's token key can sign an etcd token for any user.
 #[inline]
 fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
     match row.name {
         "import|advance" | "import|end" | "import|flushslots" => true,
+        "shard|step" | "shard|piece" => true,
         "config|record" => args.len() > 2 && args.get(2).starts_with(b"token-key:"),
         _ => false,
     }

@@ -1,6 +1,6 @@
-//! `CLUSTER` and `ASKING`, which only a cluster port serves. The Raft group is one shard with all
-//! slots: its leader is the master, and the other members are replicas.
+//! `CLUSTER` and `ASKING`, which only a cluster port serves. They report a [`ClusterView`].
 
+use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
@@ -9,18 +9,16 @@ use kvorum_protocol::shards::{SLOTS, hash_slot};
 
 use super::command::help;
 use super::lifecycle::ADMIN;
+use super::replication::host_and_port;
 use crate::command_error::CommandError;
 use crate::connection::routing::Mode;
-use crate::stats::facts::Facts;
-use crate::stats::topology::{MemberFacts, Topology, redis_id};
+use crate::stats::cluster_view::{ClusterNode, ClusterView};
 use crate::table::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
 };
 use crate::table::traits::Role;
 use crate::words::integer;
-
-const LAST_SLOT: u16 = SLOTS - 1;
 
 /// Builds a handler that fails in the other modes, as Redis does without cluster support.
 macro_rules! in_cluster_mode {
@@ -74,14 +72,14 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "cluster|slots",
         arity: 2,
         run: in_cluster_mode!(slots),
-        summary: "Returns the range of all slots, with its master and reachable replicas.",
+        summary: "Returns the ranges of slots, each with its master and reachable replicas.",
         about: MAP,
     },
     CommandSpec {
         name: "cluster|shards",
         arity: 2,
         run: in_cluster_mode!(shards),
-        summary: "Returns the shard with its slots and nodes.",
+        summary: "Returns the shards with their slots and nodes.",
         about: About { since: "7.0.0", ..MAP },
     },
     CommandSpec {
@@ -95,7 +93,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "cluster|replicas",
         arity: 3,
         run: in_cluster_mode!(replicas),
-        summary: "Returns one line for each replica of the master.",
+        summary: "Returns one line for each replica of a master.",
         about: About { role: Role::ReportsLeader, since: "5.0.0", arguments: NODE, ..INSPECT },
     },
     CommandSpec {
@@ -172,8 +170,8 @@ const fn unsupported(name: &'static str, arity: i8, about: About) -> CommandSpec
 
 fn refuse<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {
     Err(CommandError::Words(
-        "ERR this CLUSTER subcommand is not supported: one Raft group has all slots; use `kvorum \
-         member`, `kvorum transfer` or `kvorum status`",
+        "ERR this CLUSTER subcommand is not supported: use `kvorum shard` to move slots, and \
+         `kvorum member`, `kvorum transfer` or `kvorum status` for the nodes of a group",
     ))
 }
 
@@ -186,53 +184,51 @@ fn asking<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     Ok(())
 }
 
-fn id_of(facts: &Facts<'_>, member: &MemberFacts) -> String {
-    redis_id(facts.cluster.cluster_id, member.id)
-}
-
 fn slots<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let (facts, reply) = (context.facts, &mut context.reply);
-    let mut topology = (facts.topology)();
-    topology.replicas.retain(|replica| replica.is_reachable);
-    reply.array(1);
-    reply.array(3 + topology.replicas.len());
-    reply.unsigned(0);
-    reply.unsigned(LAST_SLOT.into());
-    for member in topology.members() {
-        let (host, port) = member.host_and_port();
-        reply.array(4);
-        reply.bulk(host.as_bytes());
-        reply.unsigned(port.into());
-        reply.bulk(id_of(facts, member).as_bytes());
-        reply.map(0);
+    let (view, reply) = (ClusterView::new(context.facts), &mut context.reply);
+    reply.array(view.ranges.len());
+    for (range, shard) in &view.ranges {
+        let nodes = view.shards[*shard].nodes.iter().enumerate();
+        let nodes = nodes.filter(|(position, node)| *position == 0 || node.is_reachable);
+        reply.array(2 + nodes.clone().count());
+        reply.unsigned((*range.start()).into());
+        reply.unsigned((*range.end()).into());
+        for (_, node) in nodes {
+            let (host, port) = host_and_port(&node.address);
+            reply.array(4);
+            reply.bulk(host.as_bytes());
+            reply.unsigned(port.into());
+            reply.bulk(node.id.as_bytes());
+            reply.map(0);
+        }
     }
     Ok(())
 }
 
 fn shards<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let (facts, reply) = (context.facts, &mut context.reply);
-    let topology = (facts.topology)();
-    reply.array(1);
-    reply.map(2);
-    reply.bulk(b"slots");
-    reply.array(2);
-    reply.unsigned(0);
-    reply.unsigned(LAST_SLOT.into());
-    reply.bulk(b"nodes");
-    reply.array(1 + topology.replicas.len());
-    for member in topology.members() {
-        let (host, port) = member.host_and_port();
-        let role = if member.id == topology.master.id { "master" } else { "replica" };
-        reply.map(7);
-        field(reply, "id", &id_of(facts, member));
-        reply.bulk(b"port");
-        reply.unsigned(port.into());
-        field(reply, "ip", host);
-        field(reply, "endpoint", host);
-        field(reply, "role", role);
-        reply.bulk(b"replication-offset");
-        reply.unsigned(facts.cluster.commit.0);
-        field(reply, "health", if member.is_reachable { "online" } else { "fail" });
+    let (view, reply) = (ClusterView::new(context.facts), &mut context.reply);
+    reply.array(view.shards.len());
+    for (position, shard) in view.shards.iter().enumerate() {
+        reply.map(2);
+        reply.bulk(b"slots");
+        reply.array(2 * view.slots_of(position).count());
+        let bounds = view.slots_of(position).flat_map(|range| [*range.start(), *range.end()]);
+        bounds.for_each(|slot| reply.unsigned(slot.into()));
+        reply.bulk(b"nodes");
+        reply.array(shard.nodes.len());
+        for (position, node) in shard.nodes.iter().enumerate() {
+            let (host, port) = host_and_port(&node.address);
+            reply.map(7);
+            field(reply, "id", &node.id);
+            reply.bulk(b"port");
+            reply.unsigned(port.into());
+            field(reply, "ip", host);
+            field(reply, "endpoint", host);
+            field(reply, "role", if position == 0 { "master" } else { "replica" });
+            reply.bulk(b"replication-offset");
+            reply.unsigned(shard.offset);
+            field(reply, "health", if node.is_reachable { "online" } else { "fail" });
+        }
     }
     Ok(())
 }
@@ -242,56 +238,64 @@ fn field(reply: &mut Reply<'_>, name: &str, value: &str) {
     reply.bulk(value.as_bytes());
 }
 
-/// Returns a member's line in `CLUSTER NODES`. There is no cluster bus, so its port is 0.
-fn node_line(facts: &Facts<'_>, topology: &Topology, member: &MemberFacts) -> String {
-    let (id, (host, port)) = (id_of(facts, member), member.host_and_port());
-    let myself = if member.id == facts.cluster.node_id { "myself," } else { "" };
-    let (fail, link) =
-        if member.is_reachable { ("", "connected") } else { (",fail", "disconnected") };
-    let (role, master, slots) = match member.id == topology.master.id {
-        true => ("master", "-".to_owned(), format!(" 0-{LAST_SLOT}")),
-        false => ("slave", id_of(facts, &topology.master), String::new()),
-    };
-    let epoch = facts.cluster.term;
-    format!("{id} {host}:{port}@0 {myself}{role}{fail} {master} 0 0 {epoch} {link}{slots}")
+/// Returns a shard's lines in `CLUSTER NODES`, the master's first. There is no cluster bus, so its
+/// port is 0.
+fn node_lines(view: &ClusterView, position: usize) -> impl Iterator<Item = String> {
+    let shard = &view.shards[position];
+    let (master, epoch) = (&shard.nodes[0].id, shard.epoch);
+    shard.nodes.iter().map(move |ClusterNode { id, address, is_reachable }| {
+        let (host, port) = host_and_port(address);
+        let myself = if *id == view.my_id { "myself," } else { "" };
+        let (fail, link) =
+            if *is_reachable { ("", "connected") } else { (",fail", "disconnected") };
+        let (role, of) = if id == master { ("master", "-") } else { ("slave", &**master) };
+        let mut line = format!("{id} {host}:{port}@0 {myself}{role}{fail} {of} 0 0 {epoch} {link}");
+        for range in view.slots_of(position).filter(|_| id == master) {
+            line += &match range.len() {
+                1 => format!(" {}", range.start()),
+                _ => format!(" {}-{}", range.start(), range.end()),
+            };
+        }
+        line
+    })
 }
 
 fn nodes<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let topology = (context.facts.topology)();
-    let lines = topology.members().map(|it| node_line(context.facts, &topology, it) + "\n");
-    context.reply.verbatim(&lines.collect::<String>());
+    let view = ClusterView::new(context.facts);
+    let lines = (0..view.shards.len()).flat_map(|position| node_lines(&view, position));
+    context.reply.verbatim(&lines.map(|line| line + "\n").collect::<String>());
     Ok(())
 }
 
 /// `CLUSTER REPLICAS node-id`.
 fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let (facts, topology) = (context.facts, (context.facts.topology)());
-    match topology.members().position(|it| id_of(facts, it).as_bytes() == args.get(2)) {
-        Some(0) => {}
-        Some(_) => return Err(CommandError::Words("ERR The specified node is not a master")),
-        None => return Err(CommandError::Quoted("ERR Unknown node ", args.get(2))),
+    let view = ClusterView::new(context.facts);
+    let is_named = |node: &ClusterNode| node.id.as_bytes() == args.get(2);
+    let position = view.shards.iter().position(|shard| shard.nodes.iter().any(is_named));
+    let position = position.ok_or(CommandError::Quoted("ERR Unknown node ", args.get(2)))?;
+    let nodes = &view.shards[position].nodes;
+    if !is_named(&nodes[0]) {
+        return Err(CommandError::Words("ERR The specified node is not a master"));
     }
-    context.reply.array(topology.replicas.len());
-    for replica in &topology.replicas {
-        context.reply.bulk(node_line(facts, &topology, replica).as_bytes());
-    }
+    context.reply.array(nodes.len() - 1);
+    node_lines(&view, position).skip(1).for_each(|line| context.reply.bulk(line.as_bytes()));
     Ok(())
 }
 
 /// The state is `ok` even without a leader, because ioredis would otherwise not connect at all.
 fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let nodes = 1 + (context.facts.topology)().replicas.len() as u64;
-    let (slots, epoch) = (u64::from(SLOTS), context.facts.cluster.term.0);
+    let (view, slots) = (ClusterView::new(context.facts), u64::from(SLOTS));
+    let owners: BTreeSet<usize> = view.ranges.iter().map(|(_, shard)| *shard).collect();
     let mut text = "cluster_state:ok\r\n".to_owned();
     for (name, value) in [
         ("slots_assigned", slots),
         ("slots_ok", slots),
         ("slots_pfail", 0),
         ("slots_fail", 0),
-        ("known_nodes", nodes),
-        ("size", 1),
-        ("current_epoch", epoch),
-        ("my_epoch", epoch),
+        ("known_nodes", view.shards.iter().map(|shard| shard.nodes.len() as u64).sum()),
+        ("size", owners.len() as u64),
+        ("current_epoch", view.shards.iter().map(|shard| shard.epoch).max().unwrap_or(0)),
+        ("my_epoch", context.facts.cluster.term.0),
     ] {
         write!(text, "cluster_{name}:{value}\r\n").expect("writing to a String cannot fail");
     }
@@ -300,8 +304,7 @@ fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
 }
 
 pub(super) fn my_id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let cluster = &context.facts.cluster;
-    context.reply.bulk(redis_id(cluster.cluster_id, cluster.node_id).as_bytes());
+    context.reply.bulk(ClusterView::new(context.facts).my_id.as_bytes());
     Ok(())
 }
 

@@ -1,6 +1,7 @@
 //! The per-connection state of RESP.
 
 pub(crate) mod blocking;
+pub(crate) mod keyless;
 pub(crate) mod pause;
 pub(crate) mod push;
 pub(crate) mod queue;
@@ -203,7 +204,7 @@ impl ConnectionState {
     }
 
     /// Returns whether the subscription existed.
-    pub(crate) fn unsubscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
+    pub fn unsubscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         let Some(subscriptions) = &mut self.subscriptions else { return false };
         let has_listened = subscriptions.remove(kind, name);
         if subscriptions.is_empty() {

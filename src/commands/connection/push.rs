@@ -4,6 +4,7 @@ use kvorum_protocol::resp::{Reply, Version};
 
 use super::ConnectionState;
 use super::routing::Mode;
+use super::subscriptions::SubscriptionKind;
 use crate::admin::sentinel::is_event;
 
 /// The channel on which RESP2 clients receive invalidations.
@@ -35,6 +36,11 @@ pub enum Push<'a> {
         /// The payload.
         message: &'a [u8],
     },
+    /// Ends the subscription to a shard channel whose slot has gone to another group.
+    ShardMoved {
+        /// The channel.
+        channel: &'a [u8],
+    },
     /// Invalidates keys in the client's cache.
     Invalid {
         /// The keys; `None`: all of them.
@@ -60,6 +66,12 @@ impl ConnectionState {
             }
             Push::ShardMessage { channel, message } => {
                 put(&mut reply, &[b"smessage", channel, message]);
+            }
+            Push::ShardMoved { channel } => {
+                reply.push(3);
+                reply.bulk(b"sunsubscribe");
+                reply.bulk(channel);
+                reply.unsigned(self.subscription_count(SubscriptionKind::ShardChannel) as u64);
             }
             Push::Invalid { keys, is_redirected } => {
                 if self.version() == Version::Resp3 {

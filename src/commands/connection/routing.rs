@@ -1,7 +1,7 @@
 //! The modes of RESP ports, and the commands that each mode rejects or redirects.
 //!
 //! Client libraries choose their behaviour from the server's replies, so a port never changes its
-//! mode. A cluster port presents the Raft group as one shard that has all slots.
+//! mode. A cluster port presents each Raft group as one shard.
 
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::{Args, Arguments, Reply};
@@ -19,6 +19,9 @@ use crate::words::is;
 /// The commands that a Sentinel port serves.
 const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe punsubscribe quit \
                                  reset role sentinel subscribe unsubscribe";
+
+/// The error for a slot whose owner has no known address.
+pub const SLOT_NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 
 const EXEC: CommandNumber = CommandNumber::of("exec");
 
@@ -45,14 +48,25 @@ impl Mode {
     }
 }
 
+/// The node that serves a request of a cluster client.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Destination<'a> {
+    /// This one.
+    Here,
+    /// The one with this cluster port.
+    At(&'a str),
+    /// A node of another group, for which no cluster port is known.
+    Unknown,
+}
+
 /// Rejects a command that the connection's mode does not serve here: appends its error to `out`,
 /// and returns true. Otherwise the caller [dispatches](crate::dispatch()) the command.
 ///
-/// `master` returns the address to which key commands are redirected, if that is another node.
+/// `destination` is called with the slot of the keys, and with whether only the master serves them.
 pub fn reject_by_mode<'m>(
     session: &mut ConnectionState,
     args: Arguments<'_>,
-    master: impl FnOnce() -> Option<&'m str>,
+    destination: impl FnOnce(u16, bool) -> Destination<'m>,
     out: &mut Vec<u8>,
 ) -> bool {
     let is_named = |name| is(args.get(0), name);
@@ -65,7 +79,7 @@ pub fn reject_by_mode<'m>(
         _ if is_unknown => (CommandNumber::default(), CommandError::UnknownCommand(args)),
         Ok((number, row)) if !session.refuses(row) => {
             let keys = if number == EXEC { Keys::of_exec(session) } else { Keys::of(row, args) };
-            let Some(error) = keys.error(session.is_read_only(), master) else { return false };
+            let Some(error) = keys.error(session.is_read_only(), destination) else { return false };
             (number, error)
         }
         _ => return false,
@@ -116,14 +130,18 @@ impl Keys {
     fn error<'m>(
         &self,
         is_read_only: bool,
-        master: impl FnOnce() -> Option<&'m str>,
+        destination: impl FnOnce(u16, bool) -> Destination<'m>,
     ) -> Option<CommandError<'m>> {
         if self.span_slots {
             return Some(CommandError::Words(CROSS_SLOT));
         }
         let needs_master = self.are_data && (self.are_written || !is_read_only);
-        let slot = self.slot.filter(|_| needs_master)?;
-        Some(CommandError::Moved { slot, address: master()? })
+        let slot = self.slot?;
+        match destination(slot, needs_master) {
+            Destination::Here => None,
+            Destination::At(address) => Some(CommandError::Moved { slot, address }),
+            Destination::Unknown => Some(CommandError::Words(SLOT_NOT_SERVED)),
+        }
     }
 
     fn add_command(&mut self, row: &CommandSpec, args: Arguments<'_>) {

@@ -8,10 +8,11 @@ use kvorum_protocol::shards::Message;
 
 use crate::admin::command::help;
 use crate::command_error::CommandError::Words;
+use crate::dispatch::After;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, Secrets, argument,
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets, argument,
 };
 
 const FAMILY: About = About {
@@ -72,6 +73,20 @@ const SUBCOMMANDS: &[CommandSpec] = &[
             categories: STEP.categories,
             ..FAMILY
         },
+    },
+    CommandSpec {
+        name: "shard|status",
+        arity: 2,
+        run: Handler::Barrier(status),
+        summary: "Returns this node's view of its group and of the moves.",
+        about: About { categories: &["@slow", "@dangerous"], ..FAMILY },
+    },
+    CommandSpec {
+        name: "shard|aware",
+        arity: 2,
+        run: Handler::Barrier(aware),
+        summary: "Marks a connection of the binary protocol as one that routes requests by slot.",
+        about: About { complexity: "O(1)", ..FAMILY },
     },
     CommandSpec {
         name: "shard|step",
@@ -136,6 +151,16 @@ fn usage<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> An
         keys.group().ok_or(Words("ERR this cluster is not sharded; run kvorum shard add"))?;
     let usage = group.usage().ok_or(Words("TRYAGAIN the keys are still being counted"))?;
     put_message(Some(&usage), reply)
+}
+
+fn status<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.after = After::ShardStatus;
+    Ok(())
+}
+
+/// The server answers a binary connection itself. A RESP connection has the mode of its port.
+fn aware<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {
+    Err(Words("ERR SHARD AWARE is for the binary protocol; use the port of --cluster-listen"))
 }
 
 /// `SHARD STEP envelope` and `SHARD PIECE envelope items`.

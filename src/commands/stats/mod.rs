@@ -1,5 +1,6 @@
 //! The data behind INFO, SLOWLOG, HOTKEYS, MONITOR and the audit log. The server collects it.
 
+pub(crate) mod cluster_view;
 pub(crate) mod commands;
 pub(crate) mod facts;
 pub(crate) mod hot_keys;

@@ -25,6 +25,21 @@ impl CommandNumber {
         crate::table::number_of(name)
     }
 
+    /// Returns the number of the subcommand with this full name, such as `client|id`.
+    ///
+    /// # Panics
+    /// If there is no such subcommand.
+    #[must_use]
+    pub const fn of_subcommand(name: &str) -> CommandNumber {
+        let (rows, mut number) = (&NUMBERED, 0);
+        loop {
+            match rows[number as usize] {
+                Some(row) if row.name.eq_ignore_ascii_case(name) => return CommandNumber(number),
+                _ => number += 1,
+            }
+        }
+    }
+
     /// Returns the number of a call's command, without checking its arguments.
     #[must_use]
     pub fn of_call(call: Call<'_>) -> CommandNumber {
@@ -33,8 +48,13 @@ impl CommandNumber {
 
     /// Returns the name of a known command.
     pub(crate) fn name(self) -> Option<&'static str> {
+        self.row().map(|row| row.name)
+    }
+
+    /// Returns the row of a known command.
+    pub(crate) fn row(self) -> Option<&'static CommandSpec> {
         static ROWS: [Option<&CommandSpec>; NUMBERS] = NUMBERED;
-        ROWS[self.index()].map(|row| row.name)
+        ROWS[self.index()]
     }
 
     #[inline]

@@ -1,5 +1,6 @@
 //! The members of the cluster as `SENTINEL` and `CLUSTER` report them.
 
+use kvorum_protocol::shards::{Group, GroupMember, Map, ROOT};
 use kvorum_protocol::types::{ClusterId, NodeId};
 
 use crate::admin::replication::host_and_port;
@@ -15,6 +16,8 @@ pub struct Topology {
     pub replicas: Vec<MemberFacts>,
     /// The election timeout, in milliseconds.
     pub election_timeout_ms: u64,
+    /// The other groups and the owners of the slots, for a cluster port of a sharded store.
+    pub map: Option<Map>,
 }
 
 /// One member.
@@ -44,7 +47,20 @@ impl MemberFacts {
     }
 }
 
+/// Returns the member of another group that cluster clients treat as its master: the leader, or
+/// else a member with a cluster port, which forwards to the leader.
+#[must_use]
+pub fn cluster_master_of(group: &Group) -> Option<&GroupMember> {
+    let members = group.members.iter().filter(|member| member.cluster.is_some());
+    members.min_by_key(|member| (member.id != group.leader, !member.is_reachable))
+}
+
 /// Returns a member's id in Redis's format of 40 hexadecimal digits. It survives restarts.
 pub(crate) fn redis_id(cluster: ClusterId, member: NodeId) -> String {
-    format!("{:04x}{:036x}", member.0, cluster.0)
+    redis_id_in(ROOT, cluster.0, member.0.into())
+}
+
+/// Like [`redis_id`], for a member of any group. Two groups may have the same cluster id.
+pub(crate) fn redis_id_in(group: u32, cluster: u64, member: u32) -> String {
+    format!("{:04x}{:020x}{cluster:016x}", member & 0xffff, group.saturating_sub(ROOT))
 }

@@ -15,6 +15,7 @@ use std::rc::Rc;
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdUse, User};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
+use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, Request};
 use sha2::Sha256;
 
@@ -24,7 +25,7 @@ use crate::server::connection::QuotaHandle;
 pub use hashes::{HashThread, is_same_secret, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
-pub use permissions::{Login, PasswordCheck, Unhashed, refusal_response};
+pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
 pub use published::{Profile, PublishedUsers};
 
 /// A user and its name.
@@ -66,6 +67,11 @@ pub struct Access {
     has_logged_in: bool,
     /// Whether its commands need authorization. False for an unrestricted user.
     pub is_restricted: bool,
+    /// Whether its next request takes the slow path, on which it is checked. Always true for a
+    /// restricted user.
+    pub is_checked: bool,
+    /// Whether the client is another group of the store.
+    pub is_group: bool,
     /// The handle on the user's quota. `None` before authentication, or without per-user limits.
     pub quota: Option<QuotaHandle>,
 }
@@ -73,7 +79,14 @@ pub struct Access {
 impl Access {
     fn new(account: Option<Rc<Account>>, has_logged_in: bool) -> Access {
         let is_restricted = account.as_ref().is_none_or(|account| !account.user.is_unrestricted());
-        Access { account, has_logged_in, is_restricted, quota: None }
+        let (is_checked, is_group) = (true, false);
+        Access { account, has_logged_in, is_restricted, is_checked, is_group, quota: None }
+    }
+
+    /// Returns the access of another group, which does not depend on the users.
+    fn of_group() -> Access {
+        let account = Account { name: GROUP_USER.into(), user: User::initial_default() };
+        Access { is_group: true, ..Access::new(Some(Rc::new(account)), true) }
     }
 
     /// Returns the name of its user; `default` before authentication.
@@ -257,6 +270,7 @@ impl Users {
     /// changed to restricted ones.
     pub fn renew(&self, access: &Access, listens: bool) -> Option<Access> {
         let renewed = match access.has_logged_in {
+            true if access.is_group => access.clone(),
             true => Access { quota: access.quota.clone(), ..self.admit(access.user())? },
             false => self.anonymous_access(),
         };

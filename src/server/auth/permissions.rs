@@ -5,14 +5,16 @@ use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
-use super::hashes::{Job, check_modifier};
+use super::hashes::{Job, check_modifier, is_same_secret};
 use super::logins::{Answer, Digest, Ticket, Verdict};
 use super::{Access, EtcdNeed};
-use crate::core::Instant;
+use crate::core::{Instant, Node};
 use crate::server::connection::QuotaHandle;
 use crate::server::request::{ClientState, ServerContext, Turn};
+use crate::server::shards::Routing;
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
@@ -118,6 +120,9 @@ impl ClientState {
     /// Authenticates a user. Returns `None` while the password is being checked; the caller must
     /// then retry the command.
     pub fn log_in(&mut self, turn: &mut Turn<'_>, name: &[u8], password: &[u8]) -> Option<Login> {
+        if name == GROUP_USER.as_bytes() {
+            return Some(self.log_in_as_group(turn, password));
+        }
         let users = &mut turn.server.users;
         if let Some(hashes) = users.hashes(name, password) {
             let words = [name, password].into_iter();
@@ -157,6 +162,21 @@ impl ClientState {
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
         let access = access.expect("a correct password implies an enabled user");
         Some(self.switch_user(turn.server, access, turn.now.monotonic))
+    }
+
+    /// Authenticates another group, which no quota limits. The secret is too long to guess, so
+    /// failures need no throttling, which would delay the clients at the same address.
+    fn log_in_as_group(&mut self, turn: &mut Turn<'_>, password: &[u8]) -> Login {
+        if !is_group_login(turn.node, GROUP_USER.as_bytes(), password) {
+            turn.server.users.denials.note_login(GROUP_USER, &self.describe(), turn.now.wall_ms);
+            return Login::Denied;
+        }
+        (self.access, self.address_quota) = (Access::of_group(), None);
+        if self.routing == Routing::Binary {
+            self.routing = Routing::Aware;
+        }
+        crate::crash::set_user(self.id, GROUP_USER);
+        Login::Done
     }
 
     /// Switches to an authenticated user, unless it has too many connections.
@@ -244,6 +264,12 @@ impl ClientState {
         let Op::Call(call) = command.op else { return false };
         call.iter().nth(1).is_some_and(|name| name.eq_ignore_ascii_case(b"run"))
     }
+}
+
+/// Whether these are the credentials of a group of this node's store.
+pub fn is_group_login(node: &Node, name: &[u8], password: &[u8]) -> bool {
+    let secret = node.store().record().map_or(&b""[..], |record| record.secret.as_bytes());
+    name == GROUP_USER.as_bytes() && !secret.is_empty() && is_same_secret(secret, password)
 }
 
 /// Returns the error response for a refusal. `message` stores its text.

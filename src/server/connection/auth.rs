@@ -1,9 +1,12 @@
 //! The connection's side of authentication.
 
+use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
+use kvorum_protocol::{Limits, Request};
 
 use super::{Connection, OutboxPool};
-use crate::server::auth::{Answer, PasswordCheck, Users};
+use crate::core::Node;
+use crate::server::auth::{Answer, PasswordCheck, Users, is_group_login};
 use crate::server::frontends::Protocol as _;
 use crate::server::request::Pause;
 
@@ -17,6 +20,11 @@ impl Connection {
         self.frontend.encode_unauthenticated(self.outbox.buffer(pool));
         self.inbox = Vec::new();
         self.pause = Pause::Close;
+    }
+
+    /// Makes the next request take the slow path, on which it is checked.
+    pub fn check_requests(&mut self) {
+        self.client.access.is_checked = true;
     }
 
     /// Stores the result of a password job. The connection must then be served again.
@@ -34,4 +42,12 @@ impl Connection {
         self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
         stays_open
     }
+}
+
+/// Whether the first input of a connection is the login of another group.
+pub(super) fn opens_link(first: &[u8], node: &Node) -> bool {
+    let frame = first.strip_prefix(&PREFACE[..]).map(|rest| decode_request(rest, &Limits::MAX));
+    let Some(Ok(Some((frame, _)))) = frame else { return false };
+    let Ok(Request::Auth { user, password }) = frame.request else { return false };
+    is_group_login(node, user, password.0)
 }

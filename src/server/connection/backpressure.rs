@@ -106,7 +106,8 @@ impl Connection {
         }
     }
 
-    /// Sends the error to a rejected connection, and closes it.
+    /// Sends the error to a rejected connection, and closes it. A link from another group is
+    /// admitted instead, in one of the places for rejected connections.
     pub(super) fn reject(
         &mut self,
         reason: &str,
@@ -116,7 +117,7 @@ impl Connection {
     ) -> Next {
         // Input that followed a TLS handshake is already buffered.
         let mut first = Vec::new();
-        self.pending_input.take(&mut first, 1);
+        self.pending_input.take(&mut first, read_buffer.len());
         let space = read_buffer.len();
         let Ok(count) = self.read_into(space, |stream| stream.read(read_buffer)) else {
             return Next::Drop;
@@ -134,6 +135,11 @@ impl Connection {
                 _ => {}
             }
             return if self.readable { Next::Again } else { self.idle_step() };
+        }
+        if super::auth::opens_link(&first, turn.node) {
+            self.rejection = None;
+            self.pending_input.push(&first);
+            return Next::Again;
         }
         let awaits_format =
             first.is_empty() && (self.frontend.is_undetected() || self.frontend.is_etcd());

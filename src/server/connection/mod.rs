@@ -142,10 +142,11 @@ impl Connection {
     pub fn new(
         stream: TcpStream,
         port: Port,
-        client: ClientState,
+        mut client: ClientState,
         rejection: Option<&'static str>,
     ) -> Connection {
         let frontend = Frontend::new(port, client.peer, &stream);
+        client.routing = frontend.routing();
         Connection {
             stream: Stream::new(stream, None),
             tls_state: if port == Port::Local { TlsState::Settled } else { TlsState::Unknown },
@@ -322,6 +323,7 @@ impl Connection {
                 Ok(consumed) => skipped = consumed,
                 Err(served) => return served,
             }
+            self.client.routing = self.frontend.routing();
         }
         let input = &input[skipped..];
         self.outbox.buffer(pool);

@@ -16,8 +16,10 @@ use crate::core::{Instant, Node};
 use crate::server::request::Turn;
 
 pub use events::Event;
-pub use records::{Addresses, etcd_address, request_transfer, store_token_key, token_key};
-pub use topology::{cluster_address, cluster_master, topology};
+pub use records::{
+    Addresses, etcd_address, has_stalled, request_transfer, store_token_key, token_key,
+};
+pub use topology::{cluster_address, cluster_master, on_host_of, topology};
 
 /// The interval at which a node checks the records and the reachability of the other members.
 /// Heartbeats wake the event loop, so this needs no timer.

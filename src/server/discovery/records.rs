@@ -18,7 +18,7 @@ const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 
 /// The interval at which a node repeats the write of its addresses until it has applied them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The advertised addresses of a member's additional ports.
+/// The advertised addresses of a member's additional ports, and whether it is fit to lead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Addresses<S = String> {
     /// The cluster port.
@@ -27,6 +27,8 @@ pub struct Addresses<S = String> {
     pub sentinel: Option<S>,
     /// The etcd port.
     pub etcd: Option<S>,
+    /// Whether the member has given up leadership because of its disk since it started.
+    pub has_stalled: bool,
 }
 
 impl<'a> Addresses<&'a str> {
@@ -35,23 +37,33 @@ impl<'a> Addresses<&'a str> {
         if member != turn.node.config().id {
             return Addresses::stored(turn, member);
         }
-        let Addresses { cluster, sentinel, etcd } = &turn.server.discovery.own;
+        let Addresses { cluster, sentinel, etcd, has_stalled } = &turn.server.discovery.own;
         Addresses {
             cluster: cluster.as_deref(),
             sentinel: sentinel.as_deref(),
             etcd: etcd.as_deref(),
+            has_stalled: *has_stalled,
         }
     }
 
     fn stored(turn: &'a Turn<'_>, member: NodeId) -> Addresses<&'a str> {
         let (_, text) = read(turn, Record::Addresses(member)).unwrap_or_default();
         let find = |name: &str| text.split(' ').find_map(|field| field.strip_prefix(name));
-        Addresses { cluster: find("cluster="), sentinel: find("sentinel="), etcd: find("etcd=") }
+        Addresses {
+            cluster: find("cluster="),
+            sentinel: find("sentinel="),
+            etcd: find("etcd="),
+            has_stalled: find("stalled").is_some(),
+        }
     }
 
     fn encode(self) -> String {
-        let fields =
-            [("cluster=", self.cluster), ("sentinel=", self.sentinel), ("etcd=", self.etcd)];
+        let fields = [
+            ("cluster=", self.cluster),
+            ("sentinel=", self.sentinel),
+            ("etcd=", self.etcd),
+            ("stalled", self.has_stalled.then_some("")),
+        ];
         let fields =
             fields.into_iter().filter_map(|(name, address)| Some([name, address?].concat()));
         fields.collect::<Vec<_>>().join(" ")
@@ -91,6 +103,11 @@ pub(super) fn execute_transfer(turn: &mut Turn<'_>) {
 /// Returns the address of a member's etcd port, if it is known to have one.
 pub fn etcd_address<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {
     Addresses::of(turn, member).etcd
+}
+
+/// Whether a member has given up leadership because of its disk since it started.
+pub fn has_stalled(turn: &Turn<'_>, member: NodeId) -> bool {
+    Addresses::of(turn, member).has_stalled
 }
 
 /// Returns the key with which a member signs tokens, if it has issued any.

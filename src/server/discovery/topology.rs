@@ -28,11 +28,21 @@ pub fn topology(turn: &Turn<'_>, mode: Mode) -> Topology {
     let master = leader.and_then(|leader| member(turn, mode, leader));
     let master = master.or_else(|| member(turn, mode, config.id)).expect("this node has the port");
     let others = turn.node.members().members().iter().filter(|other| other.id != master.id);
+    let record = turn.node.store().record().filter(|_| mode == Mode::Cluster);
     Topology {
         name: turn.server.config.sentinel_name.clone(),
         replicas: others.filter_map(|other| member(turn, mode, other.id)).collect(),
         master,
         election_timeout_ms: turn.server.config.election_timeout_ms,
+        map: record.map(|record| record.map.clone()),
+    }
+}
+
+/// Returns `address` with the host of `other`.
+pub fn on_host_of(address: &str, other: &str) -> String {
+    match (address.rsplit_once(':'), other.rsplit_once(':')) {
+        (Some((_, port)), Some((host, _))) => format!("{host}:{port}"),
+        _ => address.to_owned(),
     }
 }
 
@@ -44,10 +54,7 @@ fn member(turn: &Turn<'_>, mode: Mode, id: NodeId) -> Option<MemberFacts> {
         Mode::Sentinel => (client, Addresses::of(turn, id).sentinel),
     };
     // Only a single node has a wildcard, and its client address follows the connection.
-    let address = match (address.rsplit_once(':'), client.rsplit_once(':')) {
-        (Some((_, port)), Some((host, _))) if is_wildcard(address) => format!("{host}:{port}"),
-        _ => address.to_owned(),
-    };
+    let address = if is_wildcard(address) { on_host_of(address, client) } else { address.into() };
     let is_connected = turn.peers.is_some_and(|peers| peers.is_connected(id));
     Some(MemberFacts {
         id,

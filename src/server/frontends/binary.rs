@@ -7,16 +7,16 @@ use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
     encode_response, encode_response_at, encode_value_head,
 };
-use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Read, Request, Response};
+use kvorum_protocol::{ErrorCode, KeyChange, Limits, LogIndex, Read, Request, Response};
 
 use super::Protocol;
 use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::Replies;
 use crate::server::request::{
     ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn, WAITING_MAX,
+    is_node_command,
 };
 use crate::server::stats::observers::{command_of, observe_request};
-use crate::server::stats::status::ABOUT_NODE;
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
 const LOOKAHEAD: usize = 16;
@@ -54,7 +54,9 @@ impl Protocol for BinaryFrontend {
         let mut consumed = 0;
         loop {
             let mut ahead: [Option<Ahead<'_>>; LOOKAHEAD] = [None; LOOKAHEAD];
-            let end_of_input = prefetch_frames(turn, input, consumed, &mut ahead);
+            // No setting of this node may keep out the keys that another group has accepted.
+            let limits = if client.access.is_group { Limits::MAX } else { turn.server.limits() };
+            let end_of_input = prefetch_frames(turn, &limits, input, consumed, &mut ahead);
             for next in ahead.iter().flatten() {
                 if let Some(pause) = client.must_pause(turn, out, self.waiting, 0) {
                     return Served { consumed, pause };
@@ -153,7 +155,7 @@ impl BinaryFrontend {
             min_version: head.min_version,
             hash: next.hash,
             is_authorized: false,
-            is_node_command: ABOUT_NODE.contains(&command),
+            is_node_command: is_node_command(command),
             command,
             with_collections: head.with_collections,
         };
@@ -216,11 +218,12 @@ fn reply(
 #[inline]
 fn prefetch_frames<'a>(
     turn: &Turn<'_>,
+    limits: &Limits,
     input: &'a [u8],
     offset: usize,
     ahead: &mut [Option<Ahead<'a>>; LOOKAHEAD],
 ) -> Option<Result<Pause, FrameError>> {
-    let end_of_input = decode_frames(turn, input, offset, ahead);
+    let end_of_input = decode_frames(turn, limits, input, offset, ahead);
     turn.node.store().prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
     end_of_input
 }
@@ -228,13 +231,13 @@ fn prefetch_frames<'a>(
 #[inline]
 fn decode_frames<'a>(
     turn: &Turn<'_>,
+    limits: &Limits,
     input: &'a [u8],
     mut offset: usize,
     ahead: &mut [Option<Ahead<'a>>; LOOKAHEAD],
 ) -> Option<Result<Pause, FrameError>> {
-    let limits = turn.server.limits();
     for slot in ahead {
-        let (frame, length) = match decode_request(&input[offset..], &limits) {
+        let (frame, length) = match decode_request(&input[offset..], limits) {
             Ok(Some(decoded)) => decoded,
             Ok(None) => {
                 let at_least = kvorum_protocol::binary::frame_bytes(&input[offset..]);

@@ -22,6 +22,7 @@ use crate::core::state::store::Item;
 use crate::server::connection::Replies;
 use crate::server::pubsub::{Fanout, Frames};
 use crate::server::request::{ClientState, Served, ServerContext, Turn};
+use crate::server::shards::Routing;
 
 use binary::BinaryFrontend;
 use etcd::EtcdFrontend;
@@ -246,6 +247,16 @@ impl Frontend {
             }
             Port::MainInClusterMode => Frontend::Undetected { pinged: false, mode: Mode::Cluster },
             Port::Resp(mode) => Frontend::Resp(Box::new(RespFrontend::new(mode, peer, socket))),
+        }
+    }
+
+    /// Returns how a new connection of this protocol finds the group for a key.
+    pub fn routing(&self) -> Routing {
+        match self {
+            Frontend::Binary(_) => Routing::Binary,
+            Frontend::Text(_) => Routing::Text,
+            Frontend::Resp(resp) if resp.state().mode() == Mode::Cluster => Routing::Cluster,
+            _ => Routing::Resp,
         }
     }
 

@@ -14,8 +14,8 @@ use std::os::fd::AsRawFd as _;
 use std::time::Instant;
 
 use kvorum_commands::{
-    Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, Wait, code_of_refusal,
-    counts_as_write, dispatch, role_of,
+    Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
+    code_of_refusal, counts_as_write, dispatch, role_of,
 };
 use kvorum_protocol::resp::{
     Args, Arguments, BULK_END, Decoded, Decoder, ProtocolError, Shape, Version, encode,
@@ -152,6 +152,10 @@ impl Protocol for RespFrontend {
             // Order it after the replies to reads that preceded the change.
             Push::Invalid { .. } if exec.is_some() || *is_blocked => state.push(push, held),
             Push::Invalid { .. } => replies.reply(out, |out| state.push(push, out)),
+            Push::ShardMoved { channel } => {
+                state.unsubscribe(SubscriptionKind::ShardChannel, channel);
+                state.push(push, out);
+            }
             _ => state.push(push, out),
         }
     }

@@ -71,7 +71,7 @@ impl Protocol for TextFrontend {
     fn encode_watch_event(&self, _: u32, event: &Response<'_>, out: &mut Vec<u8>) -> bool {
         text::encode(out, Shape::Done, event);
         // In this protocol, only the close marks the end of a watch.
-        matches!(event, Response::Behind { .. })
+        matches!(event, Response::Behind { .. } | Response::Error { .. })
     }
 
     fn encode_collection_change(&self, _: u32, change: &KeyChange<'_>, out: &mut Vec<u8>) {

@@ -12,6 +12,8 @@ mod subscribers;
 mod trackers;
 mod tracking_table;
 
+use kvorum_protocol::shards::{Handover, Message as _, SlotSet};
+
 #[cfg(test)]
 pub use self::frames::OpenBuffers;
 pub use self::frames::{Fanout, Frames};
@@ -22,6 +24,12 @@ use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{Instant, Node};
 use crate::server::connection::Connection;
 use crate::watch::Watchers;
+
+/// Returns the slots of an encoded handover, if this group is its source.
+fn given_slots(handover: &[u8], node: &Node) -> Option<SlotSet> {
+    let order = Handover::decode(handover).ok()?.order;
+    (order.source == node.store().record()?.map.own).then_some(order.slots)
+}
 
 /// All watchers, subscribers and tracking clients.
 #[derive(Default)]
@@ -69,6 +77,12 @@ impl PubSub {
                 subscribers.on_event(item, notices, sender);
                 if let Notification::Event(event) | Notification::Collection(event, _) = item {
                     trackers.on_event(event, node, sender);
+                } else if let Notification::Handover(handover) = item
+                    && let Some(slots) = given_slots(handover, node)
+                {
+                    subscribers.on_moved(&slots, sender);
+                    // The other group does not know who has cached the keys.
+                    trackers.on_gap(sender);
                 }
             });
             match step {

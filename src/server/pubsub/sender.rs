@@ -5,7 +5,9 @@ use kvorum_commands::{Mode, Push};
 use kvorum_protocol::{KeyChange, Response};
 
 use super::Fanout;
+use crate::core::{Node, Refusal};
 use crate::server::connection::{Connection, Connections, OutboxPool};
+use crate::server::shards::refusal_response;
 use crate::watch::{Backpressure, Listeners};
 
 /// The push budget per turn, so that pushes do not starve the log, peers and requests. A connection
@@ -53,6 +55,16 @@ impl Listeners for PushSender<'_> {
 
     fn report_collection(&mut self, id: u64, tag: u32, change: &KeyChange<'_>) {
         self.send(id, |connection, pool| connection.send_collection_change(pool, tag, change));
+    }
+
+    fn is_aware(&mut self, id: u64) -> bool {
+        self.connections.get_mut(id).is_some_and(|it| it.client().routing.is_aware())
+    }
+
+    fn refuse(&mut self, id: u64, tag: u32, refusal: Refusal, node: &Node) {
+        let Some(connection) = self.connections.get_mut(id) else { return };
+        let (routing, mut text) = (connection.client().routing, Vec::new());
+        self.answer(id, tag, &refusal_response(refusal, routing, node, &mut text));
     }
 }
 

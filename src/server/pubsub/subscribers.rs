@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use kvorum_commands::{Mode, Push, SubscriptionKind, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
+use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{Class, Event, Notices, What};
 
 use super::PushSender;
@@ -214,6 +215,18 @@ impl Subscribers {
         }
         if notices.are_by_event() {
             self.publish(&channel("keyevent", name), key, sender);
+        }
+    }
+
+    /// Ends the subscriptions to the shard channels of slots that have gone to another group.
+    pub fn on_moved(&mut self, slots: &SlotSet, sender: &mut PushSender<'_>) {
+        let moved = self.shard_channels.iter().filter(|(name, _)| slots.contains(hash_slot(name)));
+        let moved: Vec<_> = moved.map(|(name, all)| (Arc::clone(name), all.ids.clone())).collect();
+        for (channel, ids) in moved {
+            for id in ids {
+                self.remove(id, SubscriptionKind::ShardChannel, (*channel).into());
+                sender.push(id, &Push::ShardMoved { channel: &channel });
+            }
         }
     }
 

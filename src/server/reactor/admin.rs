@@ -2,9 +2,10 @@
 
 use super::clients::Clients;
 use super::group::RaftGroup;
-use crate::core::{Answer, Node, Now, Reply, ReplyTo};
+use crate::core::{Answer, EventReason, Node, Now, Reply, ReplyTo};
 use crate::server::admin::{READ_MAX, StatusResponder};
 use crate::server::logging::log_cluster_event;
+use crate::server::request::ServerContext;
 use crate::server::stats::report::Report;
 
 /// The reply address of the health check's read. No connection has this id.
@@ -40,9 +41,12 @@ impl Admin {
 
     /// Logs the core's new cluster events, and keeps them for the status page.
     #[inline]
-    pub fn report_events(&mut self, now: &Now, node: &mut Node) {
+    pub fn report_events(&mut self, now: &Now, node: &mut Node, server: &mut ServerContext) {
         while let Some(event) = node.take_event() {
             log_cluster_event(&event);
+            if event.reason == EventReason::DiskStalled && server.shards.is_sharded() {
+                server.discovery.own.has_stalled = true;
+            }
             if let Some(responder) = &mut self.responder {
                 responder.note_event(now.wall_ms, event);
             }

@@ -7,6 +7,7 @@ mod etcd;
 mod read_ahead;
 mod retry_queue;
 mod sentinel;
+mod shards;
 mod users;
 
 use std::io;
@@ -31,6 +32,7 @@ use crate::server::listener::Listener;
 use crate::server::pubsub::{PubSub, PushSender};
 use crate::server::request::blocking::WAITERS;
 use crate::server::request::{ClientState, ServerContext, Turn, collect_script_calls};
+use crate::server::shards::{Links, refusal_response};
 use crate::server::stats::latencies::reason_of;
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
@@ -90,6 +92,7 @@ pub struct Clients {
     sweep_at: Instant,
     pubsub: PubSub,
     hash_thread: HashThread,
+    links: Links,
     /// The read buffer of all connections.
     read_buffer: Box<[u8]>,
     read_ahead: ReadAhead,
@@ -107,6 +110,7 @@ impl Clients {
         Ok(Clients {
             acceptor: Acceptor::new(listeners, registry)?,
             connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
+            links: Links::new(&server.config, Arc::clone(poller.waker())),
             server,
             backlog: RetryQueue::new(BACKLOG_RETRY),
             rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),
@@ -152,6 +156,7 @@ impl Clients {
             .min(self.server.users.logins.deadline())
             .min(self.server.waiters.deadline())
             .min(self.server.etcd.as_ref().map_or(Instant::NEVER, |etcd| etcd.deadline()))
+            .min(self.store_deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
     }
@@ -359,12 +364,11 @@ impl Clients {
     /// Encodes the core's replies for their connections. Calls `unclaimed` for each reply without
     /// a connection.
     pub fn queue_replies(&mut self, node: &Node, out: &Output, unclaimed: impl Fn(&Reply)) {
-        let applied = node.applied();
+        let (applied, mut text) = (node.applied(), Vec::new());
         for reply in &out.replies {
             let Some(connection) = self.connections.mark_dirty(reply.to.connection) else {
                 if reply.to.connection == WAITERS {
-                    let response = out.response(&reply.answer, node.members());
-                    self.on_waiter_response(reply.to, &response, node);
+                    self.on_waiter_reply(reply, out, node);
                     continue;
                 }
                 if let Some(etcd) = &mut self.server.etcd
@@ -385,7 +389,12 @@ impl Clients {
                 connection.complete_long(reply.to.tag, long, version, &mut self.pool);
                 continue;
             }
-            let response = out.response(&reply.answer, node.members());
+            let response = match reply.answer {
+                Answer::Refused(refusal) => {
+                    refusal_response(refusal, connection.client().routing, node, &mut text)
+                }
+                _ => out.response(&reply.answer, node.members()),
+            };
             self.server.latencies.refuse(reason_of(&response));
             let item = out.values.item(&reply.answer);
             connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
@@ -504,6 +513,7 @@ impl Clients {
     fn remove(&mut self, id: u64) {
         let Some(connection) = self.connections.remove(id) else { return };
         connection.remove_from_totals(&mut self.server);
+        self.server.shards.closed_clients.note(&connection);
         self.pubsub.remove(id);
         self.cancel_etcd_calls(id);
         self.server.observers.remove_monitor(id);

@@ -88,7 +88,8 @@ impl CatchUp {
     }
 }
 
-/// Returns a read that serves only to wait for a read quorum. It succeeds whatever the keys hold.
+/// Returns a read that serves only to wait for a read quorum. It names no key, so it succeeds in
+/// every group.
 pub fn barrier_read() -> Read<'static> {
     Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
 }

@@ -2,15 +2,49 @@
 
 use std::time::Duration;
 
+use kvorum_commands::CommandNumber;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
 use super::execute::ClientState;
 use super::turn::Turn;
 use crate::core::{ChangeRefusal, Refusal, TransferError};
+use crate::server::shards::{self, Routing};
 use crate::server::stats::latencies::Group;
 use crate::server::stats::status;
 
+const SHARD_STATUS: CommandNumber = CommandNumber::of_subcommand("shard|status");
+const SHARD_AWARE: CommandNumber = CommandNumber::of_subcommand("shard|aware");
+
+/// Whether a binary connection's command concerns the node itself, and bypasses the core.
+#[inline]
+pub fn is_node_command(command: CommandNumber) -> bool {
+    matches!(command, SHARD_STATUS | SHARD_AWARE) || status::ABOUT_NODE.contains(&command)
+}
+
 impl ClientState {
+    /// Answers a binary connection's command about the node, using the turn's scratch buffer.
+    #[cold]
+    pub(super) fn answer_node_command<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        command: CommandNumber,
+        call: Call<'_>,
+    ) -> Response<'t> {
+        let mut reply = Vec::new();
+        match command {
+            SHARD_STATUS => encode_bulk(&mut reply, &shards::status(turn)),
+            SHARD_AWARE => {
+                self.routing = Routing::Aware;
+                reply.extend_from_slice(b"+OK\r\n");
+            }
+            _ => return status::answer(self, turn, call),
+        }
+        *turn.scratch = reply;
+        Response::Reply { version: turn.node.applied(), reply: turn.scratch }
+    }
+
     /// Begins a membership change, whose reply comes under `tag`.
     ///
     /// # Errors

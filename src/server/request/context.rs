@@ -16,6 +16,7 @@ use crate::server::connection::{Admission, BufferTotals, ClientTls};
 use crate::server::discovery::Discovery;
 use crate::server::frontends::{Scratch, etcd};
 use crate::server::logging::AuditLog;
+use crate::server::shards::Shards;
 use crate::server::stats::Counters;
 use crate::server::stats::latencies::Latencies;
 use crate::server::stats::observers::Observers;
@@ -40,6 +41,8 @@ pub struct ServerContext {
     pub resp_port: Option<u16>,
     /// The state for Sentinel clients and cluster clients.
     pub discovery: Discovery,
+    /// The state about the other groups of a sharded store.
+    pub shards: Shards,
     /// The state of the etcd port; `None` without that port, and while it is being served.
     pub etcd: Option<Box<etcd::Service>>,
     /// TLS for clients; `None` without a certificate.
@@ -81,6 +84,7 @@ impl ServerContext {
             is_reachable: false,
             resp_port: None,
             discovery: Discovery::default(),
+            shards: Shards::default(),
             etcd: config.etcd_port.as_ref().map(|_| Box::new(etcd::Service::new())),
             tls: None,
             admission: Admission::new(&config, connections_max),

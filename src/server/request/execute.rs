@@ -5,9 +5,8 @@
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
+use kvorum_commands::acl::{DEFAULT, uses_leases};
 use kvorum_commands::{CommandNumber, ExportCommand};
-use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 
 use super::backups::{SnapshotForm, version_of_old_client};
@@ -18,8 +17,9 @@ use crate::core::state::store::{Item, KeyHash};
 use crate::core::{
     Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
-use crate::server::auth::{Access, Login, PasswordCheck, Unhashed, refusal_response};
+use crate::server::auth::{Access, Login, PasswordCheck};
 use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
+use crate::server::shards::{self, Routing};
 use crate::server::stats::latencies::{Group, reason_of};
 use crate::server::stats::status;
 
@@ -92,6 +92,10 @@ pub struct ClientState {
     pub read_quorum: Option<Quorum>,
     /// Whether its requests are forwarded to the leader, and held during an election.
     pub forwards: bool,
+    /// How it finds the group for a key.
+    pub routing: Routing,
+    /// Whether it has requested data without routing by slot.
+    pub has_used_data: bool,
     /// Its identity and permissions.
     pub access: Access,
     /// The handle on its address's quota. `None` without per-address limits.
@@ -126,6 +130,8 @@ impl ClientState {
             write_quorum: None,
             read_quorum: None,
             forwards: false,
+            routing: Routing::Resp,
+            has_used_data: false,
             access,
             address_quota: None,
             password_check: None,
@@ -166,53 +172,14 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if self.access.is_restricted || uses_leases(request) && self.user() != DEFAULT {
-            return self.authorize_and_execute(turn, tag, request, options, emit);
+        if self.access.is_checked || uses_leases(request) && self.user() != DEFAULT {
+            return self.check_and_execute(turn, tag, request, options, emit);
         }
         self.execute_authorized(turn, tag, request, options, emit)
     }
 
-    /// Executes a request that depends on its user: for its permissions, or as a lease's owner.
-    #[cold]
-    fn authorize_and_execute(
-        &mut self,
-        turn: &mut Turn<'_>,
-        tag: u32,
-        request: &Request<'_>,
-        options: &RequestOptions,
-        emit: impl FnOnce(&Response<'_>, Option<&Item>),
-    ) -> Outcome {
-        if !options.is_authorized
-            && let Some(refusal) = self.authorize_request(turn, request)
-        {
-            let mut message = String::new();
-            let response = refusal_response(&refusal, &mut message);
-            let reason = self.note_refusal(&response);
-            emit(&response, None);
-            turn.server.latencies.refuse(reason);
-            return Outcome::Answered;
-        }
-        let with_leases = match request {
-            Request::Write(_) if uses_leases(request) => match turn.node.version_for_writes() {
-                Some(version) => version >= HARDENED,
-                None => return Outcome::Later,
-            },
-            _ => true,
-        };
-        let mut scratch = Vec::new();
-        let named = in_name_of(self.user(), request, with_leases, &mut scratch);
-        let request = named.as_ref().unwrap_or(request);
-        // Use `dyn` here, so that the copy for unrestricted users keeps one caller and is inlined.
-        let mut emit = Some(emit);
-        let emit: &mut dyn FnMut(&Response<'_>, Option<&Item>) =
-            &mut |response, item| emit.take().expect("a request has one response")(response, item);
-        // The hash belongs to the first argument of the original call.
-        let options = RequestOptions { hash: options.hash.filter(|_| named.is_none()), ..*options };
-        self.execute_authorized(turn, tag, request, &options, emit)
-    }
-
     #[inline]
-    fn execute_authorized(
+    pub(super) fn execute_authorized(
         &mut self,
         turn: &mut Turn<'_>,
         tag: u32,
@@ -222,7 +189,7 @@ impl ClientState {
     ) -> Outcome {
         let response = match request {
             Request::Read(Read::Call(call)) if options.is_node_command => {
-                status::answer(self, turn, *call)
+                self.answer_node_command(turn, options.command, *call)
             }
             Request::Read(Read::Call(call)) if ExportCommand::is_named_by(*call) => {
                 match self.await_own_writes(turn, options.timeout) {
@@ -247,9 +214,23 @@ impl ClientState {
                     turn.server.latencies.answer(Group::of_read(read));
                     return Outcome::Answered;
                 }
-                Ok(ReadOutcome::Waiting { .. }) => return waits(turn),
-                Ok(ReadOutcome::Later) => return Outcome::Later,
-                Err(refusal) => refusal.response(turn.node.members()),
+                Ok(ReadOutcome::Waiting { .. }) => {
+                    if matches!(read, Read::Call(_) | Read::Transaction(_)) {
+                        self.note_deferred(turn, tag, request);
+                    }
+                    return waits(turn);
+                }
+                Ok(ReadOutcome::Later) => {
+                    // Building the ordered index may take longer than the quorum timeout.
+                    if !turn.node.has_order_for(read) {
+                        return Outcome::Later;
+                    }
+                    match self.await_admission(turn, options.timeout) {
+                        Ok(()) => return Outcome::Later,
+                        Err(refusal) => self.refused(turn, refusal),
+                    }
+                }
+                Err(refusal) => self.refused(turn, refusal),
             },
             Request::Write(command) => {
                 let outcome = match command.op {
@@ -257,7 +238,10 @@ impl ClientState {
                         self.block(turn, tag, (command, call), options)
                     }
                     _ if ClientState::may_have_passwords(command) => {
-                        self.change_users(turn, tag, command, options)
+                        match self.change_users(turn, tag, command, options) {
+                            Ok(Outcome::Waiting) => return self.await_users(turn, tag, command),
+                            outcome => outcome,
+                        }
                     }
                     _ => self.write(turn, tag, command, options),
                 };
@@ -288,7 +272,11 @@ impl ClientState {
                 self.read_snapshot(turn, tag, *read);
                 return waits(turn);
             }
-            Request::Watch(watch) => self.watch(turn, tag, watch, options.with_collections),
+            Request::Watch(watch) => match self.admit_watch(turn, watch, options.timeout) {
+                Ok(true) => self.watch(turn, tag, watch, options.with_collections),
+                Ok(false) => return Outcome::Later,
+                Err(refusal) => self.refused(turn, refusal),
+            },
             Request::Unwatch(tag) => {
                 turn.pubsub.watchers.end(self.id, *tag);
                 Response::Ok
@@ -318,43 +306,16 @@ impl ClientState {
 
     /// Records an error code for the observers. Returns the refusal reason, if any.
     #[inline]
-    fn note_refusal(&mut self, response: &Response<'_>) -> Option<usize> {
+    pub(super) fn note_refusal(&mut self, response: &Response<'_>) -> Option<usize> {
         if let Response::Error { code, .. } = response {
             self.refusal = Some(*code);
         }
         reason_of(response)
     }
 
-    /// Like [`write`](ClientState::write), but first replaces passwords with their hashes.
-    #[cold]
-    fn change_users<'t>(
-        &mut self,
-        turn: &'t mut Turn<'_>,
-        tag: u32,
-        command: &Command<'_>,
-        options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
-        let mut scratch = Vec::new();
-        let mut command = *command;
-        if let Op::Call(call) = command.op {
-            match self.hash_passwords(turn, call, &mut scratch) {
-                Ok(None) => {}
-                Ok(Some(call)) => command.op = Op::Call(call),
-                Err(Unhashed::Pending) => return Ok(Outcome::Password),
-                Err(Unhashed::Unusable(message)) => {
-                    return Err(Response::Error { code: ErrorCode::BadRequest, message });
-                }
-            }
-        }
-        let outcome = self.write(turn, tag, &command, options);
-        if !matches!(outcome, Ok(Outcome::Later)) {
-            self.password_check = None;
-        }
-        // The connection's next request must be authorized against the changed users.
-        if matches!(outcome, Ok(Outcome::Waiting)) && !ClientState::runs_as_user(&command) {
-            self.pause_until_answered();
-        }
-        outcome
+    /// Returns the response to a refusal of the core, built in the turn's scratch buffer.
+    pub(super) fn refused<'t>(&self, turn: &'t mut Turn<'_>, refusal: Refusal) -> Response<'t> {
+        shards::refusal_response(refusal, self.routing, turn.node, turn.scratch)
     }
 
     /// Executes `WAIT` for this connection's last write. Replies like
@@ -406,6 +367,8 @@ impl ClientState {
             outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
                 if let WriteOutcome::Waiting(index) = outcome {
                     self.last_write = index;
+                } else if matches!(command.op, Op::Call(_) | Op::Transaction(_)) {
+                    self.note_deferred(turn, tag, &Request::Write(*command));
                 }
                 self.admission_deadline = None;
                 self.unapplied_value_bytes =
@@ -431,7 +394,7 @@ impl ClientState {
             Refusal::OldMembers => {
                 cluster_version_error(turn, kvorum_commands::cluster_version_of(&command.op))
             }
-            refusal => refusal.response(turn.node.members()),
+            refusal => self.refused(turn, refusal),
         })
     }
 
@@ -508,15 +471,19 @@ impl ClientState {
             self.unapplied_value_bytes = 0;
         }
         if turn.node.is_full_of_reads(asker.after) {
-            return self.await_admission(turn, options.timeout).map(|()| ReadOutcome::Later);
+            return Ok(ReadOutcome::Later);
+        }
+        let outcome = turn.node.read(turn.now, &asker, read, turn.scratch);
+        match outcome {
+            Ok(ReadOutcome::Later) => return outcome,
+            Ok(ReadOutcome::Waiting { value_bytes }) => {
+                let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
+                self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
+            }
+            _ => {}
         }
         self.admission_deadline = None;
-        let outcome = turn.node.read(turn.now, &asker, read, turn.scratch)?;
-        if let ReadOutcome::Waiting { value_bytes } = outcome {
-            let values = if let Read::GetMany(keys) = read { keys.len() } else { 1 };
-            self.waiting_bytes += value_bytes + values * self.unapplied_value_bytes;
-        }
-        Ok(outcome)
+        outcome
     }
 
     /// Whether the connection's R is 1. `default` is the node's read quorum.

@@ -6,14 +6,17 @@
 mod backups;
 pub mod blocking;
 mod catch_up;
+mod checks;
 mod cluster;
 pub mod context;
 mod control;
 mod execute;
 mod turn;
+mod users;
 mod watch;
 
 pub use catch_up::{CatchUp, Step, barrier_read};
+pub use cluster::is_node_command;
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};
 pub use execute::{ClientState, Outcome, RequestOptions};

@@ -1,12 +1,52 @@
 //! Starts watches.
 
+use std::time::Duration;
+
+use kvorum_protocol::shards::hash_slot;
 use kvorum_protocol::{ErrorCode, Response, Watch};
 
 use super::execute::ClientState;
 use super::turn::Turn;
+use crate::core::Refusal;
+use crate::server::shards::{Place, place};
 use crate::watch::{Target, TooMany, WatchRequest};
 
 impl ClientState {
+    /// Whether a watch can begin now. It waits while the slot of its key is arriving.
+    ///
+    /// # Errors
+    /// Another group has the key, and the client would wait for its events in vain.
+    pub(super) fn admit_watch(
+        &mut self,
+        turn: &Turn<'_>,
+        watch: &Watch<'_>,
+        timeout: Option<Duration>,
+    ) -> Result<bool, Refusal> {
+        if self.routing.is_aware() || !watch.is_whole_key {
+            return Ok(true);
+        }
+        self.await_slot(turn, hash_slot(watch.prefix), timeout)
+    }
+
+    /// Whether this group serves a slot. Returns false while the slot is arriving.
+    ///
+    /// # Errors
+    /// Another group serves it, or the request has waited for too long.
+    pub fn await_slot(
+        &mut self,
+        turn: &Turn<'_>,
+        slot: u16,
+        timeout: Option<Duration>,
+    ) -> Result<bool, Refusal> {
+        let result = match place(turn.node, slot) {
+            Place::Arriving => return self.await_admission(turn, timeout).map(|()| false),
+            Place::Here => Ok(true),
+            Place::Elsewhere => Err(Refusal::Moved { slot }),
+        };
+        self.admission_deadline = None;
+        result
+    }
+
     /// Begins a watch, whose events come under `tag`.
     pub(super) fn watch(
         &self,

@@ -56,7 +56,8 @@ pub fn facts() -> Facts<'static> {
         topology: &|| {
             let (id, address) = (NodeId(1), "10.0.0.1:6379".to_owned());
             let master = MemberFacts { id, address, sentinel_address: None, is_reachable: true };
-            Topology { name: "mymaster".into(), master, replicas: vec![], election_timeout_ms: 300 }
+            let name = "mymaster".into();
+            Topology { name, master, replicas: vec![], election_timeout_ms: 300, map: None }
         },
         each_key: &|_, _| {},
         server: ServerFacts {

@@ -28,6 +28,12 @@ impl Status {
          that no longer exist",
     );
 
+    /// The node's group does not have the keyspace.
+    pub const NOT_ROOT: Status = Status::fixed(
+        Code::FailedPrecondition,
+        "kvorum: in a sharded store, only group 1 serves the etcd API; connect to its members",
+    );
+
     pub const fn fixed(code: Code, message: &'static str) -> Status {
         Status { code, message: Cow::Borrowed(message) }
     }

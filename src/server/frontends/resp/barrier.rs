@@ -5,10 +5,12 @@ use kvorum_commands::{
     After, Facts, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials,
     execute, is_subscription, replicate_call, reports_leader, role_of,
 };
-use kvorum_protocol::resp::{Arguments, Shape, encode};
+use kvorum_protocol::resp::{Arguments, Shape, encode, encode_bulk};
+use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
 use super::RespFrontend;
+use crate::core::Refusal;
 use crate::server::auth::Login;
 use crate::server::connection::TOO_MANY_OF_USER;
 use crate::server::discovery::request_transfer;
@@ -16,6 +18,7 @@ use crate::server::frontends::detect::rejection;
 use crate::server::request::{
     ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect, collect_script_calls,
 };
+use crate::server::shards;
 use crate::server::stats::with_facts;
 
 const NOT_CAUGHT_UP: &str =
@@ -43,6 +46,12 @@ impl RespFrontend {
         // Sentinel's events do not come from the log.
         let reads_log = self.state.mode() != Mode::Sentinel;
         if reads_log && is_subscription(args) && !self.await_catch_up(client, turn, out)? {
+            return Ok(());
+        }
+        if turn.server.shards.is_split()
+            && args.get(0).eq_ignore_ascii_case(b"SSUBSCRIBE")
+            && !self.await_channels(client, turn, args, out)?
+        {
             return Ok(());
         }
         let login = match credentials(args) {
@@ -129,6 +138,10 @@ impl RespFrontend {
                 }
                 Ok(())
             }
+            After::ShardStatus => {
+                encode_bulk(out, &shards::status(turn));
+                Ok(())
+            }
             After::Close => Err(Pause::Close),
         }
     }
@@ -156,6 +169,29 @@ impl RespFrontend {
                 Ok(false)
             }
         }
+    }
+
+    /// Waits while the slot of an `SSUBSCRIBE` is arriving. Returns false if the subscription is
+    /// refused, because its messages are published in another group.
+    fn await_channels(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        args: Arguments<'_>,
+        out: &mut Vec<u8>,
+    ) -> Result<bool, Pause> {
+        let slot = hash_slot(args.get(1));
+        let is_served = match args.from(2).all(|channel| hash_slot(channel) == slot) {
+            true => client.await_slot(turn, slot, None),
+            false => Err(Refusal::Sharded(CROSS_SLOT)),
+        };
+        let Err(refusal) = is_served else {
+            return if is_served == Ok(true) { Ok(true) } else { Err(Pause::Backlog) };
+        };
+        let error = shards::refusal_response(refusal, client.routing, turn.node, turn.scratch);
+        self.errors.note_response(self.state.command(), Shape::Read, &error);
+        self.reply_version().inspect(|version| encode(out, *version, Shape::Read, &error));
+        Ok(false)
     }
 
     /// Executes a `CONFIG SET` with replicated settings. These become a log entry, whose response

@@ -1,12 +1,13 @@
 //! The behaviour of cluster ports and Sentinel ports that differs from that of the client port.
 
-use kvorum_commands::{Mode, reject_by_mode};
+use kvorum_commands::{Destination, Mode, reject_by_mode};
 use kvorum_protocol::resp::{Arguments, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 
 use super::RespFrontend;
 use crate::server::discovery::cluster_master;
 use crate::server::request::{ClientState, Turn};
+use crate::server::shards::{Place, Routing, owner_address, place};
 
 const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };
@@ -21,7 +22,15 @@ impl RespFrontend {
         args: Arguments<'_>,
         reply: &mut Vec<u8>,
     ) -> bool {
-        let is_rejected = reject_by_mode(&mut self.state, args, || cluster_master(turn), reply);
+        let destination = |slot, needs_master: bool| match place(turn.node, slot) {
+            Place::Elsewhere => owner_address(turn.node, slot, Routing::Cluster)
+                .map_or(Destination::Unknown, Destination::At),
+            Place::Here | Place::Arriving => needs_master
+                .then(|| cluster_master(turn))
+                .flatten()
+                .map_or(Destination::Here, Destination::At),
+        };
+        let is_rejected = reject_by_mode(&mut self.state, args, destination, reply);
         if is_rejected {
             // The command may have waited for admission while this node was still the leader.
             client.admission_deadline = None;

@@ -4,8 +4,9 @@ use kvorum_commands::each_read_key;
 use kvorum_protocol::{ErrorCode, Response};
 
 use super::Clients;
-use crate::core::{Node, Now, Refusal, ReplyTo};
+use crate::core::{Answer, Node, Now, Output, Refusal, Reply};
 use crate::server::request::blocking::{self, Blocked, End};
+use crate::server::shards::refusal_response;
 use crate::server::stats::latencies::reason_of;
 
 const NULL: &[u8] = b"*-1\r\n";
@@ -38,11 +39,14 @@ impl Clients {
         }
     }
 
-    /// Takes the core's response to a waiter.
-    pub(super) fn on_waiter_response(&mut self, to: ReplyTo, response: &Response<'_>, node: &Node) {
-        if let Some(blocked) = self.server.waiters.on_response(to.tag, response, node) {
-            self.server.latencies.complete(to.stamp);
-            self.answer(&blocked, response, node);
+    /// Takes the core's reply to a waiter.
+    pub(super) fn on_waiter_reply(&mut self, reply: &Reply, out: &Output, node: &Node) {
+        let response = out.response(&reply.answer, node.members());
+        let Some(blocked) = self.server.waiters.on_reply(reply, &response, node) else { return };
+        self.server.latencies.complete(reply.to.stamp);
+        match reply.answer {
+            Answer::Refused(refusal) => self.refuse(&blocked, refusal, node),
+            _ => self.answer(&blocked, &response, node),
         }
     }
 
@@ -66,10 +70,19 @@ impl Clients {
                     refusal.unwrap_or(Refusal::NoLeader).response(node.members())
                 }
                 End::Denied(message) => Response::Error { code: ErrorCode::Denied, message },
-                End::Refused(refusal) => refusal.response(node.members()),
+                End::Refused(refusal) => {
+                    self.refuse(&blocked, *refusal, node);
+                    continue;
+                }
             };
             self.answer(&blocked, &response, node);
         }
+    }
+
+    fn refuse(&mut self, blocked: &Blocked, refusal: Refusal, node: &Node) {
+        let Some(connection) = self.connections.get_mut(blocked.connection) else { return };
+        let (routing, mut text) = (connection.client().routing, Vec::new());
+        self.answer(blocked, &refusal_response(refusal, routing, node, &mut text), node);
     }
 
     fn answer(&mut self, blocked: &Blocked, response: &Response<'_>, node: &Node) {

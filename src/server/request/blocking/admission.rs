@@ -12,11 +12,13 @@ use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{Command, ErrorCode, LogIndex, Quorum, Read, Response, SessionSequence};
 
+use super::slots::foreign_slot;
 use super::source::{Source, Target, item, stream};
 use super::{Blocked, Waiters, is_suspended, reply_to};
 use crate::core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal};
 use crate::server::request::execute::{ClientState, Outcome, RequestOptions, waits};
 use crate::server::request::turn::Turn;
+use crate::server::shards::{Place, place};
 use crate::server::stats::latencies::Group;
 
 /// The memory limit of all waiters together.
@@ -67,6 +69,16 @@ impl ClientState {
         // The leader's applied state must include the entries of earlier terms.
         if is_suspended(turn.node) || !is_read && turn.node.leads() && !turn.node.is_ready() {
             return self.retry_later(turn, options);
+        }
+        // Any other node learns the owner from the read by which it catches up.
+        if !is_read
+            && turn.node.leads()
+            && let Some(slot) = foreign_slot(turn.node, blocking.keys())
+        {
+            return match place(turn.node, slot) {
+                Place::Arriving => self.retry_later(turn, options),
+                _ => self.write(turn, tag, command, options),
+            };
         }
         let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
         let bytes = 3 * call.as_bytes().len()
@@ -122,7 +134,7 @@ impl ClientState {
                 waiters.queues.remove(slot);
                 return match refusal {
                     Refusal::Busy => self.retry_later(turn, options),
-                    _ => Err(refusal.response(turn.node.members())),
+                    _ => Err(self.refused(turn, refusal)),
                 };
             }
         }
@@ -132,11 +144,11 @@ impl ClientState {
 
     fn retry_later<'t>(
         &mut self,
-        turn: &'t Turn<'_>,
+        turn: &'t mut Turn<'_>,
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let admission = self.await_admission(turn, options.timeout);
-        admission.map(|()| Outcome::Later).map_err(|it| it.response(turn.node.members()))
+        admission.map(|()| Outcome::Later).map_err(|refusal| self.refused(turn, refusal))
     }
 }
 
@@ -178,7 +190,9 @@ impl Waiters {
         let call = Call::trusted(&bytes);
         let blocking = blocking_of(args.load(call)).and_then(Result::ok).expect("it was admitted");
         if is_read {
-            self.enqueue_read(slot, call, &blocking, node);
+            if self.enqueue_read(slot, call, &blocking, node) {
+                self.redirect(slot, now, node, stamp);
+            }
         } else {
             let database = call.database();
             let target = match blocking.consumer {
@@ -188,6 +202,7 @@ impl Waiters {
             };
             let source = |key: &[u8]| Source { database, key: key.into(), target: target.clone() };
             if self.queues.enqueue(slot, blocking.keys().map(source))
+                && !self.redirect(slot, now, node, stamp)
                 && must_run(database, &blocking, node)
             {
                 self.submit_now(slot, now, node, stamp);

@@ -44,6 +44,12 @@
 //! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
 //! flight after an election. Waiters are in order of arrival only within one node.
 //!
+//! # Sharding
+//!
+//! A waiter whose slot goes to another group ends with `MOVED`, under the rules above: a pop in
+//! flight still delivers its element. A session's command is submitted instead, because only the
+//! log may answer it. Waiters do not advance while a fence is in place.
+//!
 //! # Sessions
 //!
 //! The state machine answers a repeated sequence number with the first reply. So a session's
@@ -52,6 +58,7 @@
 mod admission;
 mod queues;
 mod reads;
+mod slots;
 mod source;
 
 use std::rc::Rc;
@@ -69,9 +76,11 @@ use super::context::ServerContext;
 use super::turn::Turn;
 use crate::core::state::history::{Notification, Position, Step};
 use crate::core::{
-    Instant, Node, Now, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
+    Answer, Instant, Node, Now, Options, ReadContext, ReadOutcome, Refusal, Reply, ReplyTo,
+    WriteOutcome,
 };
 use crate::server::auth::Access;
+use crate::server::shards::is_fenced;
 use crate::server::stats::latencies::Group;
 
 pub use admission::may_wait;
@@ -139,6 +148,8 @@ pub struct Waiters {
     needs_leadership: bool,
     /// When this node lost its leader, while commands are blocked.
     leaderless_since: Option<Instant>,
+    /// Whether a slot may have moved since the waiters' keys were checked.
+    have_slots_changed: bool,
     args: Args,
 }
 
@@ -172,7 +183,7 @@ impl Waiters {
             Instant::NEVER
         } else if self.queues.has_ended() {
             Instant::default()
-        } else if self.queues.has_ready() || !self.caught_up.is_empty() {
+        } else if self.queues.has_ready() || !self.caught_up.is_empty() || self.have_slots_changed {
             self.retry_at
         } else {
             self.queues.deadline().max(self.retry_at)
@@ -250,22 +261,23 @@ impl Waiters {
         }
     }
 
-    /// Takes the core's response to the waiter under `tag`. Returns the command if that response is
-    /// its reply.
-    pub fn on_response(
+    /// Takes the core's reply to a waiter, and its response. Returns the command if that is its
+    /// final reply.
+    pub fn on_reply(
         &mut self,
-        tag: u32,
+        reply: &Reply,
         response: &Response<'_>,
         node: &Node,
     ) -> Option<Blocked> {
-        let slot = tag as usize;
+        let slot = reply.to.tag as usize;
+        let is_moved = matches!(reply.answer, Answer::Refused(Refusal::Moved { .. }));
         let is_speculative = match self.queues.state(slot) {
             State::Running { is_speculative } => is_speculative,
             State::CatchingUp if matches!(response, Response::Reply { .. }) => {
                 self.caught_up.push(slot);
                 return None;
             }
-            State::CatchingUp if self.queues.request(slot).is_read => {
+            State::CatchingUp if is_moved || self.queues.request(slot).is_read => {
                 return Some(self.queues.remove(slot));
             }
             State::CatchingUp => {
@@ -429,6 +441,9 @@ pub fn advance(server: &mut ServerContext, now: &Now, node: &mut Node) {
         waiters.retry_at = now.monotonic.after(RETRY_INTERVAL);
         return;
     }
+    if std::mem::take(&mut waiters.have_slots_changed) {
+        waiters.redirect_all(now, node, stamp);
+    }
     for slot in std::mem::take(&mut waiters.caught_up) {
         waiters.start(slot, now, node, stamp);
     }
@@ -451,7 +466,7 @@ pub(super) fn follow_pushes(turn: &mut Turn<'_>, command: &Command<'_>) {
 
 /// Whether the core cannot run commands for a short while, during which waiters do not advance.
 fn is_suspended(node: &Node) -> bool {
-    node.is_loading() || node.is_transferring() || node.is_forwarding_full()
+    node.is_loading() || node.is_transferring() || node.is_forwarding_full() || is_fenced(node)
 }
 
 fn reply_to(slot: usize, stamp: u32, forwards: bool) -> ReplyTo {

@@ -131,6 +131,11 @@ impl<T> Queues<T> {
         self.bytes
     }
 
+    /// Returns the slots of all waiters.
+    pub fn slots(&self) -> Vec<usize> {
+        self.waiters.iter().map(|(slot, _)| slot).collect()
+    }
+
     /// Returns the slots of a connection's waiters.
     pub fn of_connection(&self, id: u64) -> impl Iterator<Item = usize> {
         self.by_connection.range((id, 0)..=(id, usize::MAX)).map(|(_, slot)| *slot)

@@ -16,14 +16,15 @@ use super::{Waiters, reply_to};
 use crate::core::{Node, Now, Options, ReadContext, ReadOutcome};
 
 impl Waiters {
-    /// Replaces the ids of a waiter's `call` with explicit ones, and enqueues the waiter.
+    /// Replaces the ids of a waiter's `call` with explicit ones, and enqueues the waiter. Returns
+    /// false if its wait has ended instead.
     pub(super) fn enqueue_read(
         &mut self,
         slot: usize,
         call: Call<'_>,
         blocking: &Blocking<'_>,
         node: &Node,
-    ) {
+    ) -> bool {
         let (database, mut resolved) = (call.database(), Vec::new());
         let ids = blocking.positions(|key| stream(node, database, key));
         let texts: Vec<_> = ids.iter().map(|id| id.text()).collect();
@@ -36,13 +37,14 @@ impl Waiters {
             |key| item(node, database, key).is_some() && stream(node, database, key).is_none();
         if blocking.keys().any(is_wrong) {
             self.queues.finish(slot, End::Reply(format!("-{WRONG_TYPE}\r\n").into_bytes().into()));
+            false
         } else {
             let source = |(key, id): (&[u8], _)| Source {
                 database,
                 key: key.into(),
                 target: Target::After(id),
             };
-            self.queues.enqueue(slot, blocking.keys().zip(ids).map(source));
+            self.queues.enqueue(slot, blocking.keys().zip(ids).map(source))
         }
     }
 

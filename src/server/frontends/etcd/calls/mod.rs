@@ -12,6 +12,7 @@ mod range;
 use bytes::Bytes;
 use kvorum_etcd::Code;
 use kvorum_protocol::cluster_version::ETCD;
+use kvorum_protocol::shards::ROOT;
 
 use super::limits::REQUEST_TIMEOUT;
 use super::methods::Method;
@@ -46,6 +47,9 @@ fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
     if !matches!(method, Method::MemberList | Method::Status) && has_old_members(context.turn.node)
     {
         return Err(Status::OLD_MEMBERS);
+    }
+    if context.turn.node.store().record().is_some_and(|record| record.map.own != ROOT) {
+        return Err(Status::NOT_ROOT);
     }
     // Another member may have issued the token to a user that this node does not have yet.
     if context.caller.has_invalid_token() && !method.is_public() {

@@ -1,0 +1,72 @@
+//! Runs the server's part of [sharding](crate::server::shards) in the turn.
+
+use super::{Clients, RETRIED_BYTES_MIN};
+use crate::core::{Instant, Node, Now};
+use crate::server::reactor::group::RaftGroup;
+use crate::server::shards;
+
+impl Clients {
+    /// Returns the next timer deadline of the links and the user changes.
+    #[inline]
+    pub(super) fn store_deadline(&self) -> Instant {
+        self.links.deadline().min(self.server.shards.users.deadline())
+    }
+
+    /// Passes the replies of other groups to the core, and to the user changes that wait for them.
+    #[inline]
+    pub fn receive_from_groups(&mut self, now: &Now, group: &mut RaftGroup) {
+        if !self.server.shards.is_sharded() {
+            return;
+        }
+        for (to, result) in self.links.receive(now, &mut group.node) {
+            let catch_up = || group.read_barrier(now, to, None).is_none();
+            self.server.shards.users.on_relayed(to, result, catch_up);
+        }
+    }
+
+    /// Follows the changes of the record, and sends the core's steps. Runs before the replies in
+    /// the same output are delivered.
+    #[inline]
+    pub fn follow_store(&mut self, now: &Now, group: &mut RaftGroup) {
+        let RaftGroup { node, out, .. } = group;
+        if self.server.shards.is_outdated(node) {
+            self.refresh_shards(now, node);
+        }
+        if !out.steps.is_empty() {
+            out.steps.drain(..).for_each(|step| self.links.send_step(now.monotonic, node, step));
+        }
+        if self.server.shards.awaits_replies() {
+            self.server.shards.intercept(now.monotonic, node, out);
+        }
+    }
+
+    #[cold]
+    fn refresh_shards(&mut self, now: &Now, node: &Node) {
+        let changes = self.server.shards.refresh(now.monotonic, node);
+        node.store().record().into_iter().for_each(|record| self.links.note_map(&record.map));
+        if changes.has_split {
+            self.connections.enqueue_if(|connection| {
+                connection.check_requests();
+                false
+            });
+        }
+        if changes.slots {
+            self.server.waiters.note_changed_slots();
+            self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
+        }
+    }
+
+    /// Describes the group, spreads the leaders, and advances the user changes.
+    #[inline]
+    pub fn maintain_store(&mut self, now: &Now, group: &mut RaftGroup) {
+        if !self.server.shards.is_sharded() {
+            return;
+        }
+        shards::maintain(&mut self.turn(now, group));
+        let node = &group.node;
+        for (to, outcome) in self.server.shards.users.advance(now.monotonic, node, &mut self.links)
+        {
+            self.queue_reply(to, &outcome.response(node), node.applied());
+        }
+    }
+}

@@ -1,0 +1,88 @@
+//! Submits the `ACL` commands that write.
+
+use kvorum_protocol::shards::ROOT;
+use kvorum_protocol::{Command, ErrorCode, Op, Response};
+
+use super::execute::{ClientState, Outcome, RequestOptions, waits};
+use super::turn::Turn;
+use crate::core::{Node, Refusal};
+use crate::server::auth::Unhashed;
+use crate::server::stats::latencies::Group;
+
+impl ClientState {
+    /// Like [`write`](ClientState::write), but first replaces passwords with their hashes. In a
+    /// sharded store, a change of the users goes to the root.
+    #[cold]
+    pub(super) fn change_users<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+        options: &RequestOptions,
+    ) -> Result<Outcome, Response<'t>> {
+        let mut scratch = Vec::new();
+        let mut command = *command;
+        if let Op::Call(call) = command.op {
+            match self.hash_passwords(turn, call, &mut scratch) {
+                Ok(None) => {}
+                Ok(Some(call)) => command.op = Op::Call(call),
+                Err(Unhashed::Pending) => return Ok(Outcome::Password),
+                Err(Unhashed::Unusable(message)) => {
+                    return Err(Response::Error { code: ErrorCode::BadRequest, message });
+                }
+            }
+        }
+        let outcome = match command.op {
+            Op::Call(call) if !ClientState::runs_as_user(&command) && self.relays(turn.node) => {
+                let to = self.reply_to(turn, tag, Group::Write);
+                if is_root(turn.node) && turn.node.leader().is_none() {
+                    let admission = self.await_admission(turn, options.timeout);
+                    let refusal = Refusal::NoLeader.response(turn.node.members());
+                    admission.map(|()| Outcome::Later).map_err(|_| refusal)
+                } else if turn.server.shards.users.relay(to, call) {
+                    self.admission_deadline = None;
+                    Ok(waits(turn))
+                } else {
+                    Err(Refusal::Busy.response(turn.node.members()))
+                }
+            }
+            _ => self.write(turn, tag, &command, options),
+        };
+        if !matches!(outcome, Ok(Outcome::Later)) {
+            self.password_check = None;
+        }
+        outcome
+    }
+
+    /// Follows up on an `ACL` command whose reply comes under `tag`.
+    #[cold]
+    pub(super) fn await_users(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        command: &Command<'_>,
+    ) -> Outcome {
+        if !ClientState::runs_as_user(command) {
+            // The connection's next request must be authorized against the changed users.
+            self.pause_until_answered();
+            if is_root(turn.node) && turn.node.leads() {
+                turn.server.shards.users.note_admitted(self.id, tag);
+            }
+        }
+        Outcome::Waiting
+    }
+
+    /// Whether a user change goes to the root's leader over a link. A follower of the root uses one
+    /// instead of forwarding, because only the leader can wait for the other groups.
+    fn relays(&self, node: &Node) -> bool {
+        let Some(map) = node.store().record().map(|record| &record.map) else { return false };
+        match map.own {
+            ROOT => self.forwards && !node.leads() && map.groups.len() > 1,
+            own => !self.access.is_group && !map.removed.contains(&own),
+        }
+    }
+}
+
+fn is_root(node: &Node) -> bool {
+    node.store().record().is_some_and(|record| record.map.own == ROOT)
+}

@@ -1,0 +1,101 @@
+//! Describes this group for the map, and answers `SHARD STATUS`.
+//!
+//! A single node that listens on a wildcard address has no address of its own: it reports the local
+//! address of each connection. `kvorum shard add` copies that from the status into the map, and the
+//! node then keeps the host that the map has for it.
+
+use std::time::Duration;
+
+use kvorum_protocol::shards::{Group, GroupMember, Message as _, ROOT};
+use kvorum_protocol::{NodeId, Role};
+
+use super::unaware;
+use crate::config::is_wildcard;
+use crate::core::Instant;
+use crate::server::discovery::{cluster_address, on_host_of};
+use crate::server::request::Turn;
+use crate::server::stats::client_address;
+
+/// The interval at which the members and their reachability are checked.
+const CHECK_INTERVAL: Duration = Duration::from_millis(40);
+
+/// The state of the checks of this group's members.
+#[derive(Debug, Default)]
+pub struct Description {
+    next_check: Instant,
+    /// The local address of the last connection that has asked for the status.
+    reached_at: Option<String>,
+}
+
+impl Description {
+    /// Makes the next update check the members.
+    pub(super) fn invalidate(&mut self) {
+        self.next_check = Instant::default();
+    }
+}
+
+/// Passes the members to the core, which announces them if they have changed.
+pub(super) fn update(turn: &mut Turn<'_>) {
+    let (now, description) = (turn.now.monotonic, &mut turn.server.shards.description);
+    if now < description.next_check {
+        return;
+    }
+    description.next_check = now.after(CHECK_INTERVAL);
+    if let Some(own) = lasting_address(turn) {
+        let members = members(turn, &own);
+        turn.node.describe_group(turn.group.cluster_id, members);
+    }
+}
+
+/// Returns a client address of this node that does not depend on the connection being served.
+fn lasting_address(turn: &Turn<'_>) -> Option<String> {
+    let address = &turn.server.address;
+    if !turn.server.advertises_local_address {
+        return Some(address.clone());
+    }
+    let map = &turn.node.store().record()?.map;
+    let in_map = map.group(map.own).and_then(|group| group.members.first());
+    let in_map = in_map.map(|member| &member.client).filter(|client| !is_wildcard(client));
+    let known = in_map.or(turn.server.shards.description.reached_at.as_ref())?;
+    Some(on_host_of(address, known))
+}
+
+/// Returns the members. `own` is this node's client address.
+fn members(turn: &Turn<'_>, own: &str) -> Vec<GroupMember> {
+    let describe = |id: NodeId, role| {
+        let is_own = id == turn.node.config().id;
+        let client = if is_own { own } else { client_address(turn, id)? };
+        let cluster = cluster_address(turn, id).map(|cluster| match is_wildcard(cluster) {
+            true => on_host_of(cluster, client),
+            false => cluster.to_owned(),
+        });
+        Some(GroupMember {
+            id: id.0.into(),
+            client: client.to_owned(),
+            cluster,
+            is_voter: role == Role::Voter,
+            is_reachable: is_own || turn.peers.is_some_and(|peers| peers.is_connected(id)),
+        })
+    };
+    turn.node.members().members().iter().filter_map(|it| describe(it.id, it.role)).collect()
+}
+
+/// Returns the encoded [`Status`](kvorum_protocol::shards::Status) of this node.
+pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
+    if !is_wildcard(&turn.server.address) {
+        turn.server.shards.description.reached_at = Some(turn.server.address.clone());
+        turn.server.shards.description.invalidate();
+    }
+    let mut status = turn.node.shard_status();
+    let number = status.map.as_ref().map_or(ROOT, |map| map.own);
+    status.group = Group {
+        number,
+        cluster: turn.group.cluster_id.0,
+        term: turn.node.status().term.0,
+        revision: 0,
+        leader: turn.node.leader().map_or(0, |leader| leader.0.into()),
+        members: members(turn, &turn.server.address),
+    };
+    status.unaware_clients = unaware::list(turn);
+    status.encode_to_vec()
+}

@@ -1,0 +1,36 @@
+//! Logs the start and the outcome of each move, at the leaders of its groups.
+
+use kvorum_protocol::shards::{Move, Record, Verdict};
+
+/// The numbers of the last moves that this node has seen start, end and arrive.
+#[derive(Debug, Default)]
+pub struct Journal {
+    started: u64,
+    ended: u64,
+    taken: u64,
+}
+
+impl Journal {
+    /// Logs the changes of the record, unless this node only replays or follows them.
+    pub(super) fn note(&mut self, record: &Record, is_leader: bool) {
+        let is_new = |seen: &mut u64, number| std::mem::replace(seen, number) < number && is_leader;
+        let Verdict { number, failure } = &record.verdict;
+        if is_new(&mut self.ended, *number) {
+            match failure {
+                None => log::info!("move {number} is complete"),
+                Some(cause) => {
+                    log::warn!("move {number} has failed, and its slots stay: {cause:?}")
+                }
+            }
+        }
+        if let Some(departure) = &record.departure
+            && is_new(&mut self.started, departure.order.number)
+        {
+            let Move { number, target, slots, .. } = &departure.order;
+            log::info!("move {number} has started: slots {slots} go to group {target}");
+        }
+        if is_new(&mut self.taken, record.last_taken) {
+            log::info!("move {}: this group now serves its slots", record.last_taken);
+        }
+    }
+}

@@ -1,0 +1,244 @@
+//! Carries steps and user changes to other groups, and their replies back.
+//!
+//! A *link* is a thread with one connection to a group's client port. Each group has a link for
+//! each [`Traffic`], so neither a dead group nor a large piece delays another write. A link starts
+//! with its first write, and ends when it is idle.
+
+use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::time::Duration;
+use std::{io, thread};
+
+use kvorum_protocol::ErrorCode;
+use kvorum_protocol::shards::{Map, ROOT, Record, StepError};
+use mio::Waker;
+
+use super::delivery::{Courier, LatestLeader, Parcel, Undelivered};
+use crate::client::{Identity, Reply, Tls};
+use crate::config::{Config, TlsMode};
+use crate::core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
+
+/// The time that a write may take, including its wait in the queue. It exceeds the default quorum
+/// timeout, so that the recipient's own error usually arrives first.
+const DELIVERY_MAX: Duration = Duration::from_secs(10);
+
+/// A link ends after this long without a write.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+const STACK_BYTES: usize = 512 << 10;
+
+/// The kind of the writes on a link.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Traffic {
+    Steps(Lane),
+    Users,
+}
+
+impl Traffic {
+    fn noun(self) -> &'static str {
+        match self {
+            Traffic::Steps(Lane::Announce) => "the map",
+            Traffic::Steps(Lane::Move) => "slots",
+            Traffic::Steps(Lane::Publish) => "pub/sub messages",
+            Traffic::Users => "user changes",
+        }
+    }
+}
+
+/// The receiving group and the traffic of a link.
+type Route = (u32, Traffic);
+
+/// The origin of a write, which gets its reply.
+#[derive(Clone, Copy)]
+enum Origin {
+    /// The core's step with this id.
+    Step(u64),
+    Client(ReplyTo),
+}
+
+type Delivered = Result<Reply, Undelivered>;
+
+struct Link {
+    parcels: Sender<(Origin, Parcel)>,
+    latest_leader: LatestLeader,
+    in_flight: usize,
+    used_at: Instant,
+    /// When the last write failed, unless one has succeeded since.
+    failed_at: Option<Instant>,
+}
+
+/// All links of this node.
+pub struct Links {
+    links: HashMap<Route, Link>,
+    tls: Option<Tls>,
+    reporter: Reporter,
+    results: Receiver<(Route, Origin, Delivered)>,
+    /// When to end idle links next.
+    sweep_at: Instant,
+}
+
+/// Passes results to the reactor.
+#[derive(Clone)]
+struct Reporter {
+    results: Sender<(Route, Origin, Delivered)>,
+    waker: Arc<Waker>,
+}
+
+impl Reporter {
+    fn report(&self, route: Route, origin: Origin, result: Delivered) {
+        // The reactor is gone when the process exits.
+        let _ = self.results.send((route, origin, result));
+        if let Err(error) = self.waker.wake() {
+            log::error!("cannot wake the reactor: {error}");
+        }
+    }
+}
+
+impl Links {
+    /// Creates an empty table. `waker` interrupts the reactor's poll when there are results.
+    pub fn new(config: &Config, waker: Arc<Waker>) -> Links {
+        let files = config.tls_cert_file.clone().zip(config.tls_key_file.clone());
+        let tls =
+            files.filter(|_| config.client_tls != TlsMode::Off).map(|(certificate, key)| Tls {
+                authority: config.tls_ca_cert_file.clone(),
+                identity: Some(Identity { certificate, key }),
+                server_name: None,
+            });
+        let (sender, results) = channel();
+        let reporter = Reporter { results: sender, waker };
+        Links { links: HashMap::new(), tls, reporter, results, sweep_at: Instant::NEVER }
+    }
+
+    /// Returns when [`receive`](Links::receive) has work without an event.
+    pub fn deadline(&self) -> Instant {
+        self.sweep_at
+    }
+
+    /// Sends a step of the core.
+    pub fn send_step(&mut self, now: Instant, node: &Node, step: StepRequest) {
+        let route = (step.group, Traffic::Steps(step.lane));
+        self.send(now, node, route, Origin::Step(step.id), step.call);
+    }
+
+    /// Sends a client's user change to the root.
+    pub fn send_user_change(&mut self, now: Instant, node: &Node, to: ReplyTo, call: Vec<u8>) {
+        self.send(now, node, (ROOT, Traffic::Users), Origin::Client(to), call);
+    }
+
+    /// Queues a write. Its result is always reported, and never before this function returns.
+    fn send(&mut self, now: Instant, node: &Node, route: Route, origin: Origin, call: Vec<u8>) {
+        if let Err(cause) = self.try_send(now, node.store().record(), route, origin, call) {
+            self.reporter.report(route, origin, Err(Undelivered { cause, is_in_doubt: false }));
+        }
+    }
+
+    fn try_send(
+        &mut self,
+        now: Instant,
+        record: Option<&Record>,
+        route: Route,
+        origin: Origin,
+        call: Vec<u8>,
+    ) -> Result<(), String> {
+        let record = record.ok_or("this node is loading a snapshot")?;
+        let group = record.map.group(route.0).ok_or("the map does not have this group")?.clone();
+        let link = match self.links.entry(route) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let link = start(route, self.tls.clone(), self.reporter.clone());
+                entry.insert(link.map_err(|error| format!("cannot start a thread: {error}"))?)
+            }
+        };
+        (link.in_flight, link.used_at) = (link.in_flight + 1, now);
+        link.latest_leader.set(&group);
+        self.sweep_at = self.sweep_at.min(now.after(IDLE_MAX));
+        let deadline = std::time::Instant::now() + DELIVERY_MAX;
+        let parcel = Parcel { call, group, secret: record.secret.clone(), deadline };
+        link.parcels.send((origin, parcel)).expect("the thread runs until its link is dropped");
+        Ok(())
+    }
+
+    /// Passes the leaders of a changed map to the links that wait for a reply.
+    pub fn note_map(&self, map: &Map) {
+        for ((number, _), link) in self.links.iter().filter(|(_, link)| link.in_flight > 0) {
+            map.group(*number).into_iter().for_each(|group| link.latest_leader.set(group));
+        }
+    }
+
+    /// Whether an announcement to a group has failed since a time, and none has succeeded.
+    pub(super) fn is_unreachable(&self, group: u32, since: Instant) -> bool {
+        let link = self.links.get(&(group, Traffic::Steps(Lane::Announce)));
+        link.is_some_and(|link| link.failed_at.is_some_and(|at| at >= since))
+    }
+
+    /// Passes the results of steps to the core, and returns those of user changes.
+    pub fn receive(&mut self, now: &Now, node: &mut Node) -> Vec<(ReplyTo, Delivered)> {
+        let mut user_changes = Vec::new();
+        while let Ok((route, origin, result)) = self.results.try_recv() {
+            match origin {
+                Origin::Step(id) => {
+                    let result = step_result(result);
+                    let cause = result.as_ref().err().map(StepError::to_string);
+                    self.note_result(now.monotonic, route, cause.as_deref());
+                    node.step_replied(now, id, result);
+                }
+                Origin::Client(to) => {
+                    let cause = result.as_ref().err().map(|undelivered| &*undelivered.cause);
+                    self.note_result(now.monotonic, route, cause);
+                    user_changes.push((to, result));
+                }
+            }
+        }
+        if now.monotonic >= self.sweep_at {
+            let now = now.monotonic;
+            self.links.retain(|_, link| link.in_flight > 0 || now.since(link.used_at) < IDLE_MAX);
+            self.sweep_at =
+                if self.links.is_empty() { Instant::NEVER } else { now.after(IDLE_MAX) };
+        }
+        user_changes
+    }
+
+    /// Logs the first failure of a series, and its end.
+    fn note_result(&mut self, now: Instant, route: Route, failure: Option<&str>) {
+        let Some(link) = self.links.get_mut(&route) else { return };
+        link.in_flight = link.in_flight.saturating_sub(1);
+        let (group, noun) = (route.0, route.1.noun());
+        match (std::mem::replace(&mut link.failed_at, failure.map(|_| now)), failure) {
+            (None, Some(cause)) => log::warn!("cannot send {noun} to group {group}: {cause:?}"),
+            (Some(_), None) => log::info!("group {group} receives {noun} again"),
+            _ => {}
+        }
+    }
+}
+
+fn start(route: Route, tls: Option<Tls>, reporter: Reporter) -> io::Result<Link> {
+    let (parcels, queue) = channel::<(Origin, Parcel)>();
+    let latest_leader = LatestLeader::default();
+    let mut courier = Courier::new(tls, latest_leader.clone());
+    let run = move || {
+        for (origin, parcel) in queue {
+            reporter.report(route, origin, courier.deliver(&parcel));
+        }
+    };
+    thread::Builder::new().name("kvorum-link".into()).stack_size(STACK_BYTES).spawn(run)?;
+    Ok(Link { parcels, latest_leader, in_flight: 0, used_at: Instant::default(), failed_at: None })
+}
+
+/// Classifies the result of a step for the core.
+fn step_result(result: Delivered) -> Result<(), StepError> {
+    match result.map_err(|undelivered| StepError::Retry(undelivered.cause))? {
+        Reply::Value { value, .. } => match value.strip_prefix(b"-") {
+            Some(error) => Err(StepError::parse(String::from_utf8_lossy(error).trim_end())),
+            None => Ok(()),
+        },
+        Reply::Error { code, message } => Err(match code {
+            ErrorCode::BadRequest | ErrorCode::TooLarge | ErrorCode::MemoryLimit => {
+                StepError::parse(&message)
+            }
+            _ => StepError::Retry(message),
+        }),
+        _ => Err(StepError::Retry("the reply is not that of a step".into())),
+    }
+}

@@ -1,0 +1,141 @@
+//! The server's part of [sharding](kvorum_protocol::shards). The core decides which slots a group
+//! serves and which steps it sends. This module adds addresses, connections and clients:
+//!
+//! - `routing`: the errors that send a client to the owner of a slot;
+//! - `links` and `delivery`: the threads that carry steps to other groups;
+//! - `description`: this group's members and addresses, for the map;
+//! - `users`: user changes, which only the root applies;
+//! - `leaders`: spreads the leaders over the hosts;
+//! - `unaware`: the clients that a split would break;
+//! - `journal`: logs the moves.
+
+mod delivery;
+mod description;
+mod journal;
+mod leaders;
+mod links;
+mod routing;
+mod unaware;
+mod users;
+
+use std::collections::HashSet;
+
+use kvorum_protocol::limits::SETTINGS;
+
+use crate::core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
+use crate::server::request::Turn;
+
+pub use description::status;
+pub use links::Links;
+pub use routing::{Place, Routing, is_fenced, owner_address, place, refusal_response};
+
+use description::Description;
+use journal::Journal;
+use leaders::Spreading;
+use unaware::ClosedClients;
+use users::UserChanges;
+
+const OVERTAKEN: &str = "SHARDED the keys are divided among several groups, and this request has \
+                         reached only one of them; use a cluster client or `kvorum`";
+
+/// The state that the server keeps about its store.
+#[derive(Debug, Default)]
+pub struct Shards {
+    /// The fingerprint of the replicated settings, which include the record, and the generation of
+    /// the slots, as of the last refresh.
+    seen: (u64, u64),
+    /// Whether this node has ever had a record. A node without one skips all work here.
+    is_sharded: bool,
+    is_split: bool,
+    /// The pending requests of unaware clients for the whole keyspace, by connection and tag.
+    keyspace_requests: HashSet<(u64, u32)>,
+    /// The user changes that are not answered yet.
+    pub users: UserChanges,
+    /// The unaware clients that have disconnected.
+    pub closed_clients: ClosedClients,
+    description: Description,
+    spreading: Spreading,
+    journal: Journal,
+}
+
+/// The changes that a [refresh](Shards::refresh) has found.
+#[derive(Clone, Copy, Debug)]
+pub struct Changes {
+    /// The state of a slot has changed.
+    pub slots: bool,
+    /// Another group now owns a slot, and none did before.
+    pub has_split: bool,
+}
+
+impl Shards {
+    /// Whether the node belongs to a sharded store.
+    #[inline]
+    pub fn is_sharded(&self) -> bool {
+        self.is_sharded
+    }
+
+    /// Whether another group owns a slot.
+    #[inline]
+    pub fn is_split(&self) -> bool {
+        self.is_split
+    }
+
+    /// Whether the record may have changed since the last refresh.
+    #[inline]
+    pub fn is_outdated(&self, node: &Node) -> bool {
+        self.seen != fingerprint(node)
+    }
+
+    /// Reads the record again. It must run before any request sees the changed state.
+    pub fn refresh(&mut self, now: Instant, node: &Node) -> Changes {
+        let (_, generation) = std::mem::replace(&mut self.seen, fingerprint(node));
+        let was_split = self.is_split;
+        if let Some(record) = node.store().record() {
+            (self.is_sharded, self.is_split) = (true, record.map.is_split());
+            self.description.invalidate();
+            self.spreading.note_change(now);
+            self.journal.note(record, node.is_ready());
+        }
+        Changes { slots: generation != self.seen.1, has_split: self.is_split && !was_split }
+    }
+
+    /// Registers a request for the whole keyspace that runs later. This node may be lagging, and
+    /// find by then that the store is split.
+    pub fn note_keyspace_request(&mut self, to: ReplyTo) {
+        self.keyspace_requests.insert((to.connection, to.tag));
+    }
+
+    /// Whether [`intercept`](Shards::intercept) waits for a reply.
+    #[inline]
+    pub fn awaits_replies(&self) -> bool {
+        !self.keyspace_requests.is_empty() || self.users.awaits_replies()
+    }
+
+    /// Replaces partial results with an error, and takes the replies to user changes out of `out`.
+    #[cold]
+    pub fn intercept(&mut self, now: Instant, node: &Node, out: &mut Output) {
+        let mut replies = std::mem::take(&mut out.replies);
+        replies.retain_mut(|reply| {
+            if self.keyspace_requests.remove(&(reply.to.connection, reply.to.tag))
+                && self.is_split
+                && !matches!(reply.answer, Answer::Refused(_))
+            {
+                reply.answer = Answer::Refused(Refusal::Sharded(OVERTAKEN));
+            }
+            !self.users.hold(now, reply, node, out)
+        });
+        out.replies = replies;
+    }
+}
+
+#[inline]
+fn fingerprint(node: &Node) -> (u64, u64) {
+    (node.store().print_of(SETTINGS), node.store().slots_generation())
+}
+
+/// Keeps the group's description current, and transfers leadership if its host has too many
+/// leaders. Heartbeats wake the event loop, so this needs no timer.
+pub fn maintain(turn: &mut Turn<'_>) {
+    description::update(turn);
+    leaders::spread(turn);
+}

@@ -1,0 +1,78 @@
+//! Lists the clients that use the data without routing by slot, and would fail after a split.
+//!
+//! A connection is marked at its first request for data. The list is derived from the open
+//! connections, and from a bounded table of closed ones.
+
+use std::collections::{BTreeSet, HashMap};
+use std::net::IpAddr;
+use std::time::Duration;
+
+use super::Routing;
+use crate::core::Instant;
+use crate::server::connection::Connection;
+use crate::server::request::Turn;
+
+/// How long a client is listed after its last request.
+const LISTED_FOR: Duration = Duration::from_secs(5 * 60);
+
+/// The most clients in the list, and in the table of closed connections.
+const CLIENTS_MAX: usize = 64;
+
+/// The connections of one application, as far as the server can distinguish them.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+struct Client {
+    address: IpAddr,
+    name: String,
+    routing: Routing,
+}
+
+impl Client {
+    fn of(connection: &Connection) -> Option<Client> {
+        let client = connection.client();
+        (client.has_used_data && !client.routing.is_aware()).then(|| Client {
+            address: client.peer.ip().to_canonical(),
+            name: connection.frontend().resp().map_or("", |resp| resp.state().name()).to_owned(),
+            routing: client.routing,
+        })
+    }
+
+    fn describe(&self) -> String {
+        let kind = match self.routing {
+            Routing::Resp | Routing::Cluster => "resp",
+            Routing::Text => "text",
+            Routing::Binary | Routing::Aware => "binary",
+        };
+        format!("addr={} name={} kind={kind}", self.address, self.name)
+    }
+}
+
+/// The clients whose connections have closed, with the time of their last request.
+#[derive(Debug, Default)]
+pub struct ClosedClients(HashMap<Client, Instant>);
+
+impl ClosedClients {
+    /// Records a closed connection. In a full table, it replaces the oldest client.
+    pub fn note(&mut self, connection: &Connection) {
+        let Some(client) = Client::of(connection) else { return };
+        let last = self.0.entry(client).or_default();
+        *last = connection.client().served_at.max(*last);
+        if self.0.len() > CLIENTS_MAX
+            && let Some((oldest, _)) = self.0.iter().min_by_key(|(_, last)| **last)
+        {
+            self.0.remove(&oldest.clone());
+        }
+    }
+}
+
+/// Returns one line for each client: `addr=10.0.0.7 name=shop kind=resp`.
+pub(super) fn list(turn: &Turn<'_>) -> Vec<String> {
+    let is_recent = |last: Instant| turn.now.monotonic.since(last) < LISTED_FOR;
+    let open = turn.clients.iter().filter(|connection| {
+        is_recent(connection.client().served_at)
+            || turn.pubsub.has_watcher(connection.id())
+            || turn.server.waiters.has(connection.id())
+    });
+    let closed = turn.server.shards.closed_clients.0.iter().filter(|(_, last)| is_recent(**last));
+    let clients = open.filter_map(Client::of).chain(closed.map(|(client, _)| client.clone()));
+    clients.collect::<BTreeSet<_>>().iter().take(CLIENTS_MAX).map(Client::describe).collect()
+}
