@@ -292,6 +292,9 @@ impl<'a> Run<'a> {
                     (Some(sent), Outcome::Done | Outcome::Count(1..)) if connection.is_waiting => {
                         connection.unconfirmed.push(sent);
                     }
+                    (_, Outcome::Failed(failure)) if failure.is_moved() => {
+                        return Err(BenchError::Moved { server: connection.server() });
+                    }
                     (Some(sent), outcome) => {
                         if let (true, Outcome::Failed(failure)) = (follows, outcome) {
                             connection.refused(&failure, now_ns);

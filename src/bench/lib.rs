@@ -109,6 +109,11 @@ pub enum BenchError {
         /// The cause.
         source: ReplyError,
     },
+    /// A server has redirected a request by its slot.
+    Moved {
+        /// The server.
+        server: SocketAddr,
+    },
     /// The servers have stopped answering.
     Stalled {
         /// How many requests wait for their reply.
@@ -186,6 +191,11 @@ impl fmt::Display for BenchError {
                 write!(f, "lost a connection to {server}: {source}")
             }
             BenchError::Reply { server, source } => write!(f, "bad reply from {server}: {source}"),
+            BenchError::Moved { server } => write!(
+                f,
+                "{server} replied MOVED, and this benchmark does not route by slot; for a sharded \
+                 store, run redis-benchmark --cluster against a cluster port"
+            ),
             BenchError::Stalled { unanswered } => {
                 write!(f, "no reply for 30 seconds; {unanswered} requests are unanswered")
             }
@@ -240,6 +250,7 @@ impl std::error::Error for BenchError {
             BenchError::Reply { source, .. } => Some(source),
             BenchError::Side { source, .. } => Some(source),
             BenchError::Access(_)
+            | BenchError::Moved { .. }
             | BenchError::Stalled { .. }
             | BenchError::Preload { .. }
             | BenchError::Failed { .. }

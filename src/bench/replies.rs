@@ -52,6 +52,16 @@ impl Failure<'_> {
         matches!(self, Failure::Code(ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged, _))
     }
 
+    /// Returns whether another group of a sharded store owns the key.
+    pub(crate) fn is_moved(&self) -> bool {
+        let message = match self {
+            Failure::Line(line) => line.strip_prefix(b"ERROR BAD_REQUEST ").unwrap_or(line),
+            Failure::Code(_, message) => message.as_bytes(),
+            _ => return false,
+        };
+        message.starts_with(b"MOVED ")
+    }
+
     /// Returns whether this is a leadership error, which the next request would also get.
     pub(crate) fn is_of_the_server(&self) -> bool {
         let codes =

@@ -1,5 +1,6 @@
 //! The one-shot client commands: `get`, `set`, `delete`, `incr`, `expire`, `ttl` and `ping`.
 
+use std::collections::BTreeMap;
 use std::env;
 use std::ffi::OsString;
 use std::io::{self, Read as _, Write as _};
@@ -8,6 +9,7 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::shards::{hash_slot, parse_moved};
 use serde_json::json;
 
 use super::Error;
@@ -295,11 +297,35 @@ fn delete_prefix(client: &Client, prefix: &[u8]) -> Result<u64, crate::client::E
         batch.push(key);
         if batch.len() == DELETE_BATCH_KEYS || bytes >= DELETE_BATCH_BYTES || keys.peek().is_none()
         {
-            count += u64::from(client.delete_many(&std::mem::take(&mut batch))?.count);
+            count += delete_batch(client, &std::mem::take(&mut batch))?;
             bytes = 0;
         }
     }
     Ok(count)
+}
+
+/// Deletes keys of any slots with one request for each group, and returns how many existed.
+fn delete_batch(client: &Client, keys: &[Vec<u8>]) -> Result<u64, crate::client::Error> {
+    let map = match client.delete_many(keys) {
+        Err(error) if error.message().is_some_and(|it| it.starts_with("CROSSSLOT")) => {
+            client.shard_map()?.ok_or(error)?
+        }
+        deleted => return Ok(deleted?.count.into()),
+    };
+    let mut by_group: BTreeMap<u32, Vec<&[u8]>> = BTreeMap::new();
+    keys.iter().for_each(|key| by_group.entry(map.owner(hash_slot(key))).or_default().push(key));
+    let mut count = 0;
+    for (group, keys) in by_group {
+        count += match client.group(group)?.delete_many(&keys) {
+            // A slot has just moved, so route each key.
+            Err(error) if error.message().and_then(parse_moved).is_some() => {
+                let counts = keys.iter().map(|key| client.delete(key).map(|it| it.count));
+                counts.sum::<Result<u32, _>>()?
+            }
+            deleted => deleted?.count,
+        };
+    }
+    Ok(count.into())
 }
 
 #[cfg(test)]

@@ -34,6 +34,10 @@ pub(super) enum Error {
     /// An import, export, comparison or conversion failed.
     Migration(Box<dyn std::error::Error + Send + Sync>),
     Certificates(certificates::CertificatesError),
+    /// A command is invalid for the store, and has changed nothing.
+    Refused(String),
+    /// A move or another change of a sharded store has failed.
+    Shard(String),
     /// The key or user does not exist.
     NotFound,
     /// The key's version does not match the condition.
@@ -82,7 +86,7 @@ pub(super) enum Error {
 impl Error {
     pub fn exit_code(&self) -> ExitCode {
         match self {
-            Error::Usage(_) | Error::Config(_) => ExitCode::from(2),
+            Error::Usage(_) | Error::Config(_) | Error::Refused(_) => ExitCode::from(2),
             Error::Client(error) if error.is_wrong_usage() => ExitCode::from(2),
             Error::Bench(error) if error.is_usage() => ExitCode::from(2),
             Error::Restore(restore::RestoreError::Members(_)) => ExitCode::from(2),
@@ -98,6 +102,7 @@ impl Error {
             | Error::Import(_)
             | Error::Migration(_)
             | Error::Certificates(_)
+            | Error::Shard(_)
             | Error::NotFound
             | Error::Conflict(_)
             | Error::Locked(_)
@@ -133,6 +138,7 @@ impl fmt::Display for Error {
             Error::Import(error) => error.fmt(f),
             Error::Migration(error) => error.fmt(f),
             Error::Certificates(error) => error.fmt(f),
+            Error::Refused(message) | Error::Shard(message) => f.write_str(message),
             Error::NotFound => f.write_str("NOT_FOUND"),
             Error::NoPassword(name) => write!(
                 f,

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::Error;
 use super::json::JsonFlag;
 use super::servers::{ClientError, ClientFlags, pause};
+use super::table::align;
 use crate::client::{self, Cause, Client, ErrorKind};
 
 #[derive(Debug, Subcommand)]
@@ -243,15 +244,7 @@ fn table(line: &MembersLine) -> String {
         let peer = if member.peer.is_empty() { "-" } else { &member.peer };
         rows.push([&member.id.to_string(), role, &member.client, peer].map(str::to_owned));
     }
-    let width = |column: usize| rows.iter().map(|row| row[column].len()).max().unwrap_or(0);
-    let widths = [0, 1, 2, 3].map(width);
-    let mut text = String::new();
-    for row in &rows {
-        let cells = row.iter().zip(widths).map(|(cell, width)| format!("{cell:<width$}"));
-        text += cells.collect::<Vec<_>>().join("  ").trim_end();
-        text.push('\n');
-    }
-    text
+    align(&rows)
 }
 
 #[cfg(test)]

@@ -29,9 +29,11 @@ mod repair;
 mod restore;
 mod serve;
 mod servers;
+mod shard;
 mod snapshot;
 mod status;
 mod supervisor;
+mod table;
 mod top;
 mod transfer;
 mod usage;
@@ -87,8 +89,8 @@ enum Command {
     Set(client::SetFlags),
     /// Delete keys (alias: del)
     ///
-    /// Deletes the given keys atomically. If none of them exists, prints NOT_FOUND on standard
-    /// error and exits with code 1.
+    /// Deletes the given keys atomically, so in a sharded store they must be in one slot. If none
+    /// of them exists, prints NOT_FOUND on standard error and exits with code 1.
     #[command(alias = "del")]
     Delete(client::DeleteFlags),
     /// Increment an integer and print the result
@@ -136,9 +138,10 @@ enum Command {
     Ping(client::PingFlags),
     /// Show the status of all members
     ///
-    /// Queries the given servers first, then the other members. A server that does not report its
-    /// status has the role `silent`, and the exit code is 1 if it is one of --servers. An address
-    /// that no longer belongs to a member has the role `removed`, which is not a failure.
+    /// Queries the given servers first, then the other members, in all groups of a sharded store. A
+    /// server that does not report its status has the role `silent`, and the exit code is 1 if it
+    /// is one of --servers. An address that no longer belongs to a member has the role `removed`,
+    /// which is not a failure.
     Status(status::StatusFlags),
     /// Show live load, lag, and the busiest commands and keys
     ///
@@ -148,6 +151,12 @@ enum Command {
     /// List, add and remove cluster members
     #[command(subcommand, arg_required_else_help = false)]
     Member(member::MemberCommand),
+    /// Add and remove groups, and move slots between them
+    ///
+    /// A sharded store divides the 16384 hash slots of Redis Cluster among several Raft groups.
+    /// --servers may name any one of them.
+    #[command(subcommand, arg_required_else_help = false)]
+    Shard(shard::ShardCommand),
     /// List, add, change and remove users
     #[command(subcommand, arg_required_else_help = false)]
     User(user::UserCommand),
@@ -169,7 +178,8 @@ enum Command {
     /// Run a temporary three-node cluster on this machine
     ///
     /// Prints example commands, then elections, crashes and restarts as they happen. The data is
-    /// deleted on exit.
+    /// deleted on exit. With --shards, runs several groups, and first shows a rebalance and a
+    /// failover under load.
     Demo(demo::DemoFlags),
     #[command(hide = true)]
     DemoNode(Box<demo::NodeFlags>),
@@ -265,6 +275,7 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Status(flags)) => status::run(&flags),
         Some(Command::Top(flags)) => top::run(&flags),
         Some(Command::Member(command)) => member::run(&command),
+        Some(Command::Shard(command)) => shard::run(&command),
         Some(Command::User(command)) => user::run(&command),
         Some(Command::Transfer(flags)) => transfer::run(&flags),
         Some(Command::Cli(flags)) => prompt::run(&flags),

@@ -255,23 +255,16 @@ impl ClientFlags {
     }
 }
 
-/// Calls `ask` for all servers in parallel.
-pub(super) fn ask_all<T: Send>(
-    servers: Vec<String>,
-    ask: impl Fn(&str) -> T + Sync,
-) -> Vec<(String, T)> {
-    let ask = &ask;
-    thread::scope(|scope| {
-        let asked = servers.into_iter().map(|server| {
-            let name = server.clone();
-            (server, scope.spawn(move || ask(&name)))
-        });
-        let asked: Vec<_> = asked.collect();
-        let answers = asked
-            .into_iter()
-            .map(|(server, answer)| (server, answer.join().expect("a request does not panic")));
-        answers.collect()
-    })
+/// Calls `ask` for all servers or groups in parallel.
+pub(super) fn ask_all<K: Sync, T: Send>(
+    targets: Vec<K>,
+    ask: impl Fn(&K) -> T + Sync,
+) -> Vec<(K, T)> {
+    let answers: Vec<T> = thread::scope(|scope| {
+        let asked: Vec<_> = targets.iter().map(|target| scope.spawn(|| ask(target))).collect();
+        asked.into_iter().map(|it| it.join().expect("a request does not panic")).collect()
+    });
+    targets.into_iter().zip(answers).collect()
 }
 
 /// Sleeps for one polling interval.

@@ -1,6 +1,7 @@
 //! `kvorum status`: the STATUS lines of all members as one table.
 //!
-//! The given servers are queried first, then the members that they report.
+//! The given servers are queried first, then the members that they report, then the other groups of
+//! a sharded store.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
@@ -12,6 +13,8 @@ use serde_json::{Map, Value};
 use super::Error;
 use super::json::number_or_string;
 use super::servers::{ClientError, ClientFlags, ask_all};
+use super::shard::{addresses, running_move, status_of};
+use super::table::{GAP, align};
 use crate::client::{Client, Connection, Options, Reply};
 
 /// The timeout for the member list of a server that has reported its status.
@@ -31,12 +34,14 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 11] = [
+const SHOWN: [&str; 13] = [
+    "group",
     "id",
     "role",
     "term",
     "leader",
     "keys",
+    "slots",
     "relaxed",
     "archive",
     "applied",
@@ -92,6 +97,12 @@ impl Row {
         }
     }
 
+    /// Returns a field of its STATUS line.
+    fn field(&self, name: &str) -> Option<&str> {
+        let Answer::Status(line) = &self.answer else { return None };
+        pairs(line).into_iter().find_map(|(this, value)| (this == name).then_some(value))
+    }
+
     /// The `name=value` pairs of its row.
     fn pairs(&self) -> Vec<(&str, String)> {
         let own = |(name, value): (&'static str, &str)| (name, value.to_owned());
@@ -119,12 +130,10 @@ fn ask_members(server: &str, options: &Options) -> Option<MembersLine> {
 }
 
 /// Queries the given servers, then the members that they report.
-fn query(flags: &ClientFlags, client: &Client) -> Result<Vec<Row>, ClientError> {
-    let options = flags.options()?;
+fn query(mut to_ask: Vec<String>, client: &Client, options: &Options) -> Vec<Row> {
     let mut rows = Vec::new();
-    let mut to_ask = flags.servers();
     while !to_ask.is_empty() {
-        let answers = ask_all(to_ask, |server| Row::ask(server, client, &options));
+        let answers = ask_all(to_ask, |server| Row::ask(server, client, options));
         rows.extend(answers.into_iter().map(|(server, (answer, members))| Row {
             server,
             answer,
@@ -133,13 +142,37 @@ fn query(flags: &ClientFlags, client: &Client) -> Result<Vec<Row>, ClientError> 
         to_ask = unasked(&rows);
     }
     identify_silent(&mut rows);
-    Ok(rows)
+    rows
+}
+
+/// Queries the groups of a sharded store that have no row yet, and returns their rows by number.
+fn query_groups(rows: &[Row], client: &Client, options: &Options) -> Vec<(u32, Vec<Row>)> {
+    let mut sharded = rows.iter().filter(|row| row.field("group").is_some());
+    let Some(map) = sharded.find_map(|row| status_of(client, &row.server).ok()?.map) else {
+        return Vec::new();
+    };
+    let has_row =
+        |number: u32| rows.iter().any(|row| row.field("group") == Some(&number.to_string()));
+    let numbers = map.groups.iter().map(|group| group.number).filter(|number| !has_row(*number));
+    ask_all(numbers.collect(), |number| {
+        let mut servers = map.group(*number).map(addresses).unwrap_or_default();
+        servers.retain(|server| rows.iter().all(|row| row.server != *server));
+        query(servers, client, options)
+    })
+}
+
+/// Describes the running moves, as the leaders of their sources report them.
+fn moves(rows: &[Row], client: &Client) -> String {
+    let is_source = |row: &&Row| row.field("move").is_some() && row.field("role") == Some("leader");
+    let reports = rows.iter().filter(is_source).filter_map(|it| status_of(client, &it.server).ok());
+    reports.filter_map(|report| Some(running_move(&report)? + "\n")).collect()
 }
 
 /// Whether a cluster that has had a leader now has too few running voters for a quorum.
 pub(super) fn has_lost_quorum(flags: &ClientFlags) -> bool {
-    let rows = flags.client_of_any().and_then(|client| query(flags, &client));
-    rows.is_ok_and(|rows| missing_quorum(&rows).is_some() && has_had_leader(&rows))
+    let (Ok(client), Ok(options)) = (flags.client_of_any(), flags.options()) else { return false };
+    let rows = query(flags.servers(), &client, &options);
+    missing_quorum(&rows).is_some() && has_had_leader(&rows)
 }
 
 /// Returns the numbers of running voters and of all voters, if too few run for a quorum.
@@ -185,9 +218,24 @@ fn no_leader_message(rows: &[Row], uptime: u64) -> String {
     }
 }
 
+/// Explains why the servers of one cluster have no leader; `None` if they have one.
+fn leader_problem(rows: &[Row], client: &Client) -> Option<String> {
+    has_no_leader(rows).then(|| {
+        let running = rows.iter().filter(|row| row.members.is_some());
+        let uptime = running.filter_map(|row| uptime_seconds(client, &row.server)).max();
+        no_leader_message(rows, uptime.unwrap_or(0))
+    })
+}
+
 pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let client = flags.client.client_of_any()?;
-    let rows = query(&flags.client, &client)?;
+    let options = flags.client.options()?;
+    let mut rows = query(flags.client.servers(), &client, &options);
+    let mut problems = Vec::from_iter(leader_problem(&rows, &client));
+    for (number, group) in query_groups(&rows, &client, &options) {
+        problems.extend(leader_problem(&group, &client).map(|it| format!("group {number}: {it}")));
+        rows.extend(group);
+    }
     let named = flags.client.servers().len();
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),
@@ -197,6 +245,9 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     };
     let mut out = io::stdout().lock();
     out.write_all(text.as_bytes())?;
+    if !flags.json {
+        out.write_all(moves(&rows, &client).as_bytes())?;
+    }
     out.flush()?;
     for row in &rows {
         match &row.answer {
@@ -209,10 +260,8 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
             Answer::Status(_) => {}
         }
     }
-    if has_no_leader(&rows) {
-        let running = rows.iter().filter(|row| row.members.is_some());
-        let uptime = running.filter_map(|row| uptime_seconds(&client, &row.server)).max();
-        writeln!(io::stderr(), "kvorum: {}", no_leader_message(&rows, uptime.unwrap_or(0)))?;
+    for problem in problems {
+        writeln!(io::stderr(), "kvorum: {problem}")?;
     }
     let is_silent = |row: &Row| matches!(row.answer, Answer::Silent { .. });
     if rows[..named].iter().any(is_silent) { Err(Error::Unreachable) } else { Ok(()) }
@@ -311,18 +360,9 @@ fn table(rows: &[Row], columns_max: Option<usize>) -> String {
     };
     let columns = [servers].into_iter().chain(shown.into_iter().map(column));
     let columns: Vec<Vec<String>> = columns.collect();
-    let mut text = String::new();
-    for row in 0..=rows.len() {
-        let cell = |column: &Vec<String>| format!("{:<1$}", column[row], width(column));
-        let line: Vec<String> = columns.iter().map(cell).collect();
-        text.push_str(line.join(GAP).trim_end());
-        text.push('\n');
-    }
-    text
+    let line = |row: usize| columns.iter().map(|column| column[row].clone()).collect::<Vec<_>>();
+    align(&(0..=rows.len()).map(line).collect::<Vec<_>>())
 }
-
-/// Between two columns.
-const GAP: &str = "  ";
 
 /// Formats the rows as JSON, with numeric values as numbers.
 fn json(rows: &[Row]) -> String {

@@ -8,7 +8,7 @@ use signal_hook::consts::SIGINT;
 use signal_hook::flag;
 
 /// Records SIGINT while a command waits. At any other time the signal ends the process.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Interrupt {
     is_fatal: Arc<AtomicBool>,
     has_occurred: Arc<AtomicBool>,

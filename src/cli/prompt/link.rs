@@ -2,12 +2,14 @@
 //!
 //! The prompt stays with one server, so that node-specific commands reach that node, until the
 //! server redirects to the leader or stops answering. A write with an unknown outcome is never
-//! retried.
+//! retried. In a sharded store, only the request that gets `MOVED` goes to the other group, so
+//! commands such as `MEMBER` always act on the group of `--servers`.
 
 use std::fmt;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 
 use super::interrupt::Interrupt;
@@ -16,7 +18,7 @@ use crate::cli::servers::{ClientError, ClientFlags, pause_until};
 use crate::client::greeting::Home;
 use crate::client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadFrom, Step};
 use crate::client::route::{Router, Verdict};
-use crate::client::{self, Connection, ConnectionError, Login, Reason, Reply};
+use crate::client::{self, Connection, ConnectionError, Login, Options, Reason, Reply};
 
 /// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
@@ -28,6 +30,9 @@ const IDLE_MAX: Duration = Duration::from_millis(500);
 /// How often a waiting command checks for Ctrl-C.
 const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The most `MOVED` replies that one request follows.
+const REDIRECTS_MAX: usize = 8;
+
 /// A cluster, through one connection at a time.
 pub(super) struct Link {
     /// Ends the wait of a blocking command.
@@ -35,7 +40,9 @@ pub(super) struct Link {
     router: Router,
     /// The identity of the first cluster that replied.
     home: Home,
-    timeout: Duration,
+    options: Options,
+    /// The links to the other groups of a sharded store.
+    others: Vec<Link>,
     /// The server that has answered last: the next request goes there.
     at: Option<NodeIndex>,
     open: Option<Open>,
@@ -87,11 +94,16 @@ impl Link {
     /// # Errors
     /// The password is missing, or a TLS file is unusable.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
+        Ok(Link::to(&flags.servers(), flags.options()?)?)
+    }
+
+    fn to(servers: &[String], options: Options) -> Result<Link, client::Error> {
         Ok(Link {
             interrupt: Interrupt::default(),
-            router: Router::new(flags.servers().iter().map(String::as_str), rand::random()),
-            home: Home::new(&flags.options()?)?,
-            timeout: Duration::from_millis(flags.timeout_ms),
+            router: Router::new(servers.iter().map(String::as_str), rand::random()),
+            home: Home::new(&options)?,
+            options,
+            others: Vec::new(),
             at: None,
             open: None,
             write_quorum: None,
@@ -128,7 +140,38 @@ impl Link {
             let [user, password] = [user, password.0].map(String::from_utf8_lossy);
             return self.authenticate(Login::new(user, password));
         }
-        let mut deadline = Instant::now() + self.timeout;
+        let mut result = self.ask_group(request);
+        for _ in 0..REDIRECTS_MAX {
+            let moved = result.as_ref().err().and_then(|failure| parse_moved(&failure.words));
+            let Some((_, address)) = moved else { break };
+            result = self.other(address)?.ask_group(request);
+        }
+        result.map_err(|mut failure| {
+            if failure.words.starts_with("SHARDED") {
+                failure.words = "SHARDED this command would cover only one group of the store; \
+                                 use `kvorum list`, `kvorum keys` or `kvorum shard list`"
+                    .to_owned();
+            }
+            failure
+        })
+    }
+
+    /// Returns the link to the group that has a member at this address.
+    fn other(&mut self, address: &str) -> Result<&mut Link, Failure> {
+        let known = self.others.iter().position(|link| link.router.find(address).is_some());
+        let at = known.unwrap_or(self.others.len());
+        if known.is_none() {
+            let link = Link::to(&[address.to_owned()], self.options.clone());
+            let link = link.map_err(|it| Failure { code: "NO_SERVER", words: it.to_string() })?;
+            self.others.push(Link { interrupt: self.interrupt.clone(), ..link });
+        }
+        let link = &mut self.others[at];
+        (link.write_quorum, link.read_quorum) = (self.write_quorum, self.read_quorum);
+        Ok(link)
+    }
+
+    fn ask_group(&mut self, request: &Request<'_>) -> Result<Reply, Failure> {
+        let mut deadline = Instant::now() + self.options.timeout;
         let (kind, level) = match request {
             Request::Write(_) => (Kind::Write { may_repeat: false }, self.write_quorum),
             Request::Read(_) => (Kind::Read(ReadFrom::Leader), self.read_quorum),
@@ -171,12 +214,15 @@ impl Link {
 
     /// Switches to another user on all servers. Keeps the current user if authentication fails.
     fn authenticate(&mut self, login: Login) -> Result<Reply, Failure> {
-        let other = self.home.as_user(login);
+        let other = self.home.as_user(login.clone());
         let before = std::mem::replace(&mut self.home, other);
         let connection = self.open.take();
         let answer = self.ask(&Request::Ping);
         if answer.is_err() {
             (self.home, self.open) = (before, connection);
+        } else {
+            self.options.login = Some(login);
+            self.others.clear();
         }
         answer
     }

@@ -1,0 +1,103 @@
+//! `kvorum shard`: adds and removes the groups of a [sharded store](kvorum_protocol::shards), and
+//! moves slots between them.
+//!
+//! Each command checks its input, and then commits a step at the root. The servers do the rest, so
+//! a command may be killed at any point, and running it again resumes it.
+//!
+//! Reading order: `store` (the requests), `add`, `planner` (the choice of moves, without I/O),
+//! `moves` (checks and submits a plan), `follow`, then `list` and `format`.
+
+mod add;
+mod follow;
+mod format;
+mod list;
+mod moves;
+mod planner;
+mod store;
+
+use clap::Subcommand;
+use kvorum_protocol::shards::SlotSet;
+
+use super::Error;
+use super::json::JsonFlag;
+use super::servers::ClientFlags;
+pub(super) use format::running_move;
+use moves::Goal;
+pub(super) use store::{addresses, status_of};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum ShardCommand {
+    /// Add empty clusters to the store as groups without slots
+    ///
+    /// The first `add` makes the cluster of --servers the root, group 1. A new group receives the
+    /// root's users, and must accept the same credentials and TLS settings. After a restore, this
+    /// command joins the restored groups to the restored root.
+    Add {
+        #[command(flatten)]
+        flags: Flags,
+        /// One client address for each new group, or a comma-separated list of its members
+        #[arg(required = true, value_name = "ADDRESS")]
+        groups: Vec<String>,
+    },
+    /// List the groups, their slots and the unfinished moves
+    List(Flags),
+    /// Move slots until all groups hold about the same number of bytes
+    ///
+    /// Shows the plan, asks for confirmation on a terminal, and waits for the moves. The moves
+    /// continue if this command is interrupted; run it again to follow them.
+    Balance(PlanFlags),
+    /// Move slots to a group
+    Move {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The slots, such as 0-99,512
+        slots: SlotSet,
+        /// The number of the target group
+        #[arg(long, value_name = "N")]
+        to: u32,
+    },
+    /// Cancel the unfinished moves; finished moves are not undone
+    Cancel(Flags),
+    /// Move all slots of a group to the other groups, and remove it
+    Remove {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The number of the group
+        #[arg(value_name = "N")]
+        group: u32,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Flags {
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    client: ClientFlags,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PlanFlags {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Start the first move even if applications without cluster support use the client port
+    #[arg(long)]
+    force: bool,
+    #[command(flatten)]
+    common: Flags,
+}
+
+pub(super) fn run(command: &ShardCommand) -> Result<(), Error> {
+    match command {
+        ShardCommand::Add { flags, groups } => add::run(flags, groups),
+        ShardCommand::List(flags) => list::run(flags),
+        ShardCommand::Balance(flags) => moves::run(flags, Goal::Balance),
+        ShardCommand::Move { flags, slots, to } => moves::run(flags, Goal::Move(slots, *to)),
+        ShardCommand::Cancel(flags) => follow::cancel(flags),
+        ShardCommand::Remove { flags, group } => moves::run(flags, Goal::Remove(*group)),
+    }
+}

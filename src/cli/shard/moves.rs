@@ -1,0 +1,262 @@
+//! `kvorum shard balance`, `move` and `remove`: plans moves, checks them and submits them.
+//!
+//! A command plans for the layout that results from the moves in progress. If nothing is left to
+//! do, it is a repetition of the command that has started them, and follows them. Otherwise it
+//! competes with that command, and is refused.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal as _, Write as _};
+
+use kvorum_protocol::shards::{Move, MoveState, Plan, ROOT, SlotSet, Status, Step};
+use serde_json::{Value as Json, json};
+
+use super::PlanFlags;
+use super::follow::follow;
+use super::format::{self, Share, printable, ranges, size};
+use super::planner::Layout;
+use super::store::{Store, addresses, decode};
+use crate::cli::Error;
+use crate::cli::servers::{ClientError, ask_all};
+use crate::cli::table::align;
+
+/// The most applications that an error names.
+const CLIENTS_SHOWN: usize = 10;
+
+/// The purpose of a plan.
+#[derive(Clone, Copy)]
+pub(super) enum Goal<'a> {
+    Balance,
+    /// The slots and their target.
+    Move(&'a SlotSet, u32),
+    Remove(u32),
+}
+
+/// The reports of the leaders, by group.
+type Reports = BTreeMap<u32, Status>;
+
+pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
+    let mut store = Store::open(&flags.common.client)?;
+    let open = store.status.schedule.moves.iter().filter(|order| order.is_open());
+    let mut moves: Vec<Move> = open.cloned().collect();
+    let (layout, reports) = plan(&store, goal, &moves)?;
+    let planned = layout.moves();
+    if moves.is_empty() {
+        print_plan(flags, &store, goal, &layout, &reports)?;
+        check_memory(&planned, &layout, &reports)?;
+        if !flags.force && !planned.is_empty() && store.map.epoch() == 0 {
+            check_applications(&store)?;
+        }
+    } else if planned.is_empty() {
+        writeln!(io::stderr(), "kvorum: these moves are already in progress")?;
+    } else {
+        return Err(Error::Refused(
+            "another plan is in progress; wait for it (`kvorum shard list`), or run `kvorum shard \
+             cancel`"
+                .to_owned(),
+        ));
+    }
+    if flags.dry_run {
+        return Ok(());
+    }
+    if moves.is_empty() && (!planned.is_empty() || matches!(goal, Goal::Remove(_))) {
+        confirm(flags)?;
+    }
+    if !planned.is_empty() {
+        let plan = Plan { base: store.status.schedule.last_move, moves: planned };
+        moves = decode::<Plan>(&store.step(Step::Plan(plan))?).map_err(ClientError::Call)?.moves;
+    }
+    let failures = follow(&flags.common, &mut store, moves)?;
+    if let Some(first) = failures.first() {
+        let Move { number, source, failure, .. } = first;
+        let more = match failures.len() - 1 {
+            0 => String::new(),
+            count => format!(" (and {count} more)"),
+        };
+        return Err(Error::Shard(format!(
+            "move {number}{more} failed, and its slots stay in group {source}: {}",
+            printable(failure)
+        )));
+    }
+    if let Goal::Remove(group) = goal {
+        store.step(Step::Remove(group))?;
+        let text = format!("removed group {group}; its nodes can be stopped");
+        flags.common.json.print(text, &json!({ "removed": group }))?;
+    }
+    Ok(())
+}
+
+/// Checks the goal, and plans the moves that it needs after the `open` ones.
+fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Reports), Error> {
+    let map = &store.map;
+    let mut groups: Vec<u32> = map.groups.iter().map(|group| group.number).collect();
+    match goal {
+        Goal::Balance => {}
+        Goal::Move(slots, target) => {
+            store.check_group(target)?;
+            let owned: SlotSet = slots.iter().filter(|slot| map.owner(*slot) == target).collect();
+            if open.is_empty() && !owned.is_empty() {
+                let owned = ranges(&owned);
+                let message = format!("group {target} already owns slots {owned}; leave them out");
+                return Err(Error::Refused(message));
+            }
+            // The move does not depend on the other groups.
+            groups.retain(|it| *it == target || slots.iter().any(|slot| map.owner(slot) == *it));
+        }
+        Goal::Remove(ROOT) => {
+            let message = "group 1 is the root, which cannot be removed; to empty it, use `kvorum \
+                           shard move`";
+            return Err(Error::Refused(message.to_owned()));
+        }
+        Goal::Remove(group) => {
+            store.check_group(group)?;
+            // A group without slots can be removed while it is down.
+            groups.retain(|_| !map.slots_of(group).is_empty());
+        }
+    }
+    if !open.is_empty() && !matches!(goal, Goal::Balance) {
+        // Only the pinned slots affect whether anything is left to do.
+        groups = vec![ROOT];
+    }
+    let running = open.iter().filter(|order| order.state() != MoveState::Cancelling);
+    let (mut layout, mut reports) = (Layout::new(map, running), Reports::new());
+    let survey = |group: &u32| {
+        let (remote, status) = store.query(*group)?;
+        Ok::<_, Error>((remote.usage()?, status))
+    };
+    for (group, reply) in ask_all(groups, survey) {
+        let (usage, status) = reply?;
+        layout.measure(&usage);
+        reports.insert(group, status);
+    }
+    match goal {
+        Goal::Balance => layout.balance(),
+        Goal::Move(slots, target) => layout.assign(slots, target),
+        Goal::Remove(group) => layout.drain(group),
+    }
+    report_pinned(goal, &layout)?;
+    Ok((layout, reports))
+}
+
+/// Warns of the pinned slots that the plan skips. Fails if `move` has no others.
+fn report_pinned(goal: Goal<'_>, layout: &Layout) -> Result<(), Error> {
+    let pinned = layout.pinned();
+    let skipped = match goal {
+        Goal::Balance => pinned,
+        Goal::Move(slots, _) => slots.iter().filter(|slot| pinned.contains(*slot)).collect(),
+        Goal::Remove(_) => return Ok(()),
+    };
+    let message = format!(
+        "slots {} stay in group 1, because a lease that was granted without a slot has keys \
+         there; revoke it or let it expire (see LEASE LIST)",
+        ranges(&skipped)
+    );
+    if matches!(goal, Goal::Move(slots, _) if *slots == skipped) {
+        return Err(Error::Refused(message));
+    }
+    if !skipped.is_empty() {
+        writeln!(io::stderr(), "kvorum: warning: {message}")?;
+    }
+    Ok(())
+}
+
+fn print_plan(
+    flags: &PlanFlags,
+    store: &Store<'_>,
+    goal: Goal<'_>,
+    layout: &Layout,
+    reports: &Reports,
+) -> io::Result<()> {
+    let mut rows = vec![["from", "to", "slots", "keys", "bytes", "ranges"].map(str::to_owned)];
+    let mut moves = Vec::new();
+    for Move { source, target, slots, .. } in layout.moves() {
+        let (count, totals) = (slots.len(), layout.totals(&slots));
+        let [from, to] = [source, target].map(|group| group.to_string());
+        let (keys, bytes) = (totals.keys.to_string(), size(totals.bytes));
+        rows.push([from, to, count.to_string(), keys, bytes, ranges(&slots)]);
+        moves.push(json!({
+            "source": source, "target": target, "slots": count, "ranges": slots.to_string(),
+            "keys": totals.keys, "bytes": totals.bytes,
+        }));
+    }
+    let shares = store.map.groups.iter().map(|group| {
+        let slots = layout.slots_of(group.number);
+        let totals = reports.contains_key(&group.number).then(|| layout.totals(&slots));
+        let leader = group.leader().map(|leader| leader.client.clone());
+        Share { group: group.number, leader, slots, totals }
+    });
+    let shares: Vec<Share> = shares.collect();
+    let text = match goal {
+        Goal::Remove(group) if moves.is_empty() => format!("group {group} has no slots"),
+        _ if moves.is_empty() => "the groups are balanced; nothing to move".to_owned(),
+        _ => format!("Moves:\n{}\nAfter the moves:\n{}", align(&rows), format::shares(&shares)),
+    };
+    let groups: Json = shares.iter().map(Share::json).collect();
+    let json = json!({ "moves": moves, "groups": groups, "pinned": layout.pinned().to_string() });
+    flags.common.json.print(text, &json)
+}
+
+/// Fails if a target has no memory for all that it receives. It checks again before each move.
+fn check_memory(moves: &[Move], layout: &Layout, reports: &Reports) -> Result<(), Error> {
+    for (group, status) in reports {
+        let Some(max) = status.memory_max else { continue };
+        let arriving = moves.iter().filter(|order| order.target == *group);
+        let needed = layout.totals(&arriving.flat_map(|order| order.slots.iter()).collect()).bytes;
+        let free = max.saturating_sub(status.memory_bytes);
+        if needed > free {
+            return Err(Error::Refused(format!(
+                "group {group} does not have enough memory: the slots need {}, and {} is free; \
+                 raise its --memory-max or add another group",
+                size(needed),
+                size(free)
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if a reachable member of the root reports applications that the first move would break.
+fn check_applications(store: &Store<'_>) -> Result<(), Error> {
+    let replies = ask_all(addresses(&store.status.group), |server| store.root.status_of(server));
+    let statuses = replies.into_iter().filter_map(|(_, status)| status.ok());
+    let mut clients: Vec<String> = statuses.flat_map(|status| status.unaware_clients).collect();
+    clients.sort_unstable();
+    clients.dedup();
+    // The current Rust client starts to route at the split, but looks like an old one before it.
+    let binary: Vec<String> = clients.extract_if(.., |it| it.ends_with("kind=binary")).collect();
+    if !binary.is_empty() {
+        writeln!(
+            io::stderr(),
+            "kvorum: warning: these clients of the binary protocol need a release with sharding: {}",
+            enumerate(&binary)
+        )?;
+    }
+    if clients.is_empty() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the first move would break these recent clients of the client port: {}; switch them to \
+         a cluster client on the cluster port, or use --force",
+        enumerate(&clients)
+    )))
+}
+
+fn enumerate(clients: &[String]) -> String {
+    let (shown, hidden) = clients.split_at(clients.len().min(CLIENTS_SHOWN));
+    let more =
+        if hidden.is_empty() { String::new() } else { format!(" and {} more", hidden.len()) };
+    printable(&shown.join(", ")) + &more
+}
+
+/// Asks for confirmation if there is a terminal.
+fn confirm(flags: &PlanFlags) -> Result<(), Error> {
+    if flags.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+        return Ok(());
+    }
+    let mut answer = String::new();
+    let asked = write!(io::stderr(), "Proceed? [y/N] ");
+    asked.and_then(|()| io::stdin().read_line(&mut answer)).map_err(Error::Terminal)?;
+    match answer.trim().to_ascii_lowercase().as_str() {
+        "y" | "yes" => Ok(()),
+        _ => Err(Error::Shard("the plan was not confirmed; nothing was changed".to_owned())),
+    }
+}

@@ -1,0 +1,203 @@
+//! Requests to the groups of a store.
+
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
+
+use crate::cli::Error;
+use crate::cli::servers::{ClientError, ClientFlags, pause};
+use crate::client::{self, Cause, Client, ErrorKind, Value};
+
+/// A connection to one group, or to a cluster that may become one.
+pub(super) struct Remote {
+    client: Client,
+    /// Names the group in errors.
+    name: String,
+    timeout: Duration,
+}
+
+/// A store, as its root reports it.
+pub(super) struct Store<'a> {
+    flags: &'a ClientFlags,
+    pub(super) root: Remote,
+    /// The report of the root's leader, without its map.
+    pub(super) status: Status,
+    pub(super) map: Map,
+}
+
+/// Returns the client addresses of a group's members.
+pub(in crate::cli) fn addresses(group: &Group) -> Vec<String> {
+    group.members.iter().map(|member| member.client.clone()).collect()
+}
+
+/// Requests the report of one server, which may belong to any cluster.
+pub(in crate::cli) fn status_of(client: &Client, server: &str) -> Result<Status, client::Error> {
+    decode(&client.ask_server(server, &["SHARD", "STATUS"])?)
+}
+
+pub(super) fn decode<M: Message + Default>(reply: &Value) -> Result<M, client::Error> {
+    let message = match reply {
+        Value::Error(message) => return Err(client::Error::failed(message)),
+        reply => reply.as_bytes().and_then(|bytes| M::decode(bytes).ok()),
+    };
+    message.ok_or_else(|| client::Error::failed("ERR the reply is malformed"))
+}
+
+impl Remote {
+    /// Connects to the group that `--servers` names.
+    pub(super) fn of_flags(flags: &ClientFlags) -> Result<Remote, Error> {
+        flags.check()?;
+        Remote::at(flags, &flags.servers(), flags.servers().join(","))
+    }
+
+    /// Creates a connection to the cluster of these servers, without contacting them.
+    pub(super) fn at(flags: &ClientFlags, servers: &[String], name: String) -> Result<Self, Error> {
+        let client = Client::unrouted(servers, flags.options()?).map_err(ClientError::Call)?;
+        let timeout = Duration::from_millis(flags.timeout_ms);
+        Ok(Remote { client: client.one_at_a_time(), name, timeout })
+    }
+
+    /// Creates a connection to a group of a map, without contacting it.
+    pub(super) fn of_group(flags: &ClientFlags, map: &Map, number: u32) -> Result<Remote, Error> {
+        let servers = map.group(number).map(addresses).unwrap_or_default();
+        if servers.is_empty() {
+            return Err(Error::Refused(format!(
+                "group {number} has no address since the store was restored; run `kvorum shard \
+                 add` for each restored group, with the restored root in --servers"
+            )));
+        }
+        Remote::at(flags, &servers, format!("group {number}"))
+    }
+
+    pub(super) fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns the leader's report, which reflects every step acknowledged so far.
+    pub(super) fn status(&self) -> Result<Status, Error> {
+        self.retry(|| {
+            // The read waits until a new leader has applied all committed entries. It also fails
+            // while an old member keeps the cluster version low.
+            self.client.command(&["SHARD", "MAP"])?;
+            let no_leader = || client::Error::failed("TRYAGAIN there is no leader");
+            status_of(&self.client, &self.client.leader()?.ok_or_else(no_leader)?)
+        })
+    }
+
+    /// Returns the report of one member.
+    pub(super) fn status_of(&self, server: &str) -> Result<Status, client::Error> {
+        status_of(&self.client, server)
+    }
+
+    pub(super) fn usage(&self) -> Result<SlotUsage, Error> {
+        self.retry(|| decode(&self.client.command(&["SHARD", "USAGE"])?))
+    }
+
+    /// Commits a step, and returns its reply.
+    pub(super) fn step(&self, store: u64, to: u32, step: Step) -> Result<Value, Error> {
+        let envelope = Envelope::new(store, to, step).encode_to_vec();
+        self.retry(|| self.client.command(&[&b"SHARD"[..], b"STEP", &envelope]))
+    }
+
+    /// Repeats a request that had no effect and may succeed later, until the timeout.
+    fn retry<T>(&self, request: impl Fn() -> Result<T, client::Error>) -> Result<T, Error> {
+        let deadline = Instant::now() + self.timeout;
+        loop {
+            match request() {
+                Ok(reply) => return Ok(reply),
+                Err(error) if is_transient(&error) && Instant::now() < deadline => pause(),
+                Err(error) => return Err(self.error(error)),
+            }
+        }
+    }
+
+    fn error(&self, error: client::Error) -> Error {
+        let name = &self.name;
+        let is_unknown = |message: &str| message.starts_with("unknown command");
+        if *error.cause() == Cause::UnknownCommand || error.message().is_some_and(is_unknown) {
+            return Error::Refused(format!(
+                "{name}: a member runs a release without sharding; upgrade all members first"
+            ));
+        }
+        let is_refusal = matches!(error.cause(), Cause::CommandFailed | Cause::BadRequest);
+        let message = format!("{name}: {}", ClientError::Call(error));
+        if is_refusal { Error::Refused(message) } else { Error::Shard(message) }
+    }
+}
+
+fn is_transient(error: &client::Error) -> bool {
+    // A new cluster raises its cluster version once all members have reported their releases.
+    let is_new = |it: &str| it.contains("needs a newer release") && !it.contains("older release");
+    error.kind() == ErrorKind::NotApplied && !error.is_lasting()
+        || error.message().is_some_and(is_new)
+}
+
+/// Connects to the root, or to the cluster of `--servers` if it is not sharded.
+pub(super) fn root(flags: &ClientFlags) -> Result<(Remote, Status), Error> {
+    let seed = Remote::of_flags(flags)?;
+    let status = seed.status()?;
+    let Some(map) = status.map.as_ref().filter(|map| map.own != ROOT) else {
+        return Ok((seed, status));
+    };
+    let root = Remote::of_group(flags, map, ROOT)?;
+    let status = root.status()?;
+    check_identity(&root, &status, map.store, ROOT)?;
+    Ok((root, status))
+}
+
+/// Fails if the addresses of a group now lead to another cluster.
+fn check_identity(remote: &Remote, status: &Status, store: u64, number: u32) -> Result<(), Error> {
+    if status.map.as_ref().is_some_and(|map| (map.store, map.own) == (store, number)) {
+        return Ok(());
+    }
+    Err(Error::Shard(format!(
+        "{}: another cluster responds at its addresses; check the --data of its members",
+        remote.name
+    )))
+}
+
+/// Returns the report of a group's leader, and the connection to the group.
+pub(super) fn query(flags: &ClientFlags, map: &Map, group: u32) -> Result<(Remote, Status), Error> {
+    let remote = Remote::of_group(flags, map, group)?;
+    let status = remote.status()?;
+    check_identity(&remote, &status, map.store, group)?;
+    Ok((remote, status))
+}
+
+impl<'a> Store<'a> {
+    /// Connects to the root of the store that `--servers` belongs to.
+    pub(super) fn open(flags: &'a ClientFlags) -> Result<Store<'a>, Error> {
+        let (root, mut status) = root(flags)?;
+        let map = status.map.take().ok_or_else(|| {
+            let message = "the cluster is not sharded; add a group with `kvorum shard add` first";
+            Error::Refused(message.to_owned())
+        })?;
+        Ok(Store { flags, root, status, map })
+    }
+
+    /// Reads the root's report again.
+    pub(super) fn refresh(&mut self) -> Result<(), Error> {
+        let mut status = self.root.status()?;
+        check_identity(&self.root, &status, self.map.store, ROOT)?;
+        self.map = status.map.take().expect("the identity is in the map");
+        self.status = status;
+        Ok(())
+    }
+
+    /// Commits a step at the root, and returns its reply.
+    pub(super) fn step(&self, step: Step) -> Result<Value, Error> {
+        self.root.step(self.map.store, ROOT, step)
+    }
+
+    /// Returns the report of a group's leader, and the connection to the group.
+    pub(super) fn query(&self, group: u32) -> Result<(Remote, Status), Error> {
+        query(self.flags, &self.map, group)
+    }
+
+    /// Fails unless the store has a group with this number.
+    pub(super) fn check_group(&self, number: u32) -> Result<(), Error> {
+        self.map.group(number).map(drop).ok_or_else(|| {
+            Error::Refused(format!("the store has no group {number}; see `kvorum shard list`"))
+        })
+    }
+}
