@@ -15,10 +15,11 @@ groups:
             --http-listen and the network between them and Prometheus.
 
       # A node that is still starting is up, but has no kvorum_has_leader.
+      # In a sharded store, give the scrape targets of each group their own shard label.
       - alert: KvorumNoLeader
         expr: >-
-          max by (job) (kvorum_has_leader) == 0
-          or (max by (job) (up{job="kvorum"}) == 1 unless max by (job) (kvorum_has_leader))
+          max by (job, shard) (kvorum_has_leader) == 0
+          or (max by (job, shard) (up{job="kvorum"}) == 1 unless max by (job, shard) (kvorum_has_leader))
         for: 15s
         labels: { severity: critical }
         annotations:
@@ -213,6 +214,16 @@ groups:
           summary: "The clocks of {{ $labels.instance }} and node {{ $labels.member }} differ by {{ $value | humanizeDuration }}"
           description: >-
             Keys may expire too early or too late after a leader change. Synchronise both clocks with NTP.
+
+      - alert: KvorumMoveStuck
+        expr: kvorum_shard_move_waiting == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A move of slots from the group of {{ $labels.instance }} makes no progress"
+          description: >-
+            Run kvorum shard list to see what the move waits for, usually a target group without a majority or clocks
+            that differ. The move continues by itself once the cause is gone; kvorum shard cancel aborts it.
 
       - alert: KvorumPromiseRelaxed
         expr: kvorum_relaxed == 1

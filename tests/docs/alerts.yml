@@ -147,3 +147,31 @@ tests:
           - { labels: '{alertname="KvorumArchiveFails", severity="warning"}', value: 1 }
           - { labels: '{alertname="KvorumArchiveLags", severity="warning"}', value: 1 }
           - { labels: '{alertname="KvorumArchiveGap", severity="warning"}', value: 1 }
+
+  - name: one move waits briefly, and one is stuck
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_shard_move_waiting{job="kvorum", instance="a"}', values: 1x8 0x31 1x40 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: []
+      - expr: *firing
+        eval_time: 17m
+        exp_samples:
+          - { labels: '{alertname="KvorumMoveStuck", severity="warning"}', value: 1 }
+
+  - name: one of two groups has no leader
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a", shard="1"}', values: 1x80 }
+      - { series: 'up{job="kvorum", instance="b", shard="2"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a", shard="1"}', values: 1x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="b", shard="2"}', values: 0x80 }
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 3m
+        exp_samples:
+          - { labels: '{alertname="KvorumNoLeader", severity="critical"}', value: 1 }

@@ -11,6 +11,7 @@ pub(crate) use page_files;
 const SHARED: &[(&str, &str)] = page_files![
     "dom.js",
     "format.js",
+    "groups.js",
     "icon.svg",
     "overview.css",
     "overview.js",

@@ -21,6 +21,7 @@ mod query;
 mod request;
 mod response;
 mod server;
+mod shards;
 mod status;
 mod warnings;
 

@@ -1,10 +1,12 @@
 //! The status page's data, as JSON. Times are in seconds, sizes in bytes.
 
+use kvorum_protocol::shards::Status;
 use serde_json::{Value, json};
 
 use super::history::History;
 use super::pages::View;
 use super::query::ReactorStatus;
+use super::shards::shards;
 use super::warnings::warnings;
 use crate::server::stats::report::MemberReport;
 
@@ -51,7 +53,7 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         report.memory.iter().map(|(kind, bytes)| ((*kind).to_owned(), json!(bytes))).collect();
     let members: Vec<Value> =
         report.members.iter().map(|member| self::member(member, status, history)).collect();
-    json!({
+    let mut node = json!({
         "id": report.id.0,
         "role": report.role.word(),
         "term": report.term,
@@ -65,7 +67,11 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         "memory_max": report.memory_max,
         "log": status.snapshots.log_bytes,
         "snapshot_at": report.stats.snapshots.saved_at_s,
-    })
+    });
+    if let Some(status @ Status { map: Some(map), .. }) = &report.shards {
+        node["shards"] = shards(status, map);
+    }
+    node
 }
 
 fn member(member: &MemberReport, status: &ReactorStatus, history: &History) -> Value {

@@ -15,6 +15,8 @@
 //! - `sessions` is the bounded table of sessions, and `session` is the life of one.
 //! - `api` translates each request into commands. Every command does a bounded amount of work, and
 //!   the page continues a long scan with further requests.
+//!
+//! In a sharded store, the console browses the group of its node, and the page states that.
 
 mod api;
 mod error;

@@ -18,6 +18,9 @@ const RESPONSE_MAX: Duration = Duration::from_secs(75);
 /// The name in `CLIENT LIST` and in the slow log.
 const CLIENT_NAME: &[u8] = b"console";
 
+/// The command after which a connection may list and watch the keys of one group.
+pub const SHARD_AWARE: [&[u8]; 2] = [b"SHARD", b"AWARE"];
+
 /// Opens a connection to the node on behalf of `peer`.
 pub fn open_socket(connector: &LocalConnector, peer: SocketAddr) -> Result<UnixStream, Error> {
     let busy = |_| Error::Unavailable("the node accepts no connections; try again shortly");

@@ -118,7 +118,7 @@ fn log_in(context: &Context, peer: SocketAddr, login: &Login) -> Result<Session,
         let watches = Watches::connect(&context.connector, peer, credentials)?;
         let after = context.users.profile(name);
         if let Some(profile) = after.filter(|after| before.as_ref() == Some(after)) {
-            return Ok(Session { name: name.to_owned(), profile, node, watches });
+            return Ok(Session { name: name.to_owned(), profile, node, watches, group: None });
         }
     }
     Err(Error::Unavailable("the user was changed during the login; try again"))

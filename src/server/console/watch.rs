@@ -13,10 +13,11 @@ use std::os::unix::net::UnixStream;
 use kvorum_protocol::binary::{
     CONNECTION_ID, PREFACE, RequestHead, ResponseFrame, decode_response, encode_request,
 };
-use kvorum_protocol::{ChangeKind, Password, Quorum, Request, Response, Watch};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{ChangeKind, Password, Quorum, Read, Request, Response, Watch};
 
 use super::error::Error;
-use super::node::open_socket;
+use super::node::{SHARD_AWARE, open_socket};
 use crate::server::listener::LocalConnector;
 
 /// The most keys, and bytes of events, that one poll reports or reads without a reset.
@@ -86,6 +87,15 @@ impl Watches {
         }
     }
 
+    /// Allows prefix watches on one group of a sharded store. The next poll starts them.
+    pub fn narrow_to_group(&mut self) -> Result<(), Error> {
+        let mut call = Vec::new();
+        Call::encode(0, SHARD_AWARE.into_iter(), &mut call);
+        self.execute([Request::Read(Read::Call(Call::written(&call)))].into_iter())?;
+        self.subscription = Subscription::default();
+        Ok(())
+    }
+
     /// Returns the changes since the poll that has set `cursor`, or `None` for a reset.
     pub fn poll(&mut self, wanted: Subscription, cursor: u64) -> Result<Option<Changes>, Error> {
         let is_continued = cursor == self.cursor && wanted == self.subscription;
@@ -110,7 +120,10 @@ impl Watches {
                 let kind = (change.kind == ChangeKind::Set).then(|| String::from_utf8_lossy(kind));
                 changes.insert(change.key.to_vec(), kind.map(Into::into));
             }
-            Response::Behind { .. } => is_complete = false,
+            // A move of slots sends a reply or ends the watch, and has no event for its keys.
+            Response::Behind { .. } | Response::Reply { .. } | Response::Error { .. } => {
+                is_complete = false;
+            }
             _ => {}
         })?;
         Ok((is_complete && changes.len() <= KEYS_MAX).then_some(changes))

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use kvorum_commands::Mode;
 use kvorum_protocol::facts::{NodeRole, StatsFacts};
-use kvorum_protocol::{NodeId, Role};
+use kvorum_protocol::{NodeId, Role, shards};
 
 use super::facts::{client_address, stats_facts, with_cluster};
 use super::latencies::Latencies;
@@ -61,6 +61,8 @@ pub struct Report {
     pub etcd: Option<EtcdReport>,
     /// The archive's status; `None` without `--archive-dir`.
     pub archive: Option<ArchiveStatus>,
+    /// The groups and moves; `None` if the cluster is not sharded.
+    pub shards: Option<shards::Status>,
 }
 
 /// This node's view of a member.
@@ -132,6 +134,7 @@ impl Report {
             throttled_time: turn.node.throttled_time(),
             etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
             archive: turn.group.archive,
+            shards: state.store.record().map(|_| node.shard_status()),
         })
     }
 }

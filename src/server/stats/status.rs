@@ -4,7 +4,7 @@ use std::fmt::{self, Display, Write as _};
 
 use kvorum_commands::{CommandNumber, Mode, describe_node};
 use kvorum_protocol::command::Call;
-use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response};
+use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
 
 use super::facts::{client_address, with_cluster, with_facts};
 use crate::server::peer::Peers;
@@ -122,7 +122,32 @@ fn line(turn: &Turn<'_>) -> String {
     if let Some(archive) = &turn.group.archive {
         line += &format!(" archive={} archived={}", archive.word(), archive.index);
     }
+    if turn.node.state().store.record().is_some() {
+        line += &shard_fields(&turn.node.shard_status());
+    }
     line
+}
+
+/// Formats the fields of a sharded store, each after a space.
+fn shard_fields(status: &shards::Status) -> String {
+    let Some(map) = &status.map else { return String::new() };
+    let (groups, slots) = (map.groups.len(), map.slots_of(map.own).len());
+    let mut fields = format!(" group={} groups={groups} slots={slots}", map.own);
+    if let Some(departure) = &status.departure {
+        fields += &format!(
+            " move={} move_to={} move_phase={} move_age_ms={}",
+            departure.order.number,
+            departure.order.target,
+            departure.phase().word(),
+            status.time_ms.saturating_sub(departure.started_ms),
+        );
+    }
+    // A value has no spaces.
+    if let Some(cause) = status.progress.iter().find_map(|progress| progress.waits_for.as_ref()) {
+        fields +=
+            &format!(" move_waits_for={}", cause.replace(|it: char| !it.is_ascii_graphic(), "_"));
+    }
+    fields
 }
 
 /// A member's replication progress: `id:matched/durable`.

@@ -1,6 +1,7 @@
 //! Prometheus metrics in text format 0.0.4. [`table`] defines the metrics, and this file formats
 //! them.
 
+mod shards;
 mod table;
 
 use std::fmt::{Display, Write as _};

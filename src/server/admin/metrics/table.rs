@@ -1,6 +1,7 @@
 //! Every metric's name, type, help text and source. The table in `docs/monitoring.md` is generated
 //! from this output.
 
+use super::shards::SHARDS;
 use super::{Kind, Metric, Samples, Source, line, seconds};
 use crate::server::admin::query::ReactorStatus;
 use crate::server::frontends::etcd::EtcdReport;
@@ -8,7 +9,7 @@ use crate::server::stats::latencies::{Group, reason};
 use crate::server::stats::report::Report;
 use crate::server::workers::archive::ArchiveStatus;
 
-const fn gauge(
+pub const fn gauge(
     name: &'static str,
     help: &'static str,
     print: fn(&Source<'_>, &mut Samples<'_>),
@@ -55,8 +56,8 @@ impl Source<'_> {
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 7] =
-    [&CLUSTER, &REQUESTS, &ETCD, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
+pub const METRICS: [&[Metric]; 8] =
+    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
 
 const ETCD: [Metric; 7] = [
     counter(

@@ -2,6 +2,7 @@
 
 import { $, make, put, render } from "./dom.js";
 import { bytes, clock, count, entries, micros, span } from "./format.js";
+import { showGroups } from "./groups.js";
 import { HOUR_S, showHistory } from "./plots.js";
 
 let history = { step: 5, columns: [], rows: [] };
@@ -53,7 +54,9 @@ function showNode(status) {
   const headline = node.leader === null ? "No leader" : `Node ${node.leader} is the leader`;
   put($("leader"), headline);
   $("leader").className = node.leader === null ? "none" : "";
-  put($("identity"), `This is node ${node.id} · Role: ${node.role} · Term: ${node.term}`);
+  const name = `node ${node.id}${node.shards ? ` of group ${node.shards.group}` : ""}`;
+  put($("identity"), `This is ${name} · Role: ${node.role} · Term: ${node.term}`);
+  showGroups(node.shards);
 
   // The memory limit applies to keys and sessions. Without a limit, show the total.
   const kinds = node.memory_max ? ["keys", "sessions"] : Object.keys(node.memory);

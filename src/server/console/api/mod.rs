@@ -14,12 +14,13 @@ use std::sync::Arc;
 use kvorum_commands::acl::User;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
+use kvorum_protocol::shards::{Map, Message as _, parse_moved};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::error::Error;
-use super::node::Node;
+use super::node::{Node, SHARD_AWARE};
 use super::reply::Reply;
 use super::watch::{Subscription, Watches};
 use crate::server::admin::Request;
@@ -39,6 +40,8 @@ pub struct Session {
     pub node: Node,
     /// The connection for watches.
     pub watches: Watches,
+    /// The node's group, once the node has reported that other groups have keys too.
+    pub group: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -74,14 +77,49 @@ fn arguments<'a>(words: impl Iterator<Item = &'a [u8]>) -> Args {
     args
 }
 
+/// Whether an error rejects a command that would cover only a part of the store.
+fn is_sharded(error: &str) -> bool {
+    error.trim_start_matches("ERR ").starts_with("SHARDED ")
+}
+
 /// Returns the start of a glob pattern, up to its first special character.
 fn literal_prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 
 impl Session {
-    /// Executes a request.
+    /// Executes a request. A result that covers only one group of a store names it in `group`.
     pub fn execute(&mut self, request: &Request) -> Result<Value, Error> {
+        let mut result = match self.dispatch(request) {
+            Err(Error::Reply(error)) if self.group.is_none() && is_sharded(&error) => {
+                self.narrow_to_group()?;
+                self.dispatch(request)
+            }
+            result => result,
+        };
+        match (&mut result, self.group) {
+            (Ok(Value::Object(fields)), Some(group)) => {
+                _ = fields.insert("group".into(), group.into())
+            }
+            (Err(Error::Reply(error)), _) => {
+                if let Some((_, leader)) = parse_moved(error) {
+                    *error = format!("the key belongs to another group, whose leader is {leader}");
+                }
+            }
+            _ => {}
+        }
+        result
+    }
+
+    /// Lets both connections list and watch the keys of this group alone.
+    fn narrow_to_group(&mut self) -> Result<(), Error> {
+        let map = Map::decode(self.node.call(&[b"SHARD", b"MAP"])?.bytes());
+        self.group = Some(map.map_err(|_| Error::Disconnected)?.own);
+        self.node.call(&SHARD_AWARE)?;
+        self.watches.narrow_to_group()
+    }
+
+    fn dispatch(&mut self, request: &Request) -> Result<Value, Error> {
         let body = &request.body;
         self.node.select(parse::<Target>(body)?.database)?;
         match request.path.trim_start_matches("/api/") {

@@ -1,0 +1,89 @@
+//! The other commands and the console on a store with two groups.
+
+use std::io::{BufRead as _, BufReader};
+use std::process::Stdio;
+
+use serde_json::Value;
+
+use super::{FAST, assert_fails, client, text};
+use crate::support::browser::Browser;
+use crate::support::child::{Ends as _, Watchdog};
+use crate::support::cluster::free_address;
+use crate::support::server::kvorum;
+use crate::support::store::{Group, Store, keys_in};
+
+const UPPER: &str = "8192-16383";
+
+/// Returns a key of group 1 and a key of group 2.
+fn keys() -> [String; 2] {
+    [("0-8191", "k:a"), (UPPER, "k:b")].map(|(slots, key)| keys_in(slots, key).next().unwrap())
+}
+
+#[test]
+fn the_commands_cover_all_groups() {
+    let store = Store::start_with(&[1, 1], &FAST);
+    store.move_slots(UPPER, 2);
+    let try_run = |line: &str| {
+        let mut command = kvorum();
+        command.args(["--servers", store.group(2).address(1)]).args(line.split(' '));
+        command.output_in_time().unwrap()
+    };
+    let run = |line: &str| {
+        let output = try_run(line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        text(&output.stdout)
+    };
+    let [first, second] = keys();
+    for key in [&first, &second] {
+        run(&format!("set {key} 1"));
+        assert_eq!(run(&format!("incr {key}")), "2\n");
+        assert_eq!(run(&format!("cli GET {key}")), "VALUE 2\n");
+        assert_eq!(run(&format!("lock lock{{{key}}} -- echo held")), "held\n");
+    }
+    assert_eq!(run("list k:"), format!("{first}\n{second}\n"));
+    assert!(text(&try_run("cli DBSIZE").stdout).contains("only one group"));
+    assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
+
+    let mut watch = store.command(&["watch", "--from", "0", "k:"]);
+    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
+    let _watchdog = Watchdog::over(&watch);
+    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    assert_eq!(events.by_ref().filter(|line| line.starts_with("SET ")).take(2).count(), 2);
+    assert_eq!(run("delete --prefix k:"), "OK 2\n");
+    assert_eq!(events.filter(|line| line.starts_with("DELETE ")).take(2).count(), 2);
+    let _ = watch.kill();
+    watch.wait().unwrap();
+
+    run("user set ada on nopass +get");
+    assert!(
+        text(&store.command(&["user", "list"]).output_in_time().unwrap().stdout).contains("ada")
+    );
+    let status: Value = serde_json::from_str(&run("status --json")).unwrap();
+    assert_eq!([&status[0]["group"], &status[1]["group"], &status[1]["slots"]], [2, 1, 8192]);
+    for line in ["member list", "top --json", "snapshot"] {
+        let output = run(line);
+        assert!(output.contains(store.group(2).address(1)), "{line}: {output}");
+        assert!(!output.contains(store.root().address(1)), "{line}: {output}");
+    }
+    for protocol in ["binary", "text", "resp"] {
+        assert_fails(try_run(&format!("bench --protocol {protocol}")), 1, "does not route by slot");
+    }
+}
+
+#[test]
+fn the_console_shows_one_group_and_states_that() {
+    let (mut store, console) = (Store::launch(&[], &[]), free_address());
+    store.push(Group::launch(1, &["--console-listen", &console]));
+    store.push(Group::launch(1, &FAST));
+    store.join(2);
+    store.move_slots(UPPER, 2);
+    let client = client(store.root());
+    let [own, foreign] = ["0-8191", UPPER].map(|slots| keys_in(slots, "key").next().unwrap());
+    [&own, &foreign].iter().for_each(|key| _ = client.set(key, "v").unwrap());
+    let mut browser = Browser::open(&console);
+    browser.wait_for(&format!("document.getElementById('tree').innerText.trim() == '{own}'"));
+    assert!(browser.text("group").contains("only group 1 is shown"));
+    browser.wait_for("document.getElementById('live').textContent == 'live'");
+    browser.value("document.querySelector('[data-view=cluster]').click()");
+    browser.wait_for(&format!("document.getElementById('groups').innerText.includes('{UPPER}')"));
+}
