@@ -25,12 +25,19 @@ struct Demo {
 }
 
 impl Demo {
-    /// Starts it and reads what it says of itself.
-    fn start(flags: &[&str]) -> Demo {
+    /// Starts it, and reads nothing yet.
+    fn spawn(flags: &[&str]) -> Demo {
         let mut child = kvorum().arg("demo").args(flags).stdout(Stdio::piped()).spawn().unwrap();
         let watchdog = Watchdog::over(&child);
-        let mut lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let (mut pids, mut directory) = (Vec::new(), PathBuf::new());
+        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
+        let (pids, first, servers, directory) = Default::default();
+        Demo { child, lines, pids, first, servers, directory, _watchdog: watchdog }
+    }
+
+    /// Starts it and reads its introduction.
+    fn start(flags: &[&str]) -> Demo {
+        let mut demo = Demo::spawn(flags);
+        let Demo { lines, pids, directory, .. } = &mut demo;
         let mut first = None;
         let servers = loop {
             let line = lines.next().expect("it goes on").unwrap();
@@ -40,7 +47,7 @@ impl Demo {
             if let Some(pid) = word_after(&line, "pid") {
                 pids.push(pid.parse().unwrap());
                 let log = Path::new(word_after(&line, "log").expect("a log")).to_owned();
-                directory = log.parent().expect("a directory").to_owned();
+                *directory = log.parent().expect("a directory").to_owned();
             }
             if let Some(servers) = line.trim().strip_prefix("export KVORUM_SERVERS=") {
                 break servers.to_owned();
@@ -48,8 +55,8 @@ impl Demo {
         };
         assert_eq!(pids.len(), 3);
         assert!(directory.is_dir());
-        let first = first.expect("a first suggestion");
-        Demo { child, lines, pids, first, servers, directory, _watchdog: watchdog }
+        (demo.first, demo.servers) = (first.expect("a first suggestion"), servers);
+        demo
     }
 
     /// The next line that has these words.
@@ -140,6 +147,28 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
         until("the nodes end with the demo", || is_gone(pid).then_some(()));
     }
     std::fs::remove_dir_all(&demo.directory).unwrap();
+}
+
+#[test]
+fn a_sharded_store_is_rebalanced_and_loses_no_write() {
+    // These ports are apart from those of the other test.
+    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
+    let all_are_free = |first: &u16| (0..36).all(|at| is_free(first + at % 9 + at / 9 * 1000));
+    let port = (15_000..16_000).step_by(9).find(all_are_free).expect("free ports").to_string();
+    let mut demo = Demo::spawn(&["--shards", "3", "--port", &port]);
+    demo.line_with("added group 3");
+    for _ in 0..2 {
+        demo.line_with("): done");
+    }
+    demo.line_with("was killed (signal 9)");
+    let verdict = demo.line_with("read back 10000 loaded keys and ");
+    assert!(word_after(&verdict, "and").unwrap().parse::<u64>().unwrap() >= 300, "{verdict}");
+    assert!(verdict.contains("none is lost"), "{verdict}");
+    let last = demo.line_with("group 3  node 3  pid ");
+    let log = Path::new(word_after(&last, "log").unwrap());
+    demo.signal(Signal::INT);
+    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
+    assert!(is_gone(word_after(&last, "pid").unwrap().parse().unwrap()) && !log.exists());
 }
 
 /// A port of which the next two are free as well, and those 1000 and 2000 above.

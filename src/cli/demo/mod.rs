@@ -1,10 +1,12 @@
-//! `kvorum demo`: runs three local nodes and reports cluster events live.
+//! `kvorum demo`: runs three local nodes and reports cluster events live. With `--shards`, it runs
+//! several such groups, and begins with a [`tour`].
 //!
 //! The nodes are separate processes, so killing one is a real crash. They exit with the demo,
 //! however it ends; see [`node`].
 
 mod node;
 mod story;
+mod tour;
 mod watch;
 
 use std::io::{self, Write as _};
@@ -12,6 +14,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -20,7 +23,11 @@ use node::{Node, TemporaryDirectory, how};
 pub(super) use node::{NodeFlags, run as run_node};
 use story::{Seen, Story};
 
+/// The number of nodes in a group.
 const NODES: u16 = 3;
+
+/// The most groups.
+const GROUPS_MAX: i64 = 8;
 
 /// The delay before a dead node restarts, long enough to watch the failover.
 const RESTART_AFTER: Duration = Duration::from_secs(5);
@@ -37,25 +44,37 @@ pub(super) struct DemoFlags {
     /// 1000 higher, and its HTTP port 2000 higher [default: 6381, or any free ports]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(node::PORT_MAX)))]
     port: Option<u16>,
+    /// Run a sharded store with this many groups of three nodes. Each node's cluster port is 3000
+    /// higher than its client port
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=GROUPS_MAX))]
+    shards: Option<u16>,
 }
 
 /// An event for the main thread.
 enum Event {
-    /// A node's status changed; `None` if it stopped answering.
-    Status(u16, Option<Seen>),
+    /// The status of the node at this position changed; `None` if it stopped answering.
+    Status(usize, Option<Seen>),
     /// [`SIGCHLD`], or one that ends the demo: [`SIGHUP`] when its terminal closes.
     Signal(i32),
+    /// A line of the tour.
+    Line(String),
+    /// The tour asks to kill the leader of this group, and waits until the sender is dropped.
+    KillLeader(u16, Sender<()>),
+    /// The tour has ended.
+    Toured(Result<(), Error>),
 }
 
 struct Demo {
     nodes: Vec<Node>,
-    members: Vec<String>,
-    story: Story,
+    /// One for each group.
+    stories: Vec<Story>,
+    /// The tour's request to kill a leader, while that group has none.
+    victim: Option<(u16, Sender<()>)>,
     start: Instant,
     /// Event lines held back until the introduction is printed.
     pending: Option<String>,
-    /// The time and node id of each pending restart.
-    restarts: Vec<(Instant, u16)>,
+    /// The time and the node's position of each pending restart.
+    restarts: Vec<(Instant, usize)>,
     events: Receiver<Event>,
 }
 
@@ -63,12 +82,12 @@ pub(super) fn run(flags: &DemoFlags) -> Result<(), Error> {
     let directory = TemporaryDirectory::new()?;
     let (sender, events) = channel();
     forward_signals(sender.clone())?;
-    let nodes = node::nodes(NODES, flags.port, directory.path())?;
-    let members = nodes.iter().map(Node::member).collect();
-    let story = Story::new(usize::from(NODES));
+    let groups = flags.shards.unwrap_or(1);
+    let nodes = node::nodes(groups, flags.port, directory.path())?;
+    let stories = (0..groups).map(|_| Story::new(usize::from(NODES))).collect();
     let start = Instant::now();
-    let (pending, restarts) = (Some(String::new()), Vec::new());
-    let mut demo = Demo { nodes, members, story, start, pending, restarts, events };
+    let (pending, restarts) = ((groups == 1).then(String::new), Vec::new());
+    let mut demo = Demo { nodes, stories, victim: None, start, pending, restarts, events };
     let result = demo.run(&sender);
     demo.stop();
     result
@@ -86,22 +105,38 @@ fn forward_signals(events: Sender<Event>) -> io::Result<()> {
     Ok(())
 }
 
+fn program_name() -> String {
+    std::env::args().next().unwrap_or_else(|| "kvorum".to_owned())
+}
+
 impl Demo {
     fn run(&mut self, sender: &Sender<Event>) -> Result<(), Error> {
-        for id in 1..=NODES {
-            self.start_node(id)?;
+        for at in 0..self.nodes.len() {
+            self.start_node(at)?;
         }
-        for node in &self.nodes {
-            watch::watch(node.id, node.client.clone(), sender.clone());
+        for (at, node) in self.nodes.iter().enumerate() {
+            watch::watch(at, node.client.clone(), sender.clone());
+        }
+        if self.stories.len() > 1 {
+            let groups = (1..).take(self.stories.len()).map(|group| self.servers(group));
+            tour::start(groups.collect(), sender.clone());
         }
         loop {
+            self.kill_victim()?;
             match self.next_event() {
-                Some(Event::Status(id, seen)) => {
-                    let lines = self.story.on_status(self.start.elapsed(), id, seen);
-                    lines.iter().try_for_each(|line| self.print_event(line))?;
-                    if self.story.leader().is_some() {
+                Some(Event::Status(at, seen)) => {
+                    let (now, id) = (self.start.elapsed(), self.nodes[at].id);
+                    let lines = self.story(at).on_status(now, id, seen);
+                    lines.iter().try_for_each(|line| self.print_about(at, line))?;
+                    if self.story(at).leader().is_some() {
                         self.introduce()?;
                     }
+                }
+                Some(Event::Line(line)) => self.print_event(&line)?,
+                Some(Event::KillLeader(group, waiting)) => self.victim = Some((group, waiting)),
+                Some(Event::Toured(result)) => {
+                    result?;
+                    self.introduce_store()?;
                 }
                 Some(Event::Signal(SIGCHLD)) => self.reap()?,
                 Some(Event::Signal(_)) => return Ok(()),
@@ -128,41 +163,71 @@ impl Demo {
         }
     }
 
-    fn node(&mut self, id: u16) -> &mut Node {
-        &mut self.nodes[usize::from(id) - 1]
+    /// Returns the story of a node's group.
+    fn story(&mut self, at: usize) -> &mut Story {
+        &mut self.stories[at / usize::from(NODES)]
     }
 
-    fn start_node(&mut self, id: u16) -> io::Result<u32> {
-        let members = self.members.clone();
-        let pid = self.node(id).start(&members)?;
-        self.story.started(id, pid);
+    fn group(&self, number: u16) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(move |node| node.group == number)
+    }
+
+    /// Returns the client addresses of a group, separated by commas.
+    fn servers(&self, group: u16) -> String {
+        self.group(group).map(|node| node.client.as_str()).collect::<Vec<_>>().join(",")
+    }
+
+    fn start_node(&mut self, at: usize) -> io::Result<u32> {
+        let members: Vec<String> = self.group(self.nodes[at].group).map(Node::member).collect();
+        let (pid, id) = (self.nodes[at].start(&members)?, self.nodes[at].id);
+        self.story(at).started(id, pid);
         Ok(pid)
+    }
+
+    /// Kills the leader that the tour has asked for, once there is one.
+    fn kill_victim(&mut self) -> io::Result<()> {
+        let Some((group, _)) = self.victim else { return Ok(()) };
+        let leader = self.stories[usize::from(group) - 1].leader();
+        let Some(node) = self.group(group).find(|node| Some(node.id) == leader) else {
+            return Ok(());
+        };
+        node.signal(Signal::KILL);
+        self.victim = None;
+        self.print_event(&format!("killing the leader of group {group}"))
     }
 
     /// Reports the nodes that have exited and schedules their restart.
     fn reap(&mut self) -> Result<(), Error> {
-        for id in 1..=NODES {
-            let Some(status) = self.node(id).take_exit()? else { continue };
-            if !self.story.has_answered(id) {
-                return Err(Error::Demo { id, last_line: self.node(id).last_line() });
+        for at in 0..self.nodes.len() {
+            let Some(status) = self.nodes[at].take_exit()? else { continue };
+            let (now, id) = (self.start.elapsed(), self.nodes[at].id);
+            if !self.story(at).has_answered(id) {
+                return Err(Error::Demo { id, last_line: self.nodes[at].last_line() });
             }
-            let now = self.start.elapsed();
-            let line = self.story.ended(now, id, &how(status), RESTART_AFTER);
-            self.print_event(&line)?;
-            if let Some(line) = self.story.majority() {
-                self.print_event(&line)?;
+            let line = self.story(at).ended(now, id, &how(status), RESTART_AFTER);
+            self.print_about(at, &line)?;
+            if let Some(line) = self.story(at).majority() {
+                self.print_about(at, &line)?;
             }
-            self.restarts.push((Instant::now() + RESTART_AFTER, id));
+            self.restarts.push((Instant::now() + RESTART_AFTER, at));
         }
         Ok(())
     }
 
     fn restart(&mut self) -> Result<(), Error> {
-        let (_, id) = self.restarts.remove(0);
-        let pid = self.start_node(id)?;
-        self.print_event(&format!("node {id} restarted (pid {pid})"))?;
-        self.story.majority();
+        let (_, at) = self.restarts.remove(0);
+        let pid = self.start_node(at)?;
+        self.print_about(at, &format!("node {} restarted (pid {pid})", self.nodes[at].id))?;
+        self.story(at).majority();
         Ok(())
+    }
+
+    /// Prints an event of a node's group.
+    fn print_about(&mut self, at: usize, line: &str) -> io::Result<()> {
+        match self.stories.len() {
+            1 => self.print_event(line),
+            _ => self.print_event(&format!("group {}: {line}", self.nodes[at].group)),
+        }
     }
 
     fn print_event(&mut self, line: &str) -> io::Result<()> {
@@ -193,14 +258,12 @@ impl Demo {
                 node.log.display()
             )?;
         }
-        let leader = self.story.leader();
+        let leader = self.stories[0].leader();
         let address = &self.nodes[usize::from(leader.unwrap_or(1)) - 1].client;
         let (host, port) = address.rsplit_once(':').expect("host:port");
         let leader_note =
             leader.map(|leader| format!(" (node {leader} is the leader)")).unwrap_or_default();
-        let servers: Vec<&str> = self.nodes.iter().map(|node| node.client.as_str()).collect();
-        let servers = servers.join(",");
-        let kvorum = std::env::args().next().unwrap_or_else(|| "kvorum".to_owned());
+        let (servers, kvorum) = (self.servers(1), program_name());
         writeln!(out, "\nStatus page: http://{}/", self.nodes[0].page)?;
         write!(
             out,
@@ -221,10 +284,41 @@ write is lost. Press Ctrl-C to stop the demo.\n\n{pending}"
         out.flush()
     }
 
+    /// Prints the nodes of a sharded store and example commands.
+    fn introduce_store(&self) -> io::Result<()> {
+        let mut out = io::stdout().lock();
+        writeln!(out, "\nThe store keeps running. Its data is deleted on exit.\n")?;
+        for node @ Node { group, id, client, log, .. } in &self.nodes {
+            let pid = node.pid().map_or("-".to_owned(), |pid| pid.to_string());
+            let log = log.display();
+            writeln!(out, "  group {group}  node {id}  pid {pid}  clients {client}  log {log}")?;
+        }
+        let Node { page, cluster, .. } = &self.nodes[0];
+        let port =
+            cluster.iter().flat_map(|address| address.rsplit(':')).next().unwrap_or_default();
+        let (servers, kvorum) = (self.servers(1), program_name());
+        writeln!(
+            out,
+            "\nStatus page: http://{page}/
+
+Connect from another terminal:
+
+  redis-cli -c -p {port}        then: SET greeting hello, CLUSTER SHARDS
+
+  export KVORUM_SERVERS={servers}
+  {kvorum} status
+  {kvorum} shard move 0-999 --to 2
+  {kvorum} shard balance
+
+Press Ctrl-C to stop the demo.\n"
+        )?;
+        out.flush()
+    }
+
     /// Stops all nodes; those that do not stop are killed.
     fn stop(&mut self) {
         let deadline = Instant::now() + STOP_TIMEOUT;
-        self.nodes.iter().for_each(Node::terminate);
+        self.nodes.iter().for_each(|node| node.signal(Signal::TERM));
         // Each exit arrives as a SIGCHLD event.
         while self.any_is_left() {
             let left = deadline.saturating_duration_since(Instant::now());

@@ -10,8 +10,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
+use super::NODES;
 use crate::cli::Error;
 use crate::cli::serve;
+use crate::cli::servers::invalid;
 use crate::config::ServeFlags;
 
 /// Where the first node serves clients, when that port and the next ones are free: easy to type.
@@ -23,8 +25,11 @@ const PEER_PORTS_ABOVE: u16 = 1000;
 /// The offset from a node's client port to its HTTP port.
 const PAGE_PORTS_ABOVE: u16 = 2000;
 
-/// The highest first port for which all derived ports are valid.
-pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - super::NODES + 1;
+/// The offset from a node's client port to its cluster port, which only a sharded demo opens.
+const CLUSTER_PORTS_ABOVE: u16 = 3000;
+
+/// The highest first port for which all derived ports of one group are valid.
+pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - NODES + 1;
 
 /// The flags of a demo node process.
 #[derive(Debug, clap::Args)]
@@ -49,6 +54,8 @@ pub(in crate::cli) fn run(flags: &NodeFlags) -> Result<(), Error> {
 /// One node and its process.
 #[derive(Debug)]
 pub(super) struct Node {
+    /// The number of its group.
+    pub group: u16,
     pub id: u16,
     /// Its address for clients.
     pub client: String,
@@ -56,53 +63,73 @@ pub(super) struct Node {
     pub peer: String,
     /// Its HTTP address.
     pub page: String,
+    /// The address of its cluster port, if there are several groups.
+    pub cluster: Option<String>,
     /// Where its log lines go.
     pub log: PathBuf,
     data: PathBuf,
     process: Option<Child>,
 }
 
-/// Makes `count` nodes with data below `directory`, at free addresses or from this port on.
-pub(super) fn nodes(count: u16, port: Option<u16>, directory: &Path) -> Result<Vec<Node>, Error> {
-    let ports = match port {
-        Some(port) => {
-            ports_from(count, port).map_err(|(port, source)| Error::Port { port, source })?
-        }
-        None => match ports_from(count, CLIENT_PORT) {
-            Ok(ports) => ports,
-            Err(_) => free_ports(usize::from(count))?,
-        },
+/// Creates the nodes of all groups, with data below `directory`, at free addresses or from this
+/// port on.
+pub(super) fn nodes(groups: u16, port: Option<u16>, directory: &Path) -> Result<Vec<Node>, Error> {
+    let offsets = [0, PEER_PORTS_ABOVE, PAGE_PORTS_ABOVE, CLUSTER_PORTS_ABOVE];
+    let (count, offsets) = (groups * NODES, &offsets[..if groups > 1 { 4 } else { 3 }]);
+    let ports = match (ports_from(count, port.unwrap_or(CLIENT_PORT), offsets), port) {
+        (Err(_), None) => free_ports(usize::from(count) * offsets.len())?,
+        (ports, _) => ports?,
     };
-    let nodes = (1..=count).zip(ports).map(|(id, [client, peer, page])| Node {
-        id,
-        client: format!("127.0.0.1:{client}"),
-        peer: format!("127.0.0.1:{peer}"),
-        page: format!("127.0.0.1:{page}"),
-        log: directory.join(format!("node{id}.log")),
-        data: directory.join(format!("node{id}")),
-        process: None,
+    let nodes = (0..).zip(ports.chunks(offsets.len())).map(|(at, ports): (u16, _)| {
+        let (group, id) = (at / NODES + 1, at % NODES + 1);
+        let name = if groups > 1 { format!("group{group}-node{id}") } else { format!("node{id}") };
+        let address = |port: &u16| format!("127.0.0.1:{port}");
+        Node {
+            group,
+            id,
+            client: address(&ports[0]),
+            peer: address(&ports[1]),
+            page: address(&ports[2]),
+            cluster: ports.get(3).map(address),
+            log: directory.join(format!("{name}.log")),
+            data: directory.join(name),
+            process: None,
+        }
     });
     Ok(nodes.collect())
 }
 
-/// Returns each node's client, peer and HTTP ports, or the first port that cannot be bound.
-fn ports_from(count: u16, first: u16) -> Result<Vec<[u16; 3]>, (u16, io::Error)> {
-    let ports = (first..first + count)
-        .map(|client| [client, client + PEER_PORTS_ABOVE, client + PAGE_PORTS_ABOVE]);
-    let ports: Vec<[u16; 3]> = ports.collect();
-    for port in ports.iter().flatten() {
-        TcpListener::bind(("127.0.0.1", *port)).map_err(|error| (*port, error))?;
-    }
-    Ok(ports)
+/// Returns the ports at these offsets for each node, if all can be bound.
+fn ports_from(count: u16, first: u16, offsets: &[u16]) -> Result<Vec<u16>, Error> {
+    let ports = (0..count).flat_map(|node| offsets.iter().map(move |offset| node + offset));
+    let bind = |above: u16| {
+        let reason = "the ports of the other nodes would exceed 65535; choose a lower one";
+        let port =
+            first.checked_add(above).ok_or_else(|| Error::Usage(invalid("--port", reason)))?;
+        TcpListener::bind(("127.0.0.1", port)).map_err(|source| Error::Port { port, source })?;
+        Ok(port)
+    };
+    ports.map(bind).collect()
 }
 
 /// Returns free ports. All are bound at once, so that they are distinct.
-fn free_ports(count: usize) -> io::Result<Vec<[u16; 3]>> {
-    let bind = || TcpListener::bind("127.0.0.1:0");
-    let listeners: Vec<TcpListener> = (0..3 * count).map(|_| bind()).collect::<Result<_, _>>()?;
-    let ports = listeners.iter().map(|listener| Ok(listener.local_addr()?.port()));
-    let ports: Vec<u16> = ports.collect::<io::Result<_>>()?;
-    Ok(ports.as_chunks().0.to_vec())
+fn free_ports(count: usize) -> io::Result<Vec<u16>> {
+    let bind = |_| TcpListener::bind("127.0.0.1:0");
+    let listeners: Vec<TcpListener> = (0..count).map(bind).collect::<Result<_, _>>()?;
+    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+}
+
+/// Returns a command that runs this program without the user's settings and terminal.
+pub(super) fn own_program() -> io::Result<Command> {
+    let mut command = Command::new(std::env::current_exe()?);
+    for (name, _) in std::env::vars_os() {
+        if name.to_string_lossy().starts_with("KVORUM_") || name == "NOTIFY_SOCKET" {
+            command.env_remove(name);
+        }
+    }
+    // A separate process group: Ctrl-C reaches only the demo, which then stops its nodes.
+    command.stdin(Stdio::null()).process_group(0);
+    Ok(command)
 }
 
 impl Node {
@@ -110,21 +137,15 @@ impl Node {
     /// calls this.
     pub(super) fn start(&mut self, members: &[String]) -> io::Result<u32> {
         let log = File::options().create(true).append(true).open(&self.log)?;
-        let mut command = Command::new(std::env::current_exe()?);
+        let mut command = own_program()?;
         command.args(["demo-node", "--parent", &std::process::id().to_string()]);
         command.args(["--id", &self.id.to_string(), "--data"]).arg(&self.data);
         command.args(["--http-listen", &self.page]);
         for member in members {
             command.args(["--member", member]);
         }
-        for (name, _) in std::env::vars_os() {
-            if name.to_string_lossy().starts_with("KVORUM_") || name == "NOTIFY_SOCKET" {
-                command.env_remove(name);
-            }
-        }
-        command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
-        // A separate process group: Ctrl-C reaches only the demo, which then stops its nodes.
-        let child = command.process_group(0).spawn()?;
+        command.args(self.cluster.iter().flat_map(|address| ["--cluster-listen", address]));
+        let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let pid = child.id();
         self.process = Some(child);
         Ok(pid)
@@ -150,11 +171,11 @@ impl Node {
         self.process.as_ref().map(Child::id)
     }
 
-    /// Asks its process to stop.
-    pub(super) fn terminate(&self) {
+    /// Sends a signal to its process.
+    pub(super) fn signal(&self, signal: Signal) {
         if let Some(process) = &self.process {
             // Ignore a process that has already exited.
-            let _ = kill_process(Pid::from_child(process), Signal::TERM);
+            let _ = kill_process(Pid::from_child(process), signal);
         }
     }
 

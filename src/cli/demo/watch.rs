@@ -17,14 +17,14 @@ use crate::client::{Connection, ConnectionError, Reason, Reply};
 const PATIENCE: Duration = Duration::from_millis(300);
 
 /// Polls the node at `address` and sends its status changes, until the receiver is dropped.
-pub(super) fn watch(id: u16, address: String, events: Sender<Event>) {
+pub(super) fn watch(at: usize, address: String, events: Sender<Event>) {
     thread::spawn(move || {
         let mut connection = None;
         let mut told = None;
         loop {
             match look(&mut connection, &address) {
                 Ok(seen) => {
-                    if seen != told && events.send(Event::Status(id, seen.clone())).is_err() {
+                    if seen != told && events.send(Event::Status(at, seen.clone())).is_err() {
                         return;
                     }
                     told = seen;
