@@ -129,7 +129,7 @@ pub struct Watch {
 enum Order {
     /// One cluster's stream.
     Single,
-    /// The single stream has met a move after this entry, and must be replaced.
+    /// The single stream has found a store after this entry, and must be replaced.
     Entering(LogIndex),
     /// The streams of a store are yet to be found.
     Starting(WatchFrom),
@@ -333,6 +333,11 @@ impl Watch {
 
     /// Makes one step of progress: receives, lists a page, or connects.
     fn step(&mut self, deadline: Instant) -> Result<(), Error> {
+        // A connection that is not aware would keep the operator from splitting the store.
+        let is_single = matches!(self.order, Order::Single);
+        if is_single && self.pages.is_none() && self.client.calls().is_sharded() {
+            self.enter_store();
+        }
         let result = match (&self.order, self.unopened.last()) {
             (Order::Entering(_) | Order::Starting(_), _) => self.start(),
             (_, Some(&(group, from))) => self.open_stream(group, from),
@@ -425,6 +430,7 @@ impl Watch {
         let page = pages.next(calls, &self.keys, &mut self.events)?;
         // Resume from the first page's index, to replay changes made while later pages are read.
         self.streams[0].position.get_or_insert(page.version);
+        self.streams[0].has_begun = true;
         if pages.is_done() {
             self.pages = None;
         }

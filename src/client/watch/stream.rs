@@ -27,7 +27,7 @@ pub struct Stream {
     is_behind: bool,
     /// The last entry that was received completely. `None` starts at the server's position.
     pub position: Option<LogIndex>,
-    /// Whether a server has accepted the watch.
+    /// Whether a server has accepted the watch, or the listing before it.
     pub has_begun: bool,
     /// The changes of the log entry that is being received.
     pub changes: Vec<WatchEvent>,
