@@ -79,6 +79,14 @@ struct Recipient {
     backoff: Backoff,
 }
 
+impl Recipient {
+    fn note_sent(&mut self, stamp: Stamp) {
+        // The group may apply it without a reply, and the users may then change back.
+        self.acknowledged.users.take_if(|users| Some(*users) != stamp.users);
+        self.sent = stamp;
+    }
+}
+
 /// The progress of the announcements of one leadership.
 #[derive(Default)]
 pub(super) struct Announcer {
@@ -196,7 +204,7 @@ impl Node {
                 let step = Step::Announce(self.announcement(&leader.announcer, to, &stamp));
                 if to != own {
                     self.send_step(Lane::Announce, &self.envelope(to, step), &[]);
-                    leader.announcer.recipients.entry(to).or_default().sent = stamp;
+                    leader.announcer.recipients.entry(to).or_default().note_sent(stamp);
                 } else if self.append_step(leader, step) {
                     // The entry is committed unless this leadership ends.
                     leader.announcer.recipients.entry(to).or_default().acknowledged = stamp;
