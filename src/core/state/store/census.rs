@@ -86,14 +86,10 @@ impl Census {
         self.states[usize::from(slot)]
     }
 
-    pub(super) fn has_states(&self, states: &[SlotState]) -> bool {
-        *self.states == *states
-    }
-
     pub(super) fn set_states(&mut self, states: Box<[SlotState]>) {
         for database in &mut self.databases {
             let slots = std::mem::take(database).slots;
-            for (count, state) in slots.iter().zip(&states) {
+            for (count, state) in slots.iter().zip(&states).filter(|(count, _)| count.items > 0) {
                 database.update_sums(*state, |sum| sum.add(*count));
             }
             database.slots = slots;

@@ -8,7 +8,8 @@
 
 use kvorum_protocol::limits::{DATABASES, LEASES, SETTINGS};
 use kvorum_protocol::shards::{
-    Message as _, Phase, RECORD_KEY, Record, SLOTS, SlotSet, Totals, hash_slot, slot_of_lease,
+    Claim, Message as _, Phase, RECORD_KEY, Record, SLOTS, SlotSet, Totals, hash_slot,
+    slot_of_lease,
 };
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -61,21 +62,36 @@ pub fn slot_of(database: u8, key: &[u8]) -> Option<u16> {
     }
 }
 
-fn states_of(record: &Record) -> Box<[SlotState]> {
-    let mut states = vec![SlotState::Foreign; SLOTS.into()];
-    let mut set = |slots: &mut dyn Iterator<Item = u16>, state| {
-        slots.for_each(|slot| states[usize::from(slot)] = state);
-    };
-    if let Some(arrival) = &record.arrival {
-        let state = if arrival.is_ready { SlotState::Awaited } else { SlotState::Arriving };
-        set(&mut arrival.slots.iter(), state);
+/// The parts of a record that decide the states of the slots. Most steps leave them unchanged.
+#[derive(PartialEq)]
+struct Ownership<'r> {
+    arriving: Option<(&'r SlotSet, SlotState)>,
+    owned: Vec<&'r Claim>,
+    fenced: Option<&'r SlotSet>,
+}
+
+impl Ownership<'_> {
+    fn of(record: &Record) -> Ownership<'_> {
+        let Record { map, arrival, departure, .. } = record;
+        let state = |is_ready| if is_ready { SlotState::Awaited } else { SlotState::Arriving };
+        let fenced = departure.as_ref().filter(|it| it.phase() == Phase::Fenced);
+        Ownership {
+            arriving: arrival.as_ref().map(|it| (&it.slots, state(it.is_ready))),
+            owned: map.claims.iter().filter(|claim| claim.group == map.own).collect(),
+            fenced: fenced.map(|it| &it.order.slots),
+        }
     }
-    let own = record.map.claims.iter().filter(|claim| claim.group == record.map.own);
-    set(&mut own.flat_map(|claim| claim.slots()), SlotState::Served);
-    if let Some(departure) = record.departure.as_ref().filter(|it| it.phase() == Phase::Fenced) {
-        set(&mut departure.order.slots.iter(), SlotState::Fenced);
+
+    fn states(&self) -> Box<[SlotState]> {
+        let mut states = vec![SlotState::Foreign; SLOTS.into()];
+        let mut set = |slots: &mut dyn Iterator<Item = u16>, state| {
+            slots.for_each(|slot| states[usize::from(slot)] = state);
+        };
+        self.arriving.inspect(|(slots, state)| set(&mut slots.iter(), *state));
+        set(&mut self.owned.iter().flat_map(|claim| claim.slots()), SlotState::Served);
+        self.fenced.inspect(|slots| set(&mut slots.iter(), SlotState::Fenced));
+        states.into()
     }
-    states.into()
 }
 
 impl Store {
@@ -178,13 +194,12 @@ impl Store {
     }
 
     fn adopt_record(&mut self, version: LogIndex, record: Record) {
-        let states = states_of(&record);
+        let ownership = Ownership::of(&record);
+        let has_changed = self.record().is_none_or(|before| Ownership::of(before) != ownership);
+        let states = has_changed.then(|| ownership.states());
         let census = self.sharding.take().map_or_else(Census::default, |before| before.census);
-        let has_changed = !census.has_states(&states);
         let sharding = self.sharding.insert(Box::new(Sharding { record, version, census }));
-        if !has_changed {
-            return;
-        }
+        let Some(states) = states else { return };
         // Entries depend on the counts of frozen slots, so these must be complete on every node.
         let needs_counts = states.iter().any(|state| *state != SlotState::Served);
         sharding.census.set_states(states);
