@@ -45,11 +45,14 @@ fn check_batch(bytes: &[u8]) {
     let Ok(decoded) = decoded else { return };
     let header = *decoded.header();
     let entries: Vec<_> = decoded.entries().collect();
+    let last_index = LogIndex(header.first_index.0 + u64::from(header.count) - 1);
+    assert_eq!(header.last_index(), last_index);
+    if decoded.is_gap() {
+        return assert!(entries.is_empty() && header.count > 0);
+    }
     assert_eq!(entries.len(), header.count as usize);
     assert_eq!(entries[0].0, header.first_index);
-    let last_index = LogIndex(header.first_index.0 + u64::from(header.count) - 1);
     assert_eq!(entries.last().unwrap().0, last_index);
-    assert_eq!(header.last_index(), last_index);
     let mut offset = batch::BATCH_HEADER_BYTES;
     for (_, command) in entries {
         let (same, end) = batch::entry_at(bytes, offset);

@@ -369,13 +369,17 @@ impl Forger {
             _ => recipe.instead_of(end.time.0),
         };
         let mut builder = BatchBuilder::new(LogIndex(0));
-        for _ in 0..1 + recipe.byte() % 3 {
+        let entries = if wrong & 16 == 0 { 1 + recipe.byte() % 3 } else { 0 };
+        if entries == 0 {
+            builder.skip(1 << (recipe.byte() % 32));
+        }
+        for _ in 0..entries {
             let length = usize::from(recipe.byte());
             let bytes = recipe.bytes(length);
             let command = Command::decode(bytes);
             builder.push(&command.unwrap_or(Command::new(Op::Set { key: bytes, value: bytes })));
         }
-        let batch = builder.seal(Term(term), LogTimeMs(time), end.crc).expect("it has entries");
+        let batch = builder.seal(Term(term), LogTimeMs(time), end.crc).expect("it is not empty");
         let mut bytes = batch.bytes().to_vec();
         bytes[16..24].copy_from_slice(&first_index.to_le_bytes());
         if wrong & 8 != 0 {
