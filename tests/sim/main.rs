@@ -12,6 +12,7 @@
 //! - Workloads: [`clients`]: reads and writes; [`commands`]: expiry, counters and transactions;
 //!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches; [`etcd`]: the
 //!   etcd keyspace.
+//! - [`shards`]: a simulator of several groups that move slots, with its own seeds.
 //!
 //! # Running it
 //! `cargo test --test sim` runs a short version. Environment variables:
@@ -45,6 +46,7 @@ mod queue;
 mod runner;
 mod seeded_bugs;
 mod sessions;
+mod shards;
 mod snapshots;
 mod told;
 mod trace;
@@ -86,8 +88,9 @@ fn seeds(text: &str) -> Range<u64> {
 /// The bug that the environment asks for.
 fn bug() -> Option<Bug> {
     let name = variable("KVORUM_SIM_BUG")?;
-    let bug = Bug::ALL.into_iter().find(|bug| format!("{bug:?}") == name);
-    Some(bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {:?}", Bug::ALL)))
+    let all = [&Bug::ALL[..], &Bug::OF_SHARDS].concat();
+    let bug = all.iter().find(|bug| format!("{bug:?}") == name);
+    Some(*bug.unwrap_or_else(|| panic!("KVORUM_SIM_BUG={name}: one of {all:?}")))
 }
 
 fn run(seeds: Range<u64>, progress: impl FnMut(&runner::Total) + Send) {

@@ -10,8 +10,9 @@ use std::thread;
 
 use kvorum::core::injected_bugs::Bug;
 
-use crate::invariants::Violation;
+use crate::invariants::{Checked, Violation};
 use crate::queue::SECOND;
+use crate::shards;
 use crate::trace::Trace;
 use crate::world::{Tally, World};
 
@@ -47,14 +48,22 @@ fn catch_panics() {
 const WORLDS: &str = "worlds";
 
 /// Runs one world. A broken assertion of the code under test is a broken rule too.
-fn live(seed: u64, bug: Option<Bug>, trace: Trace) -> (Result<Tally, Violation>, World) {
-    let mut world = World::new(seed, bug, trace);
-    let lived = panic::catch_unwind(AssertUnwindSafe(|| world.run()));
-    let result = lived.unwrap_or_else(|_| {
+fn live(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
+    let (result, options, trace) = if shards::has_seed(seed) {
+        let mut world = shards::World::new(seed, bug, trace);
+        (catching(|| world.run()), format!("{:#?}", world.options), world.trace)
+    } else {
+        let mut world = World::new(seed, bug, trace);
+        (catching(|| world.run()), format!("{:#?}", world.options), world.trace)
+    };
+    Story { seed, result, options, trace: trace.text(), hash: trace.hash() }
+}
+
+fn catching(run: impl FnOnce() -> Checked<Tally>) -> Checked<Tally> {
+    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
         let what = PANIC.with_borrow(Clone::clone);
         Err(Violation { rule: "no assertion fails", what })
-    });
-    (result, world)
+    })
 }
 
 /// Runs the closure on a thread whose panics are findings.
@@ -68,16 +77,7 @@ fn among_worlds<T: Send>(run: impl FnOnce() -> T + Send) -> T {
 
 /// Runs one seed for people: what it is, how it ends, and so many of the last events before.
 pub fn replay(seed: u64, bug: Option<Bug>, lines_max: usize) -> Story {
-    among_worlds(|| {
-        let (result, world) = live(seed, bug, Trace::of_lines(lines_max));
-        Story {
-            seed,
-            result,
-            options: format!("{:#?}", world.options),
-            trace: world.trace.text(),
-            hash: world.trace.hash(),
-        }
-    })
+    among_worlds(|| live(seed, bug, Trace::of_lines(lines_max)))
 }
 
 /// All that there is to tell of one world.
@@ -124,7 +124,7 @@ pub fn run(
                     if seed >= seeds.end {
                         break;
                     }
-                    let (result, _) = live(seed, bug, Trace::default());
+                    let result = live(seed, bug, Trace::default()).result;
                     let mut total = total.lock().expect("nobody panics with it");
                     let (sum, failed, progress) = &mut *total;
                     match result {
@@ -167,6 +167,7 @@ impl AddAssign<Tally> for Total {
         sum.answers += more.answers;
         sum.told += more.told;
         sum.elections += more.elections;
+        sum.handovers += more.handovers;
         sum.undecided += more.undecided;
         sum.time += more.time;
     }
@@ -188,9 +189,11 @@ impl fmt::Display for Total {
             f,
             "{} seeds, {:.1} virtual hours of whole clusters, {answers} answers and {told} changes \
              that were told checked, {elections} elections, {crashes} crashes, {repairs} repairs, \
-             {faults} faults, {events} events, {undecided} histories undecided",
+             {faults} faults, {events} events, {undecided} histories undecided, \
+             {} handovers of slots",
             self.seeds,
-            self.hours()
+            self.hours(),
+            self.tally.handovers
         )
     }
 }

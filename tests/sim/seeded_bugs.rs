@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use kvorum::core::injected_bugs::Bug;
 
 use crate::etcd::ETCD_SEEDS;
-use crate::{number, runner, variable};
+use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
 const SEEDS_MAX: u64 = 500;
@@ -29,8 +29,11 @@ struct Found {
 
 fn search(bug: Bug) -> Found {
     let mut found = Found { seeds: Vec::new(), rules: BTreeMap::new() };
-    let needs_etcd = matches!(bug, Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal);
-    let first = if needs_etcd { ETCD_SEEDS } else { 0 };
+    let first = match bug {
+        Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
+        _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
+        _ => 0,
+    };
     for start in (0..searches()).map(|search| first + search * STRIDE) {
         match runner::run(start..start + SEEDS_MAX, Some(bug), |_| {}) {
             Err(failed) => {
@@ -54,10 +57,19 @@ impl Found {
 
 #[test]
 fn every_seeded_bug_is_found() {
+    search_for(&Bug::ALL);
+}
+
+#[test]
+fn every_seeded_bug_of_sharding_is_found() {
+    search_for(&Bug::OF_SHARDS);
+}
+
+fn search_for(bugs: &[Bug]) {
     let mut missed = Vec::new();
     println!("| bug | seeds to find it (median of {}) | broken rule |", searches());
     println!("|---|---|---|");
-    for bug in Bug::ALL {
+    for &bug in bugs {
         let found = search(bug);
         let rules: Vec<&str> = found.rules.keys().copied().collect();
         let median = found.median().map_or("not found".to_owned(), |median| median.to_string());

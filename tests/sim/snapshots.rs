@@ -78,11 +78,11 @@ type Loaded = (SnapshotHead, State);
 
 /// The thread of a process that writes snapshots, and the one that reads them for others.
 pub struct SnapshotThread {
-    work: SnapshotWork,
-    jobs: VecDeque<SnapshotJob>,
+    pub work: SnapshotWork,
+    pub jobs: VecDeque<SnapshotJob>,
     /// What the node's own snapshot begins with.
     head: Option<Box<SnapshotHead>>,
-    reader: PartReader,
+    pub reader: PartReader,
 }
 
 impl SnapshotThread {

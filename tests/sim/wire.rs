@@ -25,7 +25,7 @@ pub fn encode(message: &Message) -> Bytes {
     frame.into()
 }
 
-fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
+pub fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
     match frame_bytes(frame, Phase::Open)? {
         Some(length) if length == frame.len() => match wire::decode(frame)? {
             Frame::Message(message) => Ok(message),

@@ -150,6 +150,8 @@ pub struct Tally {
     /// Changes that were told to those who watch keys.
     pub told: u64,
     pub elections: u64,
+    /// Changes of the owner of a slot that has keys.
+    pub handovers: u64,
     /// Histories of one key that were too long to decide.
     pub undecided: u64,
     pub time: Time,

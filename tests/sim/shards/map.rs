@@ -1,0 +1,68 @@
+//! The cost of keeping the slot map of many groups up to date.
+
+use kvorum::core::Node;
+use kvorum_protocol::shards::{Map, ROOT};
+
+use super::options::Options;
+use super::requests::Traffic;
+use super::workload::TAGS;
+use super::world::World;
+use crate::chance::Chance;
+use crate::invariants::Checked;
+use crate::queue::{MILLISECOND, SECOND, Time};
+use crate::{number, variable};
+
+/// The time within which all nodes must have a change in their maps.
+const SPREAD_MAX: Time = 100 * MILLISECOND;
+
+/// Runs until one node's map has a change, and then until all have it. Prints the time between,
+/// and the steps since the last measurement.
+fn measure(world: &mut World, name: &str, has_change: impl Fn(&Map) -> bool) -> Checked {
+    let has = |node: &Node| node.store().record().is_some_and(|record| has_change(&record.map));
+    world.run_until("the change happens", |world| world.nodes().any(has))?;
+    let start = world.now;
+    world.run_until("all maps have the change", |world| world.nodes().all(has))?;
+    let duration = world.now - start;
+    let traffic = take_traffic(world)?;
+    let total: u64 = traffic.iter().map(|traffic| traffic.sent).sum();
+    let (ms, root) = (duration / MILLISECOND, traffic[0]);
+    println!("{name}: in all maps after {ms} ms; {total} steps; at the root: {root:?}");
+    assert!(duration <= SPREAD_MAX, "{name} takes {ms} simulated ms");
+    assert!(total <= 5 * traffic.len() as u64 + 20, "the steps of {name} are not linear");
+    Ok(())
+}
+
+/// Runs for one more second, and returns the traffic since the last call.
+fn take_traffic(world: &mut World) -> Checked<Vec<Traffic>> {
+    world.run_for(SECOND)?;
+    Ok(world.requests.traffic.iter_mut().map(std::mem::take).collect())
+}
+
+fn run(groups: usize) -> Checked {
+    // The root and group 2 have three nodes.
+    let sizes = (0..groups).map(|at| if at < 2 { 3 } else { 1 }).collect();
+    let world = &mut World::unobserved(Options::calm(sizes), Chance::new(1));
+    world.build_store()?;
+    let traffic = take_traffic(world)?;
+    println!("{groups} groups have joined after {} ms: {:?}", world.now / MILLISECOND, traffic[0]);
+
+    world.run_for(5 * SECOND)?;
+    assert_eq!(take_traffic(world)?, vec![Traffic::default(); groups], "an idle store is silent");
+
+    for (name, group) in [("a new leader", 2), ("a new leader of the root", ROOT)] {
+        let leader = world.leader(group).expect("the group has one");
+        let term = world.node(leader).expect("it runs").status().term.0;
+        world.crash(leader, 1000 * SECOND);
+        measure(world, name, |map| map.group(group).is_some_and(|it| it.term > term))?;
+    }
+    for (name, target) in [("a move from the root", 2), ("a move between other groups", 3)] {
+        world.plan(&[0], |_| target)?;
+        measure(world, name, |map| map.owner(TAGS[0].slot) == target)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn changes_reach_all_maps_quickly_and_an_idle_store_sends_nothing() {
+    run(variable("KVORUM_SIM_GROUPS").map_or(16, |groups| number(&groups))).unwrap();
+}

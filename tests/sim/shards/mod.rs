@@ -1,0 +1,65 @@
+//! A simulator of sharded stores: several groups of real nodes, with the server's log and snapshot
+//! code, that move slots among them under client load.
+//!
+//! # Layout
+//! - [`world`]: the event loop; [`process`]: starts, turns and crashes of nodes; [`requests`]:
+//!   client requests, and the steps between groups; [`options`]: the configuration of a seed.
+//! - [`operator`]: builds the store, plans moves and waits for their end; [`nemesis`]: faults.
+//! - [`clients`]: routing, retries and sessions; [`workload`]: their commands.
+//! - [`observer`]: the invariants; [`contents`]: comparisons of the keys of a slot.
+//! - [`map`]: the cost of keeping the slot map of many groups up to date.
+//! - [`mutations`]: replays the logs of a store with damaged steps.
+//!
+//! # Running it
+//! The seed selects the simulator, so the variables of the [crate](crate) apply here too:
+//! - [`RANDOM_SEEDS`] have random plans and faults. For a long search, run
+//!   `KVORUM_SIM_SEEDS=3000000000..3000100000 cargo test --test sim whole_clusters`.
+//! - [`CRASH_POINT_SEEDS`] crash a leader at each step entry of a move in turn. The short form
+//!   runs two of the eight variants; `KVORUM_SIM_SEEDS=4000000000..4000000008` runs all.
+//! - `KVORUM_SIM_GROUPS=333 cargo test --test sim -- --nocapture shards::map` measures the map.
+
+mod clients;
+mod contents;
+mod map;
+mod mutations;
+mod nemesis;
+mod observer;
+mod operator;
+mod options;
+mod process;
+mod requests;
+mod workload;
+mod world;
+
+use std::ops::Range;
+
+use crate::runner;
+
+pub use world::World;
+
+pub const RANDOM_SEEDS: Range<u64> = 3_000_000_000..4_000_000_000;
+
+/// The three lowest bits select the size of the groups, the moment of the crash, and whether the
+/// moves are cancelled.
+pub const CRASH_POINT_SEEDS: Range<u64> = 4_000_000_000..4_100_000_000;
+
+/// Whether a seed belongs to this simulator.
+pub fn has_seed(seed: u64) -> bool {
+    RANDOM_SEEDS.contains(&seed) || CRASH_POINT_SEEDS.contains(&seed)
+}
+
+#[test]
+fn slots_move_under_load_and_faults() {
+    crate::run(RANDOM_SEEDS.start..RANDOM_SEEDS.start + 8, |_| {});
+}
+
+#[test]
+fn moves_survive_a_crash_at_each_step() {
+    crate::run(CRASH_POINT_SEEDS.start + 3..CRASH_POINT_SEEDS.start + 5, |_| {});
+}
+
+#[test]
+fn a_seed_determines_all_events() {
+    let hash = || runner::replay(RANDOM_SEEDS.start, None, 1).hash;
+    assert_eq!(hash(), hash());
+}

@@ -1,0 +1,123 @@
+//! The configuration that a seed selects. Like [`crate::options`], it enables only some faults.
+
+use kvorum::storage::{SnapshotSizes, Trigger};
+
+use super::CRASH_POINT_SEEDS;
+use crate::chance::Chance;
+use crate::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
+
+#[derive(Clone, Debug)]
+pub struct Options {
+    pub scenario: Scenario,
+    /// The number of nodes of each group, starting with the root.
+    pub sizes: Vec<u16>,
+    pub piece_bytes: usize,
+    /// The group that has a memory limit, and that limit.
+    pub memory_max: Option<(u32, u64)>,
+    pub clients: usize,
+    /// The mean time between two operations of a client.
+    pub think: Time,
+    /// The number of elements that a bulk write adds to a large collection.
+    pub bulk: u64,
+    /// The mean duration of a message, and of a sync.
+    pub delay: Time,
+    pub sync: Time,
+    /// The mean time between two snapshots of a node.
+    pub snapshots: Option<Time>,
+    pub faults: Faults,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub enum Scenario {
+    /// Plans moves for this long, and cancels some of them.
+    Random { duration: Time, cancels: f64 },
+    /// Repeats a move with a crash at its first step entry, then at its second, and so on.
+    CrashPoints { moment: Moment, cancels: bool },
+}
+
+/// The moment at which a leader crashes, relative to a step entry in its log.
+#[derive(Clone, Copy, Debug)]
+pub enum Moment {
+    Appended,
+    Committed,
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Faults {
+    /// The mean time between two crashes, pauses, partitions or leadership transfers.
+    pub every: Option<Time>,
+    /// The probability of a crash at each step entry.
+    pub crash_at_step: f64,
+    /// The probabilities that a request or its reply is lost, and that it is delayed for long.
+    pub loss: f64,
+    pub strays: f64,
+    /// The probability that a step is sent a second time.
+    pub duplication: f64,
+    /// The largest error of a wall clock.
+    pub skew_ms: u64,
+}
+
+impl Options {
+    /// Returns the options of a store without clients or faults.
+    pub fn calm(sizes: Vec<u16>) -> Options {
+        Options {
+            scenario: Scenario::Random { duration: 0, cancels: 0.0 },
+            sizes,
+            piece_bytes: 512,
+            memory_max: None,
+            clients: 0,
+            think: 100 * MILLISECOND,
+            bulk: 1,
+            delay: 200 * MICROSECOND,
+            sync: MILLISECOND,
+            snapshots: None,
+            faults: Faults::default(),
+        }
+    }
+
+    pub fn draw(seed: u64, chance: &mut Chance) -> Options {
+        if CRASH_POINT_SEEDS.contains(&seed) {
+            let moment = if seed & 2 == 0 { Moment::Appended } else { Moment::Committed };
+            return Options {
+                scenario: Scenario::CrashPoints { moment, cancels: seed & 4 != 0 },
+                clients: 2,
+                snapshots: Some(10 * SECOND),
+                ..Options::calm(vec![if seed & 1 == 0 { 1 } else { 3 }; 3])
+            };
+        }
+        let duration = chance.between(2, 4) * SECOND;
+        let limit = (chance.one_of(&[1, 2, 3]), chance.between(200, 400) << 10);
+        Options {
+            scenario: Scenario::Random { duration, cancels: chance.one_of(&[0.0, 0.3]) },
+            sizes: (0..3).map(|_| chance.one_of(&[1, 3])).collect(),
+            piece_bytes: chance.one_of(&[200, 1000, 8000]),
+            memory_max: chance.happens(0.15).then_some(limit),
+            clients: chance.one_of(&[3, 8]),
+            think: chance.one_of(&[20, 60]) * MILLISECOND,
+            bulk: chance.one_of(&[1, 10, 60]),
+            delay: chance.one_of(&[200, 2000]) * MICROSECOND,
+            sync: chance.one_of(&[200, 3000]) * MICROSECOND,
+            snapshots: chance.one_of(&[None, Some(SECOND), Some(4 * SECOND)]),
+            faults: Faults {
+                every: chance.one_of(&[None, Some(400 * MILLISECOND), Some(2 * SECOND)]),
+                crash_at_step: chance.one_of(&[0.0, 0.0, 0.01]),
+                loss: chance.one_of(&[0.0, 0.01, 0.05]),
+                strays: chance.one_of(&[0.0, 0.01, 0.05]),
+                duplication: chance.one_of(&[0.0, 0.1, 0.5]),
+                skew_ms: chance.one_of(&[0, 100, 100, 300]),
+            },
+        }
+    }
+}
+
+/// Snapshots are taken on demand only.
+pub const SNAPSHOT_TRIGGER: Trigger = Trigger { log_percent: 0, log_bytes_min: 1 << 40 };
+
+/// A walk takes many turns, and the log is dropped even if a member still needs it.
+pub const SNAPSHOT_SIZES: SnapshotSizes = SnapshotSizes {
+    slice_buckets: 256,
+    slice_sessions: 1,
+    slice_bytes: 4 << 10,
+    chunk_bytes: 4 << 10,
+    older_bytes_max: 0,
+};
