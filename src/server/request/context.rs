@@ -80,11 +80,11 @@ impl ServerContext {
         ServerContext {
             run_id: run_id.iter().map(|byte| format!("{byte:02x}")).collect(),
             advertises_local_address: crate::config::is_wildcard(&address),
+            shards: Shards::new(&address),
             address,
             is_reachable: false,
             resp_port: None,
             discovery: Discovery::default(),
-            shards: Shards::default(),
             etcd: config.etcd_port.as_ref().map(|_| Box::new(etcd::Service::new())),
             tls: None,
             admission: Admission::new(&config, connections_max),

@@ -22,12 +22,18 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(40);
 /// The state of the checks of this group's members.
 #[derive(Debug, Default)]
 pub struct Description {
+    /// The client address at startup. The server's own has the port of the current connection.
+    listen: String,
     next_check: Instant,
     /// The local address of the last connection that has asked for the status.
     reached_at: Option<String>,
 }
 
 impl Description {
+    pub(super) fn new(listen: &str) -> Description {
+        Description { listen: listen.to_owned(), ..Description::default() }
+    }
+
     /// Makes the next update check the members.
     pub(super) fn invalidate(&mut self) {
         self.next_check = Instant::default();
@@ -49,15 +55,14 @@ pub(super) fn update(turn: &mut Turn<'_>) {
 
 /// Returns a client address of this node that does not depend on the connection being served.
 fn lasting_address(turn: &Turn<'_>) -> Option<String> {
-    let address = &turn.server.address;
+    let Description { listen, reached_at, .. } = &turn.server.shards.description;
     if !turn.server.advertises_local_address {
-        return Some(address.clone());
+        return Some(listen.clone());
     }
     let map = &turn.node.store().record()?.map;
     let in_map = map.group(map.own).and_then(|group| group.members.first());
     let in_map = in_map.map(|member| &member.client).filter(|client| !is_wildcard(client));
-    let known = in_map.or(turn.server.shards.description.reached_at.as_ref())?;
-    Some(on_host_of(address, known))
+    Some(on_host_of(listen, in_map.or(reached_at.as_ref())?))
 }
 
 /// Returns the members. `own` is this node's client address.
@@ -82,9 +87,11 @@ fn members(turn: &Turn<'_>, own: &str) -> Vec<GroupMember> {
 
 /// Returns the encoded [`Status`](kvorum_protocol::shards::Status) of this node.
 pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
-    if !is_wildcard(&turn.server.address) {
-        turn.server.shards.description.reached_at = Some(turn.server.address.clone());
-        turn.server.shards.description.invalidate();
+    let description = &mut turn.server.shards.description;
+    let own = on_host_of(&description.listen, &turn.server.address);
+    if !is_wildcard(&own) {
+        description.reached_at = Some(own.clone());
+        description.invalidate();
     }
     let mut status = turn.node.shard_status();
     let number = status.map.as_ref().map_or(ROOT, |map| map.own);
@@ -94,7 +101,7 @@ pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
         term: turn.node.status().term.0,
         revision: 0,
         leader: turn.node.leader().map_or(0, |leader| leader.0.into()),
-        members: members(turn, &turn.server.address),
+        members: members(turn, &own),
     };
     status.unaware_clients = unaware::list(turn);
     status.encode_to_vec()

@@ -68,6 +68,11 @@ pub struct Changes {
 }
 
 impl Shards {
+    /// Creates the state of a node with this client address, which may be a wildcard.
+    pub fn new(address: &str) -> Shards {
+        Shards { description: Description::new(address), ..Shards::default() }
+    }
+
     /// Whether the node belongs to a sharded store.
     #[inline]
     pub fn is_sharded(&self) -> bool {
