@@ -339,7 +339,11 @@ impl Pipeline {
     fn send(&mut self, now: Instant) -> bool {
         self.update_routes(now);
         self.plan.begin_turn(now);
-        self.indexes().fold(true, |is_calm, group| self.send_to(group, now) && is_calm)
+        let mut is_calm = true;
+        for group in self.indexes() {
+            is_calm &= self.send_to(group, now);
+        }
+        is_calm
     }
 
     fn send_to(&mut self, group: GroupIndex, now: Instant) -> bool {

@@ -162,11 +162,13 @@ impl Routed<'_> {
 
     fn flush(&self, call: Call<'_>, has_begun: &mut bool) -> Result<Value, Error> {
         let mut reply = Value::Null;
-        self.cover(call, |part, _| {
+        let result = self.cover(call, |part, _| {
             (reply, *has_begun) = (part.value, true);
             Ok(())
-        })?;
-        Ok(reply)
+        });
+        // A group that has not shown the wanted slot has still deleted its own keys.
+        *has_begun |= result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotApplied);
+        result.map(|()| reply)
     }
 
     /// Runs a command at each group that the root lists. The replies are equal, except for those of
