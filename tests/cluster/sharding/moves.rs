@@ -1,0 +1,219 @@
+//! Data survives moves between real processes: of every type, through crashes, and from the files
+//! of the last release.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
+use std::path::Path;
+use std::process::Stdio;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use kvorum::client::{Client, Options};
+use kvorum_protocol::shards::{MoveState, ROOT};
+
+use super::counters::Counters;
+use crate::support::child::Ends as _;
+use crate::support::resp::{Resp, numbered};
+use crate::support::store::{Group, Store};
+use crate::support::{PATIENCE, Raises, until};
+
+/// Commands that create small keys of every type, in the [`DATABASES`].
+const EVERY_TYPE: &str = include_str!("every_type.txt");
+const DATABASES: [&str; 2] = ["0", "5"];
+const EVERY_TYPE_KEYS: usize = 15;
+
+/// The size of the fixture's segment, which is stored without the zeros at its end.
+const SEGMENT_BYTES: usize = 9_773_056;
+
+/// A hash of the value and the expiry time of each key, by database and key.
+type Contents = BTreeMap<(&'static str, String), u64>;
+
+/// Sends a command that must succeed, and returns its reply.
+#[track_caller]
+fn call(client: &mut Resp, words: &[&str]) -> String {
+    client.send(words);
+    let reply = client.next();
+    assert!(!reply.starts_with('-'), "{}: {reply}", words[0]);
+    reply
+}
+
+/// Reads the keys of all groups, except for those of counters, which end with a hash tag.
+fn contents(store: &Store) -> Contents {
+    let mut contents = Contents::new();
+    for group in store.groups() {
+        let mut client = group.cluster_client();
+        for database in DATABASES {
+            call(&mut client, &["SELECT", database]);
+            let keys = call(&mut client, &["KEYS", "*[^}]"]);
+            for key in keys.split(' ').skip(2).step_by(2) {
+                let hash =
+                    BuildHasherDefault::<DefaultHasher>::new().hash_one(read(&mut client, key));
+                let twin = contents.insert((database, key.to_owned()), hash);
+                assert!(twin.is_none(), "two groups have {key}");
+            }
+        }
+    }
+    contents
+}
+
+fn read(client: &mut Resp, key: &str) -> [String; 3] {
+    // `Resp` replaces invalid UTF-8, so DUMP alone would hide some differences.
+    let command: &[&str] = match call(client, &["TYPE", key]).trim_end() {
+        "+string" => &["BITCOUNT", key],
+        "+hash" => &["HPEXPIRETIME", key, "FIELDS", "2", "a", "b"],
+        "+set" => &["SCARD", key],
+        "+zset" => &["ZRANGE", key, "0", "-1", "WITHSCORES"],
+        "+list" => &["LLEN", key],
+        _ => &["XINFO", "STREAM", key, "FULL"],
+    };
+    [command, &["DUMP", key], &["PEXPIRETIME", key]].map(|words| call(client, words))
+}
+
+/// Creates a collection of each type that is too large for one piece of a move.
+fn create_large_collections(client: &mut Resp) {
+    let members: Vec<String> = (0..1200).map(|number| format!("{number:01000}")).collect();
+    let members: Vec<&str> = members.iter().map(String::as_str).collect();
+    let scored: Vec<&str> = members.iter().flat_map(|member| [&member[990..], member]).collect();
+    for (head, rest) in [
+        (["HSET", "large-hash"], &scored),
+        (["ZADD", "large-sorted"], &scored),
+        (["SADD", "large-set"], &members),
+        (["RPUSH", "large-list"], &members),
+    ] {
+        call(client, &[&head[..], rest].concat());
+    }
+    for entry in scored.chunks(20) {
+        call(client, &[&["XADD", "large-stream", "*"], entry].concat());
+    }
+}
+
+#[test]
+fn every_type_moves_out_and_back() {
+    let store = Store::start(&[1, 1]);
+    let mut root = store.root().cluster_client();
+    for line in EVERY_TYPE.lines() {
+        call(&mut root, &line.split(' ').collect::<Vec<_>>());
+    }
+    create_large_collections(&mut root);
+    call(&mut root, &["SET", "huge", &numbered('h', 8 << 20)]);
+    let script = call(&mut root, &["SCRIPT", "LOAD", "return redis.call('GET', KEYS[1])"]);
+    let digest = script.split(' ').nth(1).unwrap();
+    let library =
+        "#!lua name=library\nredis.register_function('first', function(k) return k[1] end)";
+    call(&mut root, &["FUNCTION", "LOAD", library]);
+    let before = contents(&store);
+    assert_eq!(before.len(), EVERY_TYPE_KEYS + 6);
+
+    let version = |client: &mut Resp| call(client, &["VERSION", "string"])[1..].trim().parse();
+    let mut last: u64 = version(&mut root).unwrap();
+    for (source, target) in [(ROOT, 2), (2, ROOT)] {
+        store.move_slots("0-16383", target);
+        assert_eq!(contents(&store), before);
+        let [mut source, mut target] = [source, target].map(|it| store.group(it).cluster_client());
+        assert_eq!(call(&mut source, &["DBSIZE"]), ":0 ");
+        assert_eq!(call(&mut target, &["EVALSHA", digest, "1", "string"]), "$5 value ");
+        assert_eq!(call(&mut target, &["FCALL", "first", "1", "string"]), "$6 string ");
+        let earlier = std::mem::replace(&mut last, version(&mut target).unwrap());
+        assert!(last > earlier, "the version went from {earlier} to {last}");
+        // The way back must bring them again.
+        call(&mut source, &["SCRIPT", "FLUSH"]);
+        call(&mut source, &["FUNCTION", "FLUSH"]);
+    }
+}
+
+/// Moves all slots, and kills the leader of `victim` once the target has received some keys.
+fn move_and_kill(store: &mut Store, [source, target]: [u32; 2], victim: u32) {
+    let (driver, killed) = (store.group(source).leader(), store.group(victim).leader());
+    let arguments = ["shard", "move", "0-16383", "--to", &target.to_string(), "--yes", "--force"];
+    let mut command = store.command(&arguments);
+    let mut operator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    until("the move is under way or over", || {
+        let progress = store.group(source).shard_status(driver).progress;
+        (progress.is_some_and(|it| it.sent_bytes > 0) || operator.try_wait().unwrap().is_some())
+            .then_some(())
+    });
+    store.group_mut(victim).kill(killed);
+    store.group_mut(victim).start_node(killed);
+
+    let output = operator.output_in_time().unwrap();
+    let moves = until("the moves have ended", || {
+        let moves = store.root().shard_status(store.root().leader()).schedule.moves;
+        moves.iter().all(|it| !it.is_open()).then_some(moves)
+    });
+    let is_done = moves.iter().all(|it| it.target == target && it.state() == MoveState::Done);
+    assert!(is_done && !moves.is_empty(), "after a kill in group {victim}: {moves:?}, {output:?}");
+}
+
+/// Kills the source, the target and the root during one move each, while a client counts.
+fn moves_survive_kills(nodes: usize) {
+    let mut store = Store::start(&[nodes; 3]);
+    store.move_slots("0-16383", 2);
+    let mut loader = store.group(2).cluster_client();
+    let value = numbered('v', 64 << 10);
+    (0..64).for_each(|number| _ = call(&mut loader, &["SET", &format!("key{number}"), &value]));
+    let before = contents(&store);
+
+    let servers = store.root().servers();
+    let client =
+        Client::connect(servers.split(','), Options { timeout: PATIENCE, ..Options::default() })
+            .unwrap();
+    let is_done = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _done = Raises(&is_done);
+        scope.spawn(|| {
+            for count in 1.. {
+                // The last increment follows the last move.
+                let is_last = is_done.load(Ordering::Relaxed);
+                assert_eq!(client.incr("{counter}", 1).unwrap(), count);
+                if is_last {
+                    break;
+                }
+            }
+        });
+        for (groups, victim) in [([2, 3], 2), ([3, 2], 2), ([2, 3], ROOT)] {
+            move_and_kill(&mut store, groups, victim);
+        }
+    });
+    assert_eq!(contents(&store), before);
+    assert_eq!(call(&mut store.group(2).cluster_client(), &["DBSIZE"]), ":0 ");
+}
+
+#[test]
+fn a_move_survives_a_restart_of_each_group() {
+    moves_survive_kills(1);
+}
+
+#[test]
+fn a_move_survives_the_loss_of_each_leader() {
+    moves_survive_kills(3);
+}
+
+/// `fixtures/release7` is a data directory from the last release before sharding, and never
+/// changes. Its snapshot has the keys of `every_type.txt`, and its log has 100 more.
+#[test]
+fn a_directory_of_the_last_release_is_split_under_load() {
+    let mut store = Store::launch(&[], &[]);
+    let mut root = Group::prepare(1, &[]);
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release7");
+    fs::create_dir(root.data(1)).unwrap();
+    for file in fs::read_dir(fixture).unwrap().map(Result::unwrap) {
+        let mut bytes = fs::read(file.path()).unwrap();
+        if file.path().extension() == Some("log".as_ref()) {
+            bytes.resize(SEGMENT_BYTES, 0);
+        }
+        fs::write(root.data(1).join(file.file_name()), bytes).unwrap();
+    }
+    root.start_node(1);
+    store.push(root);
+    let before = contents(&store);
+    assert_eq!(before.len(), EVERY_TYPE_KEYS + 100);
+
+    let mut counters = Counters::start(&["redis-py"], &store.cluster_ports());
+    let second = store.push(Group::launch(1, &[]));
+    store.join(second);
+    store.balance();
+    counters.assert_undisturbed("the balancing");
+    assert_ne!(call(&mut store.group(second).cluster_client(), &["DBSIZE"]), ":0 ");
+    assert_eq!(contents(&store), before);
+}
