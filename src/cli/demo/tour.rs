@@ -1,6 +1,7 @@
 //! The script of `kvorum demo --shards`: it joins the groups, rebalances them and kills a leader
 //! while clients write, and then checks every acknowledged write.
 
+use std::io::{self, BufRead as _, BufReader};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
@@ -102,7 +103,6 @@ impl Tour {
             client.set(key, value).inspect_err(|_| self.is_over.store(true, Ordering::Relaxed))?;
             self.acknowledged.fetch_add(1, Ordering::Relaxed);
             count += 1;
-            pause();
         }
         Ok(count)
     }
@@ -147,14 +147,15 @@ impl Tour {
         let timeout_ms = TIMEOUT.as_millis().to_string();
         let mut command = own_program()?;
         command.args(["--servers", &self.groups[0], "--timeout-ms", &timeout_ms, "shard"]);
-        let output = command.args(arguments).output()?;
-        String::from_utf8_lossy(&output.stdout).lines().for_each(|line| self.announce(line));
-        if output.status.success() {
-            return Ok(());
+        let (output, input) = io::pipe()?;
+        let mut child = command.args(arguments).stdout(input.try_clone()?).stderr(input).spawn()?;
+        // The command holds the write end of the pipe.
+        drop(command);
+        BufReader::new(output).lines().map_while(Result::ok).for_each(|line| self.announce(&line));
+        match child.wait()?.success() {
+            true => Ok(()),
+            false => Err(Error::Shard(format!("`kvorum shard {}` has failed", arguments[0]))),
         }
-        let errors = String::from_utf8_lossy(&output.stderr);
-        let last_line = errors.lines().last().unwrap_or("it was interrupted");
-        Err(Error::Shard(format!("`kvorum shard {}` failed: {last_line}", arguments[0])))
     }
 
     fn announce(&self, line: &str) {

@@ -147,7 +147,7 @@ impl Link {
             result = self.other(address)?.ask_group(request);
         }
         result.map_err(|mut failure| {
-            if failure.words.starts_with("SHARDED") {
+            if failure.words.starts_with("SHARDED this request needs all keys") {
                 failure.words = "SHARDED this command would cover only one group of the store; \
                                  use `kvorum list`, `kvorum keys` or `kvorum shard list`"
                     .to_owned();

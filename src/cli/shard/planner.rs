@@ -118,10 +118,13 @@ impl Layout {
         let staying: Vec<u32> = self.groups.iter().copied().filter(|it| *it != leaving).collect();
         let is_fixed = self.slots.iter().map(|slot| slot.target != leaving).collect();
         self.spread(&staying, is_fixed);
-        // Rounding leaves a few slots.
-        let mut weights = self.weights(|_| true);
+        // Rounding leaves a few slots. A run of them goes to one group, within the tolerance.
+        let (mut weights, mut target) = (self.weights(|_| true), None);
         for slot in self.slots.iter_mut().filter(|slot| slot.target == leaving) {
-            slot.target = lightest(&staying, |group| weights[&group]);
+            let best = lightest(&staying, |group| weights[&group]);
+            let limit = weights[&best] + weights[&best] * TOLERANCE_PERCENT / 100;
+            target = target.filter(|last| weights[last] + slot.weight() <= limit);
+            slot.target = *target.get_or_insert(best);
             *weights.entry(slot.target).or_default() += slot.weight();
         }
     }
@@ -169,9 +172,11 @@ impl Layout {
         if surplus.values().all(|surplus| surplus.abs() <= tolerance) {
             return;
         }
+        // The roles are fixed, because correcting a rounding error would cost a further range.
+        let (mut donors, receivers): (Vec<u32>, Vec<u32>) =
+            surplus.keys().partition(|group| surplus[group] > 0);
         // The last group takes the highest slots, so that a first split is in group order.
-        for receiver in groups.iter().rev() {
-            let mut donors: Vec<u32> = surplus.keys().copied().collect();
+        for receiver in receivers.iter().rev() {
             donors.sort_by_key(|donor| Reverse(surplus[donor]));
             for donor in &donors {
                 let (mut excess, mut need) = (surplus[donor], -surplus[receiver]);

@@ -59,6 +59,18 @@ fn a_new_group_receives_its_share_and_nothing_else_moves() {
 }
 
 #[test]
+fn sparse_data_does_not_fragment_the_ranges() {
+    for seed in 0..8 {
+        let mut random = StdRng::seed_from_u64(seed);
+        let mut layout = layout(4, |_| if random.random_ratio(1, 80) { 7000 } else { 0 });
+        let ranges = |moves: Vec<Move>| moves.iter().flat_map(|it| it.slots.ranges()).count();
+        assert!(ranges(balance(&mut layout)) <= 5, "{seed}");
+        layout.drain(2);
+        assert!(ranges(layout.moves()) <= 7, "{seed}");
+    }
+}
+
+#[test]
 fn large_slots_are_separated_and_the_rest_is_even() {
     let mut one = layout(3, |slot| if slot == 16_000 { 24_576_000 } else { 1000 });
     balance(&mut one);
@@ -98,7 +110,7 @@ fn draining_moves_all_slots_of_one_group_and_no_others() {
         layout.drain(3);
         assert!(layout.slots_of(3).is_empty());
         assert!(layout.moves().iter().all(|order| order.source == 3));
-        assert_eq!(percentages(&layout), [25, 25, 0, 25, 25]);
+        assert_eq!(percentages(&layout).iter().filter(|it| (24..=26).contains(*it)).count(), 4);
     }
 }
 
