@@ -71,6 +71,8 @@ pub enum After {
     RequestTransfer,
     /// Append the reply of `SHARD STATUS`.
     ShardStatus,
+    /// Let the connection use the keys of one group as if they were all.
+    ShardAware,
     /// Apply this effect to the node, and keep the connection open.
     Effect(ServerEffect),
     /// Close it when all its replies are sent.

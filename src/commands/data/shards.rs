@@ -85,7 +85,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "shard|aware",
         arity: 2,
         run: Handler::Barrier(aware),
-        summary: "Marks a connection of the binary protocol as one that routes requests by slot.",
+        summary: "Marks the connection as one that routes requests by slot.",
         about: About { complexity: "O(1)", ..FAMILY },
     },
     CommandSpec {
@@ -158,9 +158,9 @@ fn status<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     Ok(())
 }
 
-/// The server answers a binary connection itself. A RESP connection has the mode of its port.
-fn aware<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {
-    Err(Words("ERR SHARD AWARE is for the binary protocol; use the port of --cluster-listen"))
+fn aware<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    context.after = After::ShardAware;
+    Ok(())
 }
 
 /// `SHARD STEP envelope` and `SHARD PIECE envelope items`.

@@ -16,7 +16,7 @@ use crate::server::listener::LocalConnector;
 const RESPONSE_MAX: Duration = Duration::from_secs(75);
 
 /// The name in `CLIENT LIST` and in the slow log.
-const CLIENT_NAME: &[u8] = b"console";
+pub const CLIENT_NAME: &str = "console";
 
 /// The command after which a connection may list and watch the keys of one group.
 pub const SHARD_AWARE: [&[u8]; 2] = [b"SHARD", b"AWARE"];
@@ -45,7 +45,7 @@ impl Node {
 
     /// Names the connection, and authenticates it if there is a user with a password.
     pub fn hello(&mut self, credentials: Option<(&[u8], &[u8])>) -> Result<(), Error> {
-        let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2", b"SETNAME", CLIENT_NAME];
+        let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2", b"SETNAME", CLIENT_NAME.as_bytes()];
         if let Some((user, password)) = credentials {
             hello.splice(2..2, [b"AUTH", user, password]);
         }

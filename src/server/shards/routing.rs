@@ -20,7 +20,7 @@ pub enum Routing {
     Text,
     /// A binary connection that has not sent `SHARD AWARE`.
     Binary,
-    /// A binary connection that routes by slot.
+    /// A connection that has sent `SHARD AWARE`.
     Aware,
     /// A client of a cluster port.
     Cluster,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use super::Routing;
 use crate::core::Instant;
 use crate::server::connection::Connection;
+use crate::server::console;
 use crate::server::request::Turn;
 
 /// How long a client is listed after its last request.
@@ -29,9 +30,11 @@ struct Client {
 impl Client {
     fn of(connection: &Connection) -> Option<Client> {
         let client = connection.client();
-        (client.has_used_data && !client.routing.is_aware()).then(|| Client {
+        let name = connection.frontend().resp().map_or("", |resp| resp.state().name());
+        let would_break = !client.routing.is_aware() && name != console::CLIENT_NAME;
+        (client.has_used_data && would_break).then(|| Client {
             address: client.peer.ip().to_canonical(),
-            name: connection.frontend().resp().map_or("", |resp| resp.state().name()).to_owned(),
+            name: name.to_owned(),
             routing: client.routing,
         })
     }

@@ -142,6 +142,13 @@ impl RespFrontend {
                 encode_bulk(out, &shards::status(turn));
                 Ok(())
             }
+            After::ShardAware => {
+                if !client.routing.is_aware() {
+                    client.routing = shards::Routing::Aware;
+                }
+                out.extend_from_slice(b"+OK\r\n");
+                Ok(())
+            }
             After::Close => Err(Pause::Close),
         }
     }
