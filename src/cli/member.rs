@@ -72,7 +72,7 @@ fn new_member(text: &str) -> Result<Member, String> {
 pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
     match command {
         MemberCommand::List(flags) => {
-            let line = flags.client.client()?.members().map_err(ClientError::Call)?;
+            let line = flags.client.client_of_group()?.members().map_err(ClientError::Call)?;
             let members = line.members.members().iter().map(|member| {
                 let (Member { id, client, peer, .. }, role) = (member, role(&line, member));
                 json!({ "id": id.0, "role": role, "client": client, "peer": peer })
@@ -93,12 +93,12 @@ pub(super) fn run(command: &MemberCommand) -> Result<(), Error> {
 }
 
 fn change(flags: &IdFlags, change: &Change, done: &str) -> Result<(), Error> {
-    execute(&flags.client, &flags.client.client()?, change).map_err(ClientError::Call)?;
+    execute(&flags.client, &flags.client.client_of_group()?, change).map_err(ClientError::Call)?;
     Ok(writeln!(io::stdout(), "node {} {done}", flags.id)?)
 }
 
 fn add(flags: &AddFlags) -> Result<(), Error> {
-    let client = flags.client.client()?;
+    let client = flags.client.client_of_group()?;
     let add = Change::Add(flags.member.clone());
     let id = flags.member.id;
     let before = client.members().map_err(ClientError::Call)?;

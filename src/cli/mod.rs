@@ -154,7 +154,7 @@ enum Command {
     /// Add and remove groups, and move slots between them
     ///
     /// A sharded store divides the 16384 hash slots of Redis Cluster among several Raft groups.
-    /// --servers may name any one of them.
+    /// --servers may name any of them.
     #[command(subcommand, arg_required_else_help = false)]
     Shard(shard::ShardCommand),
     /// List, add, change and remove users

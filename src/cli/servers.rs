@@ -13,6 +13,7 @@ use super::access::{AccessFlags, PasswordError};
 use super::address::{UrlSettings, parse_servers};
 use crate::client::{
     CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
+    Quorum,
 };
 use crate::config::LISTEN_DEFAULT;
 
@@ -21,6 +22,9 @@ const PAUSE: Duration = Duration::from_millis(20);
 
 /// The timeout for checking that the servers belong to one cluster.
 const CHECK_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// The timeout for finding out which group a server belongs to.
+const MAP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The same as `--servers`.
 const SERVERS: &str = "KVORUM_SERVERS";
@@ -183,13 +187,49 @@ impl ClientFlags {
         self.servers.clone()
     }
 
-    /// Connects to the cluster and checks all servers that answer. Retries while none does, as in a
-    /// cluster that is starting.
+    /// Connects to the cluster, or to the sharded store whose groups the servers belong to.
     pub(super) fn client(&self) -> Result<Client, ClientError> {
+        self.client_of_group().or_else(|error| self.client_at(&self.first_group(error)?))
+    }
+
+    /// Like `client`, but fails if the servers belong to several groups.
+    pub(super) fn client_of_group(&self) -> Result<Client, ClientError> {
+        self.client_at(&self.servers)
+    }
+
+    /// Returns the servers, or those of one group if they belong to several groups of a store.
+    pub(super) fn seeds(&self) -> Result<Vec<String>, ClientError> {
+        self.check().map(|()| self.servers()).or_else(|error| self.first_group(error))
+    }
+
+    /// Returns the servers of the first group that responds, if the only cause of `error` is that
+    /// the servers belong to several groups of one store.
+    fn first_group(&self, error: ClientError) -> Result<Vec<String>, ClientError> {
+        if !matches!(&error, ClientError::Call(error) if error.is_of_another_cluster()) {
+            return Err(error);
+        }
+        let options = self.options()?;
+        let timeout = options.timeout.min(MAP_TIMEOUT);
+        let options = Options { timeout, read_quorum: Some(Quorum::Count(1)), ..options };
+        let maps = ask_all(self.servers(), |server| {
+            let map = Client::unrouted([server], options.clone()).and_then(|it| it.shard_map());
+            map.map(|map| map.map(|map| (map.store, map.own)))
+        });
+        let places: Vec<_> = maps.into_iter().filter_map(|(at, it)| Some((at, it.ok()?))).collect();
+        let Some(&(_, Some(first))) = places.first() else { return Err(error) };
+        if !places.iter().all(|(_, place)| place.is_some_and(|(store, _)| store == first.0)) {
+            return Err(error);
+        }
+        Ok(places.into_iter().filter(|(_, it)| *it == Some(first)).map(|(at, _)| at).collect())
+    }
+
+    /// Connects to a cluster and checks all servers that answer. Retries while none does, as in a
+    /// cluster that is starting.
+    fn client_at(&self, servers: &[String]) -> Result<Client, ClientError> {
         let options = self.options()?;
         let deadline = self.deadline();
         loop {
-            let error = match Client::connect_to_all(self.servers(), options.clone()) {
+            let error = match Client::connect_to_all(servers, options.clone()) {
                 Ok(client) => return Ok(client),
                 Err(error) => error,
             };

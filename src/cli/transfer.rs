@@ -35,7 +35,7 @@ impl fmt::Display for View {
 }
 
 pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
-    let client = flags.client.client()?;
+    let client = flags.client.client_of_group()?;
     let deadline = flags.client.deadline();
     let before = view(&flags.client, &client);
     if before.is_some_and(|before| flags.to == Some(before.leader)) {

@@ -9,7 +9,7 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::shards::parse_moved;
+use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 
 use super::interrupt::Interrupt;
@@ -92,9 +92,9 @@ impl Link {
     /// Creates an unconnected link.
     ///
     /// # Errors
-    /// The password is missing, or a TLS file is unusable.
+    /// The password is missing, a TLS file is unusable, or the servers belong to several clusters.
     pub(super) fn new(flags: &ClientFlags) -> Result<Link, ClientError> {
-        Ok(Link::to(&flags.servers(), flags.options()?)?)
+        Ok(Link::to(&flags.seeds()?, flags.options()?)?)
     }
 
     fn to(servers: &[String], options: Options) -> Result<Link, client::Error> {
@@ -141,9 +141,16 @@ impl Link {
             return self.authenticate(Login::new(user, password));
         }
         let mut result = self.ask_group(request);
+        let mut first_slot = None;
         for _ in 0..REDIRECTS_MAX {
             let moved = result.as_ref().err().and_then(|failure| parse_moved(&failure.words));
-            let Some((_, address)) = moved else { break };
+            let Some((slot, address)) = moved else { break };
+            if *first_slot.get_or_insert(slot) != slot {
+                return Err(Failure {
+                    code: ErrorCode::BadRequest.word(),
+                    words: CROSS_SLOT.into(),
+                });
+            }
             result = self.other(address)?.ask_group(request);
         }
         result.map_err(|mut failure| {

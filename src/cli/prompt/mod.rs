@@ -52,7 +52,6 @@ pub(super) struct PromptFlags {
 }
 
 pub(super) fn run(flags: &PromptFlags) -> Result<(), Error> {
-    flags.client.check()?;
     let mut prompt = Prompt {
         link: Link::new(&flags.client)?,
         style: Style::of(io::stderr().is_terminal()),

@@ -46,8 +46,8 @@ pub(super) fn decode<M: Message + Default>(reply: &Value) -> Result<M, client::E
 impl Remote {
     /// Connects to the group that `--servers` names.
     pub(super) fn of_flags(flags: &ClientFlags) -> Result<Remote, Error> {
-        flags.check()?;
-        Remote::at(flags, &flags.servers(), flags.servers().join(","))
+        let servers = flags.seeds()?;
+        Remote::at(flags, &servers, servers.join(","))
     }
 
     /// Creates a connection to the cluster of these servers, without contacting them.
@@ -120,7 +120,8 @@ impl Remote {
             ));
         }
         let is_refusal = matches!(error.cause(), Cause::CommandFailed | Cause::BadRequest);
-        let message = format!("{name}: {}", ClientError::Call(error));
+        let cause = ClientError::Call(error).to_string();
+        let message = format!("{name}: {}", cause.trim_start_matches(&format!("{name}: ")));
         if is_refusal { Error::Refused(message) } else { Error::Shard(message) }
     }
 }

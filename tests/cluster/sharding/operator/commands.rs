@@ -42,6 +42,12 @@ fn the_commands_cover_all_groups() {
     }
     assert_eq!(run("list k:"), format!("{first}\n{second}\n"));
     assert!(text(&try_run("cli DBSIZE").stdout).contains("only one group"));
+    assert!(text(&try_run(&format!("cli MGET {first} {second}")).stdout).contains("CROSSSLOT"));
+    let both = format!("--servers {}", store.root().address(1));
+    for line in [format!("get {second}"), format!("cli GET {first}"), "shard list".to_owned()] {
+        run(&format!("{line} {both}"));
+    }
+    assert_fails(try_run(&format!("member list {both}")), 1, "another cluster");
     assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
 
     let mut watch = store.command(&["watch", "--from", "0", "k:"]);

@@ -27,6 +27,8 @@ fn an_unsuitable_group_is_not_added() {
     assert_fails(store.try_shard(&["balance"]), 2, "not sharded");
     store.join(2);
     assert_fails(store.try_shard(&["add", empty]), 2, "already in this store");
+    let mixed = store.try_shard(&["list", "--servers", other.root().address(1)]);
+    assert_fails(mixed, 1, "another cluster");
     assert_eq!(column(&list(&store), "group"), [1, 2]);
 }
 
