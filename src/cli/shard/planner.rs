@@ -40,6 +40,9 @@ struct Slot {
     is_pinned: bool,
 }
 
+/// The weight and the slots of one move.
+type Batch = (u64, Vec<u16>);
+
 /// The weight of each group.
 type Weights = BTreeMap<u32, u64>;
 
@@ -131,7 +134,7 @@ impl Layout {
 
     /// Returns the moves, by source and target.
     pub(super) fn moves(&self) -> Vec<Move> {
-        let mut batches: BTreeMap<(u32, u32), Vec<(u64, Vec<u16>)>> = BTreeMap::new();
+        let mut batches: BTreeMap<(u32, u32), Vec<Batch>> = BTreeMap::new();
         for (number, slot) in (0..SLOTS).zip(&self.slots).filter(|(_, it)| it.source != it.target) {
             let batches = batches.entry((slot.source, slot.target)).or_default();
             match batches.last_mut().filter(|(bytes, _)| bytes + slot.weight() <= MOVE_BYTES_MAX) {

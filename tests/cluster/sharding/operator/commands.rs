@@ -87,7 +87,8 @@ fn the_console_shows_one_group_and_states_that() {
     let [own, foreign] = ["0-8191", UPPER].map(|slots| keys_in(slots, "key").next().unwrap());
     [&own, &foreign].iter().for_each(|key| _ = client.set(key, "v").unwrap());
     let mut browser = Browser::open(&console);
-    browser.wait_for(&format!("document.getElementById('tree').innerText.trim() == '{own}'"));
+    let names = "[...document.querySelectorAll('[role=treeitem] .name')].map(it => it.textContent)";
+    browser.wait_for(&format!("{names}.join() == '{own}'"));
     assert!(browser.text("group").contains("only group 1 is shown"));
     browser.wait_for("document.getElementById('live').textContent == 'live'");
     browser.value("document.querySelector('[data-view=cluster]').click()");
