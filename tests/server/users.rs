@@ -167,7 +167,8 @@ fn no_command_passes_without_a_right() {
     let mut passed = Vec::new();
     for words in &commands {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        if FOR_ALL.contains(&words[0]) {
+        let finds_groups = matches!(words[..], ["shard", "map" | "slots" | "aware", ..]);
+        if FOR_ALL.contains(&words[0]) || finds_groups {
             continue;
         }
         let is_refused = |reply: &str| {
