@@ -226,7 +226,8 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     if !binary.is_empty() {
         writeln!(
             io::stderr(),
-            "kvorum: warning: these clients of the binary protocol need a release with sharding: {}",
+            "kvorum: warning: these clients of the binary protocol need a release with sharding: \
+             {}",
             enumerate(&binary)
         )?;
     }
