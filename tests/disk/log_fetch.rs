@@ -81,6 +81,14 @@ impl Log {
         self.again(batch);
     }
 
+    /// Appends a batch without entries.
+    fn gap(&mut self, count: u32) {
+        let end = self.end();
+        let mut builder = BatchBuilder::new(end.index.next());
+        builder.skip(count);
+        self.again(builder.seal(self.term, end.time, end.crc).unwrap());
+    }
+
     /// A batch that was made before, perhaps in the log before.
     fn again(&mut self, batch: Batch) {
         self.stage(&Record::Batch(batch.clone()));
@@ -132,6 +140,32 @@ fn check(fetcher: &mut Fetcher, batches: &[Batch], fetch: &Fetch) -> u64 {
     let found = fetcher.fetch(fetch).unwrap_or_else(|error| panic!("{fetch:?}: {error}"));
     assert_eq!(found, expected(batches, fetch), "{fetch:?}");
     found.last().map_or(fetch.from.0, |batch| batch.header().last_index().0 + 1)
+}
+
+#[test]
+fn gaps_are_fetched_from_any_of_their_indexes_and_recovered() {
+    let disk = MemoryDisk::new();
+    let mut log = Log::on(&disk);
+    for count in [1, 7, u32::MAX].repeat(10) {
+        log.batch(2, 3000);
+        log.gap(count);
+        log.sync();
+    }
+    log.truncate(1);
+    log.enter_term();
+    log.gap(5);
+    log.sync();
+    let (mut fetcher, end) = (Fetcher::new(disk.handle()), log.end().index);
+    for header in log.batches.iter().map(Batch::header) {
+        let (first, last) = (header.first_index.0, header.last_index().0);
+        for from in [last, first, first.midpoint(last)] {
+            check(&mut fetcher, &log.batches, &fetch(&log.batches, 1, from, end.0 + 1, 8000));
+        }
+    }
+    log.writer.close().unwrap();
+    let mut recovery = Recovery::new(1);
+    wal::open(disk.handle(), config(), &mut recovery).unwrap();
+    assert_eq!(recovery.last_index(), end);
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 
-use kvorum_commands::{Observed, Spelled, matches};
+use kvorum_commands::{CommandNumber, Observed, Spelled, matches};
 use kvorum_etcd::messages::{DeleteRangeRequest, Operation, PutRequest, TxnRequest};
 use kvorum_etcd::{KeyRange, Write as EtcdWrite};
 use kvorum_protocol::command::{Call, Reason};
@@ -28,6 +28,19 @@ const KEYS_SHOWN_MAX: usize = 8;
 /// The commands that change keys without naming them.
 const KEYLESS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
 
+/// The actions that are not in the command table.
+const OTHER_ACTIONS: [&str; 9] = [
+    "expired",
+    "evicted",
+    "unknown",
+    "etcd",
+    "etcd|put",
+    "etcd|delete",
+    "etcd|compact",
+    "etcd|revoke",
+    "etcd|import",
+];
+
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct FindFlags {
     /// An archive, a member's directory in an archive, or a data directory
@@ -35,6 +48,7 @@ pub(in crate::cli) struct FindFlags {
     sources: Vec<PathBuf>,
     /// Only this command, such as FLUSHALL or "ACL DELUSER"; repeatable
     #[arg(long = "command", value_name = "NAME", value_delimiter = ',')]
+    #[arg(value_parser = command_name)]
     commands: Vec<String>,
     /// Only commands on this key or glob-style pattern, and FLUSHALL, FLUSHDB and SWAPDB
     #[arg(long, value_name = "PATTERN")]
@@ -47,6 +61,25 @@ pub(in crate::cli) struct FindFlags {
     until: Option<LogTimeMs>,
     #[command(flatten)]
     json: JsonFlag,
+}
+
+/// Returns a name as the command table spells it. A misspelled one would match nothing, as if the
+/// command had never run.
+fn command_name(text: &str) -> Result<String, &'static str> {
+    let name = text.to_lowercase().replace(' ', "|");
+    let words: Vec<_> = name.split('|').map(str::as_bytes).collect();
+    let number = |words: &[&[u8]]| {
+        let mut call = Vec::new();
+        Call::encode(0, words.iter().copied(), &mut call);
+        CommandNumber::of_call(Call::written(&call))
+    };
+    let is_command = match words[..] {
+        [_] => number(&words) != CommandNumber::default(),
+        [container, _] => number(&words) != number(&[container]),
+        _ => false,
+    };
+    let is_known = is_command || OTHER_ACTIONS.contains(&name.as_str());
+    is_known.then_some(name).ok_or("there is no such command; check the spelling")
 }
 
 /// One command of an entry.
@@ -140,8 +173,6 @@ fn each_txn_action(request: &TxnRequest, visit: Visit<'_>) -> io::Result<()> {
 /// A search in progress.
 struct Search<'a> {
     flags: &'a FindFlags,
-    /// The wanted commands, spelled as in the command table.
-    commands: Vec<String>,
     /// The points that can be restored.
     coverage: Vec<Coverage>,
     out: BufWriter<io::StdoutLock<'static>>,
@@ -160,7 +191,7 @@ impl Search<'_> {
         };
         // A transaction logs its SELECT, which each of its commands shows as its database.
         action.name != "select"
-            && (self.commands.is_empty() || self.commands.iter().any(is_named))
+            && (self.flags.commands.is_empty() || self.flags.commands.iter().any(is_named))
             && self.flags.key.as_ref().is_none_or(|pattern| has_key(pattern.as_bytes()))
     }
 
@@ -222,10 +253,8 @@ impl Search<'_> {
 
 pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
     let catalog = open_catalog(&flags.sources)?;
-    let commands = flags.commands.iter().map(|name| name.to_lowercase().replace(' ', "|"));
     let mut search = Search {
         flags,
-        commands: commands.collect(),
         coverage: catalog.coverage(),
         out: BufWriter::new(io::stdout().lock()),
         has_found: false,

@@ -97,7 +97,7 @@ impl Range {
 }
 
 /// Returns the entries of `batch` that the state at `point` includes, if any. Each entry is atomic,
-/// so the state within a batch is one that the cluster has had.
+/// so the state within a batch is one that the cluster has had. Within a gap, it is that before it.
 fn part_up_to(point: Point, batch: &Batch) -> Option<Batch> {
     let header = batch.header();
     let is_included = |index| point.includes(index, header.log_time);
@@ -105,6 +105,10 @@ fn part_up_to(point: Point, batch: &Batch) -> Option<Batch> {
         return Some(batch.clone());
     }
     let mut builder = BatchBuilder::new(header.first_index);
+    if let (true, Point::Version(last)) = (batch.is_gap(), point) {
+        let count = last.0.checked_sub(header.first_index.0)? + 1;
+        builder.skip(u32::try_from(count).expect("the point is inside the gap"));
+    }
     for (_, command) in batch.entries().take_while(|(index, _)| is_included(*index)) {
         builder.push(&command);
     }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use kvorum_protocol::command::{Call, Reason};
 use kvorum_protocol::membership::{MemberList, Role};
+use kvorum_protocol::shards::{Envelope, Message as _, Step};
 use kvorum_protocol::text::Escaped;
 use kvorum_protocol::{BatchHeader, Command, LogIndex, Lsn, NodeId, Op, Term, batch};
 
@@ -243,9 +244,9 @@ impl Visitor for Dumper<'_> {
         }
         self.count.records += u64::from(!is_repetition);
         match &found.record {
-            RecordView::Batch { header, .. } => {
+            RecordView::Batch { header, bytes } => {
                 self.count.batches += 1;
-                self.count.entries += u64::from(header.count);
+                self.count.entries += if is_gap(bytes) { 0 } else { u64::from(header.count) };
                 self.last_index = header.last_index();
             }
             RecordView::Truncate { end } | RecordView::Install { end } => {
@@ -262,6 +263,10 @@ impl Visitor for Dumper<'_> {
     fn progress(&mut self, _: u64, _: u64) {}
 }
 
+fn is_gap(batch: &[u8]) -> bool {
+    batch.len() == batch::BATCH_HEADER_BYTES
+}
+
 /// Prints a record. `last_index` is the end of the log before it.
 fn print(
     out: &mut dyn Write,
@@ -276,8 +281,9 @@ fn print(
             let BatchHeader { first_index, term, log_time, crc, prev_crc, .. } = header;
             writeln!(
                 out,
-                "BATCH term={term} index={first_index}..{} time={log_time} bytes={} \
+                "{} term={term} index={first_index}..{} time={log_time} bytes={} \
                  prev={prev_crc:08x} crc={crc:08x} commit={commit}",
+                if is_gap(bytes) { "GAP" } else { "BATCH" },
                 header.last_index(),
                 bytes.len()
             )?;
@@ -325,7 +331,36 @@ fn print_call(out: &mut dyn Write, call: &Call<'_>) -> io::Result<()> {
     if call.database() != 0 {
         write!(out, " database={}", call.database())?;
     }
-    call.iter().try_for_each(|argument| write!(out, " {}", Word(argument)))
+    if !call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"SHARD")) {
+        return call.iter().try_for_each(|argument| write!(out, " {}", Word(argument)));
+    }
+    // A step can hold the store's secret or password hashes, so only its name is printed.
+    call.iter().take(2).try_for_each(|argument| write!(out, " {}", Word(argument)))?;
+    let envelope = call.iter().nth(2).and_then(|envelope| Envelope::decode(envelope).ok());
+    envelope.and_then(|it| it.step).map_or(Ok(()), |step| write!(out, " {}", step_name(&step)))
+}
+
+fn step_name(step: &Step) -> &'static str {
+    match step {
+        Step::Reserve(_) => "reserve",
+        Step::Join(_) => "join",
+        Step::Plan(_) => "plan",
+        Step::Cancel(_) => "cancel",
+        Step::Remove(_) => "remove",
+        Step::Hold(_) => "hold",
+        Step::Announce(_) => "announce",
+        Step::Open(_) => "open",
+        Step::Piece(_) => "piece",
+        Step::Take(_) => "take",
+        Step::Drop(_) => "drop",
+        Step::Publish(_) => "publish",
+        Step::Fence(_) => "fence",
+        Step::Lift(_) => "lift",
+        Step::Give(_) => "give",
+        Step::Abort(_) => "abort",
+        Step::Purge(_) => "purge",
+        Step::Finish(_) => "finish",
+    }
 }
 
 fn print_entry(out: &mut dyn Write, index: LogIndex, command: &Command<'_>) -> io::Result<()> {

@@ -127,6 +127,10 @@ fn commands_are_found_by_name_key_and_time_without_their_values() {
         let lines = succeeds(&["wal", "find", source]);
         assert!(!lines.contains("secret") && lines.contains(" keys=a\\x20b\n"), "{lines}");
         assert_eq!(fails(&["wal", "find", source, "--command", "flushall"], 1), "NOT_FOUND\n");
+        for misspelled in ["flushal", "acl setusr", "set x", "etcd pu", ""] {
+            let error = fails(&["wal", "find", source, "--command", misspelled], 2);
+            assert!(error.contains("no such command"), "{error}");
+        }
 
         let point = flush["to_version"].to_string();
         let output = succeeds(&["restore", source, "--to-version", &point, "--data", text(&new)]);

@@ -37,7 +37,7 @@ pub struct Node {
     pub progress: Progress,
 }
 
-fn members() -> MemberList {
+pub fn members() -> MemberList {
     MemberList::lone(NodeId(1), "a:1").unwrap()
 }
 
@@ -97,7 +97,20 @@ impl Node {
             let key = format!("{prefix}{}", builder.next_index());
             builder.push(&Command::new(Op::Set { key: key.as_bytes(), value: &[b'v'; 700] }));
         }
-        let batch = builder.seal(self.term, LogTimeMs(self.now_ms), end.crc).unwrap();
+        self.seal(builder);
+    }
+
+    /// Appends and commits a batch without entries.
+    pub fn skip(&mut self, count: u32) {
+        let mut builder = BatchBuilder::new(self.end_of(self.batches.len()).index.next());
+        builder.skip(count);
+        self.seal(builder);
+        self.committed = self.batches.len();
+    }
+
+    fn seal(&mut self, mut builder: BatchBuilder) {
+        let prev_crc = self.end_of(self.batches.len()).crc;
+        let batch = builder.seal(self.term, LogTimeMs(self.now_ms), prev_crc).unwrap();
         self.batches.push(batch.clone());
         self.record(Record::Batch(batch));
     }

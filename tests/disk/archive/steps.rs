@@ -1,10 +1,11 @@
 //! The contents of an archive, on disks without faults.
 
+use kvorum::core::state::store::HashSecret;
 use kvorum::snapshot;
 use kvorum::storage::archive::{ArchiveError, Point};
 use kvorum_protocol::LogTimeMs;
 
-use super::rig::{Node, at, catalog, ranges, restore};
+use super::rig::{Node, at, catalog, members, ranges, restore};
 use crate::support::memory_disk::MemoryDisk;
 
 const WEEK_S: u64 = 7 * 86_400;
@@ -144,5 +145,25 @@ fn a_log_that_has_lost_archived_entries_starts_a_new_history() {
         let is_ambiguous =
             matches!(restore(&[&archive], at(7)), Err(ArchiveError::Ambiguous { .. }));
         assert_eq!(is_ambiguous, base < 8);
+    }
+}
+
+#[test]
+fn a_version_inside_a_gap_is_restored_as_the_state_before_it() {
+    let (mut node, archive) = (Node::new(), MemoryDisk::new());
+    node.write(1);
+    node.snapshot();
+    node.write(1);
+    node.skip(1000);
+    node.write(1);
+    node.skip(1);
+    node.archive(&mut node.archiver(&archive, WEEK_S));
+    assert_eq!(ranges(&[&archive]), [(2, 1007)]);
+    let catalog = catalog(&[&archive]);
+    for (version, keys) in [(3, 3), (4, 4), (5, 4), (500, 4), (1004, 4), (1005, 5), (1007, 6)] {
+        let range = catalog.select(at(version), None).unwrap();
+        let rebuilt = range.rebuild(at(version), members(), HashSecret(2), 1, &mut |_| {});
+        let remains = rebuilt.unwrap().remains;
+        assert_eq!((remains.head.end.index.0, remains.state.store.keys()), (version, keys));
     }
 }
