@@ -3,5 +3,6 @@
 pub mod config;
 pub mod etcd;
 pub mod files;
+pub mod groups;
 pub mod redis;
 pub mod target;

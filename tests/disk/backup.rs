@@ -444,7 +444,9 @@ fn an_import_names_the_line_that_is_wrong() {
     refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
     refuses(&import, 1, "limit of 1048588; 2 pairs are stored; it is safe to import again");
     fs::write(&file, "").unwrap();
-    assert_eq!(works(&import), "imported 0 pairs\n");
+    let Output { status, stdout, stderr } = run(&import);
+    assert!(status.success() && stdout == b"imported 0 pairs\n");
+    assert_eq!(stderr, b"kvorum: the input contains no pairs\n");
     refuses(&["import", "--servers", &address, text(lines.directory.path())], 1, "directory");
     // From a pipe, without a line end at the end.
     let mut child = kvorum()

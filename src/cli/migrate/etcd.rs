@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 
 use kvorum_migrate::etcd::{self, Endpoints, Options, Summary};
+use kvorum_protocol::shards::ROOT;
 use kvorum_tls::ClientFiles;
 
 use super::failed;
@@ -10,7 +11,7 @@ use super::remote::Remote;
 use crate::cli::Error;
 use crate::cli::pairs::{ImportFlags, counted, warn};
 use crate::cli::progress::Progress;
-use crate::cli::servers::{ClientFlags, invalid, pause};
+use crate::cli::servers::{ClientError, ClientFlags, ask_all, invalid, pause};
 use crate::cli::status::pairs;
 use crate::client::Login;
 
@@ -80,11 +81,21 @@ fn target(flags: &ImportFlags) -> Result<Endpoints, Error> {
     Ok(endpoints(addresses, Options { tls, server_name, timeout }, login))
 }
 
-/// Returns the etcd ports in the STATUS lines of the servers.
+/// Returns the etcd ports in the STATUS lines of the servers, or of the root if the servers are
+/// in another group.
 fn reported_ports(flags: &ClientFlags) -> Result<Vec<String>, Error> {
     let mut ports = Vec::new();
     let mut cause = "no server in --servers has an etcd port; start them with --etcd-listen".into();
-    for (server, status) in flags.statuses(&flags.client()?) {
+    let client = flags.client()?;
+    let map = client.shard_map().map_err(ClientError::Call)?.filter(|map| map.own != ROOT);
+    let statuses = match map.as_ref().and_then(|map| map.group(ROOT)) {
+        Some(root) => {
+            let servers = root.members.iter().map(|member| member.client.clone());
+            ask_all(servers.collect(), |server| client.status(server))
+        }
+        None => flags.statuses(&client),
+    };
+    for (server, status) in statuses {
         match status {
             Ok(line) => ports.extend(
                 pairs(&line).into_iter().filter(|it| it.0 == "etcd").map(|it| it.1.to_owned()),

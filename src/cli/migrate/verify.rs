@@ -16,7 +16,7 @@ use crate::cli::servers::ClientFlags;
 ///
 /// Compares the keys of all databases in both directions: types, values, the TTLs of keys and hash
 /// fields (within one second), consumer groups, and functions. Prints one line for each difference,
-/// and exits with code 1 if there is one. It writes to neither side, and can run while `kvorum
+/// and exits with code 1 if there is one. It changes no data, and can run while `kvorum
 /// import --follow` does.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct VerifyFlags {
@@ -32,7 +32,8 @@ pub(in crate::cli) struct VerifyFlags {
 pub(in crate::cli) fn run(flags: &VerifyFlags) -> Result<(), Error> {
     let source = endpoint(&flags.remote, "--against", &flags.against)?;
     let mut progress = Progress::new("verify", "keys");
-    let summary = redis::verify(&source, &flags.client.client()?, &mut |summary, difference| {
+    let (client, notify) = (flags.client.client()?, |line: &str| warn(line));
+    let summary = redis::verify(&source, &client, &notify, &mut |summary, difference| {
         progress.at(summary.keys, None);
         // The exit code reports the result even if the reader has closed the pipe.
         let _ = difference.map(|line| writeln!(io::stdout(), "{line}"));

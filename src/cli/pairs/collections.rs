@@ -78,7 +78,10 @@ impl<'a> Import<'a> {
         let mut upload = match open.upload {
             Some(upload) => upload,
             // An earlier line may have the same key.
-            None => self.flush().map(|()| Upload::new(self.client, database, key))?,
+            None => {
+                self.flush()?;
+                Upload::new(self.client, database, key, self.groups.map().is_some())
+            }
         };
         if !self.is_dry_run {
             upload.write(&part, is_last).map_err(|what| self.stop_at(line, what))?;

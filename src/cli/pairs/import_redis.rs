@@ -6,7 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use kvorum_migrate::files::{self, Bytes, Event, Files, Options, Summary};
-use kvorum_migrate::target::Target;
+use kvorum_migrate::groups::Groups;
+use kvorum_migrate::target::{Target, TargetError};
 
 use super::{ImportFlags, warn};
 use crate::cli::Error;
@@ -73,7 +74,15 @@ pub(super) fn import(
             warn(format_args!("checking only the input, not the target: {}", error.cause()));
             None
         }
-        client => Some(Target::connect(&client?).map_err(|it| Error::Migration(it.into()))?),
+        client => {
+            let client = client?;
+            let groups = match flags.dry_run {
+                true => Groups::of(&client),
+                false => Groups::hold(&client, &|line| warn(line)),
+            };
+            let target = groups.map_err(TargetError::Call).and_then(Target::connect);
+            Some(target.map_err(|it| Error::Migration(it.into()))?)
+        }
     };
     let options = Options {
         is_dry_run: flags.dry_run,
@@ -97,9 +106,13 @@ pub(super) fn import(
 fn describe(summary: Summary, is_dry_run: bool) -> String {
     let Summary { keys, expired, libraries, commands, unsupported, memory_bytes, .. } = summary;
     let verb = if is_dry_run { "would import" } else { "imported" };
-    let mut line = format!("{verb} {}", counted(keys, "key", "keys"));
-    if is_dry_run {
-        line += &format!(" (about {} of memory)", Bytes(memory_bytes));
+    let mut line = verb.to_owned();
+    // The keys that the commands of an AOF create are not counted.
+    if keys > 0 || commands == 0 {
+        line += &format!(" {}", counted(keys, "key", "keys"));
+        if is_dry_run {
+            line += &format!(" (about {} of memory)", Bytes(memory_bytes));
+        }
     }
     for (count, before, one, many) in [
         (libraries, ", ", "function library", "function libraries"),
@@ -108,6 +121,7 @@ fn describe(summary: Summary, is_dry_run: bool) -> String {
         (unsupported, "; skipped ", "unsupported record", "unsupported records"),
     ] {
         if count > 0 {
+            let before = if line == verb { " " } else { before };
             line = line + before + &counted(count, one, many);
         }
     }

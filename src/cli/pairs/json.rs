@@ -1,16 +1,18 @@
 //! Imports pairs from JSON lines or a JSON array, in UTF-8 or UTF-16.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fmt;
 use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_migrate::groups::Groups;
 use kvorum_protocol::command::TransactionBuilder;
+use kvorum_protocol::shards::parse_moved;
 
 use super::collections::{Held, Open};
 use super::documents::{self, Stop};
 use super::encoding::utf8;
-use super::{ImportFlags, forms};
+use super::{ImportFlags, forms, warn};
 use crate::cli::Error;
 use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 use crate::cli::part::DeferredMetadata;
@@ -72,10 +74,13 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     let is_dry_run = flags.dry_run;
     let client = if is_dry_run { flags.client.client_of_any() } else { flags.client.client() }?;
     let pipeline = client.pipeline(PipelineOptions::default()).map_err(ClientError::Call)?;
+    let groups = if is_dry_run { Ok(Groups::one(&client)) } else { Groups::of(&client) };
+    let groups = groups.map_err(ClientError::Call)?;
     let progress = Progress::new("import", "pairs");
     let mut import = Import {
         path,
         client: &client,
+        groups,
         is_dry_run,
         pipeline,
         lines: HashMap::new(),
@@ -87,6 +92,9 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     };
     import.run(input)?;
     import.progress.end();
+    if import.stored == 0 {
+        warn("the input contains no pairs");
+    }
     let verb = if is_dry_run { "would import" } else { "imported" };
     writeln!(io::stdout(), "{verb} {} pairs", import.stored)?;
     Ok(())
@@ -141,6 +149,8 @@ fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
 pub(super) struct Import<'a> {
     path: &'a Path,
     pub(super) client: &'a Client,
+    /// Divides a batch. All other writes go through `client`, which follows slots that move.
+    pub(super) groups: Groups,
     /// Whether pairs are only checked and counted.
     pub(super) is_dry_run: bool,
     pipeline: Pipeline,
@@ -258,16 +268,31 @@ impl Import<'_> {
     /// Stores all pairs that were passed to `send`.
     pub(super) fn flush(&mut self) -> Result<(), ImportError> {
         self.take_answers(0)?;
-        let batch = std::mem::take(&mut self.batch);
         self.batch_bytes = 0;
-        let mut writes = TransactionBuilder::default();
-        batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
-        if batch.len() > 1 && self.client.with(CallOptions::default()).write_all(&writes).is_ok() {
-            self.count(batch.len());
-            return Ok(());
+        let mut by_group = BTreeMap::<usize, Vec<_>>::new();
+        for (line, pair) in self.batch.drain(..) {
+            by_group.entry(self.groups.position(&pair.key)).or_default().push((line, pair));
+        }
+        let (mut remaining, mut is_map_stale) = (Vec::new(), false);
+        for (group, batch) in by_group {
+            let mut writes = TransactionBuilder::default();
+            batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
+            let calls = self.groups.clients()[group].with(CallOptions::default());
+            match (batch.len() > 1).then(|| calls.write_all(&writes)) {
+                Some(Ok(())) => self.count(batch.len()),
+                Some(Err(error)) if error.message().and_then(parse_moved).is_some() => {
+                    is_map_stale = true;
+                    remaining.extend(batch);
+                }
+                Some(Err(_)) | None => remaining.extend(batch),
+            }
+        }
+        if is_map_stale && let Ok(groups) = Groups::of(self.client) {
+            self.groups = groups;
         }
         // After a failure this finds the line to report. Storing a pair again is harmless.
-        batch.iter().try_for_each(|(line, pair)| self.store_alone(*line, pair))
+        remaining.sort_by_key(|(line, _)| *line);
+        remaining.iter().try_for_each(|(line, pair)| self.store_alone(*line, pair))
     }
 
     fn store_alone(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {

@@ -13,8 +13,13 @@ pub(super) struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    pub(super) fn new(client: &'a Client, database: u8, key: Vec<u8>) -> Upload<'a> {
-        let upload = target::Upload::new(client, database, key, Staging::Unique);
+    pub(super) fn new(
+        client: &'a Client,
+        database: u8,
+        key: Vec<u8>,
+        is_sharded: bool,
+    ) -> Upload<'a> {
+        let upload = target::Upload::new(client, database, key, Staging::Unique, is_sharded);
         Upload { upload, metadata: DeferredMetadata::default() }
     }
 

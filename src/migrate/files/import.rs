@@ -12,6 +12,7 @@ use kvorum_protocol::Limits;
 use super::loader::{Loader, admit};
 use super::pass::{Notice, Pass};
 use super::{FileError, Files, Summary};
+use crate::groups::Groups;
 use crate::target::{Error, Memory, Target, TargetError};
 
 /// The flags of an import.
@@ -135,7 +136,8 @@ pub fn import(
     notify: &mut dyn FnMut(Event),
 ) -> Result<Summary, ImportError> {
     let limits = target.as_deref().map_or(Limits::MAX, Target::limits);
-    let mut import = Import { files, options, limits, notify };
+    let groups = target.as_deref().map(|target| target.groups().clone());
+    let mut import = Import { files, groups, options, limits, notify };
     let Some(target) = target else { return import.check(None) };
     if options.is_dry_run {
         return import.check(Some(target));
@@ -147,6 +149,7 @@ pub fn import(
 
 struct Import<'a> {
     files: &'a mut Files,
+    groups: Option<Groups>,
     options: Options,
     limits: Limits,
     notify: &'a mut dyn FnMut(Event),
@@ -166,7 +169,8 @@ impl Import<'_> {
     }
 
     fn check_files(&mut self) -> Result<Summary, ImportError> {
-        let mut pass = Pass::new(self.files.has_manifest, None, self.options, self.limits);
+        let (is_aof, groups) = (self.files.has_manifest, self.groups.clone());
+        let mut pass = Pass::new(is_aof, None, groups, self.options, self.limits);
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
             self.read(&mut pass, at, true)?;
@@ -224,7 +228,8 @@ impl Import<'_> {
         (self.notify)(Event::Storing);
         let is_aof = checked.map_or(self.files.has_manifest, |summary| summary.is_aof);
         let loader = Loader::new(target, self.options);
-        let mut pass = Pass::new(is_aof, Some(loader), self.options, self.limits);
+        let groups = self.groups.clone();
+        let mut pass = Pass::new(is_aof, Some(loader), groups, self.options, self.limits);
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));

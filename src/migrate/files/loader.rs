@@ -6,6 +6,7 @@
 //! - Redis expires nothing while it loads one, because a later command may extend a TTL. Every
 //!   request therefore has `IMPORT ADVANCE` as its guard, so the cluster holds expired keys. The
 //!   guard also ends a request at its first failed command, and makes all later ones fail.
+//!   Each group of a sharded store has its own position, and its own order of commands.
 
 use super::Record;
 use super::import::{Failure, Options};
@@ -22,7 +23,8 @@ pub(super) struct Loader<'t> {
     pub(super) target: &'t mut Target,
     options: Options,
     state: State,
-    commands: Batch,
+    /// The commands that are not sent yet, for each group.
+    commands: Vec<Batch>,
 }
 
 enum State {
@@ -53,7 +55,7 @@ pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<(
 
 impl<'t> Loader<'t> {
     pub(super) fn new(target: &'t mut Target, options: Options) -> Loader<'t> {
-        Loader { target, options, state: State::New, commands: Batch::default() }
+        Loader { target, options, state: State::New, commands: Vec::new() }
     }
 
     /// Returns whether the target may have been changed.
@@ -77,13 +79,21 @@ impl<'t> Loader<'t> {
             return Ok(());
         }
         let name = format!("aof-{:016x}", rand::random::<u64>());
-        self.advance(&name, b"", LOADING)?;
+        let groups = self.target.groups().clients().len();
+        for group in 0..groups {
+            if let Err(error) = self.advance(group, &name, b"", LOADING) {
+                (0..group).for_each(|begun| _ = self.end(begun, &name));
+                return Err(error.into());
+            }
+        }
         let guard = [&b"IMPORT"[..], b"ADVANCE", name.as_bytes(), LOADING, LOADING, HOLD_MS];
         self.target.set_guard(Some(&guard))?;
-        (self.state, self.commands) = (State::Aof(name), self.target.batch());
+        (self.state, self.commands) = (State::Aof(name), vec![self.target.batch(); groups]);
         if self.options.replaces {
-            self.command(0, 0, &[b"FLUSHALL"])?;
-            self.command(0, 0, &[b"FUNCTION", b"FLUSH"])?;
+            for group in 0..groups {
+                self.command(group, 0, 0, &[b"FLUSHALL"])?;
+                self.command(group, 0, 0, &[b"FUNCTION", b"FLUSH"])?;
+            }
         }
         self.flush()
     }
@@ -96,28 +106,30 @@ impl<'t> Loader<'t> {
     /// Queues a command. A transaction of the AOF may span batches: nobody uses the target yet.
     pub(super) fn command(
         &mut self,
+        group: usize,
         offset: u64,
         database: u8,
         words: &[&[u8]],
     ) -> Result<(), Failure> {
         // After another write in the same entry, a flush would have to scan all keys.
         let is_flush = words[0].get(..5).is_some_and(|it| it.eq_ignore_ascii_case(b"FLUSH"));
-        let fits = self.commands.bytes() + call_bytes(words) <= self.target.request_bytes_max();
-        if is_flush || !fits || self.commands.is_full() {
-            self.submit()?;
+        let queued = &self.commands[group];
+        let fits = queued.bytes() + call_bytes(words) <= self.target.request_bytes_max();
+        if is_flush || !fits || queued.is_full() {
+            self.submit(group)?;
         }
-        self.commands.command(offset, database, words);
+        self.commands[group].command(offset, database, words);
         Ok(())
     }
 
-    fn submit(&mut self) -> Result<(), TargetError> {
-        let batch = std::mem::replace(&mut self.commands, self.target.batch());
-        if batch.is_empty() { Ok(()) } else { self.target.submit(batch) }
+    fn submit(&mut self, group: usize) -> Result<(), TargetError> {
+        let batch = std::mem::replace(&mut self.commands[group], self.target.batch());
+        if batch.is_empty() { Ok(()) } else { self.target.submit(group, batch) }
     }
 
     /// Waits until everything is stored.
     pub(super) fn flush(&mut self) -> Result<(), Failure> {
-        self.submit()?;
+        (0..self.commands.len()).try_for_each(|group| self.submit(group))?;
         Ok(self.target.flush()?)
     }
 
@@ -125,18 +137,32 @@ impl<'t> Loader<'t> {
     pub(super) fn finish(&mut self) -> Result<(), TargetError> {
         let State::Aof(name) = &self.state else { return Ok(()) };
         let name = name.clone();
-        let (flushed, finished) = (self.target.flush(), self.advance(&name, LOADING, b""));
-        if matches!(finished, Err(TargetError::Command { .. })) {
-            let _ = self.advance(&name, kvorum_commands::IMPORT_FAILED.as_bytes(), b"");
+        let mut result = self.target.flush();
+        for group in 0..self.commands.len() {
+            result = result.and(self.end(group, &name));
         }
-        flushed.and(finished)
+        result
     }
 
-    fn advance(&mut self, name: &str, from: &[u8], to: &[u8]) -> Result<(), TargetError> {
+    fn end(&mut self, group: usize, name: &str) -> Result<(), TargetError> {
+        let ended = self.advance(group, name, LOADING, b"");
+        if matches!(ended, Err(TargetError::Command { .. })) {
+            let _ = self.advance(group, name, kvorum_commands::IMPORT_FAILED.as_bytes(), b"");
+        }
+        ended
+    }
+
+    fn advance(
+        &mut self,
+        group: usize,
+        name: &str,
+        from: &[u8],
+        to: &[u8],
+    ) -> Result<(), TargetError> {
         let hold_ms = if to.is_empty() { b"1" } else { HOLD_MS };
         let mut batch = Batch::default();
         batch.command(0, 0, &[b"IMPORT", b"ADVANCE", name.as_bytes(), from, to, hold_ms]);
-        self.target.submit(batch)?;
+        self.target.submit(group, batch)?;
         self.target.flush()
     }
 }

@@ -28,6 +28,7 @@ mod modules;
 mod pass;
 mod rdb;
 mod replay;
+mod routing;
 mod source;
 mod value;
 mod writer;

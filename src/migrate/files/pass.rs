@@ -6,8 +6,10 @@ use super::commands::{convert, now_ms};
 use super::error::FileError;
 use super::import::{Failure, Options};
 use super::loader::Loader;
+use super::routing::route;
 use super::source::START_BYTES;
 use super::{Input, Key, RdbReader, Record, Replay, Value, Write, estimate, rdb};
+use crate::groups::Groups;
 
 /// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
 /// cannot remove from its output.
@@ -50,6 +52,8 @@ pub(super) struct Pass<'t> {
     pub(super) first_unsupported: Option<FileError>,
     /// `None` in a pass that checks.
     pub(super) loader: Option<Loader<'t>>,
+    /// `None` if there is no target.
+    groups: Option<Groups>,
     options: Options,
     limits: Limits,
     now: u64,
@@ -59,11 +63,12 @@ impl<'t> Pass<'t> {
     pub(super) fn new(
         is_aof: bool,
         loader: Option<Loader<'t>>,
+        groups: Option<Groups>,
         options: Options,
         limits: Limits,
     ) -> Pass<'t> {
         let summary = Summary { is_aof, ..Summary::default() };
-        Pass { summary, first_unsupported: None, loader, options, limits, now: now_ms() }
+        Pass { summary, first_unsupported: None, loader, groups, options, limits, now: now_ms() }
     }
 
     /// Reads an RDB file, commands, or both.
@@ -152,19 +157,20 @@ impl<'t> Pass<'t> {
 
     fn write(&mut self, write: &Write<'_>) -> Result<(), Failure> {
         let database = write.checked_database()?;
-        match &mut self.loader {
-            Some(loader) => {
-                loader.begin(true)?;
-                let mut stored = Ok(());
-                let converted = convert(write, self.limits, &mut |words| {
-                    if stored.is_ok() {
-                        stored = loader.command(write.offset, database, words);
-                    }
-                });
-                stored.and(converted.map_err(Failure::from))?;
-            }
-            None => convert(write, self.limits, &mut |_| {})?,
+        if let Some(loader) = &mut self.loader {
+            loader.begin(true)?;
         }
+        let (mut stored, mut routed) = (Ok(()), Ok(()));
+        let converted = convert(write, self.limits, &mut |words| {
+            let Some(groups) = self.groups.as_ref().filter(|_| routed.is_ok()) else { return };
+            routed = route(groups, words, &mut |group, words| {
+                if let Some(loader) = self.loader.as_mut().filter(|_| stored.is_ok()) {
+                    stored = loader.command(group, write.offset, database, words);
+                }
+            });
+        });
+        stored.and(converted.map_err(Failure::from))?;
+        routed.map_err(|what| Failure::Refused(format!("offset {}: {what}", write.offset)))?;
         self.summary.commands += 1;
         self.summary.command_bytes +=
             write.words[1..].iter().map(|it| it.len() as u64).sum::<u64>();

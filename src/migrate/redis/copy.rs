@@ -12,6 +12,7 @@ use super::psync::{self, Snapshot, Sync};
 use super::topology::{Nodes, Shard, Topology};
 use super::{Endpoint, Error, Notify, Options, quoted};
 use crate::files::{Bytes, Input};
+use crate::groups::Groups;
 use crate::target::{self, Capacity, Target};
 
 /// Copies all keys and functions, and returns the number of keys. `progress` receives that number
@@ -26,8 +27,9 @@ pub fn copy(
     notify: Notify<'_>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<u64, Error> {
-    let topology = survey(source, client, options)?;
-    let (mut target, mut keys, mut has_scanned) = (Target::connect(client)?, 0, false);
+    let groups = Groups::hold(client, notify)?;
+    let topology = survey(source, &groups, options)?;
+    let (mut target, mut keys, mut has_scanned) = (Target::connect(groups.clone())?, 0, false);
     let mut copied = || {
         keys += 1;
         progress(keys);
@@ -35,7 +37,10 @@ pub fn copy(
     let skips = skipper(options, notify);
     // The target is kept until the source has proved to be readable.
     let mut must_flush = options.replaces;
-    let mut begin = || if std::mem::take(&mut must_flush) { flush(client) } else { Ok(()) };
+    let mut begin = || match std::mem::take(&mut must_flush) {
+        true => groups.clients().iter().try_for_each(flush),
+        false => Ok(()),
+    };
     for shard in &topology.shards {
         let mut connection = source.connect(&shard.address, &Arc::default())?;
         if !options.scans {
@@ -79,11 +84,12 @@ pub fn copy(
 /// there.
 pub(super) fn survey(
     source: &Endpoint,
-    client: &Client,
+    groups: &Groups,
     options: Options,
 ) -> Result<Topology, Error> {
     let (mut nodes, mut needed) = (Nodes::connect(source)?, 0_u64);
-    let members = client.members().map(|line| line.to_string()).unwrap_or_default();
+    let members = groups.clients().iter().filter_map(|client| client.members().ok());
+    let members = members.map(|line| line.to_string()).collect::<Vec<_>>().join(" ");
     if members.split([' ', '=', ',', '/']).any(|address| address == source.address) {
         return Err(Error::fatal(format!(
             "{} is the target itself; check --servers",
@@ -94,7 +100,7 @@ pub(super) fn survey(
         let used = connection.info_number("memory", "used_memory_dataset")?;
         needed = needed.saturating_add(used.unwrap_or(0));
     }
-    let max = Capacity::of(client)?.memory.and_then(|memory| memory.max);
+    let max = Capacity::of(groups)?.memory.and_then(|memory| memory.max);
     if let Some(max) = max.filter(|max| *max < needed && !options.ignores_memory_max) {
         let (needed, max) = (Bytes(needed), Bytes(max));
         return Err(Error::fatal(format!(

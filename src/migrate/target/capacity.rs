@@ -3,6 +3,8 @@
 use kvorum_client::{Cause, Client, Error};
 use kvorum_protocol::Limits;
 
+use crate::groups::{Groups, if_permitted};
+
 /// The limits of a cluster.
 #[derive(Clone, Copy, Debug)]
 pub struct Capacity {
@@ -24,11 +26,32 @@ pub struct Memory {
 }
 
 impl Capacity {
-    /// Asks the leader.
+    /// Returns the lowest limits and the total memory of the groups that own slots.
     ///
     /// # Errors
-    /// No leader answered.
-    pub fn of(client: &Client) -> Result<Capacity, Error> {
+    /// The leader of a group did not answer.
+    pub fn of(groups: &Groups) -> Result<Capacity, Error> {
+        let owners = groups.clients().iter().enumerate().filter(|(at, _)| groups.has_slots(*at));
+        let all = owners.map(|(_, client)| Capacity::of_group(client));
+        let total = all.reduce(|one, other| Ok(one?.and(other?)));
+        total.unwrap_or_else(|| Err(Error::failed("TRYAGAIN no known group owns a slot")))
+    }
+
+    fn and(self, other: Capacity) -> Capacity {
+        let limits = Limits {
+            key_bytes_max: self.limits.key_bytes_max.min(other.limits.key_bytes_max),
+            value_bytes_max: self.limits.value_bytes_max.min(other.limits.value_bytes_max),
+        };
+        let memory = self.memory.zip(other.memory).map(|(one, other)| Memory {
+            max: one.max.zip(other.max).map(|(one, other)| one.saturating_add(other)),
+            used: one.used.saturating_add(other.used),
+            evicts: one.evicts || other.evicts,
+        });
+        Capacity { limits, memory }
+    }
+
+    /// Asks the leader.
+    fn of_group(client: &Client) -> Result<Capacity, Error> {
         // Unlike the requests below, a read waits for an election.
         match client.command(&["DBSIZE"]) {
             Err(error) if *error.cause() != Cause::Denied => return Err(error),
@@ -52,13 +75,6 @@ impl Capacity {
             Some(Memory { max, evicts, used: number(lines, "used_memory_dataset:")? })
         });
         Ok(Capacity { limits, memory })
-    }
-}
-
-fn if_permitted<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
-    match result {
-        Err(error) if *error.cause() == Cause::Denied => Ok(None),
-        result => result.map(Some),
     }
 }
 

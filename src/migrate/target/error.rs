@@ -2,6 +2,8 @@
 
 use std::{fmt, io};
 
+use kvorum_protocol::shards::parse_moved;
+
 use crate::files::{FileError, Name};
 
 /// The reason that a write failed.
@@ -36,6 +38,9 @@ pub enum TargetError {
 impl fmt::Display for TargetError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            TargetError::Call(error) if error.message().and_then(parse_moved).is_some() => {
+                f.write_str("slots moved to another group meanwhile; wait for the end of the moves")
+            }
             TargetError::Call(error) => error.fmt(f),
             TargetError::CheckFailed => f.write_str("another client has changed the target"),
             TargetError::Command { offset, name, message } => {

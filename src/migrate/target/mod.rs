@@ -10,17 +10,18 @@
 //! | commands | the caller's [`Batch`] | alone, after everything before it |
 //!
 //! Keys replace keys, so an import that fails can be repeated. Commands cannot.
+//!
+//! Each group of a sharded store has its own batches and its own order. A write to a slot that has
+//! left its group fails, so the caller [holds the moves](Groups::hold).
 
 mod batch;
 mod capacity;
 mod error;
 mod parts;
 mod upload;
+mod writer;
 
-use std::collections::VecDeque;
-use std::thread::{self, JoinHandle};
-
-use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
+use kvorum_client::{CallOptions, Cause, Value as Reply};
 use kvorum_protocol::Limits;
 use kvorum_protocol::limits::DATABASES;
 
@@ -29,44 +30,40 @@ pub use capacity::{Capacity, Memory};
 pub use error::{Error, TargetError};
 use parts::{Part, Parts};
 pub use upload::{Add, Staging, Upload, UploadError};
+use writer::Writer;
 
 use crate::files::{Input, Key, Name, RdbReader, Record, Value};
-
-/// The batches of keys in flight: while one is applied, the next ones are synced and received.
-const KEY_BATCHES_MAX: usize = 4;
+use crate::groups::Groups;
 
 /// The bytes that a request may need beside its commands, or beside one key and its value.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 2048;
 
-/// A cluster that is being filled. After an error, it sends nothing that was queued before.
+/// A store that is being filled.
 pub struct Target {
-    client: Client,
+    groups: Groups,
+    /// One for each group.
+    writers: Vec<Writer>,
     capacity: Capacity,
     /// The beginning of every batch.
     empty: Batch,
-    /// Keys that are not sent yet.
-    keys: Batch,
-    /// Either batches of keys, oldest first, or one batch of commands.
-    in_flight: VecDeque<JoinHandle<Result<(), TargetError>>>,
-    has_commands_in_flight: bool,
     warnings: Vec<String>,
 }
 
 impl Target {
-    /// Reads the limits of the cluster.
+    /// Reads the limits of the groups.
     ///
     /// # Errors
-    /// No leader answered.
-    pub fn connect(client: &Client) -> Result<Target, TargetError> {
-        Ok(Target {
-            client: client.clone(),
-            capacity: Capacity::of(client)?,
-            empty: Batch::default(),
-            keys: Batch::default(),
-            in_flight: VecDeque::new(),
-            has_commands_in_flight: false,
-            warnings: Vec::new(),
-        })
+    /// The leader of a group did not answer.
+    pub fn connect(groups: Groups) -> Result<Target, TargetError> {
+        let (capacity, empty) = (Capacity::of(&groups)?, Batch::default());
+        let writers = groups.clients().iter().map(|client| Writer::new(client, &empty)).collect();
+        Ok(Target { groups, writers, capacity, empty, warnings: Vec::new() })
+    }
+
+    /// Returns the groups.
+    #[must_use]
+    pub fn groups(&self) -> &Groups {
+        &self.groups
     }
 
     /// Returns the capacity at the time of [`connect`](Self::connect).
@@ -94,7 +91,10 @@ impl Target {
     pub fn keys(&self) -> Result<u64, TargetError> {
         let mut batch = Batch::default();
         (0..DATABASES).for_each(|database| batch.command(0, database, &[b"DBSIZE"]));
-        let counts = self.client.with(CallOptions::default()).read_each(&batch.writes)?;
+        let mut counts = Vec::new();
+        for client in self.groups.clients() {
+            counts.extend(client.with(CallOptions::default()).read_each(&batch.writes)?);
+        }
         let total =
             counts.iter().map(Reply::as_integer).sum::<Option<i64>>().map(i64::unsigned_abs);
         total.ok_or_else(|| kvorum_client::Error::failed("ERR DBSIZE failed").into())
@@ -109,7 +109,8 @@ impl Target {
     pub fn set_guard(&mut self, words: Option<&[&[u8]]>) -> Result<(), TargetError> {
         self.flush()?;
         self.empty = words.map_or_else(Batch::default, Batch::guarded);
-        self.keys = self.batch();
+        let clients = self.groups.clients().iter();
+        self.writers = clients.map(|client| Writer::new(client, &self.empty)).collect();
         Ok(())
     }
 
@@ -128,12 +129,14 @@ impl Target {
         let Some((bytes, inflated_bytes)) = single_size(&key, limits) else {
             return self.upload(key);
         };
-        if !self.keys.is_empty() && self.keys.bytes() + bytes > self.request_bytes_max() {
-            self.send_keys()?;
+        let bytes_max = self.request_bytes_max();
+        let writer = &mut self.writers[self.groups.position(&key.name)];
+        if !writer.keys.is_empty() && writer.keys.bytes() + bytes > bytes_max {
+            writer.send_keys()?;
         }
-        single_command(&key, &mut |words| self.keys.command(offset, database, words));
-        self.keys.inflated_bytes += inflated_bytes;
-        Ok(if self.keys.is_full() { self.send_keys() } else { Ok(()) }?)
+        single_command(&key, &mut |words| writer.keys.command(offset, database, words));
+        writer.keys.inflated_bytes += inflated_bytes;
+        Ok(if writer.keys.is_full() { writer.send_keys() } else { Ok(()) }?)
     }
 
     /// Stores the value in a payload of `DUMP`, whatever its size.
@@ -151,18 +154,18 @@ impl Target {
         RdbReader::read_payload((database, name, expires_at), payload, limits, |key| self.key(key))
     }
 
-    /// Stores a library of functions in place of any other with its name.
+    /// Stores a library of functions in every group, in place of any other with its name.
     ///
     /// # Errors
     /// An earlier write failed.
     pub fn function(&mut self, offset: u64, code: &[u8]) -> Result<(), TargetError> {
-        self.submit_one(offset, &[b"FUNCTION", b"LOAD", b"REPLACE", code])
+        self.submit_to_all(offset, &[b"FUNCTION", b"LOAD", b"REPLACE", code])
     }
 
-    fn submit_one(&mut self, offset: u64, words: &[&[u8]]) -> Result<(), TargetError> {
+    fn submit_to_all(&mut self, offset: u64, words: &[&[u8]]) -> Result<(), TargetError> {
         let mut batch = self.batch();
         batch.command(offset, 0, words);
-        self.submit(batch)
+        self.writers.iter_mut().try_for_each(|writer| writer.submit(batch.clone()))
     }
 
     /// Stores what a record of an RDB file holds.
@@ -175,34 +178,29 @@ impl Target {
             Record::Function { offset, code } => Ok(self.function(offset, &code)?),
             // The commands after the file may call these scripts by their digests.
             Record::Aux { name, value } if name == b"lua" => {
-                Ok(self.submit_one(0, &[b"SCRIPT", b"LOAD", &value])?)
+                Ok(self.submit_to_all(0, &[b"SCRIPT", b"LOAD", &value])?)
             }
             Record::Aux { .. } => Ok(()),
             Record::Unsupported(error) => Err(error.into()),
         }
     }
 
-    /// Waits for all earlier writes, and then sends a batch in the background.
+    /// Waits for all earlier writes to the group at a [position](Groups::position), and then sends
+    /// it a batch in the background.
     ///
     /// # Errors
     /// An earlier write failed, and the batch is not sent.
-    pub fn submit(&mut self, batch: Batch) -> Result<(), TargetError> {
-        self.flush()?;
-        let client = self.client.clone();
-        self.in_flight.push_back(thread::spawn(move || batch.send_commands(&client)));
-        self.has_commands_in_flight = true;
-        Ok(())
+    pub fn submit(&mut self, group: usize, batch: Batch) -> Result<(), TargetError> {
+        self.writers[group].submit(batch)
     }
 
-    /// Waits until all writes are acknowledged.
+    /// Waits until all writes are acknowledged or have failed.
     ///
     /// # Errors
     /// A write failed.
     pub fn flush(&mut self) -> Result<(), TargetError> {
-        if !self.keys.is_empty() {
-            self.send_keys()?;
-        }
-        self.wait_for(0)
+        let results: Vec<_> = self.writers.iter_mut().map(Writer::flush).collect();
+        results.into_iter().collect()
     }
 
     /// Returns the warnings since the last call.
@@ -210,33 +208,9 @@ impl Target {
         std::mem::take(&mut self.warnings)
     }
 
-    fn send_keys(&mut self) -> Result<(), TargetError> {
-        let batch = std::mem::replace(&mut self.keys, self.empty.clone());
-        self.wait_for(if self.has_commands_in_flight { 0 } else { KEY_BATCHES_MAX - 1 })?;
-        let client = self.client.clone();
-        self.in_flight.push_back(thread::spawn(move || batch.send_keys(&client)));
-        Ok(())
-    }
-
-    /// Waits until at most `count` batches are in flight. After a failure it waits for all.
-    fn wait_for(&mut self, count: usize) -> Result<(), TargetError> {
-        let mut errors = Vec::new();
-        while (self.in_flight.len() > count || !errors.is_empty())
-            && let Some(batch) = self.in_flight.pop_front()
-        {
-            errors.extend(batch.join().expect("a panic aborts the process").err());
-        }
-        self.has_commands_in_flight &= !self.in_flight.is_empty();
-        // A key that fails makes the guards of the other batches fail, in any order.
-        let cause = errors.into_iter().min_by_key(|it| !matches!(it, TargetError::Key { .. }));
-        cause.map_or(Ok(()), |cause| {
-            self.keys = self.batch();
-            Err(cause)
-        })
-    }
-
     fn upload(&mut self, key: Key<'_>) -> Result<(), Error> {
-        self.flush()?;
+        let group = self.groups.position(&key.name);
+        self.writers[group].flush()?;
         let Key { offset, database, name, expires_at, value } = key;
         let failed = |error| match error {
             UploadError::Call(error) if *error.cause() != Cause::CommandFailed => error.into(),
@@ -247,7 +221,8 @@ impl Target {
             _ => Staging::InPlace(self.empty.writes.clone()),
         };
         let limits = self.limits();
-        let mut upload = Upload::new(&self.client, database, name.clone(), staging);
+        let (client, is_sharded) = (&self.groups.clients()[group], self.groups.map().is_some());
+        let mut upload = Upload::new(client, database, name.clone(), staging, is_sharded);
         let lost = split(&name, value, limits, &mut |part| {
             let written = upload.write(part.is_lasting, &mut |key, add| part.commands(key, add));
             written.map(|warning| self.warnings.extend(warning)).map_err(failed)
@@ -261,13 +236,6 @@ impl Target {
             ));
         }
         Ok(())
-    }
-}
-
-impl Drop for Target {
-    fn drop(&mut self) {
-        // Nothing is written after the caller has reported its own failure.
-        let _ = self.wait_for(0);
     }
 }
 

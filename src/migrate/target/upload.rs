@@ -5,13 +5,18 @@
 //! request checks that it still exists.
 
 use std::fmt;
+use std::io::Write as _;
 
 use kvorum_client::{CallOptions, Cause, Client, Error, ErrorKind, Value};
 use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
 use kvorum_protocol::limits::KEY_BYTES_MAX;
+use kvorum_protocol::shards::hash_slot;
 
 /// How long the temporary key outlives its last part, in milliseconds.
 const TEMPORARY_TTL_MS: &[u8] = b"3600000";
+
+/// The most numbers that are tried for a name in a given slot. About one in 16,384 fits.
+const SLOT_ATTEMPTS_MAX: u32 = 1 << 20;
 
 /// Adds a command to a request.
 pub type Add<'a> = &'a mut dyn FnMut(&[&[u8]]);
@@ -67,12 +72,20 @@ pub struct Upload<'a> {
 }
 
 impl<'a> Upload<'a> {
-    /// Prepares an upload without sending anything.
+    /// Prepares an upload without sending anything. If the store `is_sharded`, the temporary keys
+    /// are in the slot of `key`.
     #[must_use]
-    pub fn new(client: &'a Client, database: u8, key: Vec<u8>, staging: Staging) -> Upload<'a> {
+    pub fn new(
+        client: &'a Client,
+        database: u8,
+        key: Vec<u8>,
+        staging: Staging,
+        is_sharded: bool,
+    ) -> Upload<'a> {
         // A suffix keeps the key within the prefixes that the user may write.
         let named = |suffix: &str| {
             let name = [&key, &b":kvorum-import-"[..], suffix.as_bytes()].concat();
+            let name = if is_sharded { in_slot(name, hash_slot(&key))? } else { name };
             Some(name).filter(|name| name.len() <= KEY_BYTES_MAX)
         };
         let token = format!("{:016x}", rand::random::<u64>());
@@ -223,6 +236,34 @@ impl Drop for Upload<'_> {
             writes.call(self.database, words.into_iter());
             // The import reports the failure that stopped it.
             let _ = self.send(&writes);
+        }
+    }
+}
+
+/// Appends a number to a name if that is needed to put it into a slot. A hash tag would not work
+/// after a key that has an empty or unclosed one.
+fn in_slot(mut name: Vec<u8>, slot: u16) -> Option<Vec<u8>> {
+    let length = name.len();
+    for number in 0..SLOT_ATTEMPTS_MAX {
+        if hash_slot(&name) == slot {
+            return Some(name);
+        }
+        name.truncate(length);
+        write!(name, "-{number:x}").expect("writing to a Vec cannot fail");
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_temporary_key_is_in_the_slot_of_its_key() {
+        for key in ["", "plain", "{tag}key", "a{}b", "a{b", "a}b"] {
+            let (name, slot) = (format!("{key}:parts"), hash_slot(key.as_bytes()));
+            let found = in_slot(name.clone().into(), slot).unwrap();
+            assert!(found.starts_with(name.as_bytes()) && hash_slot(&found) == slot, "{key}");
         }
     }
 }

@@ -31,6 +31,7 @@ use super::connection::elements;
 use super::copy::survey;
 use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
+use crate::groups::Groups;
 use crate::target::{Capacity, Target};
 use ledger::Position;
 use monitor::Monitor;
@@ -84,10 +85,11 @@ pub fn follow(
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Status),
 ) -> Result<Outcome, Error> {
-    let mut topology = survey(source, client, options)?;
+    let client = &only_owner(client)?;
+    let mut topology = survey(source, &Groups::one(client), options)?;
     check_target(client, options)?;
     if options.replaces {
-        finish(client)?;
+        end_imports(client)?;
     }
     loop {
         let (may_replace, halt) =
@@ -108,8 +110,26 @@ pub fn follow(
 /// # Errors
 /// The request failed.
 pub fn finish(client: &Client) -> Result<i64, Error> {
+    Groups::of(client)?.clients().iter().map(end_imports).sum()
+}
+
+fn end_imports(client: &Client) -> Result<i64, Error> {
     let removed = client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
     Ok(removed.as_integer().unwrap_or_default())
+}
+
+/// Returns a client of the group that owns all slots. A position and the writes up to it must share
+/// one log, and no slot leaves a group while it has a position.
+fn only_owner(client: &Client) -> Result<Client, Error> {
+    let groups = Groups::of(client)?;
+    let mut owners = groups.clients().iter().enumerate().filter(|(at, _)| groups.has_slots(*at));
+    match (owners.next(), owners.next()) {
+        (Some((_, owner)), None) => Ok(owner.clone()),
+        _ => Err(Error::fatal(
+            "--follow needs a target whose slots are all in one group; import first and move slots \
+             afterwards, or stop the source's writers and import without --follow",
+        )),
+    }
 }
 
 /// Checks that the target accepts import transactions, and does not evict keys.
@@ -121,7 +141,7 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
              members must support, and a user with all permissions"
         ))
     })?;
-    let evicts = Capacity::of(client)?.memory.is_some_and(|memory| memory.evicts);
+    let evicts = Capacity::of(&Groups::one(client))?.memory.is_some_and(|memory| memory.evicts);
     if evicts && !options.ignores_memory_max {
         return Err(Error::fatal(
             "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
@@ -146,7 +166,7 @@ fn may_replace(
         return Ok(true);
     }
     let functions = client.with(CallOptions::default()).command(&["FUNCTION", "LIST"])?;
-    if Target::connect(client)?.keys()? == 0 && elements(&functions).is_empty() {
+    if Target::connect(Groups::one(client))?.keys()? == 0 && elements(&functions).is_empty() {
         return Ok(true);
     }
     let offset = |shard| Position::parse(recorded.get(&ledger::name_of(shard))?)?.offset;

@@ -14,6 +14,7 @@ use super::ledger::Ledger;
 use super::spool::Spool;
 use super::stream::Applier;
 use crate::files::Input;
+use crate::groups::Groups;
 use crate::redis::connection::{Connection, SILENCE_MAX};
 use crate::redis::copy::skipper;
 use crate::redis::psync::{self, Offset, Snapshot, Sync};
@@ -172,7 +173,8 @@ impl<'a> Replica<'a> {
 
     /// Applies everything that the connection delivers. Returns the error that has ended it.
     fn apply(&mut self, spool: &Spool, mut offset: Offset, is_full: bool) -> Result<Error, Error> {
-        let mut target = self.ledger.retry(|| Ok(Target::connect(self.context.client)?))?;
+        let connect = || Ok(Target::connect(Groups::one(self.context.client))?);
+        let mut target = self.ledger.retry(connect)?;
         let mut input = Input::new(spool);
         if is_full {
             let snapshot = Snapshot::begin(&mut input, &self.shard)?;

@@ -17,7 +17,8 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::{SCAN_COUNT, libraries, page};
 use super::follow::ledger::{self, Position};
 use super::topology::Nodes;
-use super::{Endpoint, Error, Stop, Words, quoted, words};
+use super::{Endpoint, Error, Notify, Stop, Words, quoted, words};
+use crate::groups::Groups;
 use key::{Comparison, Dialect, Difference};
 
 /// The approximate size of the requests or replies of one round trip.
@@ -58,10 +59,11 @@ pub struct Summary {
 /// difference.
 ///
 /// # Errors
-/// Either side failed, or refused a command.
+/// Either side failed or refused a command, or slots of kvorum moved meanwhile.
 pub fn verify(
     source: &Endpoint,
     client: &Client,
+    notify: Notify<'_>,
     report: &mut dyn FnMut(&Summary, Option<&str>),
 ) -> Result<Summary, Error> {
     let mut nodes = Nodes::connect(source)?;
@@ -71,21 +73,27 @@ pub fn verify(
         has_field_ttls: first.has_command("HPEXPIRETIME")?,
     };
     let (summary, suspects) = (Summary::default(), BTreeMap::new());
+    let groups = &Groups::hold(client, notify)?;
     let mut verifier =
-        Verifier { nodes, client, dialect, report, summary, suspects, may_be_following: true };
+        Verifier { nodes, groups, dialect, report, summary, suspects, may_be_following: true };
     for database in 0..DATABASES {
         verifier.compare_source_keys(database)?;
-        verifier.find_extra_keys(database)?;
+        for client in groups.clients() {
+            verifier.find_extra_keys(client, database)?;
+        }
         verifier.recheck(database)?;
     }
     verifier.find_extra_databases()?;
     verifier.compare_functions()?;
+    if groups.have_slots_moved()? {
+        return Err(Error::fatal("slots moved between kvorum's groups meanwhile; verify again"));
+    }
     Ok(verifier.summary)
 }
 
 struct Verifier<'a> {
     nodes: Nodes,
-    client: &'a Client,
+    groups: &'a Groups,
     dialect: Dialect,
     report: &'a mut dyn FnMut(&Summary, Option<&str>),
     summary: Summary,
@@ -113,12 +121,12 @@ impl Verifier<'_> {
         Ok(())
     }
 
-    /// Checks the keys that only the target has.
-    fn find_extra_keys(&mut self, database: u8) -> Result<(), Error> {
+    /// Checks the keys that only one group of the target has.
+    fn find_extra_keys(&mut self, client: &Client, database: u8) -> Result<(), Error> {
         let mut cursor = Some("0".to_owned());
         while let Some(at) = cursor {
             let scan = words(&[b"SCAN", at.as_bytes(), b"COUNT", SCAN_COUNT.as_bytes()]);
-            let reply = self.ask_target(database, [scan])?.pop();
+            let reply = ask_group(client, database, &[scan])?.pop();
             let keys;
             (cursor, keys) = reply.and_then(page).ok_or(Error::fatal("kvorum cannot scan"))?;
             let types: Vec<_> = keys.iter().map(|key| (&**key, words(&[b"TYPE", key]))).collect();
@@ -146,17 +154,24 @@ impl Verifier<'_> {
             self.summary.lacks_functions = true;
             return Ok(());
         };
-        let list = self.ask_target(0, [words(&[b"FUNCTION", b"LIST", b"WITHCODE"])])?;
-        let ours = list.first().and_then(libraries).unwrap_or_default();
-        let [theirs, ours] = [theirs, ours].map(BTreeMap::from_iter);
-        for name in theirs.keys().chain(ours.keys()).collect::<BTreeSet<_>>() {
-            let text = match (theirs.get(name), ours.get(name)) {
-                (theirs, ours) if theirs == ours => continue,
-                (_, None) => "missing in kvorum",
-                (None, _) => "missing in Redis",
-                _ => "the code differs",
-            };
-            self.differs(&format!("library {}: {text}", quoted(name)));
+        let (theirs, groups) = (BTreeMap::from_iter(theirs), self.groups);
+        // Each group has its own functions. A difference that several have is reported once.
+        let mut differences = BTreeSet::new();
+        for (_, client) in groups.clients().iter().enumerate().filter(|it| groups.has_slots(it.0)) {
+            let list = ask_group(client, 0, &[words(&[b"FUNCTION", b"LIST", b"WITHCODE"])])?;
+            let ours = BTreeMap::from_iter(list.first().and_then(libraries).unwrap_or_default());
+            for name in theirs.keys().chain(ours.keys()) {
+                let text = match (theirs.get(name), ours.get(name)) {
+                    (theirs, ours) if theirs == ours => continue,
+                    (_, None) => "missing in kvorum",
+                    (None, _) => "missing in Redis",
+                    _ => "the code differs",
+                };
+                differences.insert((name.clone(), text));
+            }
+        }
+        for (name, text) in differences {
+            self.differs(&format!("library {}: {text}", quoted(&name)));
         }
         Ok(())
     }
@@ -204,7 +219,9 @@ impl Verifier<'_> {
             let offset = node.replication_offset()?.unwrap_or(u64::MAX);
             while self.may_be_following {
                 // A user who may not read the positions can still compare.
-                let recorded = ledger::recorded(self.client).unwrap_or_default();
+                let recorded =
+                    self.groups.clients().iter().filter_map(|it| ledger::recorded(it).ok());
+                let recorded: BTreeMap<_, _> = recorded.flatten().collect();
                 let position = recorded.get(&ledger::name_of(shard));
                 match position.and_then(|position| Position::parse(position)?.offset) {
                     Some(committed) if committed.bytes >= offset => break,
@@ -241,12 +258,9 @@ impl Verifier<'_> {
             let keyed = keyed.flat_map(|(it, all)| all.into_iter().map(|words| (&*it.key, words)));
             let source = regroup(self.ask_source(database, &keyed.collect::<Vec<_>>())?, &counts);
 
-            let commands =
-                round.iter().zip(&source).map(|(it, replies)| it.target_commands(replies));
-            let commands: Vec<_> = commands.collect();
-            let counts: Vec<_> = commands.iter().map(Vec::len).collect();
-            let target =
-                regroup(self.ask_target(database, commands.into_iter().flatten())?, &counts);
+            let commands = round.iter().zip(&source);
+            let commands = commands.map(|(it, replies)| (&*it.key, it.target_commands(replies)));
+            let target = self.ask_target(database, commands)?;
 
             for (mut comparison, (source, target)) in
                 round.into_iter().zip(source.iter().zip(&target))
@@ -272,15 +286,34 @@ impl Verifier<'_> {
         check_replies("Redis", replies)
     }
 
-    fn ask_target(
+    /// Returns the replies to the commands of each key, with one request to each group concerned.
+    fn ask_target<'k>(
         &self,
         database: u8,
-        commands: impl IntoIterator<Item = Words>,
-    ) -> Result<Vec<Value>, Error> {
-        let mut reads = TransactionBuilder::default();
-        commands.into_iter().for_each(|it| reads.call(database, it.iter().map(Vec::as_slice)));
-        check_replies("kvorum", self.client.with(CallOptions::default()).read_each(&reads)?)
+        commands: impl Iterator<Item = (&'k [u8], Vec<Words>)>,
+    ) -> Result<Vec<Vec<Value>>, Error> {
+        let (mut requests, mut places) = (BTreeMap::<usize, Vec<Words>>::new(), Vec::new());
+        for (key, commands) in commands {
+            let group = self.groups.position(key);
+            places.push((group, commands.len()));
+            requests.entry(group).or_default().extend(commands);
+        }
+        let mut replies = BTreeMap::new();
+        for (group, commands) in requests {
+            let client = &self.groups.clients()[group];
+            replies.insert(group, ask_group(client, database, &commands)?.into_iter());
+        }
+        let take = |(group, count)| {
+            replies.get_mut(&group).expect("the group was asked").take(count).collect()
+        };
+        Ok(places.into_iter().map(take).collect())
     }
+}
+
+fn ask_group(client: &Client, database: u8, commands: &[Words]) -> Result<Vec<Value>, Error> {
+    let mut reads = TransactionBuilder::default();
+    commands.iter().for_each(|it| reads.call(database, it.iter().map(Vec::as_slice)));
+    check_replies("kvorum", client.with(CallOptions::default()).read_each(&reads)?)
 }
 
 /// Fails on an error reply that a concurrent write does not explain.
