@@ -1,5 +1,8 @@
 //! `kvorum backup`, and the download of a snapshot from a running node.
 
+pub(super) mod groups;
+mod summary;
+
 use std::collections::VecDeque;
 use std::fmt;
 use std::io::{self, Write as _};
@@ -10,6 +13,7 @@ use clap::builder::{PathBufValueParser, TypedValueParser as _};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::cluster_version::announcement;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
+use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
 use super::Error;
@@ -17,10 +21,11 @@ use super::json::JsonFlag;
 use super::partial::{PartialFile, refuse_existing};
 use super::progress::Progress;
 use super::servers::{ClientError, ClientFlags};
-use super::snapshot::{print_summary, verify_file};
 use super::status::{RESTORE_ADVICE, has_lost_quorum};
 use crate::client::{Connection, Reply, RequestId};
 use crate::disk::advice;
+use crate::snapshot::Verified;
+pub(super) use summary::{print_summary, verify_file};
 
 /// The timeout for taking a snapshot. It is long because a node gives priority to its clients.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -74,6 +79,15 @@ pub(super) enum BackupError {
     Servers(Vec<String>),
     /// Like `Servers`, in a cluster with too few running voters.
     NoQuorum(Vec<String>),
+    /// Like `Servers`, for the members of one group.
+    Group {
+        /// The group.
+        number: u32,
+        /// Each member's error.
+        errors: Vec<String>,
+    },
+    /// Slots moved between groups while these were read.
+    Moving,
     /// Newer snapshots kept replacing the one being downloaded.
     Replaced {
         /// The server.
@@ -110,6 +124,13 @@ impl fmt::Display for BackupError {
             BackupError::NoQuorum(errors) => {
                 write!(f, "the cluster has no quorum: {}; {RESTORE_ADVICE}", errors.join("; "))
             }
+            BackupError::Group { number, errors } => {
+                write!(f, "cannot read the data of group {number}: {}", errors.join("; "))
+            }
+            BackupError::Moving => f.write_str(
+                "slots moved while the groups were read, so the copy is incomplete; retry when \
+                 kvorum shard list shows no moves, or as a user who may run SHARD STEP",
+            ),
             BackupError::Replaced { server } => write!(
                 f,
                 "{server}: a newer snapshot replaced the one being downloaded {ATTEMPTS_MAX} \
@@ -125,46 +146,53 @@ impl fmt::Display for BackupError {
 pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     refuse_existing(&flags.file)?;
     let mut file = PartialFile::create(&flags.file)?;
-    fetch(&flags.client, &mut file, "backup")?;
-    let summary = verify_file(file.partial_path())?;
+    let snapshots = fetch(&flags.client, &mut file, "backup")?;
     file.publish()?;
-    Ok(print_summary(&summary, &flags.json)?)
+    Ok(print_summary(&snapshots, &flags.json)?)
 }
 
-/// Downloads a snapshot from one of the servers, after checking that they belong to one cluster.
-/// Restarts if a newer snapshot replaces it.
+/// Downloads and verifies a backup, after checking that the servers belong to one cluster.
 pub(super) fn fetch(
     flags: &ClientFlags,
     file: &mut PartialFile,
     what: &'static str,
-) -> Result<(), BackupError> {
+) -> Result<Vec<Verified>, Error> {
     flags.check().map_err(BackupError::Clusters)?;
-    let mut attempts = 0;
-    loop {
-        attempts += 1;
-        let fetched = Source::open(flags)?.fetch(what, |bytes| file.write(bytes));
-        match fetched {
-            Err(BackupError::Replaced { server }) if attempts < ATTEMPTS_MAX => {
-                // Ignore a closed standard error.
-                let _ = writeln!(
-                    io::stderr(),
-                    "{what}: {server}: a newer snapshot replaced this one; restarting"
-                );
-                file.clear()?;
-            }
-            other => return other,
+    let source = first_of_flags(flags, |mut connection| {
+        let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
+        is_whole.then(|| Source::new(connection, flags)).transpose()
+    })?;
+    if let Some(source) = source {
+        source.append_to(file, what, || first_of_flags(flags, |it| Source::new(it, flags)))?;
+        let snapshots = verify_file(file.partial_path())?;
+        // The store may have been split since the map was read.
+        if !snapshots.iter().filter_map(|it| it.map.as_ref()).any(Map::is_split) {
+            return Ok(snapshots);
         }
     }
+    groups::fetch(flags, file, what)
+}
+
+/// Like [`first_of_servers`], for those in `--servers`.
+pub(super) fn first_of_flags<T>(
+    flags: &ClientFlags,
+    begin: impl Fn(Connection) -> Result<T, String>,
+) -> Result<T, BackupError> {
+    first_of_servers(flags, &flags.servers(), begin).map_err(|error| match error {
+        BackupError::Servers(errors) if has_lost_quorum(flags) => BackupError::NoQuorum(errors),
+        error => error,
+    })
 }
 
 /// Returns the first success of `begin`, which gets a connection to each server in turn. That
 /// server has applied every write that was acknowledged before this call.
-pub(super) fn first_of_servers<T>(
+fn first_of_servers<T>(
     flags: &ClientFlags,
+    servers: &[String],
     begin: impl Fn(Connection) -> Result<T, String>,
 ) -> Result<T, BackupError> {
     let mut failures = Vec::new();
-    for server in &flags.servers() {
+    for server in servers {
         match connect_caught_up(server, flags).and_then(&begin) {
             Ok(begun) => return Ok(begun),
             Err(what) => failures.push(format!("{server}: {what}")),
@@ -173,7 +201,6 @@ pub(super) fn first_of_servers<T>(
     let denied = format!(": {} ", ErrorCode::Denied.word());
     match failures.iter().find_map(|failure| failure.split_once(&denied)) {
         Some((_, message)) => Err(BackupError::Denied(message.to_owned())),
-        None if has_lost_quorum(flags) => Err(BackupError::NoQuorum(failures)),
         None => Err(BackupError::Servers(failures)),
     }
 }
@@ -208,13 +235,36 @@ struct Source {
 }
 
 impl Source {
-    /// Takes a snapshot on the first server that can. It contains every write that was acknowledged
-    /// before this call.
-    fn open(flags: &ClientFlags) -> Result<Source, BackupError> {
-        first_of_servers(flags, |mut connection| {
-            let index = take_snapshot(&mut connection)?;
-            Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
-        })
+    /// Takes a snapshot.
+    fn new(mut connection: Connection, flags: &ClientFlags) -> Result<Source, String> {
+        let index = take_snapshot(&mut connection)?;
+        Ok(Source { connection, index, timeout: Duration::from_millis(flags.timeout_ms) })
+    }
+
+    /// Appends the snapshot to a file, and returns its length. If a newer snapshot replaces it,
+    /// restarts with the one that `reopen` takes.
+    fn append_to(
+        mut self,
+        file: &mut PartialFile,
+        what: &'static str,
+        reopen: impl Fn() -> Result<Source, BackupError>,
+    ) -> Result<u64, BackupError> {
+        let (start, mut attempts) = (file.position()?, 0);
+        loop {
+            attempts += 1;
+            match self.fetch(what, |bytes| file.write(bytes)) {
+                Err(BackupError::Replaced { server }) if attempts < ATTEMPTS_MAX => {
+                    // Ignore a closed standard error.
+                    let _ = writeln!(
+                        io::stderr(),
+                        "{what}: {server}: a newer snapshot replaced this one; restarting"
+                    );
+                    file.truncate(start)?;
+                    self = reopen()?;
+                }
+                fetched => return Ok(fetched.and_then(|()| file.position())? - start),
+            }
+        }
     }
 
     /// Passes all bytes to `write`, in order.

@@ -64,10 +64,20 @@ impl PartialFile {
         self.file.write_all(bytes).map_err(|source| self.fail("write", source))
     }
 
-    /// Truncates the file to zero length.
-    pub(super) fn clear(&mut self) -> Result<(), BackupError> {
-        let cleared = self.file.set_len(0).and_then(|()| self.file.rewind());
-        cleared.map_err(|source| self.fail("write", source))
+    /// Returns the number of bytes written.
+    pub(super) fn position(&mut self) -> Result<u64, BackupError> {
+        self.file.stream_position().map_err(|source| self.fail("write", source))
+    }
+
+    /// Truncates the file to this length.
+    pub(super) fn truncate(&mut self, bytes: u64) -> Result<(), BackupError> {
+        let end = self.file.set_len(bytes).and_then(|()| self.file.seek(io::SeekFrom::End(0)));
+        end.map(drop).map_err(|source| self.fail("write", source))
+    }
+
+    /// Replaces the first bytes.
+    pub(super) fn overwrite_start(&self, bytes: &[u8]) -> Result<(), BackupError> {
+        self.file.write_all_at(bytes, 0).map_err(|source| self.fail("write", source))
     }
 
     /// Syncs the file and renames it into place, unless the destination has appeared meanwhile.
@@ -160,7 +170,8 @@ fn take(partial: &Path) -> Result<Option<File>, BackupError> {
 fn begins_like_ours(file: &File) -> io::Result<bool> {
     let mut first = [0; snapshot::MAGIC.len()];
     let read = file.read_at(&mut first, 0)?;
-    Ok(snapshot::MAGIC.starts_with(&first[..read]) || first[0] == b'{')
+    let magics = [snapshot::MAGIC, snapshot::GROUPS_MAGIC];
+    Ok(magics.iter().any(|magic| magic.starts_with(&first[..read])) || first[0] == b'{')
 }
 
 /// Renames a file, failing with [`io::ErrorKind::AlreadyExists`] if the new name exists.
@@ -207,7 +218,7 @@ mod tests {
     fn what_a_dead_writer_has_left_is_taken_over() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("f");
-        for remains in ["KVS1, and longer than what comes", "{\"key\":\"k\"}\n", "KV", ""] {
+        for remains in ["KVS1, and longer than what comes", "KVG1", "{\"key\":\"k\"}\n", "KV", ""] {
             fs::write(directory.path().join("f.partial"), remains).unwrap();
             begin(&path).publish().unwrap();
             assert_eq!(fs::read(&path).unwrap(), b"data");

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use serde_json::json;
 
 use super::Error;
-use super::backup::take_snapshot;
+use super::backup::{print_summary, take_snapshot, verify_file};
 use super::json::JsonFlag;
 use super::servers::ClientFlags;
 use crate::disk::FileDisk;
-use crate::snapshot::{SnapshotError, Summary, verify};
+use crate::snapshot::SnapshotError;
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -64,24 +64,6 @@ fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
         }
     }
     if has_failed { Err(Error::Unreachable) } else { Ok(()) }
-}
-
-pub(super) fn print_summary(summary: &Summary, json: &JsonFlag) -> io::Result<()> {
-    let Summary { index, term, keys, sessions, bytes, cluster } = summary;
-    let cluster = format!("{:016x}", cluster.0);
-    let text = format!(
-        "index={index} term={term} keys={keys} sessions={sessions} bytes={bytes} cluster={cluster}"
-    );
-    let object = json!({
-        "index": index.0, "term": term.0, "keys": keys, "sessions": sessions, "bytes": bytes,
-        "cluster": cluster,
-    });
-    json.print(text, &object)
-}
-
-pub(super) fn verify_file(file: &Path) -> Result<Summary, SnapshotError> {
-    let FileOfDisk { disk, name } = FileOfDisk::find(file)?;
-    verify(&disk, &name, None)
 }
 
 /// A file's name and its directory, opened read-only.

@@ -7,6 +7,7 @@ mod compaction;
 mod crash_images;
 mod export;
 mod formats;
+mod groups;
 mod log_fetch;
 mod log_files;
 mod repair;

@@ -6,25 +6,26 @@ use std::time::{Instant, SystemTime};
 
 use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ErrorCode, LogTimeMs};
 
 use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, warn};
 use crate::cli::Error;
-use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, refusal};
+use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
 use crate::cli::migrate::{self, remote::RemoteFlags};
 use crate::cli::partial::{PartialFile, refuse_existing};
 use crate::cli::progress::Progress;
 use crate::cli::servers::ClientFlags;
 use crate::cli::snapshot::FileOfDisk;
 use crate::client::{Connection, Reply, RequestId, Value};
-use crate::snapshot::{Export, verify};
+use crate::snapshot::{Export, Reader, Verified, verify_backup};
 
 /// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
 ///
-/// Writes a point-in-time copy, one object per line: {"key":"k","value":"v"}. Bytes that are
-/// not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is in
-/// "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
+/// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
+/// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
+/// in "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
 /// unless --include-leased is given.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
@@ -98,10 +99,56 @@ fn export_json(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
         return convert(Snapshot::open(flags, None)?, options, output);
     }
     flags.client.check().map_err(BackupError::Clusters)?;
-    match backup::first_of_servers(&flags.client, |connection| begin(connection, options))? {
-        Source::Server(connection) => download(connection, &flags.client, output),
-        Source::Snapshot { refusal } => convert(Snapshot::open(flags, refusal)?, options, output),
+    let source = backup::first_of_flags(&flags.client, |mut connection| {
+        let is_whole = groups::map_of_groups(&mut connection, &flags.client)?.is_none();
+        is_whole.then(|| begin(connection, options)).transpose()
+    })?;
+    match source {
+        Some(Source::Server(connection)) => download(connection, &flags.client, output),
+        Some(Source::Snapshot { refusal }) => {
+            convert(Snapshot::open(flags, refusal)?, options, output)
+        }
+        None => export_groups(flags, options, output),
     }
+}
+
+/// Exports the groups one after another, and fails unless each has exactly the slots that the
+/// root's map had for it at the start.
+fn export_groups(
+    flags: &ExportFlags,
+    options: ExportOptions,
+    output: &mut Output,
+) -> Result<(), Error> {
+    let (_held, expected) = groups::hold(&flags.client)?;
+    let owners = expected.groups.iter().filter(|it| !expected.slots_of(it.number).is_empty());
+    for (at, group) in owners.enumerate() {
+        let is_expected = |map: &Map| {
+            (map.store, map.own) == (expected.store, group.number)
+                && map.slots_of(map.own) == expected.slots_of(map.own)
+        };
+        // Every move raises an epoch, so equal claims before and after are those of the snapshot.
+        let source = groups::first_of_group(&flags.client, group, |mut connection| {
+            let before = groups::map_of_groups(&mut connection, &flags.client)?;
+            let Some(before) = before.filter(is_expected) else { return Ok(None) };
+            let mut source = begin(connection, options)?;
+            if let Source::Server(connection) = &mut source {
+                let after = groups::map_of_groups(connection, &flags.client)?;
+                return Ok(after.filter(|after| after.claims == before.claims).map(|_| source));
+            }
+            Ok(Some(source))
+        })?;
+        match source.ok_or(BackupError::Moving)? {
+            Source::Server(connection) => download(connection, &flags.client, output)?,
+            Source::Snapshot { refusal } if at == 0 => {
+                return convert(Snapshot::open(flags, refusal)?, options, output);
+            }
+            // The group has yet to receive a change of the user.
+            Source::Snapshot { refusal } => {
+                return Err(BackupError::Denied(refusal.unwrap_or_default()).into());
+            }
+        }
+    }
+    Ok(())
 }
 
 enum Source {
@@ -162,51 +209,81 @@ fn download(
     }
 }
 
-/// A verified snapshot file.
+/// A verified backup file.
 pub(super) struct Snapshot {
-    pub(super) file: FileOfDisk,
+    file: FileOfDisk,
+    /// One snapshot for each group.
+    groups: Vec<Verified>,
     /// The time, for a backup: its keys may have expired since. A fresh snapshot has its own.
     pub(super) now: Option<LogTimeMs>,
     /// The file, if it is temporary.
-    pub(super) fetched: Option<PartialFile>,
+    fetched: Option<PartialFile>,
 }
 
 impl Snapshot {
-    /// Opens the backup in `--from`, or else downloads a snapshot. `refusal` replaces the error of
-    /// a failed download.
+    /// Opens the backup in `--from`, or else downloads one. `refusal` replaces the error of a
+    /// failed download.
     pub(super) fn open(flags: &ExportFlags, refusal: Option<String>) -> Result<Snapshot, Error> {
-        let (file, now, fetched) = if let Some(from) = &flags.from {
-            let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-            let now = LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
-            (FileOfDisk::find(from)?, Some(now), None)
-        } else {
-            let temporary = match flags.file.as_deref().filter(|it| *it != Path::new(STANDARD)) {
-                Some(path) => path.with_added_extension("snapshot"),
-                None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
-            };
-            let mut fetched = PartialFile::create(&temporary)?;
-            let result = backup::fetch(&flags.client, &mut fetched, "export: reading");
-            result.map_err(|error| refusal.map_or(error, BackupError::Denied))?;
-            (FileOfDisk::find(fetched.partial_path())?, None, Some(fetched))
+        if let Some(from) = &flags.from {
+            return Snapshot::of_backup(from);
+        }
+        let temporary = match flags.file.as_deref().filter(|it| *it != Path::new(STANDARD)) {
+            Some(path) => path.with_added_extension("snapshot"),
+            None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
         };
+        let mut fetched = PartialFile::create(&temporary)?;
+        let groups = backup::fetch(&flags.client, &mut fetched, "export: reading");
+        let groups = groups.map_err(|error| match (error, refusal) {
+            (Error::Backup(_), Some(refusal)) => BackupError::Denied(refusal).into(),
+            (error, _) => error,
+        })?;
+        let file = FileOfDisk::find(fetched.partial_path())?;
+        Ok(Snapshot { file, groups, now: None, fetched: Some(fetched) })
+    }
+
+    fn of_backup(path: &Path) -> Result<Snapshot, Error> {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+        let file = FileOfDisk::find(path)?;
         // A damaged file produces no output.
-        verify(&file.disk, &file.name, None)?;
-        Ok(Snapshot { file, now, fetched })
+        let groups = verify_backup(&file.disk, &file.name)?;
+        if let [Verified { map: Some(map), .. }] = &groups[..]
+            && map.is_split()
+        {
+            let (path, group) = (path.display(), map.own);
+            warn(format_args!("{path} has only the keys of group {group} of a sharded store"));
+        }
+        Ok(Snapshot { file, groups, now: Some(now), fetched: None })
+    }
+
+    /// Visits the snapshot of each group with its map. `visit` must call its last argument once it
+    /// no longer reopens the snapshot. A temporary file is then removed early, so that it is not
+    /// left behind if this process is killed.
+    pub(super) fn each_group(
+        self,
+        mut visit: impl FnMut(Reader<'_>, Option<&Map>, &mut dyn FnMut()) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let Snapshot { file, groups, mut fetched, .. } = self;
+        for (at, Verified { section, map, .. }) in groups.iter().enumerate() {
+            let reader = Reader::open_section(&file.disk, &file.name, section)?;
+            visit(reader, map.as_ref(), &mut || drop(fetched.take_if(|_| at + 1 == groups.len())))?;
+        }
+        Ok(())
     }
 }
 
-/// Exports a snapshot file.
+/// Exports a backup file.
 fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
-    let Snapshot { file, now, fetched } = snapshot;
-    let mut export = Export::open(&file.disk, &file.name, options, now)?;
-    // The file is open, so it can be removed now and is not left behind if this process is killed.
-    drop(fetched);
-    let mut lines = Vec::new();
-    while export.append_next(&mut lines)? {
-        output.write_lines(&lines)?;
-        lines.clear();
-    }
-    Ok(())
+    let (now, mut lines) = (snapshot.now, Vec::new());
+    snapshot.each_group(|reader, _, release| {
+        let mut export = Export::new(reader, options, now)?;
+        release();
+        while export.append_next(&mut lines)? {
+            output.write_lines(&lines)?;
+            lines.clear();
+        }
+        Ok(())
+    })
 }
 
 /// A file that gets its name when it is complete, or standard output.

@@ -1,6 +1,6 @@
 //! Recognizes file formats that are imported by mistake, and suggests a remedy.
 
-use crate::snapshot::MAGIC;
+use crate::snapshot::{GROUPS_MAGIC, MAGIC};
 
 const CONVERT: &str = r#"convert it to JSON lines such as {"key":"k","value":"v"}"#;
 
@@ -20,7 +20,7 @@ pub(super) fn name(line: &[u8]) -> Option<String> {
             ("compressed with bzip2", "decompress it with bunzip2")
         }
         [b'P', b'K', 3, 4, ..] => ("a ZIP archive", "extract it"),
-        _ if line.starts_with(&MAGIC) => {
+        _ if line.starts_with(&MAGIC) || line.starts_with(&GROUPS_MAGIC) => {
             ("a kvorum backup", "use kvorum restore, or convert it with kvorum export --from")
         }
         _ if line.get(TAR_MAGIC_AT..).is_some_and(|rest| rest.starts_with(b"ustar")) => {

@@ -8,7 +8,9 @@ use kvorum_commands::rdb;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
+use kvorum_migrate::files::Name;
 use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES};
+use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::export::{ExportFlags, Snapshot};
@@ -30,30 +32,32 @@ type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
 /// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
 /// the keys that it omits. It holds one large collection in memory at a time.
 pub(in crate::cli) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
-    let Snapshot { file, now, fetched } = Snapshot::open(flags, None)?;
-    let mut leases = HashMap::new();
-    if flags.include_leased {
-        // A lease can come after its keys in the file.
-        each_item(Reader::open(&file.disk, &file.name, None)?, |item| {
-            if item.fields.database == LEASES {
-                leases.extend(id_of(item.key).zip(item.fields.deadline));
-            }
-            Ok(())
-        })?;
-    }
-    let reader = Reader::open(&file.disk, &file.name, None)?;
-    drop(fetched);
-    let (metadata, time) = (reader.head().metadata, reader.head().end.time);
-    let time = time.max(now.unwrap_or_default());
-    let (large, leased, etcd) = (None, 0, 0);
-    let mut values = Values { flags, metadata, time, leases, large, leased, etcd, visit };
-    each_item(reader, |item| values.item(item))?;
-    values.finish_large()?;
-    if values.leased > 0 {
-        let keys = counted(values.leased, "lock or leased key", "locks or leased keys");
+    let snapshot = Snapshot::open(flags, None)?;
+    let (now, mut all) = (snapshot.now, Shared::default());
+    snapshot.each_group(|reader, map, release| {
+        let mut leases = HashMap::new();
+        if flags.include_leased {
+            // A lease can come after its keys in the file.
+            each_item(reader.reopen()?, |item| {
+                if item.fields.database == LEASES {
+                    leases.extend(id_of(item.key).zip(item.fields.deadline));
+                }
+                Ok(())
+            })?;
+        }
+        release();
+        let (metadata, time) = (reader.head().metadata, reader.head().end.time);
+        let time = time.max(now.unwrap_or_default());
+        let (slots, all, visit) = (map.map(|map| map.slots_of(map.own)), &mut all, &mut *visit);
+        let mut values = Values { flags, metadata, time, slots, leases, large: None, all, visit };
+        each_item(reader, |item| values.item(item))?;
+        values.finish_large()
+    })?;
+    if all.leased > 0 {
+        let keys = counted(all.leased, "lock or leased key", "locks or leased keys");
         warn(format_args!("omitted {keys}, because Redis has no leases; see --include-leased"));
     }
-    if values.etcd > 0 {
+    if all.etcd > 0 {
         warn("omitted the data of the etcd API, which Redis cannot represent");
     }
     Ok(())
@@ -77,18 +81,29 @@ fn each_item(
 /// The database of a key and its expiry time.
 type Place = (u8, Option<u64>);
 
+/// The state of an export that spans its groups.
+#[derive(Default)]
+struct Shared {
+    /// The code of the exported libraries, by key. Each group has its own copies.
+    libraries: HashMap<Vec<u8>, Vec<u8>>,
+    /// The numbers of omitted items.
+    leased: u64,
+    etcd: u64,
+}
+
+/// The export of one group.
 struct Values<'a> {
     flags: &'a ExportFlags,
     metadata: StateMetadata,
     /// Keys and fields that have expired by this time are omitted.
     time: LogTimeMs,
+    /// The slots of a group in a sharded store. Its other keys belong to a move.
+    slots: Option<SlotSet>,
     /// When each lease expires. Empty unless leased keys are exported.
     leases: HashMap<LogIndex, LogTimeMs>,
     /// The collection whose pieces are being read. Other items can come between them.
     large: Option<(Place, Vec<u8>, Large)>,
-    /// The numbers of omitted items.
-    leased: u64,
-    etcd: u64,
+    all: &'a mut Shared,
     visit: Visit<'a>,
 }
 
@@ -101,7 +116,7 @@ impl Values<'_> {
         let place = if item.is_key() { self.place(&item) } else { None };
         match (fields.form, place) {
             _ if fields.database == FUNCTIONS && rdb::is_library_key(key) => {
-                return (self.visit)(Exported::Function(value));
+                return self.library(key, value);
             }
             (Form::String, Some(place)) => return self.key(place, key, Value::String(value)),
             (Form::Packed(kind), Some(place)) => {
@@ -118,14 +133,33 @@ impl Values<'_> {
         Ok(())
     }
 
+    /// Exports a library, unless an earlier group has one with its name.
+    fn library(&mut self, key: &[u8], code: &[u8]) -> Result<(), Error> {
+        let Some(exported) = self.all.libraries.get(key) else {
+            self.all.libraries.insert(key.to_vec(), code.to_vec());
+            return (self.visit)(Exported::Function(code));
+        };
+        if exported != code {
+            let header = code.split(|byte| *byte == b'\n').next().unwrap_or_default();
+            warn(format_args!(
+                "the groups have different code for the library {}; exported that of the first",
+                Name(header)
+            ));
+        }
+        Ok(())
+    }
+
     /// Returns `None` for an item that is not exported as a key.
     fn place(&mut self, item: &EncodedItem<'_>) -> Option<Place> {
         let fields = &item.fields;
-        self.etcd += u64::from(fields.database == ETCD);
+        self.all.etcd += u64::from(fields.database == ETCD);
         let database = self.metadata.database_at(fields.database)?;
+        if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key))) {
+            return None;
+        }
         let lease_expiry = fields.lease.map(|id| self.leases.get(&id).copied());
         if lease_expiry == Some(None) {
-            self.leased += 1;
+            self.all.leased += 1;
             return None;
         }
         let expires_at = fields.deadline.into_iter().chain(lease_expiry.flatten()).min();

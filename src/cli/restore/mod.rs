@@ -2,6 +2,7 @@
 //! node's directory, or from a point in an archive.
 
 mod archived;
+mod group;
 mod stopped;
 mod target;
 
@@ -13,6 +14,7 @@ use std::sync::Arc;
 use std::thread;
 
 use kvorum_protocol::hash::mix;
+use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
 
 use super::Error;
@@ -23,7 +25,7 @@ use crate::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
 use crate::core::state::store::VERSION_END;
 use crate::core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
-use crate::snapshot::{self, Reader, SnapshotError, SnapshotInfo};
+use crate::snapshot::{self, Reader, SnapshotError};
 use crate::storage::archive::{ArchiveError, Point, is_archive};
 use crate::wal::{self, Identity, WalConfig, WalError};
 use archived::Archived;
@@ -45,6 +47,7 @@ const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 /// For several nodes, restore each from the same file, with its own --id and the same --member
 /// list. With --to-time or --to-version, restores the state at that point of an archive
 /// (`kvorum serve --archive-dir`). `kvorum wal find` prints the point before a command.
+/// The groups of a sharded store are restored one by one, and rejoined with `kvorum shard add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
     /// A backup file, or a stopped node's data directory, which is not modified and is restored up
@@ -61,6 +64,9 @@ pub(super) struct RestoreFlags {
     /// The cluster whose history to restore, if several in the archive contain the point
     #[arg(long, value_name = "ID", value_parser = cluster_id, requires = "point")]
     cluster: Option<ClusterId>,
+    /// The group to restore from the backup of a sharded store
+    #[arg(long, value_name = "N")]
+    group: Option<u32>,
     /// The node's TOML file, as for `kvorum serve`; provides data, id, member and learner
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -145,6 +151,18 @@ pub(super) enum RestoreError {
     NoLog(PathBuf),
     /// Several sources are given without a point.
     Sources,
+    /// A backup has several groups, and `--group` names none of them.
+    Groups {
+        /// The backup.
+        path: PathBuf,
+        /// Its groups.
+        groups: Vec<u32>,
+    },
+    /// `--group` does not name the only group of the source.
+    OtherGroup {
+        /// The source's group; `None` if it is not sharded.
+        found: Option<u32>,
+    },
     /// The margin would leave too few versions.
     Margin {
         /// The largest possible margin.
@@ -193,6 +211,19 @@ impl fmt::Display for RestoreError {
             ),
             RestoreError::Sources => {
                 f.write_str("several sources need --to-time or --to-version; or give only one")
+            }
+            RestoreError::Groups { path, groups } => write!(
+                f,
+                "{} is a backup of the groups {}; restore each as its own cluster with --group N, \
+                 start them, and add each other group to group 1 with `kvorum shard add`",
+                path.display(),
+                group::list(groups.iter().copied())
+            ),
+            RestoreError::OtherGroup { found: Some(group) } => {
+                write!(f, "--group: the source holds only group {group}; check the source")
+            }
+            RestoreError::OtherGroup { found: None } => {
+                f.write_str("--group: the source is not from a sharded store; omit the flag")
             }
             RestoreError::Margin { max } => write!(
                 f,
@@ -266,11 +297,12 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
     let file = FileOfDisk::find(source)?;
-    let reader = Reader::open(&file.disk, &file.name, None)?;
+    let section = group::select(snapshot::sections(&file.disk, &file.name)?, flags.group, source)?;
+    let reader = Reader::open_section(&file.disk, &file.name, &section)?;
     if !flags.skipped.is_empty() {
         return Err(RestoreError::NoLog(source.to_owned()).into());
     }
-    let total_bytes = file.disk.path(&file.name).metadata()?.len();
+    let total_bytes = reader.total_bytes();
     let target = Target::lock(&node.data)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
     restore(flags, node, target, &origin, |disk, cluster| {
@@ -281,9 +313,9 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
         };
         let mut progress = Progress::new("restore", "MiB");
         let report = |bytes: u64| progress.at(bytes >> 20, Some(total_bytes >> 20));
-        let info = snapshot::copy(reader, disk, cluster, change, report)?;
+        let map = snapshot::copy(reader, disk, cluster, change, report)?;
         progress.end();
-        Ok(info)
+        Ok(map)
     })
 }
 
@@ -297,14 +329,15 @@ fn restore_state(
 ) -> Result<(), Error> {
     // An entry takes at most one revision, so the revision must advance as far as the index.
     remains.advance_etcd_revision(origin.end.index.0 - origin.index.0);
+    remains.leave_store();
     let SalvagedState { head, state, .. } = remains;
     head.end = origin.end;
     restore(flags, node, target, origin, |disk, cluster| {
         let mut progress = Progress::new("restore", "keys");
         let report = |keys| progress.at(keys, Some(head.keys));
-        let info = snapshot::write(disk, cluster, head, state, report)?;
+        snapshot::write(disk, cluster, head, state, report)?;
         progress.end();
-        Ok(info)
+        Ok(state.store.record().map(|record| record.map.clone()))
     })
 }
 
@@ -313,17 +346,22 @@ fn load_threads() -> usize {
     thread::available_parallelism().map_or(1, NonZero::get)
 }
 
-/// Writes the snapshot with `write`, then a log that continues after it.
+/// Writes the snapshot with `write`, then a log that continues after it. `write` must detach a
+/// group from its store, and return its map.
 fn restore(
     flags: &RestoreFlags,
     node: &NewNode,
     target: Target,
     origin: &Origin,
-    write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<SnapshotInfo, SnapshotError>,
+    write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<Option<Map>, SnapshotError>,
 ) -> Result<(), Error> {
     let cluster = cluster(origin, &node.members);
     // Snapshot first: a node with a log but no snapshot would start empty.
-    write(target.disk(), cluster)?;
+    let map = write(target.disk(), cluster)?;
+    let found = map.as_ref().map(|map| map.own);
+    if flags.group.is_some() && flags.group != found {
+        return Err(RestoreError::OtherGroup { found }.into());
+    }
     begin_log(node.id, target.disk(), cluster, origin.end)?;
     target.keep();
     let mut out = io::stdout().lock();
@@ -343,7 +381,7 @@ fn restore(
             writeln!(out, "restore all members before you start any of them")?;
         }
     }
-    Ok(())
+    Ok(map.map_or(Ok(()), |map| group::print_steps(&map, &mut out))?)
 }
 
 fn begin_log(

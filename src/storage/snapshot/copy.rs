@@ -9,8 +9,9 @@ use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::ClusterId;
 use kvorum_protocol::limits::ETCD;
+use kvorum_protocol::shards::{Map, Message as _, RECORD_KEY};
 
-use super::SnapshotInfo;
+use super::backup::record_in;
 use super::error::SnapshotError;
 use super::export::items;
 use super::reader::{Chunk, Reader};
@@ -24,6 +25,9 @@ const PORTION_BYTES: usize = 1 << 20;
 /// the revision of the etcd keyspace advances by as much as the index does. `progress` receives the
 /// number of bytes read. All of `from` is verified before the copy gets its final name.
 ///
+/// A group of a sharded store [leaves](kvorum_protocol::shards::Record::restored) that store, and
+/// its new map is returned.
+///
 /// # Errors
 /// `from` is damaged or an I/O operation failed. No copy remains.
 pub fn copy(
@@ -32,52 +36,62 @@ pub fn copy(
     cluster: ClusterId,
     change: impl FnOnce(&mut SnapshotHead),
     mut progress: impl FnMut(u64),
-) -> Result<SnapshotInfo, SnapshotError> {
+) -> Result<Option<Map>, SnapshotError> {
     let mut head = from.head().clone();
     change(&mut head);
     let mut to = SnapshotWriter::create(Arc::clone(&disk), cluster, &head)?;
-    let (mut etcd, mut etcd_head) = (Restore::default(), None);
+    let (mut etcd, mut etcd_head, mut record) = (Restore::default(), None, None);
     while let Some(chunk) = from.next_chunk()? {
-        for item in items(&chunk).filter(|item| item.fields.database == ETCD) {
-            etcd.read(item.key, item.value);
-            if is_etcd_head(&item) {
-                etcd_head = Some((item.term(), item.version, item.fields));
+        for item in items(&chunk) {
+            let EncodedItem { version, fields, .. } = item;
+            let named = |key| (item.term(), EncodedItem { version, fields, key, value: &[] });
+            if item.fields.database == ETCD {
+                etcd.read(item.key, item.value);
+                if item.key == Restore::HEAD {
+                    etcd_head = Some(named(Restore::HEAD));
+                }
+            } else if let Some(found) = record_in(&item) {
+                record = Some((named(RECORD_KEY), found.restored()));
             }
         }
         copy_chunk(&chunk, &mut to)?;
         progress(from.offset());
     }
     let margin = head.end.index.0.saturating_sub(from.head().end.index.0);
-    let Some(((old_term, version, fields), value)) = etcd_head.zip(etcd.head(margin)) else {
-        return to.finish();
-    };
+    let new_record = record.as_ref().map(|(old, record)| (*old, record.encode_to_vec()));
+    let changes: Vec<_> = etcd_head.zip(etcd.head(margin)).into_iter().chain(new_record).collect();
+    if changes.is_empty() {
+        return to.finish().map(|_| None);
+    }
 
-    // The first chunk holds the state hash, which the new revision changes: copy once more.
+    // The first chunk holds the state hash, which the new values change: copy once more.
     drop(to);
-    let advanced = EncodedItem { version, fields, key: Restore::HEAD, value: &value };
-    let (mut sum, sessions) = from.sums();
-    sum.subtract(old_term);
-    sum.add(advanced.term());
+    let ((mut sum, sessions), mut replacements) = (from.sums(), Vec::new());
+    for ((old_term, item), value) in &changes {
+        let item = EncodedItem { value, ..*item };
+        sum.subtract(*old_term);
+        sum.add(item.term());
+        replacements.push(item);
+    }
     head.state_hash = head.metadata.hash(digest::state(sum, sessions));
+    let replacement = |item: &EncodedItem<'_>| {
+        let name = (item.fields.database, item.key);
+        replacements.iter().find(|new| (new.fields.database, new.key) == name).copied()
+    };
     let (mut from, mut to) = (from.reopen()?, SnapshotWriter::create(disk, cluster, &head)?);
     while let Some(chunk) = from.next_chunk()? {
         match chunk {
-            Chunk::Items { count, .. } if items(&chunk).any(|item| is_etcd_head(&item)) => {
+            Chunk::Items { count, .. } if items(&chunk).any(|it| replacement(&it).is_some()) => {
                 let mut body = Vec::new();
-                for item in items(&chunk) {
-                    if is_etcd_head(&item) { advanced } else { item }.encode(&mut body);
-                }
+                items(&chunk).for_each(|item| replacement(&item).unwrap_or(item).encode(&mut body));
                 copy_chunk(&Chunk::Items { count, body: &body }, &mut to)?;
             }
             _ => copy_chunk(&chunk, &mut to)?,
         }
         progress(from.offset());
     }
-    to.finish()
-}
-
-fn is_etcd_head(item: &EncodedItem<'_>) -> bool {
-    item.fields.database == ETCD && item.key == Restore::HEAD
+    to.finish()?;
+    Ok(record.map(|(_, record)| record.map))
 }
 
 fn copy_chunk(chunk: &Chunk<'_>, to: &mut SnapshotWriter) -> Result<(), SnapshotError> {

@@ -4,12 +4,19 @@
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
 //! as if they had expired. A snapshot cannot be converted if it has a type that the version lacks,
 //! or if the etcd keyspace has been used.
+//!
+//! An older release would restore the record of a sharded store unchanged, with that store's
+//! addresses and secret. The record is therefore left out, which is right only if the group owns
+//! all slots and no lease belongs to a slot.
 
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::store::EncodedItem;
-use kvorum_protocol::cluster_version::{self, COLLECTIONS, HARDENED, STREAMS};
-use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LIBRARY, USERS};
+use kvorum_core::state::store::leases::id_of;
+use kvorum_protocol::cluster_version::{self, COLLECTIONS, HARDENED, SHARDS, STREAMS};
+use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, USERS};
+use kvorum_protocol::shards::slot_of_lease;
 
+use super::backup::record_in;
 use super::export::items;
 use super::layout::{HeadBody, Kind, Totals};
 use super::sequence::padded_bytes;
@@ -97,7 +104,12 @@ impl<'a> Downgrade<'a> {
 
 /// Whether a cluster version can store an item.
 fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
+    let needs_slots = match item.fields.database {
+        LEASES => version >= HARDENED && id_of(item.key).and_then(slot_of_lease).is_some(),
+        _ => record_in(item).is_some_and(|record| record.map.is_split()),
+    };
     match item.fields.form.kind() {
+        _ if needs_slots => version >= SHARDS,
         Some(kvorum_collections::Kind::Stream) => version >= STREAMS,
         Some(_) => version >= COLLECTIONS,
         None => version >= cluster_version::ETCD || item.fields.database != ETCD,
@@ -108,7 +120,8 @@ fn kept_items<'a>(
     chunk: &Chunk<'a>,
     version: u16,
 ) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
-    items(chunk).filter(move |item| {
+    let items = items(chunk).filter(move |item| version >= SHARDS || record_in(item).is_none());
+    items.filter(move |item| {
         version >= HARDENED
             || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
                 && item.fields.lease.is_none()

@@ -37,6 +37,20 @@ pub enum SnapshotError {
         /// The fault.
         fault: Fault,
     },
+    /// The table of a backup of several groups is corrupt, or does not match the file.
+    Table {
+        /// The file.
+        path: PathBuf,
+        /// The fault.
+        fault: &'static str,
+    },
+    /// The groups of a backup do not own each slot exactly once.
+    Ownership {
+        /// The file.
+        path: PathBuf,
+        /// A group that is missing, or whose slots are not those in the root's map.
+        group: u32,
+    },
     /// A file of another version of the format.
     Version {
         /// The file.
@@ -100,6 +114,15 @@ impl fmt::Display for SnapshotError {
                 f,
                 "{} is corrupt at offset {offset} (chunk {chunk}): {fault}; use an older snapshot \
                  or a backup, or let the node copy the data from its peers",
+                path.display()
+            ),
+            SnapshotError::Table { path, fault } => {
+                write!(f, "{}: {fault}; use another backup", path.display())
+            }
+            SnapshotError::Ownership { path, group } => write!(
+                f,
+                "{}: group {group} is missing or does not match the root's slot map; use another \
+                 backup",
                 path.display()
             ),
             SnapshotError::Version { path, found } => write!(

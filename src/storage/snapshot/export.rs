@@ -32,9 +32,12 @@ use kvorum_commands::ExportOptions;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
+use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::backup::record_in;
 use super::{Chunk, Reader, SnapshotError};
 use crate::disk::Disk;
 use stream::Names;
@@ -171,6 +174,8 @@ pub struct Export<'a> {
     options: ExportOptions,
     /// Keys that have expired by this time are left out.
     time: LogTimeMs,
+    /// The slots of a group in a sharded store. Its other keys belong to a move.
+    slots: Option<SlotSet>,
     /// When each lease expires. Empty unless leased keys are exported.
     leases: HashMap<LogIndex, LogTimeMs>,
     /// The totals of the remaining large collections. Empty unless they were requested.
@@ -192,19 +197,33 @@ impl<'a> Export<'a> {
         options: ExportOptions,
         now: Option<LogTimeMs>,
     ) -> Result<Export<'a>, SnapshotError> {
-        let reader = Reader::open(disk, name, None)?;
+        Export::new(Reader::open(disk, name, None)?, options, now)
+    }
+
+    /// Like [`open`](Export::open), for a newly opened snapshot.
+    ///
+    /// # Errors
+    /// The file cannot be read or is damaged.
+    pub fn new(
+        reader: Reader<'a>,
+        options: ExportOptions,
+        now: Option<LogTimeMs>,
+    ) -> Result<Export<'a>, SnapshotError> {
         let (metadata, time) = (reader.head().metadata, reader.head().end.time);
         let time = time.max(now.unwrap_or_default());
-        let (mut leases, mut totals) = (HashMap::new(), VecDeque::new());
-        if options.includes_leased || options.includes_totals {
-            // A lease can come after its keys in the file, and no piece states a total.
-            let mut first_pass = Reader::open(disk, name, None)?;
+        let (mut leases, mut totals, mut slots) = (HashMap::new(), VecDeque::new(), None);
+        if options.includes_leased || options.includes_totals || metadata.version >= SHARDS {
+            // A lease or the slot map can come after the keys, and no piece states a total.
+            let mut first_pass = reader.reopen()?;
             while let Some(chunk) = first_pass.next_chunk()? {
                 for item in items(&chunk) {
                     if options.includes_leased && item.fields.database == LEASES {
                         leases.extend(id_of(item.key).zip(item.fields.deadline));
                     }
-                    if let Some(piece) = item.piece().filter(|_| options.includes_totals) {
+                    if let Some(record) = record_in(&item) {
+                        slots = Some(record.map.slots_of(record.map.own));
+                    }
+                    if let Some(piece) = options.includes_totals.then(|| item.piece()).flatten() {
                         let earlier = if item.is_key() { None } else { totals.pop_back() };
                         totals.push_back(earlier.unwrap_or(0) + count(piece, time, options));
                     }
@@ -212,7 +231,7 @@ impl<'a> Export<'a> {
             }
         }
         let (progress, names) = Default::default();
-        Ok(Export { reader, metadata, options, time, leases, totals, progress, names })
+        Ok(Export { reader, metadata, options, time, slots, leases, totals, progress, names })
     }
 
     /// Appends the lines of the next chunk, which may be none. Returns false after the last chunk.
@@ -228,6 +247,9 @@ impl<'a> Export<'a> {
             }
             // Users, scripts and leases are in databases that have no number.
             let Some(database) = self.metadata.database_at(fields.database) else { continue };
+            if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(key))) {
+                continue;
+            }
             let lease_expiry = match fields.lease.map(|id| self.leases.get(&id)) {
                 Some(None) => continue,
                 lease => lease.flatten().copied(),

@@ -8,12 +8,14 @@
 //! deletes leftover temporary files, [`list`] finds the snapshots, and [`load`] builds the state
 //! from the newest valid one. [`verify`] checks a file without building a state, [`Reader`]
 //! iterates over its contents, and [`write()`] writes a state that is not being modified.
+//! [`sections`] and [`verify_backup`] also read the backup of a store with several groups.
 //!
 //! # Guarantees
 //! - A file gets a snapshot name only once it is complete and durable.
 //! - A read returns exactly the written data, or fails and names the damaged location.
 //! - Writing a snapshot does not modify any other snapshot.
 
+mod backup;
 mod copy;
 mod downgrade;
 mod error;
@@ -33,6 +35,7 @@ use std::path::PathBuf;
 
 use kvorum_protocol::LogIndex;
 
+pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify_backup};
 pub use copy::copy;
 pub use downgrade::Downgrade;
 pub use error::SnapshotError;

@@ -1,12 +1,14 @@
 //! Reads and verifies a snapshot sequentially, one chunk at a time.
 
 use std::collections::HashSet;
+use std::ops::Range;
 
 use kvorum_core::SnapshotHead;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{ClusterId, LogIndex, Term};
 
+use super::backup::Section;
 use super::error::SnapshotError;
 use super::layout::{CHUNK_HEADER_BYTES, Fault, HeadBody, Kind};
 use super::sequence::{ChunkLocation, Sequence};
@@ -77,15 +79,7 @@ pub fn verify(
 ) -> Result<Summary, SnapshotError> {
     let mut reader = Reader::open(disk, name, cluster)?;
     while reader.next_chunk()?.is_some() {}
-    let totals = reader.sequence.totals();
-    Ok(Summary {
-        index: reader.head.end.index,
-        term: reader.head.end.term,
-        keys: reader.keys,
-        sessions: totals.sessions,
-        bytes: totals.bytes,
-        cluster: reader.cluster,
-    })
+    Ok(reader.summary())
 }
 
 impl<'a> Reader<'a> {
@@ -98,9 +92,30 @@ impl<'a> Reader<'a> {
         name: &'a str,
         cluster: Option<ClusterId>,
     ) -> Result<Reader<'a>, SnapshotError> {
+        Reader::open_within(disk, name, cluster, None)
+    }
+
+    /// Opens one snapshot of a backup, and reads its head.
+    ///
+    /// # Errors
+    /// The file is unreadable, or has no snapshot there.
+    pub fn open_section(
+        disk: &'a dyn Disk,
+        name: &'a str,
+        section: &Section,
+    ) -> Result<Reader<'a>, SnapshotError> {
+        Reader::open_within(disk, name, None, Some(section.extent.clone()))
+    }
+
+    fn open_within(
+        disk: &'a dyn Disk,
+        name: &'a str,
+        cluster: Option<ClusterId>,
+        extent: Option<Range<u64>>,
+    ) -> Result<Reader<'a>, SnapshotError> {
         let io = |source| SnapshotError::Io { action: "read", path: disk.path(name), source };
         let file = disk.open_to_read(name).map_err(io)?;
-        let mut sequence = Sequence::new(file.bytes().map_err(io)?);
+        let mut sequence = Sequence::within(extent.unwrap_or(0..file.bytes().map_err(io)?));
         let mut buffer = AlignedBuffer::new();
         let location = read_chunk(disk, name, &*file, &mut sequence, &mut buffer)?;
         let (cluster, head) = read_head(disk, name, &location, buffer.as_slice(), cluster)?;
@@ -120,9 +135,25 @@ impl<'a> Reader<'a> {
         self.cluster
     }
 
-    /// Opens the same file again.
-    pub(super) fn reopen(&self) -> Result<Reader<'a>, SnapshotError> {
-        Reader::open(self.disk, self.name, Some(self.cluster))
+    /// Opens the snapshot again.
+    ///
+    /// # Errors
+    /// The file is unreadable, or has been replaced.
+    pub fn reopen(&self) -> Result<Reader<'a>, SnapshotError> {
+        Reader::open_within(self.disk, self.name, Some(self.cluster), Some(self.sequence.extent()))
+    }
+
+    /// Returns the totals of the chunks read so far.
+    pub(super) fn summary(&self) -> Summary {
+        let totals = self.sequence.totals();
+        Summary {
+            index: self.head.end.index,
+            term: self.head.end.term,
+            keys: self.keys,
+            sessions: totals.sessions,
+            bytes: totals.bytes,
+            cluster: self.cluster,
+        }
     }
 
     /// Returns the state hash sums of the items and the sessions read so far.
@@ -133,7 +164,14 @@ impl<'a> Reader<'a> {
     /// How many bytes were read.
     #[must_use]
     pub fn offset(&self) -> u64 {
-        self.sequence.offset()
+        self.sequence.totals().bytes
+    }
+
+    /// Returns the length of the snapshot.
+    #[must_use]
+    pub fn total_bytes(&self) -> u64 {
+        let Range { start, end } = self.sequence.extent();
+        end - start
     }
 
     /// Returns the next chunk, or `None` once the end has been reached and verified.

@@ -1,5 +1,7 @@
 //! Validates the order of a file's chunks and their bodies.
 
+use std::ops::Range;
+
 use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::LogIndex;
@@ -97,7 +99,8 @@ pub fn padded_bytes(body_bytes: usize) -> usize {
 /// Walks the chunk headers of a file.
 #[derive(Debug)]
 pub struct Sequence {
-    file_bytes: u64,
+    /// The part of the file that the snapshot takes.
+    extent: Range<u64>,
     /// Where the next chunk starts, its number, and the header checksum of the one before.
     next: (u64, u64, u32),
     /// The last shard of the latest `Items` chunk.
@@ -111,8 +114,20 @@ impl Sequence {
     /// Starts at the beginning of a file of `file_bytes`.
     #[must_use]
     pub fn new(file_bytes: u64) -> Sequence {
-        let totals = Totals::default();
-        Sequence { file_bytes, next: (0, 0, 0), last_shard: 0, totals, has_ended: false }
+        Sequence::within(0..file_bytes)
+    }
+
+    /// Starts at a snapshot that is a part of a file.
+    #[must_use]
+    pub fn within(extent: Range<u64>) -> Sequence {
+        let (next, totals) = ((extent.start, 0, 0), Totals::default());
+        Sequence { extent, next, last_shard: 0, totals, has_ended: false }
+    }
+
+    /// Returns the part of the file that the snapshot takes.
+    #[must_use]
+    pub fn extent(&self) -> Range<u64> {
+        self.extent.clone()
     }
 
     /// Where the next chunk starts.
@@ -145,7 +160,7 @@ impl Sequence {
     /// The file is truncated.
     pub fn expect_header(&self) -> Result<(), Fault> {
         let end = self.offset() + CHUNK_HEADER_BYTES as u64;
-        if end <= self.file_bytes { Ok(()) } else { Err(Fault::Cut) }
+        if end <= self.extent.end { Ok(()) } else { Err(Fault::Cut) }
     }
 
     /// Validates the next header and advances past its chunk.
@@ -163,13 +178,13 @@ impl Sequence {
         }
         let location = ChunkLocation { chunk, offset, header };
         let end = offset + location.bytes() as u64;
-        if end > self.file_bytes {
+        if end > self.extent.end {
             return Err(Fault::Cut);
         }
         match header.kind {
             Kind::Items if header.first_shard < self.last_shard => return Err(Fault::Shards),
             Kind::Items => self.last_shard = header.last_shard,
-            Kind::End if end < self.file_bytes => return Err(Fault::TrailingBytes),
+            Kind::End if end < self.extent.end => return Err(Fault::TrailingBytes),
             Kind::End => self.has_ended = true,
             Kind::Head | Kind::Sessions | Kind::Strays => {}
         }
@@ -180,7 +195,7 @@ impl Sequence {
             Kind::Head | Kind::End => {}
         }
         self.totals.chunks = chunk + 1;
-        self.totals.bytes = end;
+        self.totals.bytes = end - self.extent.start;
         self.next = (end, chunk + 1, crc);
         Ok(location)
     }

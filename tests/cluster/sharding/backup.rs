@@ -1,1 +1,256 @@
-//! Backup, restore, export and import of a sharded store.
+//! Backup, restore, export and import of a store with several groups.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader};
+use std::path::Path;
+use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::thread;
+
+use kvorum::client::{Client, Options};
+use kvorum_protocol::shards::{Envelope, Map, Move, Plan, ROOT, Step};
+
+use crate::support::child::Ends as _;
+use crate::support::redis::Redis;
+use crate::support::resp::{Resp, spell};
+use crate::support::server::kvorum;
+use crate::support::store::{Group, Store, keys_in};
+use crate::support::{Raises, until};
+
+const LOWER_HALF: &str = "0-8191";
+const UPPER_HALF: &str = "8192-16383";
+
+const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
+
+/// Returns the standard output of a command that must succeed.
+#[track_caller]
+fn succeeds(command: &mut Command) -> String {
+    let output = command.output_in_time().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+#[track_caller]
+fn fails(command: &mut Command, expected: &str) {
+    let output = command.output_in_time().unwrap();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.code() == Some(1) && text.contains(expected), "{text}");
+}
+
+fn client(group: &Group) -> Client {
+    Client::connect([group.address(1)], Options::default()).unwrap()
+}
+
+fn map(group: &Group) -> Map {
+    Client::unrouted([group.address(1)], Options::default()).unwrap().shard_map().unwrap().unwrap()
+}
+
+fn sorted(text: &str) -> Vec<String> {
+    let mut lines: Vec<_> = text.lines().map(str::to_owned).collect();
+    lines.sort();
+    lines
+}
+
+/// Returns the sorted lines of an export.
+fn export(store: &Store, flags: &[&str]) -> Vec<String> {
+    sorted(&succeeds(store.command(&["export", "-"]).args(flags)))
+}
+
+/// Imports keys of several types, and returns their sorted lines.
+fn fill(store: &Store, directory: &Path) -> Vec<String> {
+    let line = |n| match n % 4 {
+        0 => format!(r#"{{"key":"k{n}","value":"{n}"}}"#),
+        1 => format!(r#"{{"key":"k{n}","value":"v","database":3,"expires_at_ms":4102444800000}}"#),
+        2 => format!(r#"{{"key":"k{n}","hash":[["field","{n}"]]}}"#),
+        _ => format!(r#"{{"key":"k{n}","list":["a","{n}"]}}"#),
+    };
+    let (lines, file) = ((0..400).map(line).collect::<Vec<_>>().join("\n"), directory.join("json"));
+    fs::write(&file, &lines).unwrap();
+    assert_eq!(succeeds(store.command(&["import"]).arg(file)), "imported 400 pairs\n");
+    sorted(&lines)
+}
+
+/// Restores and starts a group of one node.
+fn restore(source: &Path, flags: &[&str]) -> Group {
+    let mut group = Group::prepare(1, &[]);
+    let member = format!("--member=1={}/{}", group.address(1), group.peer_address(1));
+    succeeds(
+        kvorum()
+            .arg("restore")
+            .arg(source)
+            .args(flags)
+            .args([&member, "--data"])
+            .arg(group.data(1)),
+    );
+    group.start_node(1);
+    group
+}
+
+fn rejoin(groups: impl IntoIterator<Item = Group>) -> Store {
+    let mut store = Store::launch(&[], &[]);
+    let numbers: Vec<_> = groups.into_iter().map(|group| store.push(group)).collect();
+    numbers[1..].iter().for_each(|number| store.join(*number));
+    store
+}
+
+#[test]
+fn a_backup_taken_during_moves_restores_completely() {
+    let (store, directory) = (Store::start(&[1, 1, 1]), tempfile::tempdir().unwrap());
+    let (lines, backup) = (fill(&store, directory.path()), directory.path().join("backup"));
+    store.move_slots("12000-16383", 3);
+    let counter = keys_in(LOWER_HALF, "counter").next().unwrap();
+    let (is_done, count) = (AtomicBool::new(false), AtomicU64::new(0));
+    // The first move cannot finish before the backup has begun, and the second follows it.
+    store.group(2).pause(1);
+    let slots = || LOWER_HALF.parse().unwrap();
+    let order = |(source, target)| Move { source, target, slots: slots(), ..Move::default() };
+    let plan = Step::Plan(Plan { base: 1, moves: [(1, 2), (2, 3)].map(order).into() });
+    let (plan, writer) = (Envelope::new(map(store.root()).store, ROOT, plan), client(store.root()));
+    writer.step(&plan.encode_call(&[])).unwrap();
+    thread::scope(|scope| {
+        let done = Raises(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(SeqCst) {
+                count.store(writer.incr(&counter, 1).unwrap().unsigned_abs(), SeqCst);
+            }
+        });
+        let acknowledged = until("a write", || Some(count.load(SeqCst)).filter(|it| *it > 0));
+        let mut command = kvorum();
+        command.args(["backup", "--servers", store.group(3).address(1)]).arg(&backup);
+        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut errors = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
+        assert!(errors.next().unwrap().contains("waiting for the running slot moves"));
+        store.group(2).resume(1);
+        let output = child.output_in_time().unwrap();
+        drop(done);
+        assert!(output.status.success(), "{:?}", errors.collect::<Vec<_>>());
+        let summary = String::from_utf8(output.stdout).unwrap();
+        assert_eq!(succeeds(kvorum().args(["snapshot", "verify"]).arg(&backup)), summary);
+
+        let restored = rejoin(["1", "2", "3"].map(|group| restore(&backup, &["--group", group])));
+        assert_ne!(map(restored.root()).store, map(store.root()).store);
+        restored.move_slots("9000-13000", 2);
+        let client = client(restored.root());
+        assert!(client.incr(&counter, 0).unwrap().unsigned_abs() >= acknowledged);
+        client.delete(&counter).unwrap();
+        assert_eq!(export(&restored, &[]), lines);
+    });
+    assert_eq!(writer.incr(&counter, 0).unwrap().unsigned_abs(), count.into_inner());
+    until("the moves continue", || (map(store.root()).owner(0) == 3).then_some(()));
+    let addresses = map(store.root()).groups.into_iter().map(|mut it| it.members.remove(0).client);
+    assert!(addresses.eq(store.groups().iter().map(|group| group.address(1))));
+}
+
+#[test]
+fn a_store_is_restored_from_an_archive_and_a_stopped_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = directory.path().join("archive");
+    let mut store = Store::launch(&[1], &["--archive-dir", archive.to_str().unwrap()]);
+    store.push(Group::launch(1, &[]));
+    let lines = fill(&store, directory.path());
+    store.join(2);
+    store.move_slots(UPPER_HALF, 2);
+    let (original, root) = (map(store.root()), store.root().node(1));
+    let version = root.status_number("commit");
+    root.wait_for_status("archived", |archived| archived >= version);
+    store.group_mut(2).terminate(1);
+
+    let backup = directory.path().join("backup");
+    fails(store.command(&["backup"]).arg(&backup), "cannot read the data of group 2");
+    assert!(!backup.exists() && !backup.with_extension("partial").exists());
+
+    let dumps =
+        [1, 2].map(|it| succeeds(kvorum().args(["wal", "dump"]).arg(store.group(it).data(1))));
+    assert!(dumps[0].contains(" SHARD STEP reserve") && dumps[1].contains(" SHARD STEP join"));
+    assert!(dumps[1].contains(" GAP term="), "{}", dumps[1]);
+    for (_, arguments) in dumps.concat().lines().filter_map(|line| line.split_once(" SHARD ")) {
+        assert!(arguments.split(' ').skip(2).all(|word| word.starts_with("se")), "{arguments}");
+    }
+    let found = succeeds(kvorum().args(["wal", "find", "--command", "SHARD"]).arg(&archive));
+    assert!(found.lines().all(|line| line.ends_with(" keys=")), "{found}");
+
+    let root = restore(&archive, &["--to-version", &version.to_string()]);
+    let groups = [root, restore(&store.group(2).data(1), &[])];
+    for map in groups.iter().map(map) {
+        assert!(map.store != original.store && map.claims == original.claims);
+        assert!(map.groups.iter().all(|it| it.number == map.own || it.members.is_empty()));
+    }
+    let mut command = kvorum();
+    fails(command.args(["export", "-", "--servers", groups[0].address(1)]), "kvorum shard add");
+    assert_eq!(export(&rejoin(groups), &[]), lines);
+}
+
+#[test]
+fn redis_data_is_imported_verified_and_exported_across_groups() {
+    let (store, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
+    store.move_slots(UPPER_HALF, 2);
+    let [source, destination] =
+        [(); 2].map(|()| Redis::start(&["--repl-diskless-sync-delay", "0"]));
+    let [url, other_url] = [&source, &destination].map(|it| format!("redis://{}", it.address()));
+    let mut redis = Resp::connect(&source.address().to_string());
+    let element = "e".repeat(100_000);
+    redis.ask(&["FUNCTION", "LOAD", LIBRARY]);
+    for half in [LOWER_HALF, UPPER_HALF] {
+        keys_in(half, "key").take(50).for_each(|key| _ = redis.ask(&["SET", &key, &key]));
+        // This takes several requests, and so a temporary key.
+        let list = keys_in(half, "list{").next().unwrap();
+        (0..6).for_each(|_| _ = redis.ask(&["RPUSH", &list, &element]));
+    }
+    let verify = |url| store.command(&["verify", "--against", url]);
+    let is_equal =
+        |url| assert_eq!(succeeds(&mut verify(url)), "compared 102 keys: no differences\n");
+    let import = || store.command(&["import", "--from", &url]);
+    fails(import().arg("--follow"), "--follow needs a target whose slots are all in one group");
+    let extra = keys_in(UPPER_HALF, "extra").next().unwrap();
+    client(store.root()).set(&extra, "1").unwrap();
+    succeeds(&mut import());
+    fails(&mut verify(&url), &format!("db0 \"{extra}\": missing in Redis\ncompared 102 keys: 1 "));
+    succeeds(import().arg("--replace"));
+    is_equal(&url);
+
+    assert_eq!(
+        succeeds(&mut store.command(&["export", "--to", &other_url])),
+        "exported 102 keys\n"
+    );
+    is_equal(&other_url);
+    for (format, line) in [("rdb", "102 keys, 1 function library"), ("json", "102 pairs")] {
+        let file = directory.path().join(format);
+        succeeds(store.command(&["export", "--format", format]).arg(&file));
+        client(store.root()).command(&["FLUSHALL"]).unwrap();
+        assert_eq!(succeeds(store.command(&["import"]).arg(&file)), format!("imported {line}\n"));
+        is_equal(&url);
+    }
+}
+
+#[test]
+fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
+    let (store, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
+    store.move_slots(UPPER_HALF, 2);
+    // Group 1 owns b and c, and group 2 owns a and d.
+    let import = |commands: &str, flags: &[&str]| {
+        let commands = commands.split("; ").map(|it| spell(&it.split(' ').collect::<Vec<_>>()));
+        let file = directory.path().join("appendonly.aof");
+        fs::write(&file, commands.collect::<String>()).unwrap();
+        let mut command = store.command(&["import"]);
+        command.args(flags).arg(file);
+        command
+    };
+    let commands = "MSET x 0 b 0; FLUSHALL; MSET a 1 b 2 c 3 d 4; DEL c d; INCR a; COPY b c";
+    assert_eq!(succeeds(&mut import(commands, &[])), "imported 6 commands\n");
+    let lines = ["a", "b", "c"].map(|key| format!(r#"{{"key":"{key}","value":"2"}}"#));
+    fails(&mut import("SET a 1", &[]), "this one has 3 keys");
+    fails(&mut import("SET a 1; RENAME a b", &["--replace"]), "RENAME has keys in several groups");
+    assert_eq!(export(&store, &[]), lines);
+    succeeds(&mut import("SET b 2", &["--replace"]));
+
+    // This user may not hold the moves.
+    let root = client(store.root()).group(ROOT).unwrap();
+    root.command(&["ACL", "SETUSER", "reader", "on", ">secret", "%R~*", "+@read"]).unwrap();
+    let servers = format!("redis://reader:secret@{}", store.root().address(1));
+    let exported = until("both groups have the user", || {
+        let output =
+            kvorum().args(["export", "-", "--servers", &servers]).output_in_time().unwrap();
+        output.status.success().then_some(output.stdout)
+    });
+    assert_eq!(exported, format!("{}\n", lines[1]).as_bytes());
+}

@@ -10,7 +10,7 @@ use kvorum::snapshot;
 use kvorum_etcd::messages::{PutRequest, RangeRequest};
 use kvorum_etcd::{Error, Write};
 use kvorum_protocol::binary::RequestHead;
-use kvorum_protocol::cluster_version::{ETCD, STREAMS};
+use kvorum_protocol::cluster_version::{ETCD, NEWEST, STREAMS};
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::{
     ClusterId, ErrorCode, LogIndex, MemberList, NodeId, Quorum, Read, Request, SnapshotRead, Term,
@@ -106,7 +106,7 @@ fn the_release_of_version_6_makes_backups_while_the_keyspace_is_unused() {
     let Reply::SnapshotPart { bytes, .. } = old_backup(&server) else { panic!("no snapshot") };
     fs::write(path("old"), bytes).unwrap();
     works(&["backup", "--servers", server.address(), text(&path("new"))]);
-    for (backup, data, version) in [("old", "one", STREAMS), ("new", "other", ETCD)] {
+    for (backup, data, version) in [("old", "one", STREAMS), ("new", "other", NEWEST)] {
         let state = restore(&path(backup), &path(data));
         assert_eq!((state.metadata.version, state.store.keys()), (version, 1));
         assert!(!state.store.etcd.is_used());

@@ -1,0 +1,111 @@
+//! Backs up all groups of a sharded store into one file.
+//!
+//! Each snapshot is taken after the backup has begun, so it has all earlier writes to the slots
+//! that its group owns in it. The backup is therefore complete if the snapshots together own each
+//! slot exactly once, which is checked in the file. Holding the moves only makes that likely: a
+//! hold that lapses, or that the user may not request, costs another attempt and never data.
+
+use std::thread;
+
+use kvorum_migrate::groups::Groups;
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::shards::{Group, Map, Message as _};
+use kvorum_protocol::{Read, Request};
+
+use super::{ATTEMPTS_MAX, BackupError, Source, first_of_servers, refusal, verify_file};
+use crate::cli::Error;
+use crate::cli::pairs::warn;
+use crate::cli::partial::PartialFile;
+use crate::cli::servers::{ClientError, ClientFlags};
+use crate::client::{Connection, Reply, Value};
+use crate::snapshot::{SnapshotError, Verified, encode_table};
+
+/// Downloads and verifies a snapshot of each group.
+pub(super) fn fetch(
+    flags: &ClientFlags,
+    file: &mut PartialFile,
+    what: &'static str,
+) -> Result<Vec<Verified>, Error> {
+    for _ in 0..ATTEMPTS_MAX {
+        let (held, map) = hold(flags)?;
+        file.truncate(0)?;
+        download(flags, &map.groups, file, what)?;
+        drop(held);
+        match verify_file(file.partial_path()) {
+            Err(SnapshotError::Ownership { group, .. }) => {
+                warn(format_args!("the slots of group {group} changed between the snapshots"));
+            }
+            verified => return Ok(verified?),
+        }
+    }
+    Err(BackupError::Moving.into())
+}
+
+/// Holds the moves until the first result is dropped, and returns the root's map.
+pub(in crate::cli) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> {
+    let groups = Groups::hold(&flags.client()?, &|line| warn(line)).map_err(ClientError::Call)?;
+    let map = groups.map().cloned().ok_or(BackupError::Moving)?;
+    Ok((groups, map))
+}
+
+fn download(
+    flags: &ClientFlags,
+    groups: &[Group],
+    file: &mut PartialFile,
+    what: &'static str,
+) -> Result<(), BackupError> {
+    let open = |group| first_of_group(flags, group, |connection| Source::new(connection, flags));
+    // All groups take their snapshots at once, so that these are close in time.
+    let sources: Vec<_> = thread::scope(|scope| {
+        let taking: Vec<_> = groups.iter().map(|group| scope.spawn(move || open(group))).collect();
+        taking.into_iter().map(|it| it.join().expect("a panic aborts the process")).collect()
+    });
+    let sources = sources.into_iter().collect::<Result<Vec<_>, _>>()?;
+    let mut table: Vec<_> = groups.iter().map(|group| (group.number, 0)).collect();
+    file.write(&encode_table(&table))?;
+    for ((group, source), (_, bytes)) in groups.iter().zip(sources).zip(&mut table) {
+        *bytes = source.append_to(file, what, || open(group))?;
+    }
+    file.overwrite_start(&encode_table(&table))
+}
+
+/// Like [`first_of_servers`], for the members of a group. The connection is aware of slots.
+pub(in crate::cli) fn first_of_group<T>(
+    flags: &ClientFlags,
+    group: &Group,
+    begin: impl Fn(Connection) -> Result<T, String>,
+) -> Result<T, BackupError> {
+    let mut members: Vec<_> = group.members.iter().collect();
+    members.sort_by_key(|member| !member.is_reachable);
+    let servers: Vec<_> = members.iter().map(|member| member.client.clone()).collect();
+    let begun = first_of_servers(flags, &servers, |mut connection| {
+        let reply = ask(&mut connection, flags, "AWARE")?;
+        refusal(reply, |reply| matches!(reply, Reply::Value { .. } | Reply::Ok).then_some(()))?;
+        begin(connection)
+    });
+    begun.map_err(|error| match error {
+        BackupError::Servers(errors) => BackupError::Group { number: group.number, errors },
+        error => error,
+    })
+}
+
+/// Returns a server's map if its store has several groups.
+pub(in crate::cli) fn map_of_groups(
+    connection: &mut Connection,
+    flags: &ClientFlags,
+) -> Result<Option<Map>, String> {
+    // Older servers refuse the command. A sharded one refuses a snapshot if this read has failed.
+    let Reply::Value { value, .. } = ask(connection, flags, "MAP")? else { return Ok(None) };
+    let Some(Value::Bytes(map)) = Value::decode(&value) else { return Ok(None) };
+    let map = Map::decode(&map[..]).ok().filter(Map::is_valid).ok_or("the slot map is invalid")?;
+    Ok((map.groups.len() > 1).then_some(map))
+}
+
+fn ask(connection: &mut Connection, flags: &ClientFlags, command: &str) -> Result<Reply, String> {
+    let mut call = Vec::new();
+    Call::encode(0, [&b"SHARD"[..], command.as_bytes()].into_iter(), &mut call);
+    let request = Request::Read(Read::Call(Call::written(&call)));
+    let reply = connection.call(RequestHead::default(), &request, flags.deadline());
+    reply.map_err(|error| error.to_string())
+}

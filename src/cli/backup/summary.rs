@@ -1,0 +1,38 @@
+//! Verifies a backup, and prints its summary.
+
+use std::io;
+use std::path::Path;
+
+use serde_json::json;
+
+use crate::cli::json::JsonFlag;
+use crate::cli::snapshot::FileOfDisk;
+use crate::snapshot::{SnapshotError, Summary, Verified, verify_backup};
+
+pub(in crate::cli) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
+    let FileOfDisk { disk, name } = FileOfDisk::find(file)?;
+    verify_backup(&disk, &name)
+}
+
+/// Prints one line for each snapshot.
+pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
+    for Verified { summary, map, .. } in snapshots {
+        let Summary { index, term, keys, sessions, bytes, cluster } = summary;
+        let cluster = format!("{:016x}", cluster.0);
+        let mut text = format!(
+            "index={index} term={term} keys={keys} sessions={sessions} bytes={bytes} \
+             cluster={cluster}"
+        );
+        let mut object = json!({
+            "index": index.0, "term": term.0, "keys": keys, "sessions": sessions, "bytes": bytes,
+            "cluster": cluster,
+        });
+        if let Some(map) = map.as_ref().filter(|map| map.groups.len() > 1) {
+            let (group, slots) = (map.own, map.slots_of(map.own).len());
+            text += &format!(" group={group} slots={slots}");
+            (object["group"], object["slots"]) = (group.into(), slots.into());
+        }
+        json.print(text, &object)?;
+    }
+    Ok(())
+}

@@ -1,0 +1,251 @@
+//! Backup files. The backup of one group is its snapshot. That of several groups is a table,
+//! followed by one snapshot for each group; `FORMAT.md` specifies it.
+
+use std::ops::Range;
+
+use kvorum_core::state::store::EncodedItem;
+use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::shards::{
+    GROUPS_MAX, Map, Message as _, RECORD_KEY, ROOT, Record, SLOTS, hash_slot,
+};
+
+use super::export::items;
+use super::{Reader, SnapshotError, Summary, io_error};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk};
+
+/// The magic number at the start of a backup of several groups.
+pub const GROUPS_MAGIC: [u8; 4] = *b"KVG1";
+
+/// The size of the table's magic number, checksum and count.
+const TABLE_HEADER_BYTES: usize = 12;
+
+/// The size of a group's number and the length of its snapshot.
+const ROW_BYTES: usize = 12;
+
+/// The location of a snapshot in a backup.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Section {
+    /// The group according to the table; `None` if the file is a single snapshot.
+    pub group: Option<u32>,
+    pub(super) extent: Range<u64>,
+}
+
+/// A verified snapshot of a backup.
+#[derive(Clone, Debug)]
+pub struct Verified {
+    /// Its location.
+    pub section: Section,
+    /// Its totals. The keys of slots that the group does not own are not counted.
+    pub summary: Summary,
+    /// The group's map, if the store is sharded.
+    pub map: Option<Map>,
+}
+
+/// Returns the table for these group numbers and snapshot lengths. Its size depends only on their
+/// count.
+///
+/// # Panics
+/// If there are more than [`GROUPS_MAX`].
+#[must_use]
+pub fn encode_table(groups: &[(u32, u64)]) -> Vec<u8> {
+    assert!(groups.len() <= GROUPS_MAX, "a map is limited");
+    let count = u32::try_from(groups.len()).expect("the count is limited");
+    let mut table = [GROUPS_MAGIC, [0; 4], count.to_le_bytes()].concat();
+    for (group, bytes) in groups {
+        table.extend(group.to_le_bytes());
+        table.extend(bytes.to_le_bytes());
+    }
+    table.resize(table_bytes(groups.len()), 0);
+    let crc = crc32fast::hash(&table[8..]);
+    table[4..8].copy_from_slice(&crc.to_le_bytes());
+    table
+}
+
+fn table_bytes(groups: usize) -> usize {
+    (TABLE_HEADER_BYTES + groups * ROW_BYTES).next_multiple_of(BLOCK_BYTES)
+}
+
+/// Decodes the table at the start of a file of `file_bytes`.
+fn decode_table(start: &[u8], file_bytes: u64) -> Result<Vec<Section>, &'static str> {
+    let word = |at: usize| Some(u32::from_le_bytes(*start.get(at..)?.first_chunk()?));
+    let count = word(8).map(|count| count as usize).filter(|it| (1..=GROUPS_MAX).contains(it));
+    let table = count.and_then(|count| start.get(..table_bytes(count)));
+    let table = table.filter(|table| word(4) == Some(crc32fast::hash(&table[8..])));
+    let (count, table) = count.zip(table).ok_or("the table of groups is corrupt")?;
+    let (mut sections, mut end) = (Vec::new(), table.len() as u64);
+    for row in table[TABLE_HEADER_BYTES..].chunks_exact(ROW_BYTES).take(count) {
+        let group = u32::from_le_bytes(*row.first_chunk().expect("a row has 12 bytes"));
+        let bytes = u64::from_le_bytes(*row.last_chunk().expect("a row has 12 bytes"));
+        if !bytes.is_multiple_of(BLOCK_BYTES as u64) {
+            return Err("the table of groups is corrupt");
+        }
+        sections.push(Section { group: Some(group), extent: end..end.saturating_add(bytes) });
+        end = end.saturating_add(bytes);
+    }
+    match end.cmp(&file_bytes) {
+        std::cmp::Ordering::Less => Err("unexpected data follows the last group"),
+        std::cmp::Ordering::Equal => Ok(sections),
+        std::cmp::Ordering::Greater => Err("the file is truncated"),
+    }
+}
+
+/// Locates the snapshots in a backup, and reads none of them. There is at least one.
+///
+/// # Errors
+/// The file is unreadable, or its table is corrupt.
+pub fn sections(disk: &dyn Disk, name: &str) -> Result<Vec<Section>, SnapshotError> {
+    let io = |source| io_error(disk, "read", name, source);
+    let file = disk.open_to_read(name).map_err(io)?;
+    let (file_bytes, mut start) = (file.bytes().map_err(io)?, AlignedBuffer::new());
+    start.extend_zeros(table_bytes(GROUPS_MAX));
+    let found = file.read_at(0, start.as_mut_slice()).map_err(io)?;
+    start.truncate(found);
+    if !start.as_slice().starts_with(&GROUPS_MAGIC) {
+        return Ok(vec![Section { group: None, extent: 0..file_bytes }]);
+    }
+    decode_table(start.as_slice(), file_bytes)
+        .map_err(|fault| SnapshotError::Table { path: disk.path(name), fault })
+}
+
+/// Verifies every byte of a backup, and that its groups together own each slot exactly once.
+///
+/// # Errors
+/// The first fault in the file.
+pub fn verify_backup(disk: &dyn Disk, name: &str) -> Result<Vec<Verified>, SnapshotError> {
+    let sections = sections(disk, name)?.into_iter();
+    let groups = sections.map(|section| verify_section(disk, name, section));
+    let groups = groups.collect::<Result<Vec<_>, _>>()?;
+    let maps = groups.iter().filter_map(|it| Some((it.section.group?, it.map.as_ref())));
+    match first_mismatch(&maps.collect::<Vec<_>>()) {
+        Some(group) => Err(SnapshotError::Ownership { path: disk.path(name), group }),
+        None => Ok(groups),
+    }
+}
+
+fn verify_section(
+    disk: &dyn Disk,
+    name: &str,
+    section: Section,
+) -> Result<Verified, SnapshotError> {
+    let mut reader = Reader::open_section(disk, name, &section)?;
+    let may_be_sharded = reader.head().metadata.version >= SHARDS;
+    // The record can come after the keys.
+    let (mut map, mut keys_by_slot) = (None, vec![0_u64; SLOTS.into()]);
+    while let Some(chunk) = reader.next_chunk()? {
+        for item in items(&chunk).take_while(|_| may_be_sharded) {
+            if item.is_key() && item.fields.database < DATABASES {
+                keys_by_slot[usize::from(hash_slot(item.key))] += 1;
+            } else if let Some(record) = record_in(&item) {
+                map = Some(record.map);
+            }
+        }
+    }
+    let mut summary = reader.summary();
+    if let Some(map) = &map {
+        summary.keys = map.slots_of(map.own).iter().map(|it| keys_by_slot[usize::from(it)]).sum();
+    }
+    Ok(Verified { section, summary, map })
+}
+
+/// Returns the record of a group, if that is the item's value.
+pub(super) fn record_in(item: &EncodedItem<'_>) -> Option<Record> {
+    let is_record = item.fields.database == SETTINGS && item.key == RECORD_KEY;
+    is_record.then(|| Record::decode(item.value).ok())?.filter(|record| record.map.is_valid())
+}
+
+/// Returns a group that is missing, or whose map does not fit that of the root.
+///
+/// The root's map names one owner for each slot. If every group agrees with it about its own
+/// slots, each slot is in exactly one snapshot. No group may know of a later move either, because
+/// its claim would override the true one after a restore.
+fn first_mismatch(groups: &[(u32, Option<&Map>)]) -> Option<u32> {
+    let &(ROOT, Some(root)) = groups.first()? else { return Some(ROOT) };
+    let is_present = |number| groups.binary_search_by_key(number, |group| group.0).is_ok();
+    let numbers = root.groups.iter().map(|group| &group.number);
+    let mut numbers = numbers.chain(root.claims.iter().map(|claim| &claim.group));
+    let expected = owners(root);
+    let fits = |number: u32, map: &Map| {
+        let agrees = |(own, root): (&(u32, u64), &(u32, u64))| match [own.0, root.0] {
+            owners if owners.contains(&number) => own == root,
+            _ => own.1 <= root.1,
+        };
+        (map.store, map.own) == (root.store, number)
+            && owners(map).iter().zip(&expected).all(agrees)
+    };
+    let repeated = groups.windows(2).find(|pair| pair[0].0 >= pair[1].0).map(|pair| pair[1].0);
+    let unfit = || groups.iter().find(|(number, map)| !map.is_some_and(|map| fits(*number, map)));
+    repeated
+        .or_else(|| numbers.find(|number| !is_present(number)).copied())
+        .or_else(|| unfit().map(|group| group.0))
+}
+
+/// Returns the owner and the epoch of each slot.
+fn owners(map: &Map) -> Vec<(u32, u64)> {
+    let mut owners = vec![(ROOT, 0); SLOTS.into()];
+    for claim in &map.claims {
+        claim.slots().for_each(|slot| owners[usize::from(slot)] = (claim.group, claim.epoch));
+    }
+    owners
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::shards::Group;
+
+    use super::*;
+
+    /// Returns the map of one of three groups after moves of slots to groups.
+    fn map(own: u32, moves: &[(&str, u32)]) -> Map {
+        let groups = (1..=3).map(|number| Group { number, ..Group::default() }).collect();
+        let mut map = Map { own, groups, ..Map::new(7, Group::default()) };
+        for (epoch, (slots, group)) in (1..).zip(moves) {
+            map.assign(&slots.parse().unwrap(), *group, epoch);
+        }
+        map
+    }
+
+    #[test]
+    fn snapshots_fit_only_if_no_move_separates_them() {
+        let moves = [("0-99", 2), ("0-9", 3), ("0-9", 2)];
+        // The number of moves that each group has applied.
+        let mismatch = |applied: [usize; 3]| {
+            let maps = [1, 2, 3].map(|own| map(own, &moves[..applied[own as usize - 1]]));
+            first_mismatch(&maps.each_ref().map(|map| (map.own, Some(map))))
+        };
+        for applied in [[0, 0, 0], [1, 1, 0], [2, 2, 2], [3, 3, 3]] {
+            assert_eq!(mismatch(applied), None, "{applied:?}");
+        }
+        assert_eq!(mismatch([1, 0, 0]), Some(2), "no group has the slots");
+        assert_eq!(mismatch([0, 1, 0]), Some(2), "two groups have them");
+        assert_eq!(mismatch([1, 3, 1]), Some(2), "they have left and returned");
+        assert_eq!(mismatch([1, 1, 3]), Some(3), "a group knows of a later move");
+    }
+
+    #[test]
+    fn all_groups_must_be_present_once_and_of_one_store() {
+        let [one, two, three] = [1, 2, 3].map(|own| map(own, &[]));
+        let foreign = Map { store: 8, ..three.clone() };
+        let [one, two, three] = [(1, Some(&one)), (2, Some(&two)), (3, Some(&three))];
+        assert_eq!(first_mismatch(&[two, three]), Some(1));
+        assert_eq!(first_mismatch(&[one, three]), Some(2));
+        assert_eq!(first_mismatch(&[one, two, two, three]), Some(2));
+        for wrong in [None, two.1, Some(&foreign)] {
+            assert_eq!(first_mismatch(&[one, two, (3, wrong)]), Some(3));
+        }
+    }
+
+    #[test]
+    fn a_table_is_checked_against_its_checksum_and_the_file() {
+        let table = encode_table(&[(1, 8192), (4, 4096)]);
+        let sections = decode_table(&table, 16_384).unwrap();
+        assert_eq!(sections[1], Section { group: Some(4), extent: 12_288..16_384 });
+        assert!(decode_table(&table, 12_288).is_err() && decode_table(&table, 16_385).is_err());
+        for at in (4..40).chain([4095]) {
+            let mut damaged = table.clone();
+            damaged[at] ^= 0x10;
+            assert!(decode_table(&damaged, 16_384).is_err(), "{at}");
+            assert!(decode_table(&table[..at], 16_384).is_err(), "{at}");
+        }
+    }
+}
