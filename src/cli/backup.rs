@@ -151,13 +151,13 @@ pub(super) fn run(flags: &BackupFlags) -> Result<(), Error> {
     Ok(print_summary(&snapshots, &flags.json)?)
 }
 
-/// Downloads and verifies a backup, after checking that the servers belong to one cluster.
+/// Downloads and verifies a backup, after checking that the servers belong to one store.
 pub(super) fn fetch(
     flags: &ClientFlags,
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<Vec<Verified>, Error> {
-    flags.check().map_err(BackupError::Clusters)?;
+    flags.seeds().map_err(BackupError::Clusters)?;
     let source = first_of_flags(flags, |mut connection| {
         let is_whole = groups::map_of_groups(&mut connection, flags)?.is_none();
         is_whole.then(|| Source::new(connection, flags)).transpose()

@@ -81,13 +81,13 @@ fn target(flags: &ImportFlags) -> Result<Endpoints, Error> {
     Ok(endpoints(addresses, Options { tls, server_name, timeout }, login))
 }
 
-/// Returns the etcd ports in the STATUS lines of the servers, or of the root if the servers are
-/// in another group.
+/// Returns the etcd ports in the STATUS lines of the servers, or of the root if the store has
+/// several groups.
 fn reported_ports(flags: &ClientFlags) -> Result<Vec<String>, Error> {
     let mut ports = Vec::new();
     let mut cause = "no server in --servers has an etcd port; start them with --etcd-listen".into();
     let client = flags.client()?;
-    let map = client.shard_map().map_err(ClientError::Call)?.filter(|map| map.own != ROOT);
+    let map = client.shard_map().map_err(ClientError::Call)?.filter(|map| map.groups.len() > 1);
     let statuses = match map.as_ref().and_then(|map| map.group(ROOT)) {
         Some(root) => {
             let servers = root.members.iter().map(|member| member.client.clone());

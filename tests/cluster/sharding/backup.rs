@@ -116,7 +116,8 @@ fn a_backup_taken_during_moves_restores_completely() {
         });
         let acknowledged = until("a write", || Some(count.load(SeqCst)).filter(|it| *it > 0));
         let mut command = kvorum();
-        command.args(["backup", "--servers", store.group(3).address(1)]).arg(&backup);
+        let servers = [3, 1].map(|number| store.group(number).address(1)).join(",");
+        command.args(["backup", "--servers", &servers]).arg(&backup);
         let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
         let mut errors = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
         assert!(errors.next().unwrap().contains("waiting for the running slot moves"));
