@@ -39,10 +39,12 @@ pub fn encode_bulk_head(out: &mut Vec<u8>, length: usize) {
 }
 
 /// Appends a whole string.
-#[inline]
+#[inline(always)]
 pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     // Growing for the line end alone would double the buffer of a large value.
-    out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
+    if bytes.len() >= 1000 {
+        out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
+    }
     encode_bulk_head(out, bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(BULK_END);
