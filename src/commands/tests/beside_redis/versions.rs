@@ -4,7 +4,7 @@ use kvorum_commands::acl::User;
 use kvorum_commands::cluster_version_of;
 use kvorum_commands::{ScriptKeys, Writes, run, run_for_script, run_transaction};
 use kvorum_protocol::cluster_version::{
-    COLLECTIONS, COMMANDS, COUNTED_LOOPS, HARDENED, NEWEST, STREAMS,
+    COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, STREAMS,
 };
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
@@ -56,13 +56,13 @@ fn listed(cluster_version: u16) -> Vec<String> {
 }
 
 /// The beginnings of kvorum's own commands that are newer than cluster version 5.
-const OWN: [&str; 4] = ["config|record", "import", "lease|", "locks"];
+const OWN: [&str; 5] = ["config|record", "import", "lease|", "locks", "shard"];
 
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(STREAMS), released.lines().collect::<Vec<_>>());
-    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS] {
+    assert_eq!(listed(ETCD), released.lines().collect::<Vec<_>>());
+    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS, ETCD] {
         let (known, mut newer) = (listed(version), listed(NEWEST));
         newer.retain(|name| !known.contains(name));
         // A name that no release has shows the replies to expect.
