@@ -19,18 +19,24 @@
 //! The leader of the source group S drives a move to the target group T. A group takes part in one
 //! move at a time.
 //!
-//! | log | step | effect | if S loses its leader afterwards |
-//! |---|---|---|---|
-//! | root | `Plan` | The move gets its number. | The root keeps sending its order. |
-//! | S | `Announce` with the order | S records a [`Departure`]. | The next leader starts an attempt. |
-//! | T | `Open` | T rejects older attempts from now on, and has none of their keys. | A new attempt starts. |
-//! | T | `Piece`... | Keys arrive, and stay hidden. S serves them, and resends those that change. | A new attempt starts. |
-//! | S | `Fence` | Writes to the slots wait. | The first entry of a term lifts the fence. |
-//! | T | `Piece` with totals | T has as many keys and bytes as S, and keeps them until it learns the outcome. | As above. `Open` or `Drop` releases T. |
-//! | S | **`Give`** | **The commit point**, valid only during the fence. S replies `MOVED`. | The next leader sends `Take`. |
-//! | T | `Take` | T serves the slots. | The next leader repeats `Take`, to no effect. |
-//! | S | `Purge`... | S deletes its copies. | The next leader continues. |
-//! | S | `Finish` | S announces the [`Verdict`], and the root starts the next move. | The next leader announces it. |
+//! ```text
+//! log   step      effect                                  if S loses its leader afterwards
+//! root  Plan      The move gets its number.               The root keeps sending its order.
+//! S     Announce  S records the order as a Departure.     The next leader starts an attempt.
+//! T     Open      T has no keys of older attempts, and    A new attempt starts.
+//!                 rejects these from now on.
+//! T     Piece...  Keys arrive, and stay hidden. S serves  A new attempt starts.
+//!                 them, and resends those that change.
+//! S     Fence     Writes to the slots wait.               The first entry of a term lifts it.
+//! T     Piece     T has the same totals as S, and keeps   As above. Open or Drop releases T.
+//!                 the keys until it learns the outcome.
+//! S     Give      The commit point, valid only during     The next leader sends Take.
+//!                 the fence. S replies MOVED.
+//! T     Take      T serves the slots.                     Take is repeated, to no effect.
+//! S     Purge...  S deletes its copies.                   The next leader continues.
+//! S     Finish    S announces the Verdict, and the root   The next leader announces it.
+//!                 starts the next move.
+//! ```
 //!
 //! Before `Give`, S can `Abort` the move; it then sends `Drop` in place of `Take`. A new leader of
 //! T or of the root finds all that it needs in its log. The slots depend on both groups only
@@ -42,9 +48,9 @@
 //! appends a step, it skips its log past the [index of S](Envelope::index) with a
 //! [gap](crate::Batch::is_gap). Versions and fencing tokens thus keep growing across a move.
 //!
-//! Expiry times are copied unchanged. T accepts no piece while its log time is more than
-//! [`CLOCK_SKEW_MS_MAX`] from that of S, and takes the slots only once its log time has reached
-//! that of `Give`. A key that has expired at S is therefore never visible at T.
+//! Expiry times are copied unchanged. T accepts neither `Open` nor the totals while its log time is
+//! more than [`CLOCK_SKEW_MS_MAX`] from that of S, and takes the slots only once its log time has
+//! reached that of `Give`. A key that has expired at S is therefore never visible at T.
 
 mod map;
 mod record;

@@ -290,6 +290,14 @@ impl StepError {
             _ => StepError::Refused(text.into()),
         }
     }
+
+    /// Returns the text without its code.
+    #[must_use]
+    pub fn cause(&self) -> &str {
+        let (StepError::Retry(cause) | StepError::Restart(cause) | StepError::Refused(cause)) =
+            self;
+        cause
+    }
 }
 
 impl fmt::Display for StepError {

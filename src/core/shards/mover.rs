@@ -1,8 +1,8 @@
 //! Drives the move of which this group is the source. One step is in flight at a time.
 //!
-//! An *attempt* opens the move at the target, and sends rounds of pieces. Once a round is short, the
-//! leader raises the fence, sends the rest with the totals, and commits the move. If the rounds do
-//! not get shorter, it throttles the writers.
+//! An *attempt* opens the move at the target, and sends rounds of pieces. Once a round is short,
+//! the leader raises the fence, sends the rest with the totals, and commits the move. If the rounds
+//! do not get shorter, it throttles the writers.
 
 use std::time::Duration;
 
@@ -24,6 +24,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 
 /// The fence is raised after a round with at most this many pieces.
 const LAST_ROUND_PIECES: u64 = 2;
+
+/// The piece with the totals has at most this fraction of the usual size, because the target cannot
+/// tell its time in transit from a difference between the clocks.
+const LAST_PIECE_PART: usize = 4;
 
 /// A leader aborts a move after this many attempts.
 const ATTEMPTS_MAX: u64 = 16;
@@ -270,7 +274,8 @@ impl Node {
         }
         copier.fill(state, piece_bytes, items)?;
         let has_ended = copier.has_ended_round(state);
-        let fence = fence.filter(|_| has_ended && copier.backlog(state) == 0);
+        let is_last = has_ended && items.len() <= piece_bytes / LAST_PIECE_PART;
+        let fence = fence.filter(|_| is_last && copier.backlog(state) == 0);
         if fence.is_some() {
             let mut awaited = state.store.keys_awaited_by_root_leases().map(hash_slot);
             awaited
@@ -321,9 +326,7 @@ impl Node {
         mover.gate().into_iter().for_each(Gate::open);
         let departure = self.state.store.record().and_then(|record| record.departure.as_ref());
         let target = departure.map_or(0, |departure| departure.order.target);
-        let (StepError::Retry(cause) | StepError::Restart(cause) | StepError::Refused(cause)) =
-            &error;
-        let cause = format!("group {target}: {cause}");
+        let cause = format!("group {target}: {}", error.cause());
         match error {
             // The outcome of a move is final, so the target gets it until it acknowledges it.
             _ if mover.attempt.is_none() => {}

@@ -180,8 +180,8 @@ impl Links {
             match origin {
                 Origin::Step(id) => {
                     let result = step_result(result);
-                    let cause = result.as_ref().err().map(StepError::to_string);
-                    self.note_result(now.monotonic, route, cause.as_deref());
+                    let cause = result.as_ref().err().map(StepError::cause);
+                    self.note_result(now.monotonic, route, cause);
                     node.step_replied(now, id, result);
                 }
                 Origin::Client(to) => {

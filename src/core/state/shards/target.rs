@@ -81,7 +81,9 @@ impl KeyspaceWriter<'_> {
         if piece.sequence < arrival.pieces {
             return Ok(Vec::new());
         }
-        self.check_clock(time_ms)?;
+        if piece.totals.is_some() {
+            self.check_clock(time_ms)?;
+        }
         let received = match piece.sequence == arrival.pieces {
             true => self.receive_all(&arrival.slots, items),
             false => Err("a piece is missing"),

@@ -29,9 +29,9 @@ impl Store {
     }
 
     /// Does a bounded amount of maintenance. It frees removed collections, and then works on the
-    /// table in order of priority: rehashing under the current secret,
-    /// building ordered indexes, counting the keys of each slot, sweeping flushed items, and defragmenting. No item is moved or
-    /// swept during a snapshot walk, which relies on unvisited items staying in place.
+    /// table in order of priority: rehashing under the current secret, building ordered indexes,
+    /// counting the keys of each slot, sweeping flushed items, and defragmenting. No item is moved
+    /// or swept during a snapshot walk, which relies on unvisited items staying in place.
     pub fn do_maintenance(&mut self) {
         self.discarded.free_slice();
         let mut items = 0;
