@@ -93,12 +93,6 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
         Goal::Balance => {}
         Goal::Move(slots, target) => {
             store.check_group(target)?;
-            let owned: SlotSet = slots.iter().filter(|slot| map.owner(*slot) == target).collect();
-            if open.is_empty() && !owned.is_empty() {
-                let owned = ranges(&owned);
-                let message = format!("group {target} already owns slots {owned}; leave them out");
-                return Err(Error::Refused(message));
-            }
             // The move does not depend on the other groups.
             groups.retain(|it| *it == target || slots.iter().any(|slot| map.owner(slot) == *it));
         }
@@ -222,12 +216,14 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     clients.sort_unstable();
     clients.dedup();
     // The current Rust client starts to route at the split, but looks like an old one before it.
-    let binary: Vec<String> = clients.extract_if(.., |it| it.ends_with("kind=binary")).collect();
+    let binary = clients.extract_if(.., |it| it.ends_with("kind=binary"));
+    let host = |line: String| Some(line.strip_prefix("addr=")?.split(' ').next()?.to_owned());
+    let binary: Vec<String> = binary.filter_map(host).collect();
     if !binary.is_empty() {
         writeln!(
             io::stderr(),
-            "kvorum: warning: these clients of the binary protocol need a release with sharding: \
-             {}",
+            "kvorum: note: the binary protocol is used from {}; upgrade any Rust client or kvorum \
+             command there that predates sharding",
             enumerate(&binary)
         )?;
     }

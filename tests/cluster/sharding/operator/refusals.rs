@@ -50,7 +50,6 @@ fn an_impossible_plan_is_not_submitted() {
         ("move 0 --to 3", "no group 3"),
         ("remove 7", "no group 7"),
         ("remove 1", "the root"),
-        ("move 5-9 --to 1", "already owns slots 5-9"),
         ("move 16384 --to 2", "expected slots"),
         (&format!("move {large} --to 2 --force"), "group 2 does not have enough memory"),
         (&format!("move {pinned} --to 2 --force"), "a lease"),
@@ -64,5 +63,8 @@ fn an_impossible_plan_is_not_submitted() {
     assert!(text(&moved.stderr).contains(&format!("slots {pinned} stay in group 1")), "{moved:?}");
     // Only the first move needs --force.
     store.shard(&["move", "1", "--to", "2"]);
-    assert_eq!(list(&store)["groups"][1]["ranges"], "0-1");
+    // A repeated command skips the slots that have arrived.
+    store.shard(&["move", "0-2", "--to", "2"]);
+    store.shard(&["move", "0-2", "--to", "2"]);
+    assert_eq!(list(&store)["groups"][1]["ranges"], "0-2");
 }
