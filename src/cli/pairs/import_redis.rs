@@ -106,13 +106,9 @@ pub(super) fn import(
 fn describe(summary: Summary, is_dry_run: bool) -> String {
     let Summary { keys, expired, libraries, commands, unsupported, memory_bytes, .. } = summary;
     let verb = if is_dry_run { "would import" } else { "imported" };
-    let mut line = verb.to_owned();
-    // The keys that the commands of an AOF create are not counted.
-    if keys > 0 || commands == 0 {
-        line += &format!(" {}", counted(keys, "key", "keys"));
-        if is_dry_run {
-            line += &format!(" (about {} of memory)", Bytes(memory_bytes));
-        }
+    let mut line = format!("{verb} {}", counted(keys, "key", "keys"));
+    if is_dry_run {
+        line += &format!(" (about {} of memory)", Bytes(memory_bytes));
     }
     for (count, before, one, many) in [
         (libraries, ", ", "function library", "function libraries"),
@@ -121,7 +117,6 @@ fn describe(summary: Summary, is_dry_run: bool) -> String {
         (unsupported, "; skipped ", "unsupported record", "unsupported records"),
     ] {
         if count > 0 {
-            let before = if line == verb { " " } else { before };
             line = line + before + &counted(count, one, many);
         }
     }

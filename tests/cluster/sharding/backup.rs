@@ -237,7 +237,7 @@ fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
         command
     };
     let commands = "MSET x 0 b 0; FLUSHALL; MSET a 1 b 2 c 3 d 4; DEL c d; INCR a; COPY b c";
-    assert_eq!(succeeds(&mut import(commands, &[])), "imported 6 commands\n");
+    assert_eq!(succeeds(&mut import(commands, &[])), "imported 0 keys, 6 commands\n");
     let lines = ["a", "b", "c"].map(|key| format!(r#"{{"key":"{key}","value":"2"}}"#));
     fails(&mut import("SET a 1", &[]), "this one has 3 keys");
     fails(&mut import("SET a 1; RENAME a b", &["--replace"]), "RENAME has keys in several groups");

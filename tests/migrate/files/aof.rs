@@ -128,7 +128,10 @@ fn the_target_must_be_empty_or_replaced() {
     import_file(&server, &["--replace"], &[&file[..], b"junk"].concat()).fails(&["damaged"]);
     assert_eq!(ask::<u8>(client, "GET precious"), 1);
     for _ in 0..2 {
-        assert_eq!(import_file(&server, &["--replace"], &file).line(), "imported 1 command");
+        assert_eq!(
+            import_file(&server, &["--replace"], &file).line(),
+            "imported 0 keys, 1 command"
+        );
         assert_eq!(
             (server.status_number("keys"), server.text().ask("GET n")),
             (1, "VALUE 1".into())
@@ -146,7 +149,7 @@ fn a_truncated_tail_is_dropped_only_on_request() {
         let file = [&start, tail].concat();
         import_file(&server, &["--replace"], &file).fails(&[&offset, "--allow-truncated"]);
         let ran = import_pipe(&server, &["--replace", "--allow-truncated"], &file);
-        assert_eq!(ran.line(), "imported 1 command");
+        assert_eq!(ran.line(), "imported 0 keys, 1 command");
         ran.warns(&offset);
         assert_eq!(server.text().ask("GET n"), "VALUE 1");
     }
@@ -164,7 +167,7 @@ fn a_command_that_fails_or_is_unknown_stops_the_import_at_its_offset() {
         "nothing",
     ]);
     let skipped = import_file(&server, &["--skip-unsupported"], &unknown);
-    assert_eq!(skipped.line(), "imported 1 command; skipped 2 unsupported records");
+    assert_eq!(skipped.line(), "imported 0 keys, 1 command; skipped 2 unsupported records");
 
     let failing = aof("SET k text; INCR k; SET after 1");
     import_file(&server, &["--replace"], &failing).fails(&[&offset, "INCR failed", "--replace"]);
@@ -202,6 +205,6 @@ fn each_command_is_applied_once_across_failovers() {
         cluster.kill(leader);
         cluster.start_node(leader);
     }
-    assert_eq!(Ran::of(child).line(), format!("imported {} commands", 2 * ROUND));
+    assert_eq!(Ran::of(child).line(), format!("imported 0 keys, {} commands", 2 * ROUND));
     assert_eq!(cluster.text(cluster.leader()).ask("GET n"), format!("VALUE {}", 2 * ROUND));
 }
