@@ -229,13 +229,15 @@ fn nothing_is_left_over() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 9] = [
+const WAITS_FOR_TIME: [&str; 11] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster.rs",
     "src/client/collections/pop.rs",
     "src/client/scan.rs",
+    "src/client/shards/routed.rs",
     "src/client/watch/mod.rs",
+    "src/client/watch/stream.rs",
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",
     "tests/support/lib.rs",
