@@ -46,6 +46,9 @@ pub struct Status {
     /// Whether the cluster has keys, leases or etcd data, and therefore cannot join a store.
     #[prost(bool, tag = 12)]
     pub holds_data: bool,
+    /// Whether this node has a password from its own settings, such as `--password-file`.
+    #[prost(bool, tag = 13)]
+    pub has_password: bool,
 }
 
 /// The progress of a move.

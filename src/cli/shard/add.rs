@@ -6,6 +6,7 @@
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::binary::PrefaceError;
 use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Status, Step};
 use serde_json::json;
 
@@ -14,6 +15,7 @@ use super::store::{self, Remote, addresses, decode};
 use crate::cli::Error;
 use crate::cli::address::{UrlSettings, parse_servers};
 use crate::cli::servers::{ClientError, ClientFlags, invalid, pause};
+use crate::client::{Cause, Failure, Options};
 
 /// The time that the members of a new cluster get to publish their cluster ports.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
@@ -90,6 +92,40 @@ fn wait_until_known(flags: &ClientFlags, root: &Remote, number: u32) -> Result<M
     }
 }
 
+/// Connects to a cluster to be added, and returns its report. A new cluster has none of the root's
+/// users yet, so a denied login is followed by an attempt without credentials.
+fn connect(flags: &ClientFlags, servers: &[String]) -> Result<(Remote, Status), Error> {
+    let name = servers.join(",");
+    let remote = Remote::at(flags, servers, name.clone())?;
+    let error = match remote.try_status() {
+        Ok(status) => return Ok((remote, status)),
+        Err(error) => error,
+    };
+    match error.cause() {
+        Cause::Denied => {}
+        Cause::NoServer(Failure::Preface(PrefaceError::NotKvorum)) => {
+            return Err(Error::Shard(format!(
+                "cannot add {name}: {}; give its client port (--listen)",
+                PrefaceError::NotKvorum
+            )));
+        }
+        _ => return Err(remote.error(error)),
+    }
+    let anonymous = Options { login: None, ..flags.options()? };
+    let remote = Remote::with_options(anonymous, servers, name.clone())?;
+    match remote.try_status() {
+        Ok(status) => Ok((remote, status)),
+        Err(second) if matches!(second.cause(), Cause::Denied | Cause::LoginRequired) => {
+            Err(Error::Refused(format!(
+                "cannot add {name}: {}; a new group has only the user `default`, so start it with \
+                 the root's --password-file, and run this command with that file and no --user",
+                ClientError::Call(error)
+            )))
+        }
+        Err(second) => Err(remote.error(second)),
+    }
+}
+
 impl Candidate {
     fn open(flags: &ClientFlags, addresses: &str, root: &Status) -> Result<Candidate, Error> {
         let invalid = |reason| Error::Usage(invalid("ADDRESS", reason));
@@ -97,10 +133,9 @@ impl Candidate {
         if url != UrlSettings::default() {
             return Err(invalid("all groups use the TLS settings and credentials of --servers"));
         }
-        let remote = Remote::at(flags, &servers, servers.join(","))?;
+        let (remote, mut status) = connect(flags, &servers)?;
         let deadline = flags.deadline().min(Instant::now() + PUBLICATION_TIMEOUT);
         loop {
-            let status = remote.status()?;
             if !has_cluster_port(&root.group) {
                 return Ok(Candidate { remote, status });
             }
@@ -115,17 +150,40 @@ impl Candidate {
                     )));
                 }
             }
+            status = remote.status()?;
         }
     }
 
     fn check(&self, root: &Status, earlier: &[Candidate]) -> Result<(), Error> {
         let earlier = earlier.iter().map(|candidate| &candidate.status);
-        match obstacle(&self.status, root, earlier) {
+        let cause = obstacle(&self.status, root, earlier)
+            .or_else(|| taken_address(&self.status.group, root))
+            .or_else(|| root.has_password.then(|| self.unprotected_member()).flatten());
+        match cause {
             Some(cause) => {
                 Err(Error::Refused(format!("cannot add {}: {cause}", self.remote.name())))
             }
             None => Ok(()),
         }
+    }
+
+    /// Describes a member that may lack the root's password. `--password-file` is not replicated,
+    /// so such a member would let any client use its slots and change the users of the store.
+    fn unprotected_member(&self) -> Option<String> {
+        self.status.group.members.iter().find_map(|member| {
+            let id = member.id;
+            match self.remote.status_of(&member.client) {
+                Ok(status) if status.has_password => None,
+                Ok(_) => Some(format!(
+                    "node {id} has no password, but the root has one; start all nodes with the \
+                     same --password-file"
+                )),
+                Err(error) => Some(format!(
+                    "cannot check that node {id} has a password ({error}); start all nodes with \
+                     the same --password-file"
+                )),
+            }
+        })
     }
 
     /// Makes an empty cluster a group, and returns its number.
@@ -192,6 +250,18 @@ fn obstacle<'a>(
     } else {
         None
     }
+}
+
+/// Describes an address of a new cluster that the root has for a member of another group.
+fn taken_address(new: &Group, root: &Status) -> Option<String> {
+    let own = addresses(new);
+    root.map.iter().flat_map(|map| &map.groups).chain([&root.group]).find_map(|group| {
+        let member = group.members.iter().find(|member| own.contains(&member.client))?;
+        Some(format!(
+            "{} is the address of node {} of group {}; start the new cluster at another address",
+            member.client, member.id, group.number
+        ))
+    })
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@ use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, St
 
 use crate::cli::Error;
 use crate::cli::servers::{ClientError, ClientFlags, pause};
-use crate::client::{self, Cause, Client, ErrorKind, Value};
+use crate::client::{self, Cause, Client, ErrorKind, Options, Value};
 
 /// A connection to one group, or to a cluster that may become one.
 pub(super) struct Remote {
@@ -52,8 +52,17 @@ impl Remote {
 
     /// Creates a connection to the cluster of these servers, without contacting them.
     pub(super) fn at(flags: &ClientFlags, servers: &[String], name: String) -> Result<Self, Error> {
-        let client = Client::unrouted(servers, flags.options()?).map_err(ClientError::Call)?;
-        let timeout = Duration::from_millis(flags.timeout_ms);
+        Remote::with_options(flags.options()?, servers, name)
+    }
+
+    /// Like `at`, with other options than those of the flags.
+    pub(super) fn with_options(
+        options: Options,
+        servers: &[String],
+        name: String,
+    ) -> Result<Self, Error> {
+        let timeout = options.timeout;
+        let client = Client::unrouted(servers, options).map_err(ClientError::Call)?;
         Ok(Remote { client: client.one_at_a_time(), name, timeout })
     }
 
@@ -75,6 +84,11 @@ impl Remote {
 
     /// Returns the leader's report, which reflects every step acknowledged so far.
     pub(super) fn status(&self) -> Result<Status, Error> {
+        self.try_status().map_err(|error| self.error(error))
+    }
+
+    /// Like `status`, with the client's error.
+    pub(super) fn try_status(&self) -> Result<Status, client::Error> {
         self.retry(|| {
             // The read waits until a new leader has applied all committed entries. It also fails
             // while an old member keeps the cluster version low.
@@ -90,28 +104,30 @@ impl Remote {
     }
 
     pub(super) fn usage(&self) -> Result<SlotUsage, Error> {
-        self.retry(|| decode(&self.client.command(&["SHARD", "USAGE"])?))
+        let usage = self.retry(|| decode(&self.client.command(&["SHARD", "USAGE"])?));
+        usage.map_err(|error| self.error(error))
     }
 
     /// Commits a step, and returns its reply.
     pub(super) fn step(&self, store: u64, to: u32, step: Step) -> Result<Value, Error> {
         let envelope = Envelope::new(store, to, step).encode_to_vec();
-        self.retry(|| self.client.command(&[&b"SHARD"[..], b"STEP", &envelope]))
+        let reply = self.retry(|| self.client.command(&[&b"SHARD"[..], b"STEP", &envelope]));
+        reply.map_err(|error| self.error(error))
     }
 
     /// Repeats a request that had no effect and may succeed later, until the timeout.
-    fn retry<T>(&self, request: impl Fn() -> Result<T, client::Error>) -> Result<T, Error> {
+    fn retry<T>(&self, request: impl Fn() -> Result<T, client::Error>) -> Result<T, client::Error> {
         let deadline = Instant::now() + self.timeout;
         loop {
             match request() {
-                Ok(reply) => return Ok(reply),
                 Err(error) if is_transient(&error) && Instant::now() < deadline => pause(),
-                Err(error) => return Err(self.error(error)),
+                result => return result,
             }
         }
     }
 
-    fn error(&self, error: client::Error) -> Error {
+    /// Converts the error of a request into one that names the group.
+    pub(super) fn error(&self, error: client::Error) -> Error {
         let name = &self.name;
         let is_unknown = |message: &str| message.starts_with("unknown command");
         if *error.cause() == Cause::UnknownCommand || error.message().is_some_and(is_unknown) {

@@ -103,6 +103,7 @@ pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
         leader: turn.node.leader().map_or(0, |leader| leader.0.into()),
         members: members(turn, &own),
     };
+    status.has_password = turn.server.config.password_file.is_some();
     status.unaware_clients = unaware::list(turn);
     status.encode_to_vec()
 }
