@@ -195,6 +195,7 @@ fn first_of_servers<T>(
     for server in servers {
         match connect_caught_up(server, flags).and_then(&begin) {
             Ok(begun) => return Ok(begun),
+            Err(what) if what.starts_with(&format!("{server}: ")) => failures.push(what),
             Err(what) => failures.push(format!("{server}: {what}")),
         }
     }

@@ -49,7 +49,7 @@ pub(super) enum Error {
         program: OsString,
         source: io::Error,
     },
-    /// The child command exited with this code, and has printed its own error.
+    /// The exit code of a failure that this command or its child has already printed.
     Exited(u8),
     /// Some nodes did not answer. The output shows which.
     Unreachable,

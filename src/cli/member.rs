@@ -117,7 +117,9 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     let servers: Vec<&str> = before.members.voters().map(|member| member.client.as_str()).collect();
     let mut out = io::stdout();
     writeln!(out, "node {id} is a learner now; start it if it is not running:")?;
-    writeln!(out, "  kvorum serve --id {id} --data DIR --join {}", servers.join(","))?;
+    let is_sharded = client.shard_map().is_ok_and(|map| map.is_some());
+    let port = if is_sharded { " --cluster-listen HOST:PORT" } else { "" };
+    writeln!(out, "  kvorum serve --id {id} --data DIR --join {}{port}", servers.join(","))?;
     writeln!(
         out,
         "  (add the --cluster-secret-file and --peer-tls settings of the other nodes, if any)"

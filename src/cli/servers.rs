@@ -114,6 +114,8 @@ pub(super) enum ClientError {
     Input(io::Error),
     /// The command does not run under `kvorum lock`.
     NoLock,
+    /// The command acts on one group, but the servers belong to several.
+    SeveralGroups,
     /// There is no password.
     Password(PasswordError),
 }
@@ -148,6 +150,12 @@ impl fmt::Display for ClientError {
             ClientError::Input(error) => return write!(f, "cannot read standard input: {error}"),
             ClientError::NoLock => {
                 return f.write_str("--if-locked works only inside `kvorum lock`");
+            }
+            ClientError::SeveralGroups => {
+                return f.write_str(
+                    "--servers names several groups of a sharded store, but this command acts on \
+                     one; name the servers of one group only",
+                );
             }
             ClientError::Password(error) => return error.fmt(f),
         };
@@ -189,17 +197,22 @@ impl ClientFlags {
 
     /// Connects to the cluster, or to the sharded store whose groups the servers belong to.
     pub(super) fn client(&self) -> Result<Client, ClientError> {
-        self.client_of_group().or_else(|error| self.client_at(&self.first_group(error)?))
+        self.client_at(&self.servers).or_else(|error| self.client_at(&self.first_group(error)?))
     }
 
     /// Like `client`, but fails if the servers belong to several groups.
     pub(super) fn client_of_group(&self) -> Result<Client, ClientError> {
-        self.client_at(&self.servers)
+        self.client_at(&self.servers).map_err(|error| self.explain_groups(error))
+    }
+
+    /// Replaces `error` if its only cause is that the servers belong to several groups of a store.
+    fn explain_groups(&self, error: ClientError) -> ClientError {
+        self.first_group(error).err().unwrap_or(ClientError::SeveralGroups)
     }
 
     /// Returns the servers, or those of one group if they belong to several groups of a store.
     pub(super) fn seeds(&self) -> Result<Vec<String>, ClientError> {
-        self.check().map(|()| self.servers()).or_else(|error| self.first_group(error))
+        self.check_clusters().map(|()| self.servers()).or_else(|error| self.first_group(error))
     }
 
     /// Returns the servers of the first group that responds, if the only cause of `error` is that
@@ -252,8 +265,13 @@ impl ClientFlags {
         Ok(Connected { client: self.client()?.one_at_a_time(), deadline })
     }
 
-    /// Fails if the servers that answer promptly belong to different clusters.
+    /// Like `check_clusters`, for a command that acts on one group.
     pub(super) fn check(&self) -> Result<(), ClientError> {
+        self.check_clusters().map_err(|error| self.explain_groups(error))
+    }
+
+    /// Fails if the servers that answer promptly belong to different clusters.
+    fn check_clusters(&self) -> Result<(), ClientError> {
         let servers = self.servers();
         if servers.len() == 1 {
             return Ok(());

@@ -16,7 +16,7 @@ pub(super) fn select(
 ) -> Result<Section, RestoreError> {
     let groups: Vec<_> = sections.iter().filter_map(|section| section.group).collect();
     let found = sections.into_iter().find(|section| groups.len() <= 1 || section.group == group);
-    found.ok_or_else(|| RestoreError::Groups { path: backup.to_owned(), groups })
+    found.ok_or_else(|| RestoreError::Groups { path: backup.to_owned(), groups, missing: group })
 }
 
 /// Prints the slots of a restored group, and how to complete the store.

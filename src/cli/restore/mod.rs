@@ -157,6 +157,8 @@ pub(super) enum RestoreError {
         path: PathBuf,
         /// Its groups.
         groups: Vec<u32>,
+        /// The value of `--group`.
+        missing: Option<u32>,
     },
     /// `--group` does not name the only group of the source.
     OtherGroup {
@@ -212,7 +214,13 @@ impl fmt::Display for RestoreError {
             RestoreError::Sources => {
                 f.write_str("several sources need --to-time or --to-version; or give only one")
             }
-            RestoreError::Groups { path, groups } => write!(
+            RestoreError::Groups { path, groups, missing: Some(missing) } => write!(
+                f,
+                "--group: {} has no group {missing}; choose one of the groups {}",
+                path.display(),
+                group::list(groups.iter().copied())
+            ),
+            RestoreError::Groups { path, groups, missing: None } => write!(
                 f,
                 "{} is a backup of the groups {}; restore each as its own cluster with --group N, \
                  start them, and add each other group to group 1 with `kvorum shard add`",

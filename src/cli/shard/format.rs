@@ -1,6 +1,6 @@
 //! Text and JSON for sizes, groups and moves.
 
-use kvorum_protocol::shards::{Move, MoveState, SlotSet, Status, Totals};
+use kvorum_protocol::shards::{Move, MoveState, Phase, SlotSet, Status, Totals};
 use serde_json::{Value as Json, json};
 
 use crate::cli::table::align;
@@ -95,12 +95,20 @@ fn title(order: &Move) -> String {
 pub(in crate::cli) fn running_move(source: &Status) -> Option<String> {
     let departure = source.departure.as_ref()?;
     let seconds = source.time_ms.saturating_sub(departure.started_ms) / 1000;
-    let mut line =
-        format!("{}: {}, {seconds} s", title(&departure.order), departure.phase().word());
+    let phase = match departure.phase() {
+        Phase::Copying => "copying",
+        Phase::Fenced => "handing over",
+        Phase::Given => "handed over, finishing",
+        Phase::Aborted => "rolling back",
+    };
+    let mut line = format!("{}: {phase}, {seconds} s", title(&departure.order));
     if let Some(progress) = &source.progress {
-        let (percent, sent) = (progress.percent, size(progress.sent_bytes));
-        line += &format!(", {percent}%, {sent} sent, {} changed keys to resend", progress.backlog);
-        line += if progress.is_throttling { ", writers throttled" } else { "" };
+        if departure.phase() == Phase::Copying {
+            let (percent, backlog) = (progress.percent, progress.backlog);
+            let sent = size(progress.sent_bytes);
+            line += &format!(", {percent}%, {sent} sent, {backlog} changed keys to resend");
+            line += if progress.is_throttling { ", writers throttled" } else { "" };
+        }
         line.extend(progress.waits_for.iter().map(|it| format!("; waiting: {}", printable(it))));
     }
     Some(line)

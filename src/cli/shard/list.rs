@@ -60,7 +60,7 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     let mut result = Ok(());
     for error in replies.iter().filter_map(|(_, reply)| reply.as_ref().err()) {
         writeln!(io::stderr(), "kvorum: {error}")?;
-        result = Err(Error::Unreachable);
+        result = Err(Error::Exited(1));
     }
     result
 }

@@ -139,9 +139,10 @@ fn report_pinned(goal: Goal<'_>, layout: &Layout) -> Result<(), Error> {
         Goal::Move(slots, _) => slots.iter().filter(|slot| pinned.contains(*slot)).collect(),
         Goal::Remove(_) => return Ok(()),
     };
+    let (noun, verb) = if skipped.len() == 1 { ("slot", "stays") } else { ("slots", "stay") };
     let message = format!(
-        "slots {} stay in group 1, because a lease that was granted without a slot has keys \
-         there; revoke it or let it expire (see LEASE LIST)",
+        "{noun} {} {verb} in group 1, because a lease that was granted without a slot has keys \
+         there; revoke it or let it expire (see LEASE LIST at the cluster port of group 1)",
         ranges(&skipped)
     );
     if matches!(goal, Goal::Move(slots, _) if *slots == skipped) {

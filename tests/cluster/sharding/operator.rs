@@ -116,6 +116,7 @@ fn a_waiting_move_is_shown_followed_and_cancelled() {
     let status = store.command(&["status"]).output_in_time().unwrap();
     let listed = store.try_shard(&["list", "--timeout-ms", "1000"]);
     assert_eq!(listed.status.code(), Some(1), "{listed:?}");
+    assert_eq!(text(&listed.stderr).lines().count(), 1, "{listed:?}");
     for output in [text(&status.stdout), text(&listed.stdout)] {
         let is_shown = output.contains("move 2 (slots 0-99 from group 1 to 2): copying");
         assert!(is_shown && output.contains("; waiting: "), "{output}");

@@ -47,7 +47,9 @@ fn the_commands_cover_all_groups() {
     for line in [format!("get {second}"), format!("cli GET {first}"), "shard list".to_owned()] {
         run(&format!("{line} {both}"));
     }
-    assert_fails(try_run(&format!("member list {both}")), 1, "another cluster");
+    for line in ["member list", "snapshot"] {
+        assert_fails(try_run(&format!("{line} {both}")), 1, "servers of one group only");
+    }
     assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
 
     let mut watch = store.command(&["watch", "--from", "0", "k:"]);
@@ -74,6 +76,12 @@ fn the_commands_cover_all_groups() {
     for protocol in ["binary", "text", "resp"] {
         assert_fails(try_run(&format!("bench --protocol {protocol}")), 1, "does not route by slot");
     }
+    let directory = tempfile::tempdir().unwrap();
+    let [file, data] = ["backup", "data"].map(|name| directory.path().join(name));
+    run(&format!("backup {}", file.display()));
+    let mut restore = kvorum();
+    restore.args(["restore", "--group", "7", "--data"]).args([data, file]);
+    assert_fails(restore.output_in_time().unwrap(), 1, "has no group 7");
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use kvorum_protocol::shards::hash_slot;
 
 use super::{FAST, assert_fails, client, column, fill, list, text};
+use crate::support::child::Ends as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::store::{Group, Store};
@@ -24,11 +25,60 @@ fn an_unsuitable_group_is_not_added() {
     ] {
         assert_fails(store.try_shard(&[&["add"], addresses].concat()), 2, cause);
     }
+    let cluster_port = store.group(2).cluster_port(1);
+    assert_fails(store.try_shard(&["add", cluster_port, "--timeout-ms", "1000"]), 1, "client port");
     assert_fails(store.try_shard(&["balance"]), 2, "not sharded");
     store.join(2);
     assert_fails(store.try_shard(&["add", empty]), 2, "already in this store");
     let mixed = store.try_shard(&["list", "--servers", other.root().address(1)]);
     assert_fails(mixed, 1, "another cluster");
+    assert_eq!(column(&list(&store), "group"), [1, 2]);
+}
+
+#[test]
+fn a_new_cluster_cannot_take_the_address_of_a_group() {
+    let mut store = Store::start_with(&[1, 1], &FAST);
+    let directory = tempfile::tempdir().unwrap();
+    let group = store.group_mut(2);
+    group.kill(1);
+    group.keep_data_in(1, directory.path().join("empty"));
+    group.start_node(1);
+    assert_fails(store.try_shard(&["add", store.group(2).address(1)]), 2, "node 1 of group 2");
+}
+
+#[test]
+fn every_new_node_needs_a_password_if_the_root_has_one() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "a long password").unwrap();
+    let password = ["--password-file", file.path().to_str().unwrap()];
+    let mut store = Store::launch(&[1], &[FAST, password].concat());
+    store.client_flags = password.map(str::to_owned).into();
+    let mut group = Group::prepare(2, &FAST);
+    group.start_node_with(1, &password);
+    group.start_node(2);
+    store.push(group);
+    let new = store.group(2).address(1).to_owned();
+    assert_fails(store.try_shard(&["add", &new]), 2, "node 2 has no password");
+
+    store.group_mut(2).kill(2);
+    store.group_mut(2).start_node_with(2, &password);
+    let mut user = store.command(&["user", "set", "admin", "on", ">a long password", "+@all"]);
+    assert!(user.output_in_time().unwrap().status.success());
+    let denied = store.try_shard(&["add", &new, "--user", "admin"]);
+    assert_fails(denied, 2, &format!("cannot add {new}: DENIED"));
+    store.join(2);
+}
+
+#[test]
+fn a_user_of_the_root_adds_a_cluster_without_users() {
+    let mut store = Store::launch(&[1, 1], &FAST);
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, "a long password").unwrap();
+    let root = client(store.root());
+    root.command(&["ACL", "SETUSER", "admin", "on", ">a long password", "~*", "+@all"]).unwrap();
+    let login = ["--user", "admin", "--password-file", file.path().to_str().unwrap()];
+    store.client_flags = login.map(str::to_owned).into();
+    store.join(2);
     assert_eq!(column(&list(&store), "group"), [1, 2]);
 }
 
@@ -60,7 +110,7 @@ fn an_impossible_plan_is_not_submitted() {
     assert_eq!(column(&list(&store), "slots"), [16_384, 0]);
 
     let moved = store.try_shard(&["move", &format!("0,{pinned}"), "--to", "2", "--force"]);
-    assert!(text(&moved.stderr).contains(&format!("slots {pinned} stay in group 1")), "{moved:?}");
+    assert!(text(&moved.stderr).contains(&format!("slot {pinned} stays in group 1")), "{moved:?}");
     // Only the first move needs --force.
     store.shard(&["move", "1", "--to", "2"]);
     // A repeated command skips the slots that have arrived.
