@@ -8,6 +8,8 @@
 //!   guard also ends a request at its first failed command, and makes all later ones fail.
 //!   Each group of a sharded store has its own position, and its own order of commands.
 
+use std::time::{Duration, Instant};
+
 use super::Record;
 use super::import::{Failure, Options};
 use crate::redis::replay::call_bytes;
@@ -15,6 +17,9 @@ use crate::target::{Batch, Target, TargetError};
 
 /// How long the cluster holds expired keys after the last request, if the import is killed.
 const HOLD_MS: &[u8] = b"900000";
+
+/// How often each group of a store gets a request, so that the position of an idle one stays.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The position that the guard expects while nothing has failed.
 const LOADING: &[u8] = b"loading";
@@ -25,6 +30,8 @@ pub(super) struct Loader<'t> {
     state: State,
     /// The commands that are not sent yet, for each group.
     commands: Vec<Batch>,
+    /// When all groups last got a request.
+    renewed_at: Instant,
 }
 
 enum State {
@@ -55,7 +62,13 @@ pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<(
 
 impl<'t> Loader<'t> {
     pub(super) fn new(target: &'t mut Target, options: Options) -> Loader<'t> {
-        Loader { target, options, state: State::New, commands: Vec::new() }
+        Loader {
+            target,
+            options,
+            state: State::New,
+            commands: Vec::new(),
+            renewed_at: Instant::now(),
+        }
     }
 
     /// Returns whether the target may have been changed.
@@ -100,6 +113,7 @@ impl<'t> Loader<'t> {
 
     pub(super) fn record(&mut self, record: Record<'_>, is_aof: bool) -> Result<(), Failure> {
         self.begin(is_aof)?;
+        self.renew_positions()?;
         Ok(self.target.record(record)?)
     }
 
@@ -111,6 +125,7 @@ impl<'t> Loader<'t> {
         database: u8,
         words: &[&[u8]],
     ) -> Result<(), Failure> {
+        self.renew_positions()?;
         // After another write in the same entry, a flush would have to scan all keys.
         let is_flush = words[0].get(..5).is_some_and(|it| it.eq_ignore_ascii_case(b"FLUSH"));
         let queued = &self.commands[group];
@@ -119,6 +134,19 @@ impl<'t> Loader<'t> {
             self.submit(group)?;
         }
         self.commands[group].command(offset, database, words);
+        Ok(())
+    }
+
+    /// Periodically submits the batch of every group, even if it has only the guard.
+    fn renew_positions(&mut self) -> Result<(), TargetError> {
+        if self.commands.len() < 2 || self.renewed_at.elapsed() < RENEWAL_INTERVAL {
+            return Ok(());
+        }
+        self.renewed_at = Instant::now();
+        for (group, queued) in self.commands.iter_mut().enumerate() {
+            let batch = std::mem::replace(queued, self.target.batch());
+            self.target.submit(group, batch)?;
+        }
         Ok(())
     }
 
