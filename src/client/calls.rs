@@ -159,7 +159,7 @@ impl<'a> Calls<'a> {
         reach: impl FnOnce() -> Reach,
         act: impl Fn(&Calls<'_>, Instant) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        self.either(
+        self.direct_or_routed(
             |now| act(self, now),
             |routed| routed.send(reach(), |calls| act(calls, Instant::now())),
         )

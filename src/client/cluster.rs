@@ -87,10 +87,10 @@ impl Cluster {
     /// # Errors
     /// The TLS files are unusable.
     pub(super) fn new(router: Router, options: Options) -> Result<Cluster, Error> {
-        Ok(Cluster::at_home(router, Home::new(&options)?, options))
+        Ok(Cluster::with_home(router, Home::new(&options)?, options))
     }
 
-    fn at_home(router: Router, home: Home, options: Options) -> Cluster {
+    fn with_home(router: Router, home: Home, options: Options) -> Cluster {
         Cluster {
             options,
             session: Session::new(),
@@ -107,7 +107,7 @@ impl Cluster {
 
     /// Creates the state of one group, with the options of this client.
     pub(super) fn pinned(&self, number: u32, router: Router, home: Home) -> Cluster {
-        let group = Cluster::at_home(router, home, self.options.clone());
+        let group = Cluster::with_home(router, home, self.options.clone());
         group.session.narrow(self.session.window());
         Cluster { routes: false, number, ..group }
     }

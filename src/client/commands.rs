@@ -236,7 +236,7 @@ impl<'a> Calls<'a> {
         if !commands.iter().any(|command| command.attached().is_some()) {
             return self.transact(checks, commands);
         }
-        self.either(
+        self.direct_or_routed(
             |_| self.direct().transact(checks, commands),
             |routed| {
                 let commands = commands.iter().map(|command| routed.with_slot_lease(command));
@@ -336,7 +336,7 @@ impl<'a> Calls<'a> {
                 true => answer(calls.read_here(&Read::Call(call), now)?, ErrorKind::NotApplied),
                 false => answer(calls.write_here(Op::Call(call), now)?, UNKNOWN),
             };
-            self.either(
+            self.direct_or_routed(
                 |now| send(self, now),
                 |routed| match routed.everywhere(call) {
                     Some(reply) => Ok((LogIndex(0), reply?)),

@@ -19,6 +19,8 @@ pub struct Error(Box<Parts>);
 struct Parts {
     kind: ErrorKind,
     cause: Cause,
+    /// The group of a store that was unavailable.
+    group: Option<u32>,
     server: Option<String>,
     /// The server's error message.
     message: Option<String>,
@@ -81,13 +83,36 @@ pub enum Cause {
 
 impl Error {
     pub(super) fn new(kind: ErrorKind, cause: Cause) -> Error {
-        Error(Box::new(Parts { kind, cause, server: None, message: None }))
+        Error(Box::new(Parts { kind, cause, group: None, server: None, message: None }))
     }
 
     /// Attaches the server's address.
     pub(super) fn at(mut self, server: &str) -> Error {
         self.0.server = Some(server.to_owned());
         self
+    }
+
+    /// Attaches the number of the group, if the error is about its availability.
+    pub(super) fn in_group(mut self, number: u32) -> Error {
+        if self.is_unavailable() || self.0.cause == Cause::Timeout {
+            self.0.group = Some(number);
+        }
+        self
+    }
+
+    /// Creates the error for a group without addresses, as after a restore.
+    pub(super) fn no_members(group: u32) -> Error {
+        let message = format!("group {group} has no known members; add it with `kvorum shard add`");
+        Error::new(ErrorKind::NotApplied, Cause::NoServer(Failure::NotIntroduced))
+            .with_message(message)
+    }
+
+    /// Returns the error of an earlier attempt at the same group if this attempt has tried no
+    /// server, and so has no cause of its own.
+    pub(super) fn or_earlier(self, earlier: Option<Error>) -> Error {
+        let is_blank = self.is_unavailable() && self.0.server.is_none();
+        let is_better = |it: &Error| it.is_unavailable() && it.0.group == self.0.group;
+        earlier.filter(|it| is_blank && it.0.server.is_some() && is_better(it)).unwrap_or(self)
     }
 
     /// Attaches the server's message.
@@ -298,17 +323,22 @@ impl fmt::Display for Cause {
     }
 }
 
-/// Prints one line: the server, the cause, the message and, except for wrong usage, whether the
-/// call took effect.
+/// Prints one line: the group, the server, the cause, the message and, except for wrong usage,
+/// whether the call took effect.
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Parts { kind, cause, server, message } = &*self.0;
+        let Parts { kind, cause, group, server, message } = &*self.0;
+        if let Some(group) = group {
+            write!(f, "group {group}: ")?;
+        }
         if let Some(server) = server {
             write!(f, "{server}: ")?;
         }
-        cause.fmt(f)?;
-        if let Some(message) = message {
-            write!(f, ": {message}")?;
+        match (cause, message) {
+            // No server was contacted, and the message has the reason.
+            (Cause::NoServer(Failure::NotIntroduced), Some(message)) => f.write_str(message)?,
+            (_, Some(message)) => write!(f, "{cause}: {message}")?,
+            (_, None) => cause.fmt(f)?,
         }
         match kind {
             ErrorKind::NotApplied => f.write_str("; nothing was applied"),

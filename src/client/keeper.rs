@@ -237,11 +237,11 @@ impl Keeper {
         state.leases.len() < before
     }
 
-    /// Stops renewing all leases and returns the ids of their grants.
-    pub(super) fn let_all_go(&self) -> Vec<LogIndex> {
+    /// Stops renewing all leases and returns the grant ids of each.
+    pub(super) fn let_all_go(&self) -> Vec<Vec<LogIndex>> {
         let leases = std::mem::take(&mut self.lock().leases);
         self.changed.notify_all();
-        leases.iter().flat_map(|lease| lease.ids()).collect()
+        leases.iter().map(|lease| lease.ids()).collect()
     }
 
     fn run(&self, cluster: &Cluster) {
@@ -287,7 +287,7 @@ fn within(cluster: &Cluster, timeout: Duration) -> Calls<'_> {
 }
 
 /// Renews all grants of these leases.
-fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
+pub(super) fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
     let sent_at = Instant::now();
     // Return by the earliest expiry, so that loss callbacks run on time.
     let ends = leases.iter().map(|lease| lease.left()).filter(|left| !left.is_zero());
@@ -341,5 +341,8 @@ fn in_batches(
     let each = |calls: &Calls<'_>, ids: &[LogIndex]| {
         ids.chunks(LEASES_PER_RENEWAL_MAX).try_for_each(|batch| act(calls, batch))
     };
-    calls.either(|_| each(&calls.direct(), ids), |routed| routed.send_leases(ids.to_vec(), &each))
+    calls.direct_or_routed(
+        |_| each(&calls.direct(), ids),
+        |routed| routed.send_leases(ids.to_vec(), &each),
+    )
 }

@@ -9,8 +9,8 @@ use kvorum_protocol::shards::hash_slot;
 use super::calls::{Calls, wrong_answer};
 use super::client::Client;
 use super::commands::milliseconds;
-use super::error::{Error, ErrorKind};
-use super::keeper::{Held, Keeper, revoke};
+use super::error::{Cause, Error, ErrorKind};
+use super::keeper::{Held, Keeper, renew, revoke};
 use super::options::CallOptions;
 use super::shards::Routed;
 use super::transaction::Command;
@@ -57,9 +57,9 @@ impl Client {
     /// Revokes all leases of this client, for a program that exits without dropping them.
     #[doc(hidden)]
     pub fn end_leases(&self) {
-        for id in self.cluster.keeper.let_all_go() {
+        for ids in self.cluster.keeper.let_all_go() {
             // On failure, the lease expires later by itself.
-            let _ = revoke(&self.with(at_the_end()), &[id]);
+            let _ = revoke(&self.with(at_the_end()), &ids);
         }
     }
 }
@@ -72,11 +72,23 @@ fn granted(reply: &Value) -> Result<LogIndex, Error> {
 impl Routed<'_> {
     /// Returns the grant of a lease that takes a key, and requests it if necessary.
     fn slot_lease(&self, held: &Held, key: &[u8]) -> Result<LogIndex, Error> {
-        if held.is_lost() {
-            return Err(Error::failed("NOLEASE there is no such lease, or it has ended"));
-        }
+        let calls = self.calls();
+        let ended = || Error::failed("NOLEASE there is no such lease, or it has ended");
+        let held =
+            calls.cluster.keeper.find(held.id).filter(|it| !it.is_lost()).ok_or_else(ended)?;
         if let Some(id) = held.grant_for(hash_slot(key)) {
             return Ok(id);
+        }
+        // A new grant must not revive a lease that has expired unnoticed.
+        if held.left().is_zero() {
+            renew(calls.cluster, std::slice::from_ref(&held), calls.timeout());
+        }
+        if held.is_lost() {
+            return Err(ended());
+        }
+        if held.left().is_zero() {
+            let message = "the lease could not be renewed, and may have expired".to_owned();
+            return Err(Error::new(ErrorKind::NotApplied, Cause::Timeout).with_message(message));
         }
         let (sent_at, ms) = (Instant::now(), milliseconds(held.ttl));
         let reply = self.calls().command(&[b"LEASE", &b"GRANTFOR"[..], key, ms.as_bytes()]);
@@ -120,7 +132,7 @@ impl Lease {
             let id = id.to_string();
             Ok(calls.run(&[b"LEASE", &b"SET"[..], id.as_bytes(), key, value.as_ref()])?.0)
         };
-        calls.either(
+        calls.direct_or_routed(
             |_| set(calls.direct(), self.id()),
             |routed| routed.slot_lease(&self.held, key).and_then(|id| set(routed.calls(), id)),
         )

@@ -58,7 +58,7 @@ impl<'a> Scan<'a> {
         };
         let deadline = Instant::now() + self.calls.timeout();
         let (answer, shown) = loop {
-            match self.calls.either(alone, sharded) {
+            match self.calls.direct_or_routed(alone, sharded) {
                 Err(error) if *error.cause() == Cause::Busy && Instant::now() < deadline => {
                     thread::sleep(PAUSE);
                 }

@@ -127,7 +127,7 @@ impl<'a> Pages<'a> {
             }
             let words = Page::command(&self.prefix, self.after.as_deref(), self.has_values);
             let alone = |_| self.calls.direct().command(&words).map(Some);
-            let Some(reply) = self.calls.either(alone, |_| Ok(None))? else {
+            let Some(reply) = self.calls.direct_or_routed(alone, |_| Ok(None))? else {
                 self.merge = Some(Merge::new(self.after.take()));
                 continue;
             };

@@ -82,7 +82,7 @@ impl Routed<'_> {
 
     /// Returns a log index of each group that has slots, and the map on which all agree there. Each
     /// move is thus either before the indexes of both its groups, or after both.
-    pub(crate) fn cut(&self) -> Result<(Map, BTreeMap<u32, LogIndex>), Error> {
+    pub(crate) fn consistent_positions(&self) -> Result<(Map, BTreeMap<u32, LogIndex>), Error> {
         'again: loop {
             let (view, mut positions) = (self.store.view(), BTreeMap::new());
             for claim in &view.map.claims {
@@ -125,6 +125,11 @@ impl Routed<'_> {
     ) -> Result<(), Error> {
         let mut wanted = SlotSet::all();
         while !wanted.is_empty() {
+            // A group applies the write even if it lacks the wanted slots, so correct a stale map
+            // with a read first.
+            if !is_read(call) {
+                self.part(&wanted, |_| Vec::new())?;
+            }
             let part = self.part(&wanted, |_| call.iter().collect())?;
             let (covered, rest) = split(&wanted, &part.slots);
             take(part, covered)?;

@@ -12,9 +12,8 @@ use super::{Reach, Store, View};
 use crate::calls::{Calls, Scope, wrong_answer};
 use crate::cluster::Cluster;
 use crate::error::{Cause, Error, ErrorKind};
-use crate::failure::Failure;
 use crate::options::CallOptions;
-use crate::route::ReadFrom;
+use crate::route::{ReadFrom, Tried};
 use crate::value::Value;
 
 /// The delay before a call is repeated with an unchanged map, as during a handover.
@@ -47,7 +46,7 @@ impl<'a> Calls<'a> {
     /// Executes a call with `alone`, which gets the start time, and with `sharded` if there is a
     /// store or `alone` reveals one.
     #[inline]
-    pub(crate) fn either<T>(
+    pub(crate) fn direct_or_routed<T>(
         &self,
         alone: impl FnOnce(Instant) -> Result<T, Error>,
         sharded: impl FnOnce(&Routed<'a>) -> Result<T, Error>,
@@ -132,6 +131,7 @@ impl<'a> Routed<'a> {
         mut reach: Reach,
         mut act: impl FnMut(&Calls<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
+        let mut earlier = None;
         loop {
             let view = self.store.view();
             let number = match reach {
@@ -141,7 +141,7 @@ impl<'a> Routed<'a> {
                 _ => self.group_of(&view, reach),
             };
             let error = match self.attempt(&view, number, &mut act) {
-                Err(error) => error,
+                Err(error) => error.or_earlier(earlier.take()),
                 result => return result,
             };
             if let Some(slot) = error.moved_slot() {
@@ -150,6 +150,7 @@ impl<'a> Routed<'a> {
                     continue;
                 }
             }
+            earlier = Some(error.clone());
             self.recover(&view, number, error)?;
         }
     }
@@ -207,8 +208,13 @@ impl<'a> Routed<'a> {
         number: u32,
         act: impl FnOnce(&Calls<'_>) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let unknown = || Error::new(ErrorKind::NotApplied, Cause::NoServer(Failure::NotIntroduced));
-        act(&self.calls_at(view.groups.get(&number).ok_or_else(unknown)?))
+        let group = view.groups.get(&number).ok_or_else(|| Error::no_members(number))?;
+        act(&self.calls_at(group)).map_err(|error| {
+            match error.is_unavailable() && group.with_router(|it| it.knows_only(&Tried::NONE)) {
+                true => Error::no_members(number),
+                false => error.in_group(number),
+            }
+        })
     }
 
     /// Updates the map after a failed attempt at a group. Returns an error unless the call may be

@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::shards::{Group, Handover, Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, Quorum};
 
-use super::merge::{Gate, Merge, Trail};
+use super::arrival::{Arrival, Verdict};
+use super::merge::{Gate, KeyPosition, Merge};
 use super::pages::Pages;
-use super::stream::Stream;
+use super::stream::{Item, Stream};
 use super::{Order, PAUSE, Watch, WatchEvent, WatchFrom};
 use crate::error::Error;
 use crate::options::CallOptions;
@@ -18,12 +19,15 @@ use crate::socket::{Socket, TICK};
 /// How often the map is fetched while a group is unreachable, because it may have left the store.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(1);
 
+fn linearizable() -> CallOptions {
+    CallOptions { read_quorum: Some(Quorum::Majority), ..CallOptions::default() }
+}
+
 impl Watch {
     /// Returns the options for reading positions and pages. In a store these reads are
     /// linearizable, so that a page is never older than a position, whichever groups they are of.
     pub(super) fn options(&self) -> CallOptions {
-        let read_quorum = (!matches!(self.order, Order::Single)).then_some(Quorum::Majority);
-        CallOptions { read_quorum, ..CallOptions::default() }
+        if matches!(self.order, Order::Single) { CallOptions::default() } else { linearizable() }
     }
 
     /// Continues in the store that the single stream has met.
@@ -46,6 +50,7 @@ impl Watch {
     pub(super) fn restart(&mut self, from: WatchFrom) {
         self.streams.clear();
         self.unopened.clear();
+        self.arrivals.clear();
         self.ahead.clear();
         (self.order, self.pages) = (Order::Starting(from), None);
     }
@@ -79,21 +84,23 @@ impl Watch {
         if from == WatchFrom::AllKeys {
             let page =
                 Pages::new(Some(slots)).next(routed.calls(), &self.keys, &mut self.events)?;
-            self.trail_from(page.group, page.version, page.version);
+            self.follow_key_from(page.group, page.version, page.version);
             return Ok(());
         }
         let owner = routed.part(&slots, |_| Vec::new())?;
         match from {
             // The version is of another slot, and the watch would skip the changes up to it.
             WatchFrom::Version(version) if version > owner.version => self.reset_in_store(),
-            WatchFrom::Version(version) => self.trail_from(owner.group, version, owner.version),
-            _ => self.trail_from(owner.group, owner.version, owner.version),
+            WatchFrom::Version(version) => {
+                self.follow_key_from(owner.group, version, owner.version)
+            }
+            _ => self.follow_key_from(owner.group, owner.version, owner.version),
         }
         Ok(())
     }
 
     fn start_prefix(&mut self, routed: &Routed<'_>, from: WatchFrom) -> Result<(), Error> {
-        let (map, mut positions) = routed.cut()?;
+        let (map, mut positions) = routed.consistent_positions()?;
         match from {
             WatchFrom::Now => {}
             WatchFrom::AllKeys => self.pages = Some(Pages::new(Some(SlotSet::all()))),
@@ -110,8 +117,8 @@ impl Watch {
         Ok(())
     }
 
-    fn trail_from(&mut self, group: u32, version: LogIndex, owned_at: LogIndex) {
-        self.order = Order::Key(Trail::new(hash_slot(&self.keys.prefix), version, owned_at));
+    fn follow_key_from(&mut self, group: u32, version: LogIndex, owned_at: LogIndex) {
+        self.order = Order::Key(KeyPosition::new(hash_slot(&self.keys.prefix), version, owned_at));
         self.unopened = vec![(group, version)];
     }
 
@@ -142,16 +149,50 @@ impl Watch {
     /// Processes a handover in the stream at `at`.
     pub(super) fn hand_over(&mut self, at: usize, version: LogIndex, handover: Handover) {
         let group = self.streams[at].group();
-        match &mut self.order {
-            Order::Prefix(merge) => self.unopened.extend(merge.hand_over(group, version, handover)),
-            Order::Key(trail) => {
-                if let Some(next) = trail.hand_over(group, &handover) {
-                    self.streams.clear();
-                    self.unopened.push(next);
-                }
+        let order = handover.order.clone();
+        let next = match &mut self.order {
+            Order::Prefix(merge) => merge.hand_over(group, version, handover),
+            Order::Key(position) => {
+                let Some(next) = position.hand_over(group, &handover) else { return };
+                self.streams.clear();
+                self.arrivals.clear();
+                Some(next)
             }
             // The client of one group reports only the changes of that group.
-            _ => {}
+            _ => return,
+        };
+        self.unopened.extend(next);
+        if order.source != group {
+            return;
+        }
+        if next.is_some() {
+            self.arrivals.insert(order.target, Arrival::new(order));
+        } else if self.arrivals.get_mut(&order.target).is_some_and(|it| !it.give(order)) {
+            self.reset_in_store();
+        }
+    }
+
+    /// Processes an item of the stream at `at`, which may be searching for a `Take`.
+    fn take_in_store(&mut self, at: usize, item: Item) {
+        let stream = &mut self.streams[at];
+        let group = stream.group();
+        let Some(arrival) = self.arrivals.get_mut(&group) else { return self.take(at, item) };
+        match arrival.check(&item) {
+            Verdict::Accept => self.take(at, item),
+            Verdict::Ignore => {}
+            Verdict::Skip => {
+                let client = &self.client;
+                let shown_at = |slots: &SlotSet| {
+                    let calls = client.with(linearizable());
+                    let owner = calls.routed(Instant::now()).ok()?.part(slots, |_| Vec::new());
+                    owner.ok().filter(|owner| owner.group == group).map(|owner| owner.version)
+                };
+                stream.position = stream.position.and_then(|it| arrival.skip(it, shown_at));
+                if stream.position.is_none() {
+                    self.reset_in_store();
+                }
+            }
+            Verdict::Reset => self.reset_in_store(),
         }
     }
 
@@ -172,10 +213,13 @@ impl Watch {
                 }
             }
             open.push(at);
+            if self.streams.len() > 1 && self.streams[at].is_resting() {
+                continue;
+            }
             match self.streams[at].next(&self.keys, &self.stopper, Instant::now()) {
                 Ok(Some(item)) => {
                     has_item = true;
-                    self.take(at, item);
+                    self.take_in_store(at, item);
                 }
                 Ok(None) => {}
                 Err(error) => return if self.drop_if_removed(at)? { Ok(()) } else { Err(error) },

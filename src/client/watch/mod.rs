@@ -8,13 +8,14 @@
 //! In a sharded store, a watch has one such [`stream`] for each group that it reads ([`groups`]),
 //! and [`merge`] orders them.
 
+mod arrival;
 mod groups;
 mod link;
 mod merge;
 mod pages;
 mod stream;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
@@ -22,7 +23,8 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Request};
 
-use self::merge::{Merge, Trail};
+use self::arrival::Arrival;
+use self::merge::{KeyPosition, Merge};
 use self::pages::{Page, Pages};
 use self::stream::{Item, Stream};
 use super::check::check;
@@ -112,6 +114,8 @@ pub struct Watch {
     streams: Vec<Stream>,
     /// The groups that need a stream, each with its starting position.
     unopened: Vec<(u32, LogIndex)>,
+    /// The moves for which streams were opened, by target.
+    arrivals: BTreeMap<u32, Arrival>,
     /// When the map was last fetched because a group was unreachable.
     refreshed_at: Option<Instant>,
     /// Set while all pairs are being listed.
@@ -134,7 +138,7 @@ enum Order {
     /// The streams of a store are yet to be found.
     Starting(WatchFrom),
     Prefix(Box<Merge>),
-    Key(Trail),
+    Key(KeyPosition),
 }
 
 /// The keys that a watch reports.
@@ -260,6 +264,7 @@ impl Watch {
             order: Order::Single,
             streams: Vec::new(),
             unopened: Vec::new(),
+            arrivals: BTreeMap::new(),
             refreshed_at: None,
             pages: None,
             ahead: Vec::new(),
@@ -381,8 +386,8 @@ impl Watch {
             Item::Entry(version) => {
                 let is_new = match &mut self.order {
                     Order::Prefix(merge) => merge.pass(group, version),
-                    Order::Key(trail) => {
-                        trail.change(version);
+                    Order::Key(position) => {
+                        position.change(version);
                         true
                     }
                     _ => true,
@@ -400,7 +405,7 @@ impl Watch {
                         merge.pass(group, version);
                         Some(merge.version())
                     }
-                    Order::Key(trail) => trail.progress(version).then_some(version),
+                    Order::Key(position) => position.progress(version).then_some(version),
                     _ => Some(version),
                 };
                 // While a page is ahead of the stream, the keys are not from one consistent point.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::thread;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::shards::Handover;
@@ -11,8 +11,12 @@ use super::link::{Link, Message};
 use super::{WatchEvent, WatchStopper, WatchedKeys};
 use crate::cluster::Cluster;
 use crate::error::{Cause, Error, ErrorKind};
+use crate::failure::Failure;
 use crate::route::{End, EndReason, Found, NodeIndex, Router, Search, Target, Tried};
 use crate::socket::Socket;
+
+/// The pause after a round of attempts to connect in which one has timed out.
+const REST: Duration = Duration::from_secs(5);
 
 /// A position in one log, and the connection that delivers the entries after it.
 #[derive(Debug)]
@@ -25,6 +29,9 @@ pub struct Stream {
     link: Option<Link>,
     /// A server lacks the required history. Another that was not restarted may still have it.
     is_behind: bool,
+    /// An attempt to connect has timed out in this round.
+    has_timed_out: bool,
+    rests_until: Option<Instant>,
     /// The last entry that was received completely. `None` starts at the server's position.
     pub position: Option<LogIndex>,
     /// Whether a server has accepted the watch, or the listing before it.
@@ -58,6 +65,8 @@ impl Stream {
             foreign_servers: Tried::NONE,
             link: None,
             is_behind: false,
+            has_timed_out: false,
+            rests_until: None,
             position,
             has_begun: false,
             changes: Vec::new(),
@@ -73,6 +82,12 @@ impl Stream {
     /// Returns the socket, if the stream is connected.
     pub fn socket(&self) -> Option<&Socket> {
         self.link.as_ref().map(|link| &**link.socket())
+    }
+
+    /// Whether the stream should not be read for now, because its attempts to connect would block
+    /// the streams of other groups.
+    pub fn is_resting(&self) -> bool {
+        self.link.is_none() && self.rests_until.is_some_and(|until| Instant::now() < until)
     }
 
     /// Adds the servers of which the client has learned. The stream must not be connected.
@@ -100,6 +115,9 @@ impl Stream {
             Found::Node(node) => self.connect(node, keys, stopper)?,
             Found::Wait(_) if std::mem::take(&mut self.is_behind) => return Ok(Some(Item::Behind)),
             Found::Wait(until) => {
+                if std::mem::take(&mut self.has_timed_out) {
+                    self.rests_until = Some(Instant::now() + REST);
+                }
                 thread::sleep(until.min(deadline).saturating_duration_since(Instant::now()));
             }
         }
@@ -139,10 +157,12 @@ impl Stream {
                 self.router.met(node, line.id);
                 self.router.learn_members(&line, Instant::now());
                 self.link = Some(link);
+                self.has_timed_out = false;
                 self.foreign_servers.clear();
             }
             Err(failure) => {
                 self.router.failed(node, Instant::now());
+                self.has_timed_out |= matches!(failure, Failure::Silent | Failure::NoTls);
                 if failure.is_lasting() {
                     self.foreign_servers.insert(node);
                 }

@@ -151,7 +151,9 @@ fn a_split_store_has_one_keyspace_and_no_partial_results() {
     store.group_mut(2).kill(1);
     assert_eq!(other.incr(&home, 1).unwrap(), 2);
     let brief = CallOptions { timeout: Some(Duration::from_millis(50)), ..CallOptions::default() };
-    assert_eq!(client.with(brief).get(&away).unwrap_err().kind(), ErrorKind::NotApplied);
+    let error = client.with(brief).get(&away).unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::NotApplied);
+    assert!(error.to_string().starts_with("group 2: "), "{error}");
 }
 
 #[test]
@@ -219,6 +221,31 @@ fn watches_deliver_each_change_once_and_in_order_across_moves() {
 }
 
 #[test]
+fn a_move_resets_a_watch_only_if_it_has_left_the_history_of_the_target() {
+    let store = Store::launch(&[1, 1], &["--history-bytes", "1mb"]);
+    store.groups().iter().for_each(|group| _ = group.leader());
+    let fill_history = |client: &Client| {
+        (0..200).for_each(|_| _ = client.set("filler{w}", [0; 16 << 10]).unwrap());
+        client.command(&["DEL", "filler{w}"]).unwrap();
+    };
+    // The target's history begins after every index of the source.
+    fill_history(&connect(&store, 2));
+    store.join(2);
+    let client = connect(&store, 1);
+    let watches = || [client.watch("w").unwrap(), client.watch_key("w", WatchFrom::Now).unwrap()];
+    let (prompt, late) = (watches(), watches());
+    store.move_key("w", 2);
+    client.set("w", "1").unwrap();
+    for mut watch in prompt {
+        assert_eq!(next_change(&mut watch), "w=1");
+    }
+    fill_history(&client);
+    for mut watch in late {
+        assert_eq!([next_change(&mut watch), next_change(&mut watch)], ["Reset", "w=1"]);
+    }
+}
+
+#[test]
 fn leases_locks_and_blocked_pops_follow_their_slots() {
     let store = Store::start(&[1, 1]);
     let client = connect(&store, 1);
@@ -252,6 +279,10 @@ fn leases_locks_and_blocked_pops_follow_their_slots() {
     assert_eq!([&set, &attached, &home].map(exists), [true; 3]);
     lease.release().unwrap();
     assert_eq!([&set, &attached, &home].map(exists), [false; 3]);
+
+    let lease = client.lease(LONG).unwrap();
+    client.end_leases();
+    assert!(lease.set(&set, "1").unwrap_err().message().unwrap().starts_with("NOLEASE"));
 
     // The renewal finds that one grant has ended, and revokes the other.
     let lease = client.lease(Duration::from_secs(6)).unwrap();

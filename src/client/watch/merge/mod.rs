@@ -7,7 +7,7 @@
 //! - A prefix watch ([`Merge`]) reads all groups, and holds the target's stream at its handover
 //!   until the source's stream has delivered its own. `Give` precedes `Take` in real time, so holds
 //!   cannot form a cycle.
-//! - A watch of one key ([`Trail`]) reads one group at a time, and follows the slot.
+//! - A watch of one key ([`KeyPosition`]) reads one group at a time, and follows the slot.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -131,7 +131,7 @@ impl Merge {
 /// It starts at the present owner, which need not have been the owner at the starting version. The
 /// owner's stream then has a `Take` first, and the watch goes back to the source of that move.
 #[derive(Debug)]
-pub struct Trail {
+pub struct KeyPosition {
     slot: u16,
     /// All changes up to this version were delivered.
     version: LogIndex,
@@ -139,10 +139,10 @@ pub struct Trail {
     owned_at: LogIndex,
 }
 
-impl Trail {
+impl KeyPosition {
     /// Starts after `version`, in the stream of a group that had the slot at `owned_at`.
-    pub fn new(slot: u16, version: LogIndex, owned_at: LogIndex) -> Trail {
-        Trail { slot, version, owned_at }
+    pub fn new(slot: u16, version: LogIndex, owned_at: LogIndex) -> KeyPosition {
+        KeyPosition { slot, version, owned_at }
     }
 
     /// Records an entry that has changed the key.

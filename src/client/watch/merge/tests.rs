@@ -117,19 +117,19 @@ fn a_key_watch_finds_all_writes_after_any_version() {
     let owner = history.map.owner(0);
     let owned_at = LogIndex(history.last(owner));
     for from in (0..owned_at.0).map(LogIndex) {
-        let mut trail = Trail::new(0, from, owned_at);
+        let mut position = KeyPosition::new(0, from, owned_at);
         let (mut at, mut delivered) = ((owner, from), Vec::new());
         while let Some((version, entry)) = history.next(at.0, at.1) {
             // A lagging server reports its progress before it has the next entry.
-            trail.progress(LogIndex(version.0 - 1));
+            position.progress(LogIndex(version.0 - 1));
             at.1 = version;
             match entry {
                 Entry::Write(0) => {
-                    trail.change(version);
+                    position.change(version);
                     delivered.push((0, version.0));
                 }
                 Entry::Write(_) => {}
-                Entry::Handover(it) => at = trail.hand_over(at.0, &it).unwrap_or(at),
+                Entry::Handover(it) => at = position.hand_over(at.0, &it).unwrap_or(at),
             }
         }
         let expected = history.writes.iter().filter(|(slot, at)| *slot == 0 && *at > from.0);
