@@ -7,13 +7,16 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kvorum_crash as crash;
 use kvorum_crash::Suspect;
+use kvorum_protocol::shards::Step;
 use kvorum_protocol::{
-    Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
+    Batch, BatchHeader, Command, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term,
+    batch,
 };
 
 use crate::injected_bugs::inject_bug;
 use crate::raft::log::{EntryId, LogEnd, LogStart};
 use crate::raft::terms::Terms;
+use crate::shards::envelope_of;
 use crate::state::State;
 use crate::state::apply::{apply, for_each_entry};
 use crate::state::sessions::SessionBounds;
@@ -392,24 +395,25 @@ impl Recovery {
     /// Permissions are uncertain until that entry is committed or truncated.
     #[must_use]
     pub fn open_change_of_users(&self) -> LogIndex {
-        let changes_users = |bytes: &[u8], offset: &mut usize| {
-            let (command, end) = batch::entry_at(bytes, *offset);
-            *offset = end;
-            let Op::Call(call) = command.op else { return false };
-            call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl"))
-        };
         let last_in = |batch: &Batch| {
-            let mut offset = batch::BATCH_HEADER_BYTES;
-            let indexes = batch.header().first_index.0..=batch.header().last_index().0;
-            indexes.filter(|_| changes_users(batch.bytes(), &mut offset)).last()
+            batch.entries().filter(|(_, it)| changes_users(it)).last().map(|(index, _)| index)
         };
-        LogIndex(self.log.uncommitted.iter().rev().find_map(last_in).unwrap_or_default())
+        self.log.uncommitted.iter().rev().find_map(last_in).unwrap_or_default()
     }
 
     /// The last member list in the log; `None` on first boot.
     #[must_use]
     pub fn members(&self) -> Option<&MemberList> {
         self.lists.last().map(|(_, list)| list)
+    }
+}
+
+/// Whether a command is `ACL`, or brings the root's users to a group of a sharded store.
+fn changes_users(command: &Command<'_>) -> bool {
+    let Op::Call(call) = command.op else { return false };
+    match envelope_of(command).and_then(|envelope| envelope.step) {
+        Some(Step::Announce(announcement)) => announcement.users.is_some(),
+        _ => call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl")),
     }
 }
 
@@ -420,7 +424,7 @@ fn is_alone_in(list: &MemberList, own: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::{BatchBuilder, Command, LogTimeMs};
+    use kvorum_protocol::{BatchBuilder, LogTimeMs};
 
     use super::*;
     use crate::state::metadata::StateMetadata;
@@ -471,6 +475,16 @@ mod tests {
 
     fn version(recovery: &Recovery) -> Option<LogIndex> {
         recovery.state.store.get(b"k").map(|(version, _)| version)
+    }
+
+    #[test]
+    fn an_uncommitted_gap_changes_no_users() {
+        let mut gap = BatchBuilder::new(LogIndex(1));
+        gap.skip(u32::MAX);
+        let mut recovery = Recovery::new(1);
+        read(&mut recovery, 1, &[gap.seal(Term(1), LogTimeMs(1), 0).unwrap()]);
+        assert_eq!(recovery.log.uncommitted.len(), 1);
+        assert_eq!(recovery.open_change_of_users(), LogIndex(0));
     }
 
     #[test]

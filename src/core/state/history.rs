@@ -406,6 +406,8 @@ impl History {
             }
             let bytes = segment.batch.bytes();
             if position.offset == bytes.len() {
+                // A gap in the log has no entry that would advance the position.
+                position.told = position.told.max(segment.batch.header().last_index());
                 (position.segment, position.offset, position.note) = (position.segment + 1, 0, 0);
                 continue;
             }
@@ -505,5 +507,29 @@ fn for_each_plain_set<'a>(command: &Command<'a>, mut set: impl FnMut(&'a [u8], &
         Op::Delete { .. } | Op::DeleteMany(_) | Op::Call(_) | Op::Transaction(_) => {}
         Op::Remove(_) | Op::OpenSession { .. } | Op::Noop => {}
         Op::Membership(_) | Op::Raise { .. } => {}
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::batch::{BATCH_HEADER_BYTES, BatchBuilder};
+    use kvorum_protocol::{LogTimeMs, Term};
+
+    use super::*;
+
+    /// A watch goes live only at the position of the applied index.
+    #[test]
+    fn a_reader_reaches_the_end_of_a_gap_in_the_log() {
+        let (first, applied) = (LogIndex(1), LogIndex(100));
+        let mut gap = BatchBuilder::new(first);
+        gap.skip(100);
+        let mut history = History::default();
+        history.follow(&gap.seal(Term(1), LogTimeMs(1), 0).unwrap(), first, BATCH_HEADER_BYTES);
+        for told in [0, 50, 100] {
+            let mut position = history.position(LogIndex(told), applied).unwrap();
+            let step = history.read(&mut position, applied, |_, _| None, |_| panic!("an event"));
+            assert!(matches!(step, Step::End));
+            assert_eq!(position.told(), applied);
+        }
     }
 }
