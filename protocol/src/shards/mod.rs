@@ -38,9 +38,9 @@
 //!                 starts the next move.
 //! ```
 //!
-//! Before `Give`, S can `Abort` the move; it then sends `Drop` in place of `Take`. A new leader of
-//! T or of the root finds all that it needs in its log. The slots depend on both groups only
-//! between `Give` and `Take`.
+//! Before `Give`, S can `Abort` the move. It then announces the verdict at once, and sends `Drop`
+//! until T confirms it or is removed from the store. A new leader of T or of the root finds all
+//! that it needs in its log. The slots depend on both groups only between `Give` and `Take`.
 //!
 //! # Versions and time
 //!

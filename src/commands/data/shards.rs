@@ -146,7 +146,7 @@ fn slots<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> An
 
 fn usage<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
     // The progress of the count differs between nodes, so a log entry must not see it.
-    keys.lease_directory().ok_or(Words("ERR SHARD USAGE is not allowed beside a write"))?;
+    keys.lease_directory().ok_or(Words("ERR SHARD USAGE is not allowed in a log entry"))?;
     let group =
         keys.group().ok_or(Words("ERR this cluster is not sharded; run kvorum shard add"))?;
     let usage = group.usage().ok_or(Words("TRYAGAIN the keys are still being counted"))?;

@@ -13,12 +13,18 @@ use crate::state::shards::{Route, route};
 use crate::state::store::VERSION_END;
 use crate::time::Now;
 
-/// Returns the envelope of a step from another group.
-fn envelope_of(command: &Command<'_>) -> Option<Envelope> {
+/// Returns the envelope of a step from another group. A call that names no command needs no
+/// permission, so it must not count as a step.
+pub(crate) fn envelope_of(command: &Command<'_>) -> Option<Envelope> {
     let Op::Call(call) = command.op else { return None };
     let mut words = call.iter();
     words.next().filter(|name| name.eq_ignore_ascii_case(b"SHARD"))?;
-    Envelope::decode(words.nth(1)?).ok()
+    let arity = match words.next()? {
+        word if word.eq_ignore_ascii_case(b"STEP") => 3,
+        word if word.eq_ignore_ascii_case(b"PIECE") => 4,
+        _ => return None,
+    };
+    Envelope::decode(words.next().filter(|_| call.len() == arity)?).ok()
 }
 
 impl Node {
@@ -48,12 +54,12 @@ impl Node {
         });
         let has_session = command.session.is_some();
         inject_bug!(self, MovedBeforeSession, has_session = false);
+        let is_forwarded = command.session.is_some_and(SessionSequence::is_forwarded);
+        let is_source = state.store.record().is_some_and(|record| record.departure.is_some());
         match route {
             Route::Serve => Ok(gate.take_if(|_| is_gated).is_none_or(|gate| gate.admit())),
             // A member's forwarded writes are one queue, which a stalled source must not block.
-            Route::Awaited(_) if command.session.is_some_and(SessionSequence::is_forwarded) => {
-                Ok(true)
-            }
+            Route::Fenced | Route::Awaited(_) if is_forwarded && !is_source => Ok(true),
             Route::Fenced | Route::Awaited(_) => Ok(false),
             // The write may be a retry, whose first outcome only the log can give.
             _ if has_session => Ok(true),

@@ -30,6 +30,7 @@ use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
 use crate::node::Node;
 use crate::time::{Instant, Now};
 
+pub(crate) use admission::envelope_of;
 use announcer::{Announcer, Description};
 use mover::Mover;
 use purger::Purger;

@@ -134,6 +134,11 @@ impl Node {
             leader.mover = Mover { number, ..Mover::default() };
         }
         let Some(departure) = departure else { return };
+        let map = self.state.store.record().map(|record| &record.map);
+        if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
+            // The root removes a group only once its moves have failed, so `Drop` is all it lacks.
+            (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
+        }
         let step = match departure.phase() {
             // The entry may be a step of this move, which the state does not show yet.
             _ if leader.own_entry.is_some() => None,

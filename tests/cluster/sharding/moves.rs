@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use kvorum::client::{Client, Options};
-use kvorum_protocol::shards::{MoveState, ROOT};
+use kvorum_protocol::shards::{Envelope, Move, MoveState, Plan, ROOT, Step};
 
 use super::counters::Counters;
 use crate::support::child::Ends as _;
@@ -187,6 +187,41 @@ fn a_move_survives_a_restart_of_each_group() {
 #[test]
 fn a_move_survives_the_loss_of_each_leader() {
     moves_survive_kills(3);
+}
+
+#[test]
+fn a_target_that_is_lost_for_good_can_be_removed() {
+    let mut store = Store::start(&[1, 1, 1]);
+    store.move_slots("0-99", 2);
+    store.group_mut(3).kill(1);
+    let root = Client::connect([store.root().servers()], Options::default()).unwrap();
+    let id = root.shard_map().unwrap().unwrap().store;
+    let order = Move { source: 2, target: 3, slots: "0-9".parse().unwrap(), ..Move::default() };
+    let plan = Step::Plan(Plan { base: 1, moves: vec![order] });
+    root.step(&Envelope::new(id, ROOT, plan).encode_call(&[])).unwrap();
+    until("the source has the order", || store.group(2).shard_status(1).departure);
+
+    store.shard(&["cancel"]);
+    store.shard(&["remove", "3", "--yes"]);
+    store.shard(&["move", "0-99", "--to", "1", "--yes"]);
+    assert!(!root.shard_map().unwrap().unwrap().is_split());
+}
+
+/// Any user may send a command that does not exist.
+#[test]
+fn only_a_step_makes_the_log_skip_ahead() {
+    let store = Store::start(&[1, 1]);
+    let root = Client::connect([store.root().servers()], Options::default()).unwrap();
+    let (id, index) = (root.shard_map().unwrap().unwrap().store, 1 << 30);
+    let envelope = Envelope { index, ..Envelope::new(id, ROOT, Step::Hold(0)) };
+    let step = envelope.encode_call(&[]);
+    let mut unknown = step.clone();
+    let at = step.windows(4).position(|it| it == b"STEP").unwrap();
+    unknown[at] = b'X';
+    root.step(&unknown).unwrap_err();
+    assert!(store.root().node(1).status_number("last") < index);
+    root.step(&step).unwrap();
+    assert!(store.root().node(1).status_number("last") > index);
 }
 
 /// `fixtures/release7` is a data directory from the last release before sharding, and never

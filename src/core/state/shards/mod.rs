@@ -63,7 +63,7 @@ impl KeyspaceWriter<'_> {
         let is_early = self.version.0 <= index;
         inject_bug!(self.store, VersionsNotRaised, is_early = false);
         if is_early {
-            return Err(StepError::Retry("the log has yet to pass that of the sender".into()));
+            return Err(StepError::Retry("its log index is not above the sender's yet".into()));
         }
         match step {
             Step::Reserve(_) | Step::Join(_) => unreachable!("they have no recipient"),
@@ -138,13 +138,12 @@ impl KeyspaceWriter<'_> {
         if let Some(verdict) = verdict {
             self.settle(&mut record, sender, verdict);
         }
-        if let Some(order) = order.filter(|order| order.source == own) {
-            self.accept_order(&mut record, order);
-        }
+        let order = order.filter(|order| order.source == own);
+        let accepted = order.map_or(Ok(()), |order| self.accept_order(&mut record, order));
         record.users_version = users.as_ref().map_or(record.users_version, |users| users.version);
         let saved = self.save(record)?;
         users.inspect(|users| self.replace_users(&users.users));
-        Ok(saved)
+        accepted.map(|()| saved)
     }
 
     fn replace_users(&mut self, users: &[User]) {

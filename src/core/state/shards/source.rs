@@ -2,7 +2,7 @@
 
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::shards::{
-    Departure, Handover, Message as _, Move, MoveState, Phase, Purge, Record, Verdict,
+    Departure, Handover, Message as _, Move, MoveState, Phase, Purge, Record, StepError, Verdict,
 };
 
 use super::{Stepped, refused};
@@ -20,20 +20,30 @@ impl KeyspaceWriter<'_> {
     }
 
     /// Starts, or cancels, the move that the root has ordered.
-    pub(super) fn accept_order(&mut self, record: &mut Record, order: Move) {
+    ///
+    /// # Errors
+    /// The root must repeat the order, because a failed move has yet to be dropped at its target.
+    pub(super) fn accept_order(
+        &mut self,
+        record: &mut Record,
+        order: Move,
+    ) -> Result<(), StepError> {
         let (number, is_cancelled) = (order.number, order.state() == MoveState::Cancelling);
-        if record.departure.is_some() || number <= record.verdict.number {
+        let running = record.departure.as_ref().map_or(0, |departure| departure.order.number);
+        if number <= record.verdict.number.max(running) {
             if is_cancelled {
                 self.abort(record, Verdict { number, failure: Some(CANCELLED.into()) });
             }
-            return;
+            return Ok(());
+        }
+        if !is_cancelled && (record.departure.is_some() || record.arrival.is_some()) {
+            return Err(StepError::Retry("the target of a failed move has yet to drop it".into()));
         }
         let Move { source, target, ref slots, .. } = order;
         let is_possible = slots.is_valid()
             && slots.iter().all(|slot| record.map.owner(slot) == source)
             && number > record.map.epoch_of(slots)
-            && target != source
-            && record.arrival.is_none();
+            && target != source;
         let failure = if is_cancelled {
             CANCELLED.into()
         } else if !is_possible {
@@ -43,9 +53,11 @@ impl KeyspaceWriter<'_> {
         } else {
             let started_ms = self.store.time().0;
             let departure = Departure { order, started_ms, ..Departure::default() };
-            return self.enter(record.departure.insert(departure), Phase::Copying);
+            self.enter(record.departure.insert(departure), Phase::Copying);
+            return Ok(());
         };
         record.verdict = Verdict { number, failure: Some(failure) };
+        Ok(())
     }
 
     pub(super) fn fence(&mut self, mut record: Record, number: u64) -> Stepped {
@@ -99,6 +111,7 @@ impl KeyspaceWriter<'_> {
         self.history.note_handover(self.version, &handover.encode_to_vec());
     }
 
+    /// Aborts a move, and has the root informed at once, because the target may never reply again.
     pub(super) fn abort(&mut self, record: &mut Record, verdict: Verdict) {
         let may_abort = |it: &&mut Departure| {
             it.order.number == verdict.number
@@ -107,6 +120,7 @@ impl KeyspaceWriter<'_> {
         if let Some(departure) = record.departure.as_mut().filter(may_abort) {
             departure.order.failure = verdict.failure.unwrap_or_default();
             self.leave_uncommitted(departure, Phase::Aborted);
+            record.verdict = Verdict { failure: Some(departure.order.failure.clone()), ..verdict };
         }
     }
 
@@ -124,12 +138,11 @@ impl KeyspaceWriter<'_> {
         let Some(departure) = record.departure.take_if(|it| it.order.number == number) else {
             return refused(OTHER_PHASE);
         };
-        let failure = match departure.phase() {
+        match departure.phase() {
             Phase::Copying | Phase::Fenced => return refused(OTHER_PHASE),
-            Phase::Given => None,
-            Phase::Aborted => Some(departure.order.failure),
-        };
-        record.verdict = Verdict { number, failure };
+            Phase::Given => record.verdict = Verdict { number, failure: None },
+            Phase::Aborted => {}
+        }
         self.save(record)
     }
 }

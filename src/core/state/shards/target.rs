@@ -91,7 +91,7 @@ impl KeyspaceWriter<'_> {
         let is_complete = |totals| totals == self.store.totals(arrival.slots.iter());
         let checked = received.and_then(|()| match piece.totals.is_none_or(is_complete) {
             true => Ok(()),
-            false => Err("the target has other keys than the source"),
+            false => Err("its counts of keys differ from those of the source"),
         });
         (arrival.pieces, arrival.is_ready) = (arrival.pieces + 1, piece.totals.is_some());
         record.arrival.take_if(|_| checked.is_err());

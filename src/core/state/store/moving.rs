@@ -71,7 +71,7 @@ impl Tracker {
 impl Store {
     /// Starts to track the items of some slots. The store must be [settled](Store::is_settled).
     pub(crate) fn begin_tracking(&mut self, slots: SlotSet) {
-        assert!(self.is_settled(), "items stand in two tables");
+        assert!(self.is_settled(), "a rehash is in progress");
         let (changed, changed_bytes) = (BTreeSet::new(), 0);
         self.tracker = Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
     }
