@@ -25,7 +25,7 @@ const TRUSTED_IDLE_MAX: Duration = Duration::from_secs(1);
 const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A write for another group.
-pub struct Parcel {
+pub struct LinkRequest {
     /// The encoded [`Call`].
     pub call: Vec<u8>,
     /// The recipient, as the map describes it.
@@ -66,27 +66,27 @@ fn leader_of(group: &Group) -> &str {
 }
 
 /// The state of one thread.
-pub struct Courier {
+pub struct LinkClient {
     tls: Option<Tls>,
     latest_leader: LatestLeader,
     /// The connection of the last reply, the group's term in the map then, and the time.
     kept: Option<(Connection, u64, Instant)>,
 }
 
-impl Courier {
-    /// Creates a courier without a connection.
-    pub fn new(tls: Option<Tls>, latest_leader: LatestLeader) -> Courier {
-        Courier { tls, latest_leader, kept: None }
+impl LinkClient {
+    /// Creates a client without a connection.
+    pub fn new(tls: Option<Tls>, latest_leader: LatestLeader) -> LinkClient {
+        LinkClient { tls, latest_leader, kept: None }
     }
 
     /// Tries each member at most once, the leader first, and follows their redirects.
     ///
     /// # Errors
     /// No member has replied as the leader.
-    pub fn deliver(&mut self, parcel: &Parcel) -> Result<Reply, Undelivered> {
-        let mut members: Vec<_> = parcel.group.members.iter().collect();
-        members.sort_by_key(|it| (it.id != parcel.group.leader, !it.is_reachable, !it.is_voter));
-        let mut kept = self.take_connection(parcel.group.term);
+    pub fn deliver(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
+        let mut members: Vec<_> = request.group.members.iter().collect();
+        members.sort_by_key(|it| (it.id != request.group.leader, !it.is_reachable, !it.is_voter));
+        let mut kept = self.take_connection(request.group.term);
         let addresses = kept.iter().map(Connection::address);
         let addresses = addresses.chain(members.iter().map(|member| &*member.client));
         let mut addresses: VecDeque<String> = addresses.map(str::to_owned).collect();
@@ -94,11 +94,11 @@ impl Courier {
         let tries_max = 2 * addresses.len();
         let (mut tried, mut cause) = (Vec::new(), None);
         while let Some(address) = addresses.pop_front().filter(|_| tried.len() < tries_max) {
-            if tried.contains(&address) || Instant::now() >= parcel.deadline {
+            if tried.contains(&address) || Instant::now() >= request.deadline {
                 continue;
             }
-            let connection = kept.take().map_or_else(|| self.connect(&address, parcel), Ok);
-            match connection.and_then(|connection| self.exchange(connection, parcel)) {
+            let connection = kept.take().map_or_else(|| self.connect(&address, request), Ok);
+            match connection.and_then(|connection| self.exchange(connection, request)) {
                 Ok(Reply::NotLeader { leader }) => addresses.push_front(leader),
                 Ok(Reply::Error { code: ErrorCode::NoLeader, .. }) => {}
                 Ok(reply) => return Ok(reply),
@@ -123,37 +123,37 @@ impl Courier {
         Some(connection)
     }
 
-    fn connect(&self, address: &str, parcel: &Parcel) -> Result<Connection, ConnectionError> {
-        let login = Some(Login::new(GROUP_USER, &*parcel.secret));
+    fn connect(&self, address: &str, request: &LinkRequest) -> Result<Connection, ConnectionError> {
+        let login = Some(Login::new(GROUP_USER, &*request.secret));
         let options = Options { tls: self.tls.clone(), login, ..Options::default() };
-        Connection::open_with(address, &options, parcel.deadline.min(Instant::now() + CONNECT_MAX))
+        Connection::open_with(address, &options, request.deadline.min(Instant::now() + CONNECT_MAX))
     }
 
     /// Sends the write, and waits for its reply. Keeps the connection if it is to the leader.
     fn exchange(
         &mut self,
         mut connection: Connection,
-        parcel: &Parcel,
+        request: &LinkRequest,
     ) -> Result<Reply, ConnectionError> {
-        let write = Request::Write(Command::new(Op::Call(Call::trusted(&parcel.call))));
-        let id = connection.send(RequestHead::default(), &write, parcel.deadline)?;
+        let write = Request::Write(Command::new(Op::Call(Call::trusted(&request.call))));
+        let id = connection.send(RequestHead::default(), &write, request.deadline)?;
         let reply = loop {
-            let check_at = parcel.deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
+            let check_at = request.deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
             match connection.receive_for(id, check_at) {
                 Err(ConnectionError::Lost { reason: Reason::Deadline, address })
-                    if check_at < parcel.deadline && !self.is_replaced(&address, parcel) => {}
+                    if check_at < request.deadline && !self.is_replaced(&address, request) => {}
                 reply => break reply?,
             }
         };
         if matches!(reply, Reply::Value { .. }) {
-            self.kept = Some((connection, parcel.group.term, Instant::now()));
+            self.kept = Some((connection, request.group.term, Instant::now()));
         }
         Ok(reply)
     }
 
-    /// Whether the map has named a new leader since the parcel was made, at another address.
-    fn is_replaced(&self, address: &str, parcel: &Parcel) -> bool {
+    /// Whether the map has named a new leader since the request was made, at another address.
+    fn is_replaced(&self, address: &str, request: &LinkRequest) -> bool {
         let latest = self.latest_leader.lock();
-        *latest != leader_of(&parcel.group) && *latest != address
+        *latest != leader_of(&request.group) && *latest != address
     }
 }

@@ -15,7 +15,7 @@ use kvorum_protocol::ErrorCode;
 use kvorum_protocol::shards::{Map, ROOT, Record, StepError};
 use mio::Waker;
 
-use super::delivery::{Courier, LatestLeader, Parcel, Undelivered};
+use super::delivery::{LatestLeader, LinkClient, LinkRequest, Undelivered};
 use crate::client::{Identity, Reply, Tls};
 use crate::config::{Config, TlsMode};
 use crate::core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
@@ -61,7 +61,7 @@ enum Origin {
 type Delivered = Result<Reply, Undelivered>;
 
 struct Link {
-    parcels: Sender<(Origin, Parcel)>,
+    requests: Sender<(Origin, LinkRequest)>,
     latest_leader: LatestLeader,
     in_flight: usize,
     used_at: Instant,
@@ -155,8 +155,8 @@ impl Links {
         link.latest_leader.set(&group);
         self.sweep_at = self.sweep_at.min(now.after(IDLE_MAX));
         let deadline = std::time::Instant::now() + DELIVERY_MAX;
-        let parcel = Parcel { call, group, secret: record.secret.clone(), deadline };
-        link.parcels.send((origin, parcel)).expect("the thread runs until its link is dropped");
+        let request = LinkRequest { call, group, secret: record.secret.clone(), deadline };
+        link.requests.send((origin, request)).expect("the thread runs until its link is dropped");
         Ok(())
     }
 
@@ -214,16 +214,16 @@ impl Links {
 }
 
 fn start(route: Route, tls: Option<Tls>, reporter: Reporter) -> io::Result<Link> {
-    let (parcels, queue) = channel::<(Origin, Parcel)>();
+    let (requests, queue) = channel::<(Origin, LinkRequest)>();
     let latest_leader = LatestLeader::default();
-    let mut courier = Courier::new(tls, latest_leader.clone());
+    let mut client = LinkClient::new(tls, latest_leader.clone());
     let run = move || {
-        for (origin, parcel) in queue {
-            reporter.report(route, origin, courier.deliver(&parcel));
+        for (origin, request) in queue {
+            reporter.report(route, origin, client.deliver(&request));
         }
     };
     thread::Builder::new().name("kvorum-link".into()).stack_size(STACK_BYTES).spawn(run)?;
-    Ok(Link { parcels, latest_leader, in_flight: 0, used_at: Instant::default(), failed_at: None })
+    Ok(Link { requests, latest_leader, in_flight: 0, used_at: Instant::default(), failed_at: None })
 }
 
 /// Classifies the result of a step for the core.
