@@ -103,7 +103,7 @@ fn internal_flags_are_on_the_commands_that_need_them() {
         (Flag::OneChannel, "publish spublish"),
         (Flag::Channels, "subscribe ssubscribe"),
         (Flag::ChannelPatterns, "psubscribe"),
-        (Flag::KeyPrefix, "list"),
+        (Flag::KeyPrefix, "list locks"),
     ] {
         let flagged = all_in(RELEASED_VERSION).filter(|row| row.has(flag)).map(|row| row.name);
         assert_eq!(flagged.collect::<Vec<_>>().join(" "), expected, "{flag:?}");
