@@ -39,12 +39,15 @@ pub fn encode_bulk_head(out: &mut Vec<u8>, length: usize) {
 }
 
 /// Appends a whole string.
-#[inline(always)]
+#[inline]
 pub fn encode_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     // Growing for the line end alone would double the buffer of a large value.
-    if bytes.len() >= 1000 {
-        out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
-    }
+    out.reserve(bytes.len() + BULK_FRAMING_BYTES_MAX);
+    append_bulk(out, bytes);
+}
+
+#[inline(always)]
+fn append_bulk(out: &mut Vec<u8>, bytes: &[u8]) {
     encode_bulk_head(out, bytes.len());
     out.extend_from_slice(bytes);
     out.extend_from_slice(BULK_END);
@@ -204,6 +207,12 @@ impl<'o> Reply<'o> {
             return;
         }
         encode_bulk(self.out, bytes);
+    }
+
+    /// Like [`bulk`](Reply::bulk), for each of many elements. The caller checks the size limit.
+    #[inline(always)]
+    pub fn element(&mut self, bytes: &[u8]) {
+        if bytes.len() < 1000 { append_bulk(self.out, bytes) } else { encode_bulk(self.out, bytes) }
     }
 
     /// An array of `count` elements that are printed already, in parts.

@@ -160,7 +160,7 @@ fn element_at(reply: &[u8], at: usize) -> (&[u8], usize) {
 /// Returns the end of the first line of the bulk string at `at`, and the offset after the string.
 #[inline(always)]
 fn bulk_at(reply: &[u8], at: usize) -> (usize, usize) {
-    let (mut length, mut end) = (0_usize, at + 1);
+    let (mut length, mut end) = (usize::from(reply[at + 1] & 0xf), at + 2);
     while reply[end] != b'\r' {
         length = length.wrapping_mul(10).wrapping_add(usize::from(reply[end] & 0xf));
         end += 1;

@@ -3,7 +3,7 @@
 use kvorum_collections::{
     Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
 };
-use kvorum_protocol::resp::{Reply, encode_bulk};
+use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
 
 use super::keys::delete_one;
@@ -136,6 +136,6 @@ pub(crate) fn put_element(reply: &mut Reply<'_>, element: &[u8]) -> Checked {
     if element.len() >= reply.capacity_left() {
         return Err(CommandError::ReplyTooLarge);
     }
-    encode_bulk(reply.out, element);
+    reply.element(element);
     Ok(())
 }

@@ -357,7 +357,7 @@ impl Log {
     }
 
     /// Marks entry `index`, which ends at `offset` in its batch, as applied.
-    #[inline]
+    #[inline(always)]
     pub fn mark_applied(&mut self, index: LogIndex, offset: usize) {
         assert!(index <= self.committed.index && index == self.applied.next());
         self.applied = index;
