@@ -113,7 +113,7 @@ fn a_restore_needs_a_group_and_leaves_the_store() {
     fs::write(directory.path().join("part"), snapshot_of(2, true)).unwrap();
     for (arguments, expected) in [
         ("backup", "the groups 1, 2; restore each as its own cluster with --group N"),
-        ("backup --group 3", "the groups 1, 2;"),
+        ("backup --group 3", "has no group 3; choose one of the groups 1, 2"),
         ("part --group 1", "the source holds only group 2"),
     ] {
         let (code, output) = run(directory.path(), &format!("restore {arguments} --data new"));
