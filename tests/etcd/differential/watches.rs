@@ -45,7 +45,9 @@ impl Pair {
     /// Creates the watches on both servers, over gRPC or JSON.
     pub fn watch(&mut self, requests: Vec<WatchCreateRequest>) -> Watches {
         let uses_json = [self.random.random_bool(0.3), self.random.random_bool(0.3)];
-        self.watch_by(requests, uses_json)
+        // Go's HTTP/1.1 server may discard the rest of a request once its response has begun.
+        let suits_etcd = requests.len() == 1;
+        self.watch_by(requests, [uses_json[0] && suits_etcd, uses_json[1]])
     }
 
     pub fn watch_grpc(&mut self, requests: Vec<WatchCreateRequest>) -> Watches {
