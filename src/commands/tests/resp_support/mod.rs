@@ -142,10 +142,12 @@ pub enum Value {
 }
 
 /// Whether a command is answered with one reply; or, when it subscribes, with one for each name.
-/// `SHUTDOWN` has no reply.
+/// `SHUTDOWN` has no reply, and the server writes that of `SHARD STATUS` and `SHARD AWARE`.
 pub fn is_answered(command: &[Vec<u8>], reply: &[u8]) -> bool {
     if reply.is_empty() {
-        return command[0].eq_ignore_ascii_case(b"shutdown");
+        let name = command.join(&b' ').to_ascii_lowercase();
+        return command[0].eq_ignore_ascii_case(b"shutdown")
+            || matches!(&name[..], b"shard status" | b"shard aware");
     }
     let subscribes = command[0].to_ascii_lowercase().ends_with(b"subscribe");
     let names = if subscribes && !reply.starts_with(b"-") { command.len() - 1 } else { 1 };
