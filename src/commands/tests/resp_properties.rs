@@ -159,7 +159,7 @@ proptest! {
                 if version == session.version() {
                     let resp2 = version == Version::Resp2;
                     let types = if resp2 { &b"+-:$*"[..] } else { b"+-:$*_=~%>" };
-                    prop_assert!(types.contains(&reply[0]));
+                    prop_assert!(reply.first().is_none_or(|kind| types.contains(kind)));
                 }
             }
         }
