@@ -96,7 +96,7 @@ pub(crate) fn of_command(row: &CommandSpec, args: Arguments<'_>, each: &mut dyn 
     match row.about.reach {
         Reach::Keys => {}
         Reach::Also(target) => each(target),
-        // An empty position only removes one.
+        // An empty argument deletes the stored position, which is allowed during a move.
         Reach::Position(at) if args.get(at).is_empty() => {}
         Reach::Position(_) => each(Target::Import),
     }

@@ -29,7 +29,7 @@
 //!                 them, and resends those that change.
 //! S     Fence     Writes to the slots wait.               The first entry of a term lifts it.
 //! T     Piece     T has the same totals as S, and keeps   As above. Open or Drop releases T.
-//!                 the keys until it learns the outcome.
+//!                 the keys until Take, Open or Drop.
 //! S     Give      The commit point, valid only during     The next leader sends Take.
 //!                 the fence. S replies MOVED.
 //! T     Take      T serves the slots.                     Take is repeated, to no effect.
@@ -39,8 +39,8 @@
 //! ```
 //!
 //! Before `Give`, S can `Abort` the move. It then announces the verdict at once, and sends `Drop`
-//! until T confirms it or is removed from the store. A new leader of T or of the root finds all
-//! that it needs in its log. The slots depend on both groups only between `Give` and `Take`.
+//! until T confirms it or is removed from the store. A new leader of T or of the root continues
+//! from its log alone. The slots depend on both groups only between `Give` and `Take`.
 //!
 //! # Versions and time
 //!

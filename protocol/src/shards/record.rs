@@ -11,7 +11,7 @@ use crate::hash::mix;
 /// The key of the [`Record`].
 pub const RECORD_KEY: &[u8] = b"shards";
 
-/// All that a group knows about its store.
+/// A group's replicated state for sharding: the map, the secret and the moves.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Record {
     /// The groups and their slots.
@@ -90,7 +90,7 @@ pub enum MoveState {
     Waiting = 0,
     /// The source has the order, or is about to receive it.
     Running = 1,
-    /// The source is asked to abort it, which may be too late.
+    /// The root has ordered the source to abort it. The source may already have committed it.
     Cancelling = 2,
     /// The target owns the slots, and the source has deleted its copies.
     Done = 3,

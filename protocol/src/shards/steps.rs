@@ -79,7 +79,7 @@ pub enum Step {
     /// Raises the fence of the move with this number.
     #[prost(uint64, tag = 30)]
     Fence(u64),
-    /// Lifts it.
+    /// Lifts the fence of the move with this number.
     #[prost(uint64, tag = 31)]
     Lift(u64),
     /// Commits the move whose fence is the entry at this index.
@@ -96,7 +96,7 @@ pub enum Step {
     Finish(u64),
 }
 
-/// What a new group needs to join a store.
+/// The map and the secret with which a new group joins a store.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Invitation {
     /// The root's map, in which [`own`](Map::own) is the number of the new group.
@@ -119,7 +119,7 @@ pub struct Plan {
     pub moves: Vec<Move>,
 }
 
-/// The facts that one group has for another.
+/// An update that one group sends to another.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Announcement {
     /// The sender and its claims. The root includes all groups and claims.
@@ -250,7 +250,7 @@ pub struct Purge {
 /// The reason why a step has not succeeded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum StepError {
-    /// The same step may succeed later. It may have been applied, if its reply is lost.
+    /// A retry of the step may succeed. It may have been applied, if its reply is lost.
     Retry(String),
     /// The attempt is over, and the source must start another.
     Restart(String),

@@ -148,7 +148,7 @@ impl<'a> Pages<'a> {
     }
 }
 
-/// Fetches the page that a merge wants.
+/// Fetches the next page for a merge.
 fn add_page(
     merge: &mut Merge,
     mut routed: Routed<'_>,

@@ -77,7 +77,7 @@ impl Client {
     /// [`Calls::step`] under the client's options.
     ///
     /// # Errors
-    /// As there.
+    /// As [`Calls::step`].
     #[doc(hidden)]
     pub fn step(&self, call: &[u8]) -> Result<Vec<u8>, StepError> {
         self.calls().step(call)

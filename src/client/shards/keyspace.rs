@@ -125,8 +125,8 @@ impl Routed<'_> {
     ) -> Result<(), Error> {
         let mut wanted = SlotSet::all();
         while !wanted.is_empty() {
-            // A group applies the write even if it lacks the wanted slots, so correct a stale map
-            // with a read first.
+            // A group applies the write even if it does not own the wanted slots, so correct a
+            // stale map with a read first.
             if !is_read(call) {
                 self.part(&wanted, |_| Vec::new())?;
             }

@@ -1,6 +1,6 @@
 //! Routing in a sharded store.
 //!
-//! A client begins as the client of one cluster, its *seed*. It learns of a store from the seed's
+//! A client begins as the client of one cluster, its *seed*. It detects a store from the seed's
 //! `MEMBERS` reply, or from the first `MOVED` or `SHARDED` error. It then fetches the map, and has
 //! one [`Cluster`] for each group, with its own session, router and pools. The connections of these
 //! send `SHARD AWARE`, and check the store id and the group number.

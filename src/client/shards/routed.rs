@@ -19,7 +19,7 @@ use crate::value::Value;
 /// The delay before a call is repeated with an unchanged map, as during a handover.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
 
-/// The timeout for the map of one group. Another group is asked after it.
+/// The timeout for the map of one group. The next fetch goes to another group.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A call of a client that has the map. All its requests share one deadline.

@@ -34,7 +34,7 @@ pub enum Verdict {
     Accept,
     /// Drop it, because it is not yet known whether changes were skipped.
     Ignore,
-    /// The stream is behind, and may [skip](Arrival::skip).
+    /// The stream's position is older than the server's history, and may [skip](Arrival::skip).
     Skip,
     /// Changes may have been skipped.
     Reset,

@@ -90,7 +90,7 @@ impl Stream {
         self.link.is_none() && self.rests_until.is_some_and(|until| Instant::now() < until)
     }
 
-    /// Adds the servers of which the client has learned. The stream must not be connected.
+    /// Adds the servers that the client has discovered. The stream must not be connected.
     pub fn learn_servers(&mut self) {
         self.router = self.cluster.fork_router();
         self.foreign_servers.clear();

@@ -160,7 +160,7 @@ pub enum Bug {
     EtcdReadIsLocal,
     /// The owner of a slot is checked only when a write is admitted.
     OwnershipOnlyAtAdmission,
-    /// The target is told to take the slots before the move is committed.
+    /// The source sends `Take` before the move is committed.
     TakeWithoutGive,
     /// The target stores a piece of an earlier attempt.
     PieceOfOldAttempt,

@@ -1,5 +1,5 @@
 //! Admits requests in a sharded store. This spares the log most requests for foreign slots, and
-//! lets requests wait during a handover. The state machine has the final word.
+//! lets requests wait during a handover. The state machine checks each entry again.
 
 use kvorum_commands::reach::Target;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;

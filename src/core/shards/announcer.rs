@@ -1,6 +1,6 @@
-//! Keeps every group informed about this one, the group itself included.
+//! Sends this group's description to every group, including itself.
 //!
-//! For each group the leader derives what it should know from the state, and sends that until it
+//! The leader derives each group's announcement from the state, and resends it until it
 //! is acknowledged. A later announcement replaces an earlier one, so none has to be remembered.
 
 use std::collections::BTreeMap;
@@ -100,7 +100,7 @@ impl Announcer {
             Ok(()) => {
                 *recipient = Recipient { acknowledged: recipient.sent, ..Recipient::default() }
             }
-            // Even a refusal may end: another cluster may have had the group's address for a while.
+            // Retry refusals too: another cluster may have used the group's address temporarily.
             Err(_) => recipient.backoff.fail(now),
         }
     }
@@ -128,7 +128,7 @@ impl Node {
         })
     }
 
-    /// Returns the groups that have not acknowledged the present facts, with the stamp of these.
+    /// Returns the groups that have not acknowledged their current announcement, with its stamp.
     fn outdated(&self, announcer: &Announcer) -> Vec<(u32, Stamp)> {
         let Some(record) = self.state.store.record() else { return Vec::new() };
         let (map, description) = (&record.map, &self.shards.description);
@@ -149,7 +149,7 @@ impl Node {
         stamps.filter(|(to, stamp)| *stamp != announcer.acknowledged(*to)).collect()
     }
 
-    /// Returns the groups that have not acknowledged the present facts.
+    /// Returns the groups that have not acknowledged their current announcement.
     pub(super) fn uninformed(&self, announcer: &Announcer) -> Vec<u32> {
         self.outdated(announcer).into_iter().map(|(group, _)| group).collect()
     }

@@ -225,7 +225,7 @@ impl Copier {
 
     fn end_transfer(&mut self, state: &mut State) {
         let Some(Transfer { item, rest }) = self.transfer.take() else { return };
-        // The store frees what only these references have kept, once the others are dropped.
+        // Drop the other references first, so that the store frees the collections in slices.
         let sent = item.large().cloned();
         drop(item);
         let base = match rest {

@@ -105,9 +105,9 @@ struct Leader {
     relay: Relay,
     /// The last step that this leader has appended to its own log, until it is applied.
     own_entry: Option<LogIndex>,
-    /// The versions of the record and the description that the last round of work has seen.
+    /// The versions of the record and the description at the last round of work.
     seen: (LogIndex, u64),
-    /// When there is work even if nothing changes.
+    /// The time of the next round of work if the state does not change.
     wake_at: Instant,
 }
 
@@ -139,7 +139,7 @@ impl Node {
         self.shards.leader = Some(leader);
     }
 
-    /// Forgets the work of an earlier leadership.
+    /// Discards the state of an earlier leadership.
     pub(crate) fn end_shard_leadership(&mut self) {
         if let Some(mut leader) = self.shards.leader.take() {
             leader.mover.end_attempt(&mut self.state);

@@ -26,7 +26,7 @@ const PAUSE_MAX: Duration = Duration::from_secs(1);
 const LAST_ROUND_PIECES: u64 = 2;
 
 /// The piece with the totals has at most this fraction of the usual size, because the target cannot
-/// tell its time in transit from a difference between the clocks.
+/// distinguish its time in transit from clock skew.
 const LAST_PIECE_PART: usize = 4;
 
 /// A leader aborts a move after this many attempts.
@@ -136,7 +136,7 @@ impl Node {
         let Some(departure) = departure else { return };
         let map = self.state.store.record().map(|record| &record.map);
         if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
-            // The root removes a group only once its moves have failed, so `Drop` is all it lacks.
+            // A removed group has no open move, so only `Drop` can be pending. Skip it.
             (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
         }
         let step = match departure.phase() {

@@ -7,7 +7,7 @@ use crate::node::Node;
 use crate::state::shards::holds_data;
 
 impl Node {
-    /// Returns the node's report, without the fields that only the shell knows.
+    /// Returns the node's report, without the fields that the server fills in.
     #[must_use]
     pub fn shard_status(&self) -> Status {
         let store = &self.state.store;

@@ -18,7 +18,7 @@ use crate::target::{Batch, Target, TargetError};
 /// How long the cluster holds expired keys after the last request, if the import is killed.
 const HOLD_MS: &[u8] = b"900000";
 
-/// How often each group of a store gets a request, so that the position of an idle one stays.
+/// The interval of requests to each group, which keep an idle group's position from expiring.
 const RENEWAL_INTERVAL: Duration = Duration::from_secs(60);
 
 /// The position that the guard expects while nothing has failed.

@@ -50,7 +50,7 @@ impl Capacity {
         Capacity { limits, memory }
     }
 
-    /// Asks the leader.
+    /// Fetches the capacity from the group's leader.
     fn of_group(client: &Client) -> Result<Capacity, Error> {
         // Unlike the requests below, a read waits for an election.
         match client.command(&["DBSIZE"]) {

@@ -27,7 +27,7 @@ pub struct Addresses<S = String> {
     pub sentinel: Option<S>,
     /// The etcd port.
     pub etcd: Option<S>,
-    /// Whether the member has given up leadership because of its disk since it started.
+    /// Whether the member has stepped down because of its disk since it started.
     pub has_stalled: bool,
 }
 
@@ -105,7 +105,7 @@ pub fn etcd_address<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {
     Addresses::of(turn, member).etcd
 }
 
-/// Whether a member has given up leadership because of its disk since it started.
+/// Whether a member has stepped down because of its disk since it started.
 pub fn has_stalled(turn: &Turn<'_>, member: NodeId) -> bool {
     Addresses::of(turn, member).has_stalled
 }

@@ -54,7 +54,7 @@ impl Protocol for BinaryFrontend {
         let mut consumed = 0;
         loop {
             let mut ahead: [Option<Ahead<'_>>; LOOKAHEAD] = [None; LOOKAHEAD];
-            // No setting of this node may keep out the keys that another group has accepted.
+            // This node's size limits must not reject keys that another group has accepted.
             let limits = if client.access.is_group { Limits::MAX } else { turn.server.limits() };
             let end_of_input = prefetch_frames(turn, &limits, input, consumed, &mut ahead);
             for next in ahead.iter().flatten() {

@@ -81,7 +81,7 @@ impl PubSub {
                     && let Some(slots) = given_slots(handover, node)
                 {
                     subscribers.on_moved(&slots, sender);
-                    // The other group does not know who has cached the keys.
+                    // The new owner does not track the clients that have cached the keys.
                     trackers.on_gap(sender);
                 }
             });

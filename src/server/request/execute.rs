@@ -92,7 +92,7 @@ pub struct ClientState {
     pub read_quorum: Option<Quorum>,
     /// Whether its requests are forwarded to the leader, and held during an election.
     pub forwards: bool,
-    /// How it finds the group for a key.
+    /// The client's method of finding the group for a key.
     pub routing: Routing,
     /// Whether it has requested data without routing by slot.
     pub has_used_data: bool,

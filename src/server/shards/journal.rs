@@ -2,7 +2,7 @@
 
 use kvorum_protocol::shards::{Move, Record, Verdict};
 
-/// The numbers of the last moves that this node has seen start, end and arrive.
+/// The numbers of the last moves whose start, end and arrival this node has recorded.
 #[derive(Debug, Default)]
 pub struct Journal {
     started: u64,

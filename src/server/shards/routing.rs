@@ -27,7 +27,7 @@ pub enum Routing {
 }
 
 impl Routing {
-    /// Whether the client knows that a group has only some of the keys.
+    /// Whether the client routes its requests by slot.
     #[inline]
     pub fn is_aware(self) -> bool {
         matches!(self, Routing::Aware | Routing::Cluster)

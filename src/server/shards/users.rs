@@ -3,8 +3,8 @@
 //! 1. The client's node authorizes the command, hashes its passwords, and relays it to the root.
 //! 2. The root's leader applies it, and announces the users to all groups. It holds the reply until
 //!    each group has them, has failed to receive them, or [`COPIES_WAIT_MAX`] has passed.
-//! 3. The client's node catches up with its own leader, so that the connection's next request meets
-//!    the changed users, and replies.
+//! 3. The client's node catches up with its own leader, so that the connection's next request is
+//!    authorized against the changed users, and replies.
 //!
 //! A client of the root's leader needs only the second step.
 

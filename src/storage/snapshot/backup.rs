@@ -157,7 +157,7 @@ pub(super) fn record_in(item: &EncodedItem<'_>) -> Option<Record> {
 /// Returns a group that is missing, or whose map does not fit that of the root.
 ///
 /// The root's map names one owner for each slot. If every group agrees with it about its own
-/// slots, each slot is in exactly one snapshot. No group may know of a later move either, because
+/// slots, each slot is in exactly one snapshot. No map may contain a later move either, because
 /// its claim would override the true one after a restore.
 fn first_mismatch(groups: &[(u32, Option<&Map>)]) -> Option<u32> {
     let &(ROOT, Some(root)) = groups.first()? else { return Some(ROOT) };

@@ -20,7 +20,7 @@ pub(crate) enum Route {
     Awaited(u16),
     /// The slot belongs to another group.
     Moved(u16),
-    /// No group would serve it here, for this reason.
+    /// The group refuses it, for this reason.
     Refuse(&'static str),
 }
 
@@ -36,7 +36,7 @@ impl Route {
     }
 }
 
-/// Returns the route of a request in a sharded store. `note` sees all that the request touches.
+/// Returns the route of a request in a sharded store. `note` is called for each target.
 pub(crate) fn route(
     store: &Store,
     request: &Request<'_>,

@@ -79,7 +79,7 @@ impl KeyspaceWriter<'_> {
         self.save(record)
     }
 
-    /// Lifts the fence, if any. A new leader cannot know what the target has received.
+    /// Lifts the fence, if any. A new leader has no record of the pieces already sent.
     pub(in crate::state) fn lift_fence(&mut self) {
         let Some(record) = self.store.record() else { return };
         if let Some(departure) = record.departure.as_ref().filter(|it| it.phase() == Phase::Fenced)
@@ -111,7 +111,7 @@ impl KeyspaceWriter<'_> {
         self.history.note_handover(self.version, &handover.encode_to_vec());
     }
 
-    /// Aborts a move, and has the root informed at once, because the target may never reply again.
+    /// Aborts a move, and records the verdict at once, because the target may never reply again.
     pub(super) fn abort(&mut self, record: &mut Record, verdict: Verdict) {
         let may_abort = |it: &&mut Departure| {
             it.order.number == verdict.number

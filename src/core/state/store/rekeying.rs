@@ -41,7 +41,7 @@ impl Store {
         if secret == self.hasher.secret {
             return;
         }
-        // Both go by the position of a key in the table.
+        // The census and the tracker depend on each key's position in the table.
         self.complete_census();
         self.end_tracking();
         // Finish any earlier rehashing first. The secret changes only once in a cluster's lifetime.

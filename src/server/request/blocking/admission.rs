@@ -70,7 +70,7 @@ impl ClientState {
         if is_suspended(turn.node) || !is_read && turn.node.leads() && !turn.node.is_ready() {
             return self.retry_later(turn, options);
         }
-        // Any other node learns the owner from the read by which it catches up.
+        // On any other node, the read by which it catches up returns `MOVED`.
         if !is_read
             && turn.node.leads()
             && let Some(slot) = foreign_slot(turn.node, blocking.keys())
