@@ -8,8 +8,12 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::stream::Stream;
-use crate::tree::{Diff, Garbage, Tree, prefix, total_len};
+use crate::tree::{Descent, Diff, Garbage, Tree, interpolate, prefix, total_len};
 use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
+
+/// The smallest collection whose searches are worth prefetching. A smaller one that is in constant
+/// use stays in the CPU cache.
+const PREFETCHED_BYTES_MIN: u64 = 1 << 20;
 
 /// A collection that has outgrown the packed format. Cloning takes constant time, and a later write
 /// to either copy duplicates only the nodes that it changes.
@@ -70,6 +74,16 @@ impl Large {
             Kind::Stream => (self.stream().map_or(0, Stream::heap_bytes), 0),
         };
         usize::try_from(FIXED + records + records * overhead_percent / 100).unwrap_or(usize::MAX)
+    }
+
+    /// Starts prefetching the field or member with this name, unless the collection is too small to
+    /// benefit.
+    #[inline]
+    pub fn descend(&self, name: &[u8]) -> Option<Descent<'_>> {
+        if self.0.summary.bytes < PREFETCHED_BYTES_MIN {
+            return None;
+        }
+        self.0.main.descend(prefix_of(name_hash_of(name)))
     }
 
     /// Returns the current contents as a sequence of pieces. Later writes do not affect them.
@@ -312,21 +326,25 @@ fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a
 
 #[inline(always)]
 fn search<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
-    let name_hash = (xxh3_64(name) >> 32) as u32;
-    // Name hashes are uniformly distributed, so interpolation is accurate.
-    #[expect(clippy::cast_possible_truncation, reason = "it is only an estimate")]
-    let estimate = |bounds: [u64; 2], len: usize| {
-        let [first, last] = bounds.map(name_hash_in);
-        let scaled = u64::from(name_hash).saturating_sub(first).wrapping_mul(len as u64);
-        (scaled / (last.saturating_sub(first) + 1)) as usize
-    };
+    let name_hash = name_hash_of(name);
     let (rank, record) = main.search_near(
-        estimate,
+        |bounds, len| interpolate(prefix_of(name_hash), bounds, len),
         |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
         |record| decode_main(kind, record).name().cmp(name),
     );
     let slot = Slot { name_hash, rank, record_len: record.map(<[u8]>::len) };
     (slot, record.map(|record| decode_main(kind, record)))
+}
+
+/// Returns the name hash. It is uniformly distributed, so a search can interpolate.
+#[inline(always)]
+fn name_hash_of(name: &[u8]) -> u32 {
+    (xxh3_64(name) >> 32) as u32
+}
+
+/// Returns the highest prefix of a record of the main tree with this name hash.
+fn prefix_of(name_hash: u32) -> u64 {
+    u64::from(name_hash) << 32 | u64::from(u32::MAX)
 }
 
 /// Returns the name hash in the prefix of a record of the main tree.

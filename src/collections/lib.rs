@@ -92,7 +92,7 @@ pub use packed::check_packed;
 pub use piece::{Piece, Pieces};
 pub use set::{Set, SetMut};
 pub use sorted_set::{SortedSet, SortedSetMut};
-pub use tree::Garbage;
+pub use tree::{Descent, Garbage};
 
 /// Maximum size of a field name, value, member or list element. Callers check it before they
 /// insert, because [`Piece::check`] rejects anything longer.

@@ -91,5 +91,6 @@ pub use stats::spelled::{Spelled, command_of};
 pub use stats::topology::{MemberFacts, Topology, cluster_master_of};
 pub use table::traits::Role;
 pub use table::{
-    cluster_version_of, data_commands, first_key, likely_read_key, reports_leader, role_of,
+    cluster_version_of, data_commands, first_key, likely_element, likely_read, reports_leader,
+    role_of,
 };

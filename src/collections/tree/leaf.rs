@@ -30,6 +30,11 @@ impl Leaf {
         self.len
     }
 
+    /// Returns the inline records, followed by the lengths.
+    pub(super) fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
     /// Returns the number of bytes that a clone copies.
     pub(super) fn weight(&self) -> usize {
         self.bytes.len() + self.spilled.len() * size_of::<Spilled>()

@@ -8,6 +8,7 @@
 //! except for the root and the first and last leaf. A write copies the nodes on its path that are
 //! shared with a clone, and changes the others in place.
 
+mod descent;
 mod diff;
 mod leaf;
 mod search;
@@ -15,9 +16,11 @@ mod search;
 use std::ops::Range;
 use std::sync::Arc;
 
+pub use descent::Descent;
 pub(crate) use diff::{Diff, KeyOf, Step};
 use leaf::{Leaf, WEIGHT_MAX};
 pub(crate) use leaf::{Records, total_len};
+pub(crate) use search::interpolate;
 
 const CHILDREN_MAX: usize = 32;
 

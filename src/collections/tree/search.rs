@@ -79,6 +79,18 @@ impl Node {
     }
 }
 
+/// Estimates the index of `target` among `len` uniformly distributed prefixes within `bounds`. The
+/// result is below `len`, unless that is 0.
+#[inline(always)]
+#[expect(clippy::cast_possible_truncation, reason = "the result is below `len`")]
+pub(crate) fn interpolate(target: u64, bounds: [u64; 2], len: usize) -> usize {
+    // The upper halves are precise enough, and their product with a length cannot overflow.
+    let [target, first, last] = [target, bounds[0], bounds[1]].map(|prefix| prefix >> 32);
+    let span = last.saturating_sub(first);
+    (target.saturating_sub(first).min(span).wrapping_mul(len as u64) / span.wrapping_add(1))
+        as usize
+}
+
 /// Searches `range` from `start` on, with the result of [`slice::binary_search`]. `compare` returns
 /// the order of the prefix at an index, and a function that breaks a tie.
 #[inline(always)]

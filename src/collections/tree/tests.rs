@@ -170,6 +170,30 @@ fn search_breaks_ties_wherever_it_starts() {
 }
 
 #[test]
+fn a_descent_prefetches_the_record_that_a_search_finds() {
+    const COUNT: u64 = 20_000;
+    let target = |id: u64| id * (u64::MAX / COUNT);
+    let mut tree = Tree::default();
+    (0..COUNT).for_each(|id| tree.insert(usize::MAX, &[&target(id).to_be_bytes(), &[0; 92]]));
+    for (id, record) in (0..COUNT).zip(tree.range(0..usize::MAX)) {
+        let (mut descent, mut distance) = (tree.descend(target(id)).unwrap(), usize::MAX);
+        let start = record.as_ptr().addr();
+        while descent.step(|address| distance = distance.min(address.addr().abs_diff(start))) {}
+        assert!(distance < 64, "record {id} is {distance} bytes from the prefetched lines");
+    }
+}
+
+#[test]
+fn a_descent_ends_in_a_tree_that_is_not_sorted() {
+    let tree = build(5000);
+    for target in [0, 1 << 40, 1 << 63, u64::MAX] {
+        let mut descent = tree.descend(target).unwrap();
+        let steps = std::iter::from_fn(|| descent.step(|_| {}).then_some(())).count();
+        assert_eq!(steps, 2 * (tree.height() - 1));
+    }
+}
+
+#[test]
 fn a_long_record_is_never_copied() {
     let mut tree = Tree::default();
     tree.insert(0, &[&vec![7; 1 << 16]]);

@@ -382,7 +382,7 @@ fn arguments(reply: &mut Reply<'_>, arguments: &[Argument], last_spec: usize) {
 fn one_argument(reply: &mut Reply<'_>, argument: &Argument, spec: usize) {
     let (kind, inner): (&str, &[Argument]) = match argument.kind {
         Kind::Key => ("key", &[]),
-        Kind::String => ("string", &[]),
+        Kind::String | Kind::Element => ("string", &[]),
         Kind::Integer => ("integer", &[]),
         Kind::Double => ("double", &[]),
         Kind::Pattern => ("pattern", &[]),

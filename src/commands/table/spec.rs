@@ -206,12 +206,25 @@ pub(crate) struct Argument {
 pub(crate) enum Kind {
     Key,
     String,
+    /// A string that names a field or a member.
+    Element,
     Integer,
     Double,
     Pattern,
     PureToken,
     OneOf(&'static [Argument]),
     Block(&'static [Argument]),
+}
+
+impl Argument {
+    /// Returns the parts of a block, or else the argument itself.
+    #[inline]
+    fn parts(&self) -> &[Argument] {
+        match self.kind {
+            Kind::Block(parts) => parts,
+            _ => std::slice::from_ref(self),
+        }
+    }
 }
 
 impl CommandSpec {
@@ -253,6 +266,18 @@ impl CommandSpec {
             let usage = spec.usage_with(args);
             spec.positions(args).into_iter().flatten().map(move |at| (at, usage))
         })
+    }
+
+    /// Returns the position, among `count` arguments, of a field or member of the first key. Only
+    /// the argument after the key and the last one are considered.
+    #[inline]
+    pub(crate) fn element_position(&self, count: usize) -> Option<usize> {
+        let is_element = |argument: &Argument| matches!(argument.kind, Kind::Element);
+        let (3.., [_, rest @ ..]) = (count, self.about.arguments) else { return None };
+        if is_element(rest.first()?.parts().first()?) {
+            return Some(2);
+        }
+        is_element(rest.last()?.parts().last()?).then_some(count - 1)
     }
 
     /// Returns whether the command may grow the data and so needs free memory.

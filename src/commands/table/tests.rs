@@ -109,3 +109,26 @@ fn internal_flags_are_on_the_commands_that_need_them() {
         assert_eq!(flagged.collect::<Vec<_>>().join(" "), expected, "{flag:?}");
     }
 }
+
+#[test]
+fn the_likely_element_follows_from_the_documented_arguments() {
+    for (command, expected) in [
+        ("HSET key field value", Some("field")),
+        ("hget key field", Some("field")),
+        ("SADD key one two", Some("one")),
+        ("ZADD key NX 1 member", Some("member")),
+        ("ZINCRBY key 1 member", Some("member")),
+        ("ZRANGE key 0 9", None),
+        ("LPUSH key element", None),
+        ("HGET key", None),
+        ("UNKNOWN key field", None),
+    ] {
+        let mut bytes = Vec::new();
+        Call::encode(
+            0,
+            command.split(' ').map(str::as_bytes).collect::<Vec<_>>().into_iter(),
+            &mut bytes,
+        );
+        assert_eq!(likely_element(Call::written(&bytes)), expected.map(str::as_bytes), "{command}");
+    }
+}

@@ -21,7 +21,7 @@ use crate::table::spec::{
 };
 use crate::words::integer;
 
-const FIELD: Argument = argument("field", Kind::String);
+const FIELD: Argument = argument("field", Kind::Element);
 
 const FIELDS_AND_VALUES: Argument = many(argument("data", Kind::Block(&[FIELD, VALUE])));
 

@@ -22,7 +22,7 @@ use crate::table::spec::{
 };
 use crate::words::integer;
 
-const MEMBER: Argument = argument("member", Kind::String);
+const MEMBER: Argument = argument("member", Kind::Element);
 
 const DESTINATION: Argument = argument("destination", Kind::Key);
 

@@ -21,7 +21,7 @@ use crate::table::spec::{
 };
 use crate::words::is;
 
-pub(super) const MEMBER: Argument = argument("member", spec::Kind::String);
+pub(super) const MEMBER: Argument = argument("member", spec::Kind::Element);
 const SCORE: Argument = argument("score", spec::Kind::Double);
 const WITHSCORES: Argument = optional(word("withscores", "WITHSCORES"));
 

@@ -2,10 +2,12 @@
 //!
 //! A key costs two dependent cache misses: the table's cache line, then the item. Both loads start
 //! while earlier entries are applied. They are issued in small bursts, because even a prefetch
-//! stalls the CPU during a page table walk, and the CPU can do a few walks in parallel.
+//! stalls the CPU during a page table walk, and the CPU can do a few walks in parallel. The
+//! elements of large collections follow in a third stage, once their items are cached.
 
 use std::ops::ControlFlow;
 
+use kvorum_commands::likely_element;
 use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{Command, LogIndex, Op, batch};
 
@@ -30,6 +32,15 @@ pub struct Entry<'a> {
     pub(super) memory_limit: MemoryLimit,
     /// The key of database 0 that it touches first, if any, and its hash.
     pub(super) announced: Option<(&'a [u8], KeyHash)>,
+}
+
+impl<'a> Entry<'a> {
+    /// Returns the hash of its key, and a field or member that it probably changes.
+    #[inline]
+    fn element(&self) -> Option<(KeyHash, &'a [u8])> {
+        let Op::Call(call) = self.command.op else { return None };
+        Some((self.announced?.1, likely_element(call)?))
+    }
 }
 
 /// A two-stage pipeline of keys being prefetched.
@@ -115,7 +126,7 @@ pub fn for_each_entry<'a, S>(
     let (mut ring, mut prefetcher) = ([nothing; LOOKAHEAD], Prefetcher::default());
     // Counts of entries. A `Raise` rekeys the hash function, so later entries are not decoded until
     // it is applied.
-    let (mut applied, mut decoded, mut raised) = (0, 0, 0);
+    let (mut applied, mut decoded, mut raised) = (0_usize, 0, 0);
     loop {
         let store = store_of(state);
         while offset < bytes.len() && decoded < applied + LOOKAHEAD && raised <= applied {
@@ -132,6 +143,10 @@ pub fn for_each_entry<'a, S>(
         }
         if applied == decoded {
             return ControlFlow::Continue(());
+        }
+        if applied.is_multiple_of(BURST) {
+            let upcoming = &ring[applied % LOOKAHEAD..][..BURST.min(decoded - applied)];
+            store.prefetch_elements(upcoming.iter().filter_map(Entry::element));
         }
         each(state, &ring[applied % LOOKAHEAD])?;
         applied += 1;

@@ -62,6 +62,8 @@ impl Store {
     }
 
     /// Copies the small items of a shard. Returns the work done, in items of typical size.
+    /// Not inlined, because `benches/instructions` excludes it by name.
+    #[inline(never)]
     fn defragment(&mut self, shard: usize) -> usize {
         let mut work = self.shards[shard].len();
         self.shards[shard].iter().for_each(Item::prefetch);

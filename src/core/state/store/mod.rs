@@ -59,6 +59,7 @@ mod load;
 pub mod maintenance;
 mod moving;
 mod order;
+mod prefetch;
 mod recount;
 mod rekeying;
 mod scan;
@@ -71,9 +72,6 @@ mod writes;
 
 /// Number of shards.
 pub const SHARDS: usize = 1 << 12;
-
-/// Number of items prefetched together, so that their cache misses overlap.
-const PREFETCHED_TOGETHER: usize = 16;
 
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
@@ -275,60 +273,6 @@ impl Store {
     #[must_use]
     pub fn hash_in(&self, database: u8, key: &[u8]) -> KeyHash {
         self.hasher.hash_in(database, key)
-    }
-
-    /// Hashes a key that will be looked up soon, and prefetches its cache line of the table.
-    #[inline]
-    #[must_use]
-    pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
-        let hash = self.hasher.hash_in(database, key);
-        self.prefetch_lines([hash]);
-        hash
-    }
-
-    /// Prefetches the table's cache lines for already hashed keys.
-    #[inline]
-    pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        hashes.into_iter().for_each(|hash| self.shards[shard_of(hash)].prefetch(hash));
-    }
-
-    /// Prefetches the items of keys. This speeds up a run of lookups because their cache misses
-    /// overlap, especially if the keys were [announced](Store::announce) first.
-    #[inline]
-    pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        for hash in hashes {
-            if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
-                item.prefetch();
-            }
-        }
-    }
-
-    /// Prefetches both the table lines and the items of already hashed keys.
-    #[inline]
-    pub fn prefetch_all(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
-        self.prefetch_lines(hashes.clone());
-        self.prefetch(hashes);
-    }
-
-    /// Yields `things` unchanged, prefetching the items of their key hashes in groups.
-    pub fn prefetched<T: Copy>(
-        &self,
-        mut things: impl Iterator<Item = (T, KeyHash)>,
-    ) -> impl Iterator<Item = (T, KeyHash)> {
-        let groups = std::iter::from_fn(move || {
-            let group: [_; PREFETCHED_TOGETHER] = std::array::from_fn(|_| things.next());
-            self.prefetch_all(group.iter().flatten().map(|(_, hash)| *hash));
-            group[0].is_some().then_some(group)
-        });
-        groups.flatten().flatten()
-    }
-
-    /// Prefetches a long value whose item is already cached.
-    #[inline]
-    pub fn prefetch_value(&self, hash: KeyHash) {
-        if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
-            item.prefetch_value();
-        }
     }
 
     /// The string at a key of database 0, with its version.

@@ -1,7 +1,7 @@
 //! Decodes pipelined RESP commands ahead of execution, so that the cache misses of their keys
 //! overlap.
 
-use kvorum_commands::likely_read_key;
+use kvorum_commands::likely_read;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 
 use crate::core::state::store::KeyHash;
@@ -52,8 +52,8 @@ impl Lookahead {
         Some(&self.commands[self.next - 1])
     }
 
-    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys of
-    /// reads. Those of writes are prefetched when their entries are applied.
+    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys and
+    /// elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
     pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next < self.end {
@@ -62,18 +62,21 @@ impl Lookahead {
         self.clear();
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
-        let mut offset = 0;
-        for next in &mut self.commands {
+        let (mut offset, mut reads) = (0, [None; COMMANDS_MAX]);
+        for (next, read) in self.commands.iter_mut().zip(&mut reads) {
             let rest = &input[offset..];
             let rest = &rest[..rest.len().min(COMMAND_BYTES_MAX)];
             let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
             // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
-            next.hash = likely_read_key(next.args.of(rest)).map(|key| store.announce(0, key));
-            next.length = consumed;
+            *read = likely_read(next.args.of(rest))
+                .map(|(key, element)| (store.announce(0, key), element));
+            (next.hash, next.length) = (read.map(|(hash, _)| hash), consumed);
             offset += consumed;
             self.end += 1;
         }
-        store.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+        let reads = reads[..self.end].iter().flatten();
+        store.prefetch(reads.clone().map(|(hash, _)| *hash));
+        store.prefetch_elements(reads.filter_map(|(hash, element)| Some((*hash, (*element)?))));
     }
 }
