@@ -10,6 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::child::{Ends as _, Watchdog};
 use crate::support::cluster::Cluster;
+use crate::support::ports::free_address;
 use crate::support::server::{Server, kvorum};
 
 fn run(arguments: &[&str]) -> Output {
@@ -353,11 +354,11 @@ fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
 #[test]
 fn a_dead_server_in_the_list_is_passed_over() {
     let server = Server::start(&[]);
-    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let dead = free_address();
     let servers = format!("{dead},{}", server.address());
     assert_eq!(run(&["set", "--servers", &servers, "k", "v"]).stdout, b"OK\n");
-    let output = run(&["get", "--servers", &dead.to_string(), "k"]);
-    refuses(&output, 1, &dead.to_string());
+    let output = run(&["get", "--servers", &dead, "k"]);
+    refuses(&output, 1, &dead);
 }
 
 #[test]
@@ -370,14 +371,14 @@ fn status_is_a_table_and_names_who_is_silent() {
     let column = names.find("role").unwrap();
     assert!(names.starts_with("server "), "{table}");
     assert!(values[column..].starts_with("leader "), "{table}");
-    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
+    let dead = free_address();
     let output = run(&["status", "--servers", &format!("{dead},{}", server.address())]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let table = String::from_utf8(output.stdout).unwrap();
     let rows: Vec<&str> = table.lines().collect();
-    assert!(rows[1].starts_with(&dead.to_string()) && rows[1].contains(" silent "), "{table}");
+    assert!(rows[1].starts_with(&dead) && rows[1].contains(" silent "), "{table}");
     assert!(rows[2].starts_with(server.address()) && rows[2].contains(" leader "), "{table}");
-    assert!(String::from_utf8_lossy(&output.stderr).contains(&dead.to_string()));
+    assert!(String::from_utf8_lossy(&output.stderr).contains(&dead));
     let output = run(&["status", "--json", "--servers", server.address()]);
     let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert_eq!((&json[0]["id"], &json[0]["role"]), (&9.into(), &"leader".into()));

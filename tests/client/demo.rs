@@ -1,13 +1,13 @@
 //! The output and cleanup of `kvorum demo`.
 
 use std::io::{BufRead as _, BufReader, Lines};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::child::{Ends as _, Watchdog};
+use crate::support::ports::free_demo_port;
 use crate::support::server::kvorum;
 use crate::support::until;
 
@@ -128,7 +128,7 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     assert!(!demo.directory.exists());
 
     // A terminal that closes.
-    let port = free_port();
+    let port = free_demo_port();
     let mut demo = Demo::start(&["--port", &port.to_string()]);
     let expected = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
     assert_eq!(demo.servers, expected.join(","));
@@ -151,16 +151,13 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
 
 #[test]
 fn a_sharded_store_is_rebalanced_and_loses_no_write() {
-    // These ports are apart from those of the other test.
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let all_are_free = |first: &u16| (0..36).all(|at| is_free(first + at % 9 + at / 9 * 1000));
-    let port = (15_000..16_000).step_by(9).find(all_are_free).expect("free ports").to_string();
+    let port = free_demo_port().to_string();
     let mut demo = Demo::spawn(&["--shards", "3", "--port", &port]);
     demo.line_with("added group 3");
     for _ in 0..2 {
         demo.line_with("): done");
     }
-    demo.line_with("was killed (signal 9)");
+    demo.line_with("killing the leader of group ");
     let verdict = demo.line_with("read back 10000 loaded keys and ");
     assert!(word_after(&verdict, "and").unwrap().parse::<u64>().unwrap() >= 300, "{verdict}");
     assert!(verdict.contains("none is lost"), "{verdict}");
@@ -169,14 +166,4 @@ fn a_sharded_store_is_rebalanced_and_loses_no_write() {
     demo.signal(Signal::INT);
     assert_eq!(demo.child.wait().unwrap().code(), Some(0));
     assert!(is_gone(word_after(&last, "pid").unwrap().parse().unwrap()) && !log.exists());
-}
-
-/// A port of which the next two are free as well, and those 1000 and 2000 above.
-fn free_port() -> u16 {
-    let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-    let ports = (20_000..30_000).step_by(3);
-    let mut free = ports.into_iter().filter(|&port| {
-        (port..port + 3).all(|port| [0, 1000, 2000].iter().all(|above| is_free(port + above)))
-    });
-    free.next().expect("free ports")
 }

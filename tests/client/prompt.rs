@@ -15,6 +15,7 @@ use kvorum_protocol::{ErrorCode, Response};
 
 use crate::support::cluster::Cluster;
 use crate::support::mock::{MARK, greet};
+use crate::support::ports::free_address;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
@@ -236,13 +237,13 @@ fn a_line_that_was_cut_off_is_not_sent() {
 
 #[test]
 fn without_any_server_a_script_says_so_once() {
-    let dead = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
-    let mut command = cli(&dead.to_string(), Path::new("/nowhere"));
+    let dead = free_address();
+    let mut command = cli(&dead, Path::new("/nowhere"));
     let output = command.args(["--timeout-ms", "200"]).output().unwrap();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.starts_with("kvorum: NO_SERVER ") && stderr.contains(&dead.to_string()));
+    assert!(stderr.starts_with("kvorum: NO_SERVER ") && stderr.contains(&dead));
 }
 
 #[test]

@@ -12,7 +12,7 @@ use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch
 use crate::harness::{txn, watch_from};
 use crate::support::certificates::Certificates;
 use crate::support::child::Ends as _;
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::server::{self, Server};
 use crate::support::until;
 

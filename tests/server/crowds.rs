@@ -6,7 +6,7 @@ use std::thread;
 use std::time::Duration;
 
 use crate::support::client::{Raw, Text};
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::resp::{Resp, bulk, spell};
 use crate::support::server::Server;
 use crate::support::until;

@@ -1,13 +1,12 @@
 //! Several `kvorum serve` processes that form a cluster on the loopback interface.
 
 use std::fmt::Write as _;
-use std::net::TcpListener;
 use std::path::PathBuf;
-use std::sync::atomic::{AtomicU32, Ordering};
 
 use kvorum_protocol::{Member, MemberList, Role};
 
 use super::client::Text;
+use super::ports::free_address;
 use super::server::{Exit, Server};
 use super::until;
 
@@ -303,23 +302,5 @@ impl Drop for Cluster {
             let _ = writeln!(text, "-- node {} ({}) --\n{log}", at + 1, node.place.client);
         }
         eprintln!("{text}");
-    }
-}
-
-/// An address that nobody listens on. Below the ports that the kernel gives to outgoing
-/// connections, so that it stays free until a node takes it, and takes it again.
-pub fn free_address() -> String {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 22_000;
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    // Tests of other processes begin elsewhere.
-    let start = std::process::id().wrapping_mul(97);
-    loop {
-        let next = NEXT.fetch_add(1, Ordering::Relaxed);
-        assert!(next < COUNT, "there is no free port");
-        let address = format!("127.0.0.1:{}", FIRST + start.wrapping_add(next) % COUNT);
-        if TcpListener::bind(&address).is_ok() {
-            return address;
-        }
     }
 }

@@ -24,6 +24,7 @@ pub mod memory_disk;
 pub mod mirror;
 pub mod mock;
 pub mod package;
+pub mod ports;
 #[path = "../../src/commands/tests/beside_redis/programs.rs"]
 mod programs;
 #[path = "../../src/commands/tests/beside_redis/server.rs"]

@@ -6,7 +6,8 @@ use std::process::{Command, Output};
 use kvorum_protocol::shards::{Message as _, ROOT, SlotSet, Status, hash_slot};
 
 use super::child::Ends as _;
-use super::cluster::{Cluster, Place, free_address};
+use super::cluster::{Cluster, Place};
+use super::ports::free_address;
 use super::resp::{Resp, spell};
 use super::server::kvorum;
 use super::until;

@@ -2,7 +2,8 @@
 
 use super::{Nodes, ask, assert_contains, port};
 use crate::support::child::Ends as _;
-use crate::support::cluster::{Cluster, Place, free_address};
+use crate::support::cluster::{Cluster, Place};
+use crate::support::ports::free_address;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::{tool, until};

@@ -5,7 +5,8 @@ mod libraries;
 mod sentinel;
 mod shutdown;
 
-use crate::support::cluster::{Cluster, Place, free_address};
+use crate::support::cluster::{Cluster, Place};
+use crate::support::ports::free_address;
 use crate::support::resp::Resp;
 use crate::support::until;
 

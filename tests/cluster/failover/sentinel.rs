@@ -1,7 +1,8 @@
 //! Sentinel's protocol, on client ports and on Sentinel ports.
 
 use super::{Nodes, ask, assert_contains, port};
-use crate::support::cluster::{Cluster, free_address};
+use crate::support::cluster::Cluster;
+use crate::support::ports::free_address;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;

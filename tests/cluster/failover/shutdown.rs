@@ -8,7 +8,8 @@ use std::thread;
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::ask;
-use crate::support::cluster::{Cluster, free_address};
+use crate::support::cluster::Cluster;
+use crate::support::ports::free_address;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::Server;
 use crate::support::{PATIENCE, Raises, http, until};

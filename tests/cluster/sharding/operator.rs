@@ -11,8 +11,8 @@ use kvorum_protocol::shards::{Envelope, Move, Plan, ROOT, Step};
 use serde_json::Value;
 
 use crate::support::child::Ends as _;
-use crate::support::cluster::free_address;
 use crate::support::http::{get, metric};
+use crate::support::ports::free_address;
 use crate::support::store::{Group, Store};
 use crate::support::terminal::Terminal;
 use crate::support::until;

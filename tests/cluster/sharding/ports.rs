@@ -9,7 +9,7 @@ use kvorum_protocol::shards::{CROSS_SLOT, Handover, Message as _, Status};
 use kvorum_protocol::{LogIndex, Read, Request, Response, SnapshotRead, Watch};
 
 use crate::support::client::Raw;
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::redis::Redis;
 use crate::support::resp::Resp;
 use crate::support::store::{Group, Store};

@@ -10,8 +10,8 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{fails, succeeds, text, version, wait_until_archived, wal};
-use crate::support::cluster::free_address;
 use crate::support::http::{get, metric};
+use crate::support::ports::free_address;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::{tool, until};

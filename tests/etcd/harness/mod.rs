@@ -10,7 +10,8 @@ use tempfile::TempDir;
 
 pub use self::process::{Process, output};
 pub use self::requests::*;
-use crate::support::cluster::{Cluster, Place, free_address};
+use crate::support::cluster::{Cluster, Place};
+use crate::support::ports::free_address;
 use crate::support::{PATIENCE, until};
 
 /// Connects without TLS.

@@ -5,8 +5,8 @@ use kvorum_etcd::messages::*;
 use super::frames::*;
 use super::{Node, code, watch};
 use crate::harness::{Kvorum, Unary as _, bytes, delete, get, get_from, put, txn, watch_from};
-use crate::support::cluster::free_address;
 use crate::support::http::metric;
+use crate::support::ports::free_address;
 use crate::support::until;
 
 const WATCH: &str = "/etcdserverpb.Watch/Watch";

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::{curl, request};
 use crate::harness::{Kvorum, Process, Unary as _, get, output};
 use crate::support::certificates::Certificates;
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::{program, until};
 
 const RESOURCES: [&str; 2] = ["configmaps", "secrets"];

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use super::{curl, request};
 use crate::harness::{Kvorum, Process, Unary as _, put, txn};
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::{program, until};
 
 /// Writes keys in one revision.

@@ -10,7 +10,7 @@ use super::data::{expiry, fill, list_key, noise, rdb, string, string_key};
 use super::{
     Ran, Source, ask, connect, export, gzip, import, import_file, import_pipe, run, spawn,
 };
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::program;
 use crate::support::server::Server;
 

@@ -3,7 +3,7 @@
 use super::workload::Workload;
 use super::{Importer, Source, assert_equal, cli, load_library, run};
 use crate::support::certificates::Certificates;
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::server::Server;
 
 #[test]

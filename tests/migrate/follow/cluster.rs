@@ -1,7 +1,7 @@
 //! A Redis Cluster as the source and as the destination.
 
 use super::{Importer, Source, assert_equal, cli, load_library, run};
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::server::Server;
 use crate::support::until;
 

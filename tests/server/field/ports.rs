@@ -10,6 +10,7 @@ use kvorum_protocol::{Read, Request, Response};
 use crate::support::child::Watchdog;
 use crate::support::client::Raw;
 use crate::support::cluster::Place;
+use crate::support::ports::free_address;
 use crate::support::resources::{open_sockets, resident_bytes};
 use crate::support::server::Server;
 use crate::support::until;
@@ -170,10 +171,9 @@ fn a_hundred_thousand_keys_are_written_and_read_at_once() {
     assert_eq!(client.line().as_deref(), Some(":1\r"));
 }
 
-/// A free port of the loopback interface, which nobody is given for a while.
+/// Returns a free port of the loopback interface.
 fn free_port() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it has a name").port().to_string()
+    free_address().rsplit(':').next().expect("it has a port").to_owned()
 }
 
 /// Sends a file through `redis-cli --pipe`.

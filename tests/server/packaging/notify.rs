@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::support::PATIENCE;
 use crate::support::certificates::Certificates;
 use crate::support::child::end_of;
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::{Server, kvorum};
 

@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::{FAST, assert_fails, client, text};
 use crate::support::browser::Browser;
 use crate::support::child::{Ends as _, Watchdog};
-use crate::support::cluster::free_address;
+use crate::support::ports::free_address;
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store, keys_in};
 
