@@ -354,11 +354,16 @@ fn timeout_ms(left: Duration) -> u16 {
 }
 
 impl FailedAttempts {
-    /// Records an unreachable server, without replacing a more informative permanent rejection.
+    /// Records an unreachable server, without replacing a more informative failure.
     fn absent(&mut self, attempt: FailedAttempt) {
-        let is_lasting =
-            |attempt: &FailedAttempt| attempt.failure.as_ref().is_some_and(Failure::is_lasting);
-        if is_lasting(&attempt) || !self.absence.as_ref().is_some_and(is_lasting) {
+        let earlier = self.absence.as_ref().and_then(|it| it.failure.as_ref());
+        let keeps_earlier = match (earlier, &attempt.failure) {
+            (_, Some(failure)) if failure.is_lasting() => false,
+            // The call's deadline can interrupt the last handshake.
+            (Some(Failure::Preface(_)), Some(Failure::Silent)) => true,
+            _ => earlier.is_some_and(Failure::is_lasting),
+        };
+        if !keeps_earlier {
             self.absence = Some(attempt);
         }
     }

@@ -3,7 +3,10 @@
 use std::ops::{Deref, DerefMut};
 use std::process::{Command, Output};
 
-use kvorum_protocol::shards::{Message as _, ROOT, SlotSet, Status, hash_slot};
+use kvorum_client::{Client, Options};
+use kvorum_protocol::shards::{
+    Envelope, Message as _, Move, Plan, ROOT, SlotSet, Status, Step, hash_slot,
+};
 
 use super::child::Ends as _;
 use super::cluster::{Cluster, Place};
@@ -165,6 +168,23 @@ impl Store {
     #[track_caller]
     pub fn move_slots(&self, slots: &str, to: u32) {
         self.shard(&["move", slots, "--to", &to.to_string(), "--yes", "--force"]);
+    }
+
+    /// Submits moves of `slots`, as pairs of source and target, without contacting those groups.
+    pub fn plan(&self, slots: &str, moves: &[[u32; 2]]) {
+        let slots: SlotSet = slots.parse().unwrap();
+        let order = |&[source, target]: &[u32; 2]| Move {
+            source,
+            target,
+            slots: slots.clone(),
+            ..Move::default()
+        };
+        let status = self.root().shard_status(self.root().leader());
+        let plan =
+            Plan { base: status.schedule.last_move, moves: moves.iter().map(order).collect() };
+        let envelope = Envelope::new(status.map.unwrap().store, ROOT, Step::Plan(plan));
+        let root = Client::unrouted(self.root().servers().split(','), Options::default()).unwrap();
+        root.command(&[&b"SHARD"[..], b"STEP", &envelope.encode_to_vec()]).unwrap();
     }
 
     /// Moves the slot of a key.

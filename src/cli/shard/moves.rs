@@ -40,6 +40,13 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     let mut moves: Vec<Move> = open.cloned().collect();
     let (layout, reports) = plan(&store, goal, &moves)?;
     let planned = layout.moves();
+    if let Goal::Remove(group) = goal
+        && planned.is_empty()
+        && !moves.iter().any(|order| order.involves(group))
+    {
+        // Their source may be waiting for this group to drop a failed move, until it is removed.
+        moves.clear();
+    }
     if moves.is_empty() {
         print_plan(flags, &store, goal, &layout, &reports)?;
         check_memory(&planned, &layout, &reports)?;

@@ -3,16 +3,11 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use kvorum_protocol::Op;
-use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Map, ROOT, StepError};
+use kvorum_protocol::shards::{Map, ROOT};
 
-use crate::calls::Calls;
 use crate::client::Client;
-use crate::error::{Cause, Error, ErrorKind};
+use crate::error::{Cause, Error};
 use crate::options::Options;
-use crate::reply::Reply;
-use crate::value::Value;
 
 impl Client {
     /// Fetches the groups and their slots, as the group of the client's servers has them. While
@@ -73,53 +68,8 @@ impl Client {
         let seed = &self.cluster;
         Client { cluster: Arc::new(seed.pinned(0, seed.fork_router(), seed.home.aware())) }
     }
-
-    /// [`Calls::step`] under the client's options.
-    ///
-    /// # Errors
-    /// As [`Calls::step`].
-    #[doc(hidden)]
-    pub fn step(&self, call: &[u8]) -> Result<Vec<u8>, StepError> {
-        self.calls().step(call)
-    }
-}
-
-impl Calls<'_> {
-    /// Sends the result of `Envelope::encode_call` as a write, and returns the reply string. With
-    /// [`Options::exactly_once`], the step is resent in a session until the timeout. Without, it is
-    /// not resent once it may have arrived.
-    ///
-    /// # Errors
-    /// The group's error. Timeouts, network errors and rejected logins are [`StepError::Retry`].
-    #[doc(hidden)]
-    pub fn step(&self, call: &[u8]) -> Result<Vec<u8>, StepError> {
-        let call = Call::decode(call).map_err(|error| StepError::Refused(error.to_string()))?;
-        let value = match self.direct().write(Op::Call(call)).map_err(|it| step_error(&it))? {
-            Reply::Value { value, .. } => Value::decode(&value),
-            _ => None,
-        };
-        match value {
-            Some(Value::Bytes(bytes)) => Ok(bytes),
-            Some(Value::Status(word)) => Ok(word.into_bytes()),
-            Some(Value::Error(words)) if words.starts_with("REPLYGONE") => {
-                Err(StepError::Retry(words))
-            }
-            Some(Value::Error(words)) => Err(StepError::parse(&words)),
-            _ => Err(StepError::Retry(Cause::WrongAnswer.to_string())),
-        }
-    }
 }
 
 fn is_unsupported(error: &Error) -> bool {
     matches!(error.cause(), Cause::UnknownCommand | Cause::CommandFailed | Cause::BadRequest)
-}
-
-fn step_error(error: &Error) -> StepError {
-    // A group accepts the password of the store only once it has applied `Join`.
-    let is_final = error.kind() == ErrorKind::WrongUsage && !error.is_lasting();
-    match error.cause() {
-        Cause::MemoryLimit => StepError::Refused(error.to_string()),
-        _ if is_final => StepError::Refused(error.to_string()),
-        _ => StepError::Retry(error.to_string()),
-    }
 }

@@ -55,6 +55,17 @@ impl Routed<'_> {
         wanted: &SlotSet,
         words: impl Fn(u32) -> Vec<&'w [u8]>,
     ) -> Result<Part, Error> {
+        self.part_at_owner(wanted, words, true)
+    }
+
+    /// Like [`part`](Routed::part). With `follows_move`, the command is repeated at the new owner
+    /// if the slot has moved.
+    fn part_at_owner<'w>(
+        &self,
+        wanted: &SlotSet,
+        words: impl Fn(u32) -> Vec<&'w [u8]>,
+        follows_move: bool,
+    ) -> Result<Part, Error> {
         let first = wanted.iter().next().expect("some slots are wanted");
         self.send(Reach::Slot(first), |calls| {
             let (group, mut transaction) = (calls.cluster.number, TransactionBuilder::default());
@@ -73,7 +84,7 @@ impl Routed<'_> {
             let slots = next()?.as_bytes().and_then(|bytes| SlotSet::decode(bytes).ok());
             let slots = slots.filter(SlotSet::is_valid).ok_or_else(wrong)?;
             let value = next()?;
-            match slots.contains(first) {
+            match slots.contains(first) || !follows_move {
                 true => Ok(Part { group, version, slots, value }),
                 false => Err(Error::moved(first)),
             }
@@ -130,7 +141,8 @@ impl Routed<'_> {
             if !is_read(call) {
                 self.part(&wanted, |_| Vec::new())?;
             }
-            let part = self.part(&wanted, |_| call.iter().collect())?;
+            // If the slot moves now, the write has still covered the group's other slots.
+            let part = self.part_at_owner(&wanted, |_| call.iter().collect(), is_read(call))?;
             let (covered, rest) = split(&wanted, &part.slots);
             take(part, covered)?;
             wanted = rest;
@@ -167,13 +179,11 @@ impl Routed<'_> {
 
     fn flush(&self, call: Call<'_>, has_begun: &mut bool) -> Result<Value, Error> {
         let mut reply = Value::Null;
-        let result = self.cover(call, |part, _| {
+        self.cover(call, |part, _| {
             (reply, *has_begun) = (part.value, true);
             Ok(())
-        });
-        // A group that has not shown the wanted slot has still deleted its own keys.
-        *has_begun |= result.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotApplied);
-        result.map(|()| reply)
+        })?;
+        Ok(reply)
     }
 
     /// Runs a command at each group that the root lists. The replies are equal, except for those of

@@ -112,7 +112,8 @@ impl Announcer {
 
 impl Node {
     /// Returns the move that the root should order from a group. Its target must have the users
-    /// before it gets any data.
+    /// before it gets any data. The root does not read the reply to its own order, so it gives one
+    /// only when it takes part in no other move.
     fn order_for<'r>(
         &self,
         announcer: &Announcer,
@@ -120,7 +121,9 @@ impl Node {
         to: u32,
     ) -> Option<&'r Move> {
         let users = Some(self.shards.description.users.0);
+        let is_busy = to == ROOT && (record.departure.is_some() || record.arrival.is_some());
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
+            MoveState::Running if is_busy => false,
             MoveState::Running => {
                 it.target == ROOT || announcer.acknowledged(it.target).users == users
             }

@@ -134,11 +134,15 @@ impl ClientState {
     /// Registers a call or transaction that runs on a later state, in which the store may be split.
     #[inline(never)]
     pub(super) fn note_deferred(&self, turn: &mut Turn<'_>, tag: u32, request: &Request<'_>) {
-        if !self.routing.is_aware()
-            && may_need_all_keys(request)
-            && Reach::of(request).needs_all.is_some()
-        {
+        if self.needs_all_keys(request) {
             turn.server.shards.note_keyspace_request(ReplyTo::new(self.id, tag));
         }
+    }
+
+    /// Whether the client expects a request to cover the keys of all groups.
+    pub(super) fn needs_all_keys(&self, request: &Request<'_>) -> bool {
+        !self.routing.is_aware()
+            && may_need_all_keys(request)
+            && Reach::of(request).needs_all.is_some()
     }
 }

@@ -59,6 +59,7 @@ pub fn place(node: &Node, slot: u16) -> Place {
 }
 
 /// Whether the group is about to give slots away, so that writes to them wait.
+#[inline]
 pub fn is_fenced(node: &Node) -> bool {
     let departure = node.store().record().and_then(|record| record.departure.as_ref());
     departure.is_some_and(|departure| departure.phase() == Phase::Fenced)

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use kvorum::client::{Client, Options};
-use kvorum_protocol::shards::{Envelope, Map, Move, Plan, ROOT, Step};
+use kvorum_protocol::shards::{Map, ROOT};
 
 use crate::support::child::Ends as _;
 use crate::support::redis::Redis;
@@ -102,11 +102,8 @@ fn a_backup_taken_during_moves_restores_completely() {
     let (is_done, count) = (AtomicBool::new(false), AtomicU64::new(0));
     // The first move cannot finish before the backup has begun, and the second follows it.
     store.group(2).pause(1);
-    let slots = || LOWER_HALF.parse().unwrap();
-    let order = |(source, target)| Move { source, target, slots: slots(), ..Move::default() };
-    let plan = Step::Plan(Plan { base: 1, moves: [(1, 2), (2, 3)].map(order).into() });
-    let (plan, writer) = (Envelope::new(map(store.root()).store, ROOT, plan), client(store.root()));
-    writer.step(&plan.encode_call(&[])).unwrap();
+    store.plan(LOWER_HALF, &[[1, 2], [2, 3]]);
+    let writer = client(store.root());
     thread::scope(|scope| {
         let done = Raises(&is_done);
         scope.spawn(|| {

@@ -4,6 +4,7 @@ use std::process::{Command, Stdio};
 
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 
+use super::STABLE;
 use super::counters::{Counters, LIBRARIES, QUEUE_TAGS};
 use crate::support::child::Ends as _;
 use crate::support::resp::Resp;
@@ -52,7 +53,7 @@ fn assert_only_redirects(store: &Store) {
 
 #[test]
 fn libraries_count_on_one_group() {
-    let mut store = Store::start(&[3]);
+    let mut store = Store::start_with(&[3], &STABLE);
     check_cluster(&store);
     let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
     transfer_leadership(store.root());
@@ -66,11 +67,12 @@ fn libraries_count_on_one_group() {
 
 #[test]
 fn libraries_count_while_one_group_becomes_three() {
-    let mut store = Store::start(&[3]);
+    let mut store = Store::start_with(&[3], &STABLE);
     store.await_agreement();
     let mut counters = Counters::start(&LIBRARIES, &store.cluster_ports());
     for nodes in [3, 1] {
-        let number = store.push(Group::launch(nodes, &[]));
+        let number = store.push(Group::launch(nodes, &STABLE));
+        store.group(number).leader();
         store.join(number);
     }
     store.balance();

@@ -2,6 +2,7 @@
 
 use kvorum_protocol::shards::GROUP_USER;
 
+use super::STABLE;
 use super::ports::{ask, expect, status};
 use crate::support::certificates::Certificates;
 use crate::support::child::Ends as _;
@@ -21,7 +22,7 @@ fn shard(server: &str, arguments: &[&str]) {
 
 #[test]
 fn messages_and_new_leaders_reach_all_groups_while_one_hangs() {
-    let mut store = Store::start(&[1, 3, 1]);
+    let mut store = Store::start_with(&[1, 3, 1], &STABLE);
     store.move_key("foo", 2);
     store.await_agreement();
     store.group(3).pause(1);
@@ -49,7 +50,7 @@ fn messages_and_new_leaders_reach_all_groups_while_one_hangs() {
 
 #[test]
 fn any_node_changes_the_users_of_all_groups() {
-    let mut store = Store::start(&[2, 2, 1]);
+    let mut store = Store::start_with(&[2, 2, 1], &STABLE);
     store.await_agreement();
     let follower = |group| store.group(group).address(store.group(group).followers()[0]);
     let [mut at_root, mut at_second] = [1, 2].map(|group| Resp::connect(follower(group)));

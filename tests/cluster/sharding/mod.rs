@@ -8,3 +8,6 @@ mod links;
 mod moves;
 mod operator;
 mod ports;
+
+/// The flags of a group that must have no unplanned election, even on a loaded machine.
+const STABLE: [&str; 2] = ["--election-timeout-ms", "1000"];

@@ -8,15 +8,19 @@ use std::path::Path;
 use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
+use std::time::Instant;
 
-use kvorum::client::{Client, Options};
-use kvorum_protocol::shards::{Envelope, Move, MoveState, Plan, ROOT, Step};
+use kvorum::client::{Client, Connection, Options};
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::shards::{Envelope, MoveState, ROOT, Step};
+use kvorum_protocol::{Command, Op, Request};
 
 use super::counters::Counters;
-use crate::support::child::Ends as _;
+use crate::support::child::Watchdog;
 use crate::support::resp::{Resp, numbered};
 use crate::support::store::{Group, Store};
-use crate::support::{PATIENCE, Raises, until};
+use crate::support::{PATIENCE, Raises, deadline, until};
 
 /// Commands that create small keys of every type, in the [`DATABASES`].
 const EVERY_TYPE: &str = include_str!("every_type.txt");
@@ -128,6 +132,7 @@ fn move_and_kill(store: &mut Store, [source, target]: [u32; 2], victim: u32) {
     let arguments = ["shard", "move", "0-16383", "--to", &target.to_string(), "--yes", "--force"];
     let mut command = store.command(&arguments);
     let mut operator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    let _watchdog = Watchdog::over(&operator);
     until("the move is under way or over", || {
         let progress = store.group(source).shard_status(driver).progress;
         (progress.is_some_and(|it| it.sent_bytes > 0) || operator.try_wait().unwrap().is_some())
@@ -136,7 +141,7 @@ fn move_and_kill(store: &mut Store, [source, target]: [u32; 2], victim: u32) {
     store.group_mut(victim).kill(killed);
     store.group_mut(victim).start_node(killed);
 
-    let output = operator.output_in_time().unwrap();
+    let output = operator.wait_with_output().unwrap();
     let moves = until("the moves have ended", || {
         let moves = store.root().shard_status(store.root().leader()).schedule.moves;
         moves.iter().all(|it| !it.is_open()).then_some(moves)
@@ -194,33 +199,74 @@ fn a_target_that_is_lost_for_good_can_be_removed() {
     let mut store = Store::start(&[1, 1, 1]);
     store.move_slots("0-99", 2);
     store.group_mut(3).kill(1);
-    let root = Client::connect([store.root().servers()], Options::default()).unwrap();
-    let id = root.shard_map().unwrap().unwrap().store;
-    let order = Move { source: 2, target: 3, slots: "0-9".parse().unwrap(), ..Move::default() };
-    let plan = Step::Plan(Plan { base: 1, moves: vec![order] });
-    root.step(&Envelope::new(id, ROOT, plan).encode_call(&[])).unwrap();
+    store.plan("0-9", &[[2, 3]]);
     until("the source has the order", || store.group(2).shard_status(1).departure);
 
     store.shard(&["cancel"]);
     store.shard(&["remove", "3", "--yes"]);
     store.shard(&["move", "0-99", "--to", "1", "--yes"]);
-    assert!(!root.shard_map().unwrap().unwrap().is_split());
+    assert!(!store.root().shard_status(1).map.unwrap().is_split());
+}
+
+#[test]
+fn a_move_of_the_root_starts_once_the_target_of_its_failed_move_is_removed() {
+    let mut store = Store::start(&[1, 1, 1]);
+    store.plan("0-9", &[[1, 2], [2, 1], [1, 3], [3, 1]]);
+    let status = |store: &Store| store.root().shard_status(1);
+    until("both groups have the users", || {
+        status(&store).schedule.moves.iter().all(|it| !it.is_open()).then_some(())
+    });
+    store.group_mut(3).kill(1);
+    store.plan("0-9", &[[1, 3]]);
+    until("the root has the order", || status(&store).departure);
+    store.shard(&["cancel"]);
+
+    store.plan("0-9", &[[1, 2]]);
+    store.shard(&["remove", "3", "--yes"]);
+    until("the slots have moved", || (status(&store).map?.owner(0) == 2).then_some(()));
+}
+
+#[test]
+fn a_write_that_needs_all_keys_gets_no_partial_result_at_the_first_handover() {
+    const KEYS: usize = 100;
+    let store = Store::start(&[1, 1]);
+    let mut client = Resp::connect(store.root().address(1));
+    (0..KEYS).for_each(|at| _ = client.ask(&["SET", &format!("key:{at}"), "v"]));
+    let count = ["EVAL", "return redis.call('DBSIZE')", "0"];
+    // Some of these are always on their way to the log.
+    (0..32).for_each(|_| client.send(&count));
+    store.plan("0-8191", &[[1, 2]]);
+    let patience = deadline();
+    loop {
+        let reply = client.next();
+        if reply.starts_with("-SHARDED") {
+            break;
+        }
+        // A request may time out while it waits for a slow handover.
+        assert!(reply.starts_with('-') || reply.trim_end() == format!(":{KEYS}"), "{reply}");
+        assert!(Instant::now() < patience, "the store is not split");
+        client.send(&count);
+    }
 }
 
 /// Any user may send a command that does not exist.
 #[test]
 fn only_a_step_makes_the_log_skip_ahead() {
     let store = Store::start(&[1, 1]);
-    let root = Client::connect([store.root().servers()], Options::default()).unwrap();
-    let (id, index) = (root.shard_map().unwrap().unwrap().store, 1 << 30);
+    let (id, index) = (store.root().shard_status(1).map.unwrap().store, 1 << 30);
     let envelope = Envelope { index, ..Envelope::new(id, ROOT, Step::Hold(0)) };
     let step = envelope.encode_call(&[]);
     let mut unknown = step.clone();
     let at = step.windows(4).position(|it| it == b"STEP").unwrap();
     unknown[at] = b'X';
-    root.step(&unknown).unwrap_err();
+    let mut connection = Connection::open(store.root().address(1), deadline()).unwrap();
+    let mut write = |call| {
+        let request = Request::Write(Command::new(Op::Call(Call::written(call))));
+        connection.call(RequestHead::default(), &request, deadline()).unwrap();
+    };
+    write(&unknown);
     assert!(store.root().node(1).status_number("last") < index);
-    root.step(&step).unwrap();
+    write(&step);
     assert!(store.root().node(1).status_number("last") > index);
 }
 

@@ -7,7 +7,6 @@ use std::io::{BufRead as _, BufReader};
 use std::process::{Output, Stdio};
 
 use kvorum::client::{Client, Options};
-use kvorum_protocol::shards::{Envelope, Move, Plan, ROOT, Step};
 use serde_json::Value;
 
 use crate::support::child::Ends as _;
@@ -47,6 +46,14 @@ fn assert_fails(output: Output, code: i32, cause: &str) {
     let errors = text(&output.stderr);
     let is_named = errors.lines().last().is_some_and(|line| line.contains(cause));
     assert!(output.status.code() == Some(code) && is_named, "{}: {errors}", output.status);
+}
+
+/// Repeats a command until it fails with this cause, which a slow reply of a server can hide.
+fn await_failure(code: i32, cause: &str, run: impl Fn() -> Output) {
+    until(cause, || {
+        let output = run();
+        (output.status.code() == Some(code) && text(&output.stderr).contains(cause)).then_some(())
+    });
 }
 
 #[test]
@@ -97,11 +104,7 @@ fn a_waiting_move_is_shown_followed_and_cancelled() {
     store.join(2);
     store.move_slots("100-199", 2);
     store.group_mut(2).kill(1);
-    let root = client(store.root());
-    let id = root.shard_map().unwrap().unwrap().store;
-    let order = Move { source: ROOT, target: 2, slots: "0-99".parse().unwrap(), ..Move::default() };
-    let plan = Step::Plan(Plan { base: 1, moves: vec![order] });
-    root.step(&Envelope::new(id, ROOT, plan).encode_call(&[])).unwrap();
+    store.plan("0-99", &[[1, 2]]);
 
     until("the move waits", || metric(&http, "kvorum_shard_move_waiting").filter(|it| *it == 1.0));
     for (name, value) in
@@ -114,7 +117,7 @@ fn a_waiting_move_is_shown_followed_and_cancelled() {
     assert!(page["node"]["shards"]["moves"][0]["progress"]["waits_for"].is_string(), "{page}");
     assert_eq!(store.root().node(1).status("move_to"), "2");
     let status = store.command(&["status"]).output_in_time().unwrap();
-    let listed = store.try_shard(&["list", "--timeout-ms", "1000"]);
+    let listed = store.try_shard(&["list", "--timeout-ms", "3000"]);
     assert_eq!(listed.status.code(), Some(1), "{listed:?}");
     assert_eq!(text(&listed.stderr).lines().count(), 1, "{listed:?}");
     for output in [text(&status.stdout), text(&listed.stdout)] {

@@ -8,6 +8,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{CROSS_SLOT, Handover, Message as _, Status};
 use kvorum_protocol::{LogIndex, Read, Request, Response, SnapshotRead, Watch};
 
+use super::STABLE;
 use crate::support::client::Raw;
 use crate::support::ports::free_address;
 use crate::support::redis::Redis;
@@ -98,7 +99,7 @@ impl Watcher {
 
 #[test]
 fn every_cluster_port_reports_all_groups_and_redirects_to_the_owner() {
-    let store = Store::launch(&[2, 1, 1], &[]);
+    let store = Store::launch(&[2, 1, 1], &STABLE);
     store.groups().iter().for_each(|group| _ = group.leader());
     let root_id = ask(&mut Resp::connect(store.root().cluster_port(1)), "CLUSTER MYID");
     [2, 3].into_iter().for_each(|group| store.join(group));

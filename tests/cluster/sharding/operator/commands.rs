@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::{FAST, assert_fails, client, text};
+use super::{FAST, assert_fails, await_failure, client, text};
 use crate::support::browser::Browser;
 use crate::support::child::{Ends as _, Watchdog};
 use crate::support::ports::free_address;
@@ -48,7 +48,7 @@ fn the_commands_cover_all_groups() {
         run(&format!("{line} {both}"));
     }
     for line in ["member list", "snapshot"] {
-        assert_fails(try_run(&format!("{line} {both}")), 1, "servers of one group only");
+        await_failure(1, "servers of one group only", || try_run(&format!("{line} {both}")));
     }
     assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
 

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::shards::hash_slot;
 
-use super::{FAST, assert_fails, client, column, fill, list, text};
+use super::{FAST, assert_fails, await_failure, client, column, fill, list, text};
 use crate::support::child::Ends as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
@@ -21,17 +21,19 @@ fn an_unsuitable_group_is_not_added() {
         (&[root], "the root itself"),
         (&[empty, empty], "named twice"),
         (&[other.group(2).address(1)], "group 2 of another store"),
-        (&[without_port.address(), "--timeout-ms", "1000"], "no cluster port"),
+        (&[without_port.address(), "--timeout-ms", "3000"], "no cluster port"),
     ] {
         assert_fails(store.try_shard(&[&["add"], addresses].concat()), 2, cause);
     }
     let cluster_port = store.group(2).cluster_port(1);
-    assert_fails(store.try_shard(&["add", cluster_port, "--timeout-ms", "1000"]), 1, "client port");
+    await_failure(1, "client port", || {
+        store.try_shard(&["add", cluster_port, "--timeout-ms", "1000"])
+    });
     assert_fails(store.try_shard(&["balance"]), 2, "not sharded");
     store.join(2);
     assert_fails(store.try_shard(&["add", empty]), 2, "already in this store");
-    let mixed = store.try_shard(&["list", "--servers", other.root().address(1)]);
-    assert_fails(mixed, 1, "another cluster");
+    let mixed = ["list", "--servers", other.root().address(1)];
+    await_failure(1, "another cluster", || store.try_shard(&mixed));
     assert_eq!(column(&list(&store), "group"), [1, 2]);
 }
 
