@@ -1,17 +1,27 @@
 //! The only place where the server reads a clock.
 
 use std::sync::LazyLock;
-use std::time::{Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
+
+use rustix::time::{ClockId, clock_gettime};
 
 use crate::core;
 use crate::core::Now;
 
 /// The origin of the monotonic clock: its first reading in this process.
-static START: LazyLock<Instant> = LazyLock::new(Instant::now);
+static START_NS: LazyLock<u64> = LazyLock::new(monotonic_ns);
+
+/// Reads `CLOCK_MONOTONIC`. Arithmetic on `std::time::Instant` costs more than the reading itself.
+#[inline]
+fn monotonic_ns() -> u64 {
+    let time = clock_gettime(ClockId::Monotonic);
+    time.tv_sec.cast_unsigned() * 1_000_000_000 + time.tv_nsec.cast_unsigned()
+}
 
 /// Reads the monotonic clock.
 pub fn monotonic() -> core::Instant {
-    core::Instant::default().after(START.elapsed())
+    let start_ns = *START_NS;
+    core::Instant(monotonic_ns().saturating_sub(start_ns))
 }
 
 /// Reads the monotonic and the wall clock. Called once per turn.

@@ -11,8 +11,8 @@ use super::{Node, Subtree, Tree};
 
 const LINE_BYTES: usize = 64;
 
-/// The bytes to prefetch on each side of the estimated position in a leaf. For records of 100 bytes,
-/// this is about one standard deviation of the estimate.
+/// The bytes to prefetch on each side of the estimated position in a leaf. For records of 100
+/// bytes, this is about one standard deviation of the estimate.
 const MARGIN_BYTES: usize = 4 * LINE_BYTES;
 
 /// The position of a prefetching search in a tree whose prefixes are uniformly distributed.

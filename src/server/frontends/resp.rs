@@ -11,7 +11,6 @@ mod transaction;
 
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
-use std::time::Instant;
 
 use kvorum_commands::{
     Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
@@ -28,11 +27,11 @@ use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::config::{FollowerWrites, Fsync};
 use crate::core::state::store::{Item, KeyHash};
 use crate::server::connection::{Replies, ReplyQueue};
-use crate::server::listener;
 use crate::server::pubsub::{Fanout, Frames};
 use crate::server::request::{
     CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
 };
+use crate::server::{clock, listener};
 
 pub use lookahead::Lookahead;
 
@@ -337,7 +336,7 @@ impl RespFrontend {
         };
         let command = self.state.command();
         let is_timed = turn.server.control.slow_log.times(command, args.len());
-        let began = (is_timed && self.executes_at_once(&action)).then(Instant::now);
+        let began = (is_timed && self.executes_at_once(&action)).then(clock::monotonic);
         let (last_write, start) = (client.last_write, out.len());
         if self.state.tracking().is_some()
             && let Action::Request { request, .. } = &action

@@ -1,13 +1,13 @@
 //! Reports RESP commands to the statistics, the slow log, the other observers and the tracking
 //! table.
 
-use std::time::Instant;
-
 use kvorum_commands::{CommandNumber, Observed, SlowCommand, Work, each_read_key, is_rejection};
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{LogIndex, Request};
 
 use super::RespFrontend;
+use crate::core::Instant;
+use crate::server::clock;
 use crate::server::request::{ClientState, Turn};
 use crate::server::stats::observers::{ACCEPTED, DONE, Executed};
 
@@ -68,7 +68,7 @@ impl RespFrontend {
         began: Instant,
         args: Arguments<'_>,
     ) {
-        let took = began.elapsed();
+        let took = clock::monotonic().since(began);
         turn.server.observers.commands.time(command, Work::Serve, took);
         let (names, slow) = (self.slow_log_names(), || Some(SlowCommand::of(args)));
         turn.server.control.slow_log.note(took, turn.now.wall_ms / 1000, slow, names);
