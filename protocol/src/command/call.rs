@@ -123,6 +123,7 @@ impl<'a> Call<'a> {
     }
 
     /// Returns the number of arguments, including the name.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         let count = self.bytes[1..].first_chunk().expect("validated when it was made");

@@ -274,14 +274,14 @@ pub fn first_key(args: Arguments<'_>) -> Option<&[u8]> {
     resolve(args).ok()?.keys(args).next().map(|(at, _)| args.get(at))
 }
 
-/// Returns the first argument of a read-only command, which is usually its key, and a field or
-/// member that it probably reads.
+/// Returns the first argument of a read-only command, which is usually its key, and the position of
+/// a field or member that it probably reads.
 #[inline]
 #[must_use]
-pub fn likely_read(args: Arguments<'_>) -> Option<(&[u8], Option<&[u8]>)> {
+pub fn likely_read(args: Arguments<'_>) -> Option<(&[u8], Option<usize>)> {
     let row = command(args.get(0))?;
     let reads = matches!(row.run.state()?, StateHandler::Read(_)) && args.len() > 1;
-    reads.then(|| (args.get(1), row.element_position(args.len()).map(|at| args.get(at))))
+    reads.then(|| (args.get(1), row.element_position(args.len())))
 }
 
 /// Returns a field or member that a call probably uses.
@@ -289,8 +289,8 @@ pub fn likely_read(args: Arguments<'_>) -> Option<(&[u8], Option<&[u8]>)> {
 #[must_use]
 pub fn likely_element(call: Call<'_>) -> Option<&[u8]> {
     let (count, mut words) = (call.len(), call.iter());
-    let name = words.next().filter(|_| count > 2)?;
-    words.nth(command(name)?.element_position(count)? - 1)
+    let row = command(words.next()?)?;
+    words.nth(row.element_position(count)? - 1)
 }
 
 /// Whether a command's reply names the leader.

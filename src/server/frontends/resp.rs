@@ -102,7 +102,7 @@ impl Protocol for RespFrontend {
             }
             let limits = turn.server.limits();
             let (decoded, args, hash) = match ahead.take() {
-                Some(DecodedCommand { args, length, hash }) => {
+                Some(DecodedCommand { args, length, hash, .. }) => {
                     (Ok(Decoded::Command { consumed: *length }), args, *hash)
                 }
                 None => (self.decode(rest, &limits, &mut args), &args, None),

@@ -52,6 +52,8 @@ pub(super) struct Prefetcher {
     count: usize,
     /// Keys whose table lines are being prefetched.
     lined: [Option<KeyHash>; BURST],
+    /// Whether any call so far has had enough arguments for a key and an element.
+    has_elements: bool,
 }
 
 impl Prefetcher {
@@ -97,6 +99,7 @@ impl Prefetcher {
                 );
             }
             _ => {
+                self.has_elements |= matches!(op, Op::Call(call) if call.len() > 2);
                 let key = op.first_key();
                 return key.zip(self.announce(store, key.map(|key| (0, key))));
             }
@@ -144,7 +147,7 @@ pub fn for_each_entry<'a, S>(
         if applied == decoded {
             return ControlFlow::Continue(());
         }
-        if applied.is_multiple_of(BURST) {
+        if prefetcher.has_elements && applied.is_multiple_of(BURST) {
             let upcoming = &ring[applied % LOOKAHEAD..][..BURST.min(decoded - applied)];
             store.prefetch_elements(upcoming.iter().filter_map(Entry::element));
         }

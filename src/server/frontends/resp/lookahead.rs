@@ -4,7 +4,7 @@
 use kvorum_commands::likely_read;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 
-use crate::core::state::store::KeyHash;
+use crate::core::state::store::{KeyHash, Store};
 use crate::server::request::Turn;
 
 /// The most commands decoded ahead.
@@ -34,6 +34,8 @@ pub struct DecodedCommand {
     pub length: usize,
     /// The hash of its first argument as a key of database 0, if it is a read.
     pub hash: Option<KeyHash>,
+    /// The position of a field or member that it reads.
+    element: Option<usize>,
 }
 
 impl Lookahead {
@@ -62,21 +64,33 @@ impl Lookahead {
         self.clear();
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
-        let (mut offset, mut reads) = (0, [None; COMMANDS_MAX]);
-        for (next, read) in self.commands.iter_mut().zip(&mut reads) {
+        let (mut offset, mut has_elements) = (0, false);
+        for next in &mut self.commands {
             let rest = &input[offset..];
             let rest = &rest[..rest.len().min(COMMAND_BYTES_MAX)];
             let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
             // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
-            *read = likely_read(next.args.of(rest))
-                .map(|(key, element)| (store.announce(0, key), element));
-            (next.hash, next.length) = (read.map(|(hash, _)| hash), consumed);
+            (next.hash, next.element) = match likely_read(next.args.of(rest)) {
+                Some((key, element)) => (Some(store.announce(0, key)), element),
+                None => (None, None),
+            };
+            next.length = consumed;
+            has_elements |= next.element.is_some();
             offset += consumed;
             self.end += 1;
         }
-        let reads = reads[..self.end].iter().flatten();
-        store.prefetch(reads.clone().map(|(hash, _)| *hash));
-        store.prefetch_elements(reads.filter_map(|(hash, element)| Some((*hash, (*element)?))));
+        store.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+        if has_elements {
+            self.prefetch_elements(store, input);
+        }
+    }
+
+    #[inline(never)]
+    fn prefetch_elements(&self, store: &Store, mut input: &[u8]) {
+        store.prefetch_elements(self.commands[..self.end].iter().filter_map(|next| {
+            let args = next.args.of(input.split_off(..next.length)?);
+            Some((next.hash?, args.get(next.element?)))
+        }));
     }
 }
