@@ -9,6 +9,7 @@ mod faults;
 mod field;
 mod hostile;
 mod http;
+mod large_collections;
 mod large_values;
 mod lease_owners;
 mod logins;

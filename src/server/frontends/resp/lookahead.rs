@@ -54,8 +54,8 @@ impl Lookahead {
         Some(&self.commands[self.next - 1])
     }
 
-    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys and
-    /// elements of reads. Those of writes are prefetched when their entries are applied.
+    /// Decodes the commands at the front of `input`, unless some remain, and prefetches the keys
+    /// and elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
     pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
         if self.next < self.end {
