@@ -1,4 +1,4 @@
-//! The load generator, `kvorum bench`.
+//! Internal crate, no stable API. The load generator, `kvorum bench`.
 //!
 //! One thread drives any number of connections with one `mio` poll. It supports the binary, text
 //! and RESP protocols. RESP also works with Redis and compatible servers, so one tool can compare

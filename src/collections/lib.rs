@@ -1,4 +1,5 @@
-//! Hashes, sets, sorted sets, lists and [streams](stream), as pure data structures.
+//! Internal crate, no stable API. Hashes, sets, sorted sets, lists and [streams](stream), as pure
+//! data structures.
 //!
 //! A collection starts *packed*: one byte string that the store keeps inside the key's item. When
 //! it outgrows that format it becomes [`Large`], and stays so. A large collection is made of

@@ -1,5 +1,5 @@
-//! The Redis commands: their table, their implementation, permissions and the state of a RESP
-//! connection. This crate uses no sockets, files or clock.
+//! Internal crate, no stable API. The Redis commands: their table, their implementation,
+//! permissions and the state of a RESP connection. This crate uses no sockets, files or clock.
 //!
 //! A RESP connection processes its input in a loop:
 //!

@@ -1,6 +1,6 @@
-//! The deterministic core of a node, without sockets, files, clocks, threads or global randomness.
-//! The server and the simulator drive the same [`Node`]. The code that drives it and performs its
-//! I/O is called the shell.
+//! Internal crate, no stable API. The deterministic core of a node, without sockets, files, clocks,
+//! threads or global randomness. The server and the simulator drive the same [`Node`]. The code
+//! that drives it and performs its I/O is called the shell.
 //!
 //! # Modules
 //! - `node`: the [`Node`], its inputs and its [`Output`].

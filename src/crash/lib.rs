@@ -1,4 +1,5 @@
-//! Names the log entry that a thread was applying when the process crashed.
+//! Internal crate, no stable API. Names the log entry that a thread was applying when the process
+//! crashed.
 //!
 //! An entry that crashes one node crashes every node, and again at each restart. The operator needs
 //! its index to leave it out with `kvorum restore --skip-entry`.

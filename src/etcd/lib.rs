@@ -1,4 +1,5 @@
-//! The messages and the multi-version keyspace of etcd's v3 API, without I/O.
+//! Internal crate, no stable API. The messages and the multi-version keyspace of etcd's v3 API,
+//! without I/O.
 //!
 //! A [`Write`] travels in a log entry, and every node applies it to its [`Keyspace`]. Reads and
 //! watches use a [`View`]. The core provides the [`Storage`] of both. `FORMAT.md` specifies the

@@ -1,4 +1,4 @@
-//! Copies data between kvorum and Redis or etcd.
+//! Internal crate, no stable API. Copies data between kvorum and Redis or etcd.
 
 pub mod config;
 pub mod etcd;
