@@ -1,7 +1,5 @@
 //! Decoded command replies.
 
-use kvorum_protocol::limits::RESP_ARGS_MAX;
-
 /// The maximum nesting depth. Only a runaway script or a faulty server exceeds it.
 const DEPTH_MAX: usize = 128;
 
@@ -84,8 +82,9 @@ fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
         b'*' => Value::Array(take_values(rest, line, depth)?),
         b'~' => Value::Set(take_values(rest, line, depth)?),
         b'%' => {
+            let pairs = 0..count(line, rest)?;
             let pair = |_| Some((take(rest, depth)?, take(rest, depth)?));
-            (0..count(line)?).map(pair).collect::<Option<_>>().map(Value::Map)?
+            pairs.map(pair).collect::<Option<_>>().map(Value::Map)?
         }
         _ => return None,
     })
@@ -98,17 +97,33 @@ fn take_bytes<'a>(rest: &mut &'a [u8], length: &str) -> Option<&'a [u8]> {
 }
 
 fn take_values(rest: &mut &[u8], length: &str, depth: usize) -> Option<Vec<Value>> {
-    (0..count(length)?).map(|_| take(rest, depth)).collect()
+    (0..count(length, rest)?).map(|_| take(rest, depth)).collect()
 }
 
-/// Parses an element count. No reply has more elements than a command may have arguments.
-fn count(length: &str) -> Option<usize> {
-    length.parse().ok().filter(|count| *count <= RESP_ARGS_MAX)
+/// Parses an element count, which cannot exceed the number of remaining bytes.
+fn count(length: &str, rest: &[u8]) -> Option<usize> {
+    length.parse().ok().filter(|count| *count <= rest.len())
 }
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::limits::RESP_ARGS_MAX;
+
     use super::*;
+
+    #[test]
+    fn a_reply_may_have_more_elements_than_a_command_has_arguments() {
+        let count = RESP_ARGS_MAX + 1;
+        for (kind, element) in [('*', "_\r\n"), ('~', "_\r\n"), ('%', "_\r\n_\r\n")] {
+            let reply = format!("{kind}{count}\r\n{}", element.repeat(count));
+            let length = match Value::decode(reply.as_bytes()) {
+                Some(Value::Array(values) | Value::Set(values)) => values.len(),
+                Some(Value::Map(pairs)) => pairs.len(),
+                _ => 0,
+            };
+            assert_eq!(length, count, "{kind}");
+        }
+    }
 
     #[test]
     fn every_type_is_read() {
