@@ -4,7 +4,7 @@ use kvorum_commands::acl::User;
 use kvorum_commands::cluster_version_of;
 use kvorum_commands::{ScriptKeys, Writes, run, run_for_script, run_transaction};
 use kvorum_protocol::cluster_version::{
-    COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, STREAMS,
+    COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, SHARDS, STREAMS,
 };
 use kvorum_protocol::command::{Call, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
@@ -61,8 +61,8 @@ const OWN: [&str; 5] = ["config|record", "import", "lease|", "locks", "shard"];
 #[test]
 fn a_newer_command_is_unknown_wherever_it_is_applied() {
     let released = include_str!("../../table/released.txt");
-    assert_eq!(listed(ETCD), released.lines().collect::<Vec<_>>());
-    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS, ETCD] {
+    assert_eq!(listed(SHARDS), released.lines().collect::<Vec<_>>());
+    for version in [COUNTED_LOOPS, HARDENED, COLLECTIONS, STREAMS, ETCD, SHARDS] {
         let (known, mut newer) = (listed(version), listed(NEWEST));
         newer.retain(|name| !known.contains(name));
         // A name that no release has shows the replies to expect.
