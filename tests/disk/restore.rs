@@ -192,3 +192,19 @@ fn versions_after_a_restore_are_higher_than_those_after_the_backup() {
         assert!((1..100).contains(&(version(&restored, "k") - kept - margin)));
     }
 }
+
+/// Each start records the hash secret again, which makes the replay rehash the snapshot's keys.
+#[test]
+fn a_directory_with_a_snapshot_and_a_later_restart_is_restored() {
+    let mut server = Server::start(&[]);
+    for command in ["INCR a", "INCR b", "SNAPSHOT", "INCR a"] {
+        assert!(!server.text().ask(command).starts_with("ERROR"), "{command}");
+    }
+    server.terminate();
+    server.start_again();
+    assert_eq!(server.text().ask("INCR a"), "VALUE 3");
+    server.terminate();
+    let restored = server.data().with_file_name("restored");
+    succeeds(&["restore", text(server.data()), "--data", text(&restored)]);
+    assert_eq!(Server::start_in(&restored, &[]).text().ask("GET a"), "VALUE 3");
+}

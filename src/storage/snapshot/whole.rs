@@ -37,6 +37,8 @@ pub fn write(
             break;
         }
     }
+    // A replayed log can leave a rehash in progress.
+    state.store.settle();
     state.store.begin_walk(head.end.index);
     loop {
         body.clear();

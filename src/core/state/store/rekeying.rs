@@ -45,7 +45,7 @@ impl Store {
         self.complete_census();
         self.end_tracking();
         // Finish any earlier rehashing first. The secret changes only once in a cluster's lifetime.
-        while self.move_over() {}
+        self.settle();
         let hasher = std::mem::replace(&mut self.hasher, KeyHasher::new(secret));
         if self.item_bytes == 0 {
             return;
@@ -62,6 +62,11 @@ impl Store {
     #[must_use]
     pub fn is_settled(&self) -> bool {
         self.former.is_none()
+    }
+
+    /// Completes any rehashing at once.
+    pub fn settle(&mut self) {
+        while self.move_over() {}
     }
 
     /// Rehashes the next shard, and returns whether more remain.
