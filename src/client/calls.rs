@@ -14,6 +14,9 @@ use super::reply::Reply;
 use super::route::{Kind, ReadFrom, RetryState};
 use super::shards::Reach;
 
+/// A write fails after this many expired sessions, because these retries have no backoff.
+const SESSIONS_PER_CALL_MAX: usize = 100;
+
 /// A scratch buffer that has grown beyond this size is freed.
 const SCRATCH_BYTES_MAX: usize = 1 << 20;
 
@@ -193,7 +196,7 @@ impl<'a> Calls<'a> {
         check(&Request::Write(Command::new(op)))?;
         let deadline = now + self.timeout();
         let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
-        loop {
+        for _ in 0..SESSIONS_PER_CALL_MAX {
             let window = || self.cluster.session.window();
             let open = || self.open_session(window(), deadline).map_err(Error::before_sending);
             let number = self.cluster.session.number(deadline, open)?;
@@ -204,6 +207,7 @@ impl<'a> Calls<'a> {
             }
             now = Instant::now();
         }
+        Err(Error::new(ErrorKind::NotApplied, Cause::SessionExpired))
     }
 
     /// Opens a session. Safe to retry: a duplicate only wastes a little server memory for a while.

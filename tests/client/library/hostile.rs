@@ -6,7 +6,7 @@ use std::net::{TcpListener, TcpStream};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use kvorum::client::{CallOptions, Client, Error, ErrorKind, LogIndex};
+use kvorum::client::{CallOptions, Cause, Client, Error, ErrorKind, LogIndex};
 use kvorum_protocol::binary::{CONNECTION_ID, PREFACE, decode_request, encode_response};
 use kvorum_protocol::{ErrorCode, Limits, Request, Response};
 use rand::rngs::SmallRng;
@@ -194,8 +194,9 @@ fn sessions_that_are_forgotten_at_once_are_an_error_in_time() {
         }
         refuse(stream, id, ErrorCode::SessionExpired)
     });
-    let [_, error] = call_in_vain(&server);
-    assert_eq!(error.kind(), ErrorKind::NotApplied, "{error}");
+    let error = Client::new([&server], options()).unwrap().set("k", "v").unwrap_err();
+    assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::SessionExpired));
+    call_in_vain(&server);
 }
 
 /// Answers to other questions are no answers.
