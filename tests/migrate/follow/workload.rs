@@ -53,6 +53,7 @@ const ROUND: usize = 50;
 pub struct Workload {
     connection: Resp,
     random: StdRng,
+    templates: Vec<&'static str>,
 }
 
 impl Workload {
@@ -60,15 +61,20 @@ impl Workload {
         static SEED: AtomicU64 = AtomicU64::new(0);
         let first = std::env::var("KVORUM_FOLLOW_SEED").map_or(0, |seed| seed.parse().unwrap());
         let random = StdRng::seed_from_u64(first + SEED.fetch_add(1, Relaxed));
-        Workload { connection: Resp::connect(address), random }
+        let mut connection = Resp::connect(address);
+        let is_valkey = connection.ask(&["INFO", "server"]).concat().contains("valkey_version:");
+        // Valkey leaves expired fields out of a copy but does not replicate that, so even its own
+        // replicas diverge.
+        let is_replicated = |template: &&str| !(is_valkey && template.starts_with("COPY h#"));
+        let templates = TEMPLATES.split("; ").filter(is_replicated).collect();
+        Workload { connection, random, templates }
     }
 
     pub fn write(&mut self, rounds: usize) {
-        let templates: Vec<_> = TEMPLATES.split("; ").collect();
         for _ in 0..rounds {
             let mut commands = vec!["SELECT 3, INCR rounds, SELECT 0".to_owned()];
             for _ in 0..ROUND {
-                let template = templates[self.random.random_range(0..templates.len())];
+                let template = self.templates[self.random.random_range(0..self.templates.len())];
                 commands.push(template.chars().map(|symbol| self.expand(symbol)).collect());
             }
             let commands: Vec<_> = commands.iter().flat_map(|it| it.split(", ")).collect();
