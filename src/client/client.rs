@@ -18,8 +18,11 @@ use super::reply::Reply;
 use super::route::{NODES_MAX, Router};
 use super::value::Value;
 
-/// How long to wait for the remaining servers after the first has answered.
-const OTHERS_TIMEOUT: Duration = Duration::from_millis(250);
+/// After the first server has answered, the others get the timeout divided by this, within the
+/// bounds below. A long timeout indicates slow servers.
+const OTHERS_PART: u32 = 20;
+const OTHERS_TIMEOUT_MIN: Duration = Duration::from_millis(250);
+const OTHERS_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 
 /// A handle to a cluster. Clones share all state, and any number of threads may use one
 /// concurrently.
@@ -124,7 +127,9 @@ impl Client {
         options: Options,
     ) -> Result<Client, Error> {
         let (client, servers) = Client::prepare(servers, options)?;
-        let deadline = Instant::now() + client.calls().timeout();
+        let timeout = client.calls().timeout();
+        let deadline = Instant::now() + timeout;
+        let others_timeout = (timeout / OTHERS_PART).clamp(OTHERS_TIMEOUT_MIN, OTHERS_TIMEOUT_MAX);
         let (sender, results) = mpsc::channel();
         for server in servers {
             let (client, sender) = (client.clone(), sender.clone());
@@ -144,7 +149,7 @@ impl Client {
                 Ok(Reply::Members(line)) => {
                     client.learn(&server, &line);
                     has_met = true;
-                    until = until.min(Instant::now() + OTHERS_TIMEOUT);
+                    until = until.min(Instant::now() + others_timeout);
                 }
                 Ok(_) => last = wrong_answer(ErrorKind::NotApplied).at(&server),
                 Err(error) if error.is_of_another_cluster() => return Err(error),

@@ -158,6 +158,7 @@ fn a_sharded_store_is_rebalanced_and_loses_no_write() {
         demo.line_with("): done");
     }
     demo.line_with("killing the leader of group ");
+    demo.line_with("was killed (signal 9)");
     let verdict = demo.line_with("read back 10000 loaded keys and ");
     assert!(word_after(&verdict, "and").unwrap().parse::<u64>().unwrap() >= 300, "{verdict}");
     assert!(verdict.contains("none is lost"), "{verdict}");

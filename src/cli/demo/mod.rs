@@ -70,6 +70,8 @@ struct Demo {
     stories: Vec<Story>,
     /// The tour's request to kill a leader, while that group has none.
     victim: Option<(u16, Sender<()>)>,
+    /// The tour's request while the killed leader has not exited.
+    dying: Option<Sender<()>>,
     start: Instant,
     /// Event lines held back until the introduction is printed.
     pending: Option<String>,
@@ -87,7 +89,8 @@ pub(super) fn run(flags: &DemoFlags) -> Result<(), Error> {
     let stories = (0..groups).map(|_| Story::new(usize::from(NODES))).collect();
     let start = Instant::now();
     let (pending, restarts) = ((groups == 1).then(String::new), Vec::new());
-    let mut demo = Demo { nodes, stories, victim: None, start, pending, restarts, events };
+    let mut demo =
+        Demo { nodes, stories, victim: None, dying: None, start, pending, restarts, events };
     let result = demo.run(&sender);
     demo.stop();
     result
@@ -192,7 +195,7 @@ impl Demo {
             return Ok(());
         };
         node.signal(Signal::KILL);
-        self.victim = None;
+        self.dying = self.victim.take().map(|(_, waiting)| waiting);
         self.print_event(&format!("killing the leader of group {group}"))
     }
 
@@ -210,6 +213,7 @@ impl Demo {
                 self.print_about(at, &line)?;
             }
             self.restarts.push((Instant::now() + RESTART_AFTER, at));
+            self.dying = None;
         }
         Ok(())
     }

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
 
-use kvorum::client::{Client, Connection, Options};
+use kvorum::client::{Client, Connection, Options, Reply, Value};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Envelope, MoveState, ROOT, Step};
@@ -262,11 +262,19 @@ fn only_a_step_makes_the_log_skip_ahead() {
     let mut connection = Connection::open(store.root().address(1), deadline()).unwrap();
     let mut write = |call| {
         let request = Request::Write(Command::new(Op::Call(Call::written(call))));
-        connection.call(RequestHead::default(), &request, deadline()).unwrap();
+        match connection.call(RequestHead::default(), &request, deadline()).unwrap() {
+            Reply::Value { value, .. } => Value::decode(&value).unwrap(),
+            other => panic!("{other:?}"),
+        }
     };
-    write(&unknown);
+    let refusal = write(&unknown);
+    assert!(
+        matches!(&refusal, Value::Error(it) if it.contains("unknown subcommand")),
+        "{refusal:?}"
+    );
     assert!(store.root().node(1).status_number("last") < index);
-    write(&step);
+    let reply = write(&step);
+    assert!(!matches!(reply, Value::Error(_)), "{reply:?}");
     assert!(store.root().node(1).status_number("last") > index);
 }
 

@@ -48,14 +48,6 @@ fn assert_fails(output: Output, code: i32, cause: &str) {
     assert!(output.status.code() == Some(code) && is_named, "{}: {errors}", output.status);
 }
 
-/// Repeats a command until it fails with this cause, which a slow reply of a server can hide.
-fn await_failure(code: i32, cause: &str, run: impl Fn() -> Output) {
-    until(cause, || {
-        let output = run();
-        (output.status.code() == Some(code) && text(&output.stderr).contains(cause)).then_some(())
-    });
-}
-
 #[test]
 fn a_store_grows_and_shrinks() {
     let store = Store::launch(&[1, 1, 1], &FAST);

@@ -5,7 +5,7 @@ use std::process::Stdio;
 
 use serde_json::Value;
 
-use super::{FAST, assert_fails, await_failure, client, text};
+use super::{FAST, assert_fails, client, text};
 use crate::support::browser::Browser;
 use crate::support::child::{Ends as _, Watchdog};
 use crate::support::ports::free_address;
@@ -47,8 +47,10 @@ fn the_commands_cover_all_groups() {
     for line in [format!("get {second}"), format!("cli GET {first}"), "shard list".to_owned()] {
         run(&format!("{line} {both}"));
     }
+    store.await_agreement();
     for line in ["member list", "snapshot"] {
-        await_failure(1, "servers of one group only", || try_run(&format!("{line} {both}")));
+        let output = try_run(&format!("{line} {both} --timeout-ms 60000"));
+        assert_fails(output, 1, "servers of one group only");
     }
     assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
 

@@ -2,7 +2,7 @@
 
 use kvorum_protocol::shards::hash_slot;
 
-use super::{FAST, assert_fails, await_failure, client, column, fill, list, text};
+use super::{FAST, assert_fails, client, column, fill, list, text};
 use crate::support::child::Ends as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
@@ -26,14 +26,14 @@ fn an_unsuitable_group_is_not_added() {
         assert_fails(store.try_shard(&[&["add"], addresses].concat()), 2, cause);
     }
     let cluster_port = store.group(2).cluster_port(1);
-    await_failure(1, "client port", || {
-        store.try_shard(&["add", cluster_port, "--timeout-ms", "1000"])
-    });
+    assert_eq!(Resp::connect(cluster_port).ask(&["PING"]), ["+PONG "]);
+    assert_fails(store.try_shard(&["add", cluster_port, "--timeout-ms", "3000"]), 1, "client port");
     assert_fails(store.try_shard(&["balance"]), 2, "not sharded");
     store.join(2);
     assert_fails(store.try_shard(&["add", empty]), 2, "already in this store");
-    let mixed = ["list", "--servers", other.root().address(1)];
-    await_failure(1, "another cluster", || store.try_shard(&mixed));
+    other.await_agreement();
+    let mixed = ["list", "--servers", other.root().address(1), "--timeout-ms", "60000"];
+    assert_fails(store.try_shard(&mixed), 1, "another cluster");
     assert_eq!(column(&list(&store), "group"), [1, 2]);
 }
 
