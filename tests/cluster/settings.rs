@@ -1,11 +1,16 @@
 //! The effects of a cluster node's settings, and which of them the data directory overrides.
 
+use std::thread;
 use std::time::{Duration, Instant};
+
+use kvorum::client::Reply;
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::{Command, ErrorCode, Op, Quorum, Request};
 
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
 use crate::support::server::{Exit, Server};
-use crate::support::until;
+use crate::support::{deadline, until};
 
 /// For tests about one leader: a machine that is busy with other tests must not bring an election.
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
@@ -42,14 +47,46 @@ fn heartbeats_and_elections_take_their_time() {
 fn a_write_waits_for_its_quorum_as_long_as_set() {
     let flags = [&CALM[..], &["--quorum-timeout-ms", "300"]].concat();
     let mut cluster = Cluster::start_with(3, 0, &flags);
-    let mut client = cluster.text(cluster.leader());
     cluster.kill(cluster.followers()[0]);
-    assert_eq!(client.ask("QUORUM w=all"), "OK");
-    let start = Instant::now();
-    let reply = client.ask("SET k v");
+    let (_, reply) = await_quorum_timeout(cluster.node(cluster.leader()), "all", 300);
     assert!(reply.starts_with("ERROR QUORUM_TIMEOUT "), "{reply}");
-    let took = start.elapsed();
-    assert!(took >= Duration::from_millis(300) && took < Duration::from_secs(4), "{took:?}");
+}
+
+/// Sends a write that needs all voters to a leader that has lost one. Checks that the reply takes
+/// `timeout_ms`, and precedes that of a later write with a slightly longer timeout of its own.
+pub fn await_quorum_timeout(leader: &Server, quorum: &str, timeout_ms: u16) -> (Text, String) {
+    let mut client = leader.text();
+    assert_eq!(client.ask(&format!("QUORUM w={quorum}")), "OK");
+    let start = Instant::now();
+    client.send("SET timed v");
+    until("a majority has the write", || {
+        (leader.text().ask("GET timed") == "VALUE v").then_some(())
+    });
+    let mut connection = leader.binary();
+    thread::scope(|scope| {
+        let later = scope.spawn(|| {
+            let level = Some(Quorum::All);
+            let head =
+                RequestHead { level, timeout_ms: timeout_ms + 100, ..RequestHead::default() };
+            let write = Request::Write(Command::new(Op::Set { key: b"later", value: b"v" }));
+            let reply = connection.call(head, &write, deadline()).unwrap();
+            assert!(
+                matches!(reply, Reply::Error { code: ErrorCode::QuorumTimeout, .. }),
+                "{reply:?}"
+            );
+            // One turn of the server writes its sockets in any order, so wait for another.
+            connection.call(RequestHead::default(), &Request::Ping, deadline()).unwrap();
+        });
+        until("the write times out", || {
+            let is_overtaken = later.is_finished();
+            let has_reply = client.raw().has_reply();
+            assert!(has_reply || !is_overtaken, "a later write with a longer timeout failed first");
+            has_reply.then_some(())
+        });
+        assert!(start.elapsed().as_millis() >= timeout_ms.into(), "{:?}", start.elapsed());
+    });
+    let reply = client.reply();
+    (client, reply)
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! Step 4: quorum writes.
 
-use std::time::{Duration, Instant};
-
+use crate::settings::await_quorum_timeout;
 use crate::support::child::Ends as _;
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
@@ -10,21 +9,14 @@ use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::until;
 
-/// Far less than the time that a write may wait for its quorum, and far more than one takes.
-const WELL_UNDER_THE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A quorum timeout beyond a test's patience, so that a write that waits for it fails the test.
+const NO_TIMEOUT: [&str; 2] = ["--quorum-timeout-ms", "600000"];
 
-/// As the default is for `--quorum-timeout-ms`.
-const TIMEOUT: Duration = Duration::from_secs(5);
+/// The default of `--quorum-timeout-ms`.
+const TIMEOUT_MS: u16 = 5000;
 
 /// For tests about one leader: a machine that is busy with other tests must not bring an election.
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
-
-/// Asks, and says how long the answer took.
-fn timed(client: &mut Text, line: &str) -> (String, Duration) {
-    let start = Instant::now();
-    let reply = client.ask(line);
-    (reply, start.elapsed())
-}
 
 #[track_caller]
 fn is_open(reply: &str) {
@@ -70,11 +62,8 @@ fn m4_three_nodes_with_w_3_and_two_up_fail_after_the_timeout() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let leader = cluster.leader();
     cluster.kill(cluster.followers()[0]);
-    let mut client = cluster.text(leader);
-    assert_eq!(client.ask("QUORUM w=3"), "OK");
-    let (reply, took) = timed(&mut client, "SET k v");
+    let (mut client, reply) = await_quorum_timeout(cluster.node(leader), "3", TIMEOUT_MS);
     is_open(&reply);
-    assert!(took >= TIMEOUT && took < TIMEOUT + Duration::from_secs(3), "after {took:?}");
     // The connection goes on, and so does everybody who asks for less.
     assert_eq!(client.ask("QUORUM w=2"), "OK");
     assert_eq!(client.ask("SET other v"), "OK");
@@ -85,22 +74,23 @@ fn m4_with_one_slow_or_dead_replica_w_2_does_not_wait_for_it() {
     if !strace::is_allowed() {
         return;
     }
-    let mut cluster = Cluster::start_with(3, 0, &["--write-quorum", "2"]);
+    let flags = [CALM, NO_TIMEOUT, ["--write-quorum", "2"]].concat();
+    let mut cluster = Cluster::start_with(3, 0, &flags);
     let leader = cluster.leader();
     let followers = cluster.followers();
     let mut client = cluster.text(leader);
     let mut is_quick = |what: &str| {
         for n in 0..20 {
-            let (reply, took) = timed(&mut client, &format!("SET k {n}"));
-            assert_eq!(reply, "OK", "{what}");
-            assert!(took < WELL_UNDER_THE_TIMEOUT, "{what}: {took:?}");
+            assert_eq!(client.ask(&format!("SET k {n}")), "OK", "{what}");
         }
     };
     cluster.pause(followers[0]);
     is_quick("one is paused");
     cluster.resume(followers[0]);
-    let slow = Strace::inject(cluster.node(followers[0]).pid(), DISK_SYNCS, "delay_enter=2000000");
+    let slow = Strace::inject(cluster.node(followers[0]).pid(), DISK_SYNCS, "delay_enter=600s");
+    let before = cluster.node(leader).status_number("last");
     is_quick("the disk of one is slow");
+    assert!(cluster.node(followers[0]).status_number("durable") <= before);
     slow.detach();
     cluster.kill(followers[1]);
     is_quick("one is dead");
@@ -108,15 +98,13 @@ fn m4_with_one_slow_or_dead_replica_w_2_does_not_wait_for_it() {
 
 #[test]
 fn m4_five_nodes_with_w_3_go_on_with_two_dead() {
-    let mut cluster = Cluster::start_with(5, 0, &["--write-quorum", "3", "--read-quorum", "3"]);
+    let flags = [NO_TIMEOUT, ["--write-quorum", "3"], ["--read-quorum", "3"]].concat();
+    let mut cluster = Cluster::start_with(5, 0, &flags);
     let leader = cluster.leader();
     for id in cluster.followers().into_iter().take(2) {
         cluster.kill(id);
     }
-    let mut client = cluster.text(leader);
-    let (reply, took) = timed(&mut client, "SET k v");
-    assert_eq!(reply, "OK");
-    assert!(took < WELL_UNDER_THE_TIMEOUT, "{took:?}");
+    assert_eq!(cluster.text(leader).ask("SET k v"), "OK");
     for id in cluster.running() {
         assert_eq!(cluster.text(id).ask("GET k"), "VALUE v");
     }
