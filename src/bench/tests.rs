@@ -285,7 +285,7 @@ fn deletes_and_absent_keys_are_counted() {
 
 #[test]
 fn writes_are_done_when_enough_replicas_hold_them() {
-    let flags = "--connections=2 --pipeline=3 --get=1 --set=3 --requests=200";
+    let flags = "--key-space=1000 --connections=2 --pipeline=3 --get=1 --set=3 --requests=200";
     for manner in [Manner::Plain, Manner::Dribbling] {
         let server = Server::start(Protocol::Resp, manner);
         for wait in [1, 2] {

@@ -19,7 +19,8 @@
 //! - `KVORUM_SIM_SEED=7` runs one seed and prints its options and its last events
 //!   (`KVORUM_SIM_LINES` sets how many);
 //! - `KVORUM_SIM_SEEDS=0..100` runs a range of seeds;
-//! - `KVORUM_SIM_SEARCHES=5` sets the number of searches for each injected bug;
+//! - `KVORUM_SIM_SEARCHES=5` searches five times for each injected bug, instead of trying its
+//!   stored seed;
 //! - `KVORUM_SIM_FOREVER=1` runs until interrupted, from a seed taken from the clock.
 //!
 //! [`seeded_bugs`] injects known bugs into the core, one at a time, and checks that each is found.

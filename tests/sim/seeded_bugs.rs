@@ -1,9 +1,10 @@
 //! Mutation tests for the simulator. Real bugs from other systems are injected one at a time, and
 //! each must be found quickly. A missed bug indicates a missing fault or invariant.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use kvorum::core::injected_bugs::Bug;
+use kvorum_test_support::witnesses::Witnesses;
 
 use crate::etcd::ETCD_SEEDS;
 use crate::{number, runner, shards, variable};
@@ -14,67 +15,62 @@ const SEEDS_MAX: u64 = 500;
 /// Between the seeds where two searches for one bug begin.
 const STRIDE: u64 = 100_000;
 
-/// How often each bug is searched for.
-fn searches() -> u64 {
-    variable("KVORUM_SIM_SEARCHES").map_or(1, |searches| number(&searches))
-}
-
-/// What the searches for one bug have found.
-struct Found {
-    /// How many seeds each search took; `None` where it found nothing.
-    seeds: Vec<Option<u64>>,
-    /// Which rules were broken, how often.
-    rules: BTreeMap<&'static str, usize>,
-}
-
-fn search(bug: Bug) -> Found {
-    let mut found = Found { seeds: Vec::new(), rules: BTreeMap::new() };
-    let first = match bug {
-        Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
-        _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
-        _ => 0,
-    };
-    for start in (0..searches()).map(|search| first + search * STRIDE) {
-        match runner::run(start..start + SEEDS_MAX, Some(bug), |_| {}) {
-            Err(failed) => {
-                found.seeds.push(Some(failed.seed - start + 1));
-                *found.rules.entry(failed.violation.rule).or_default() += 1;
-            }
-            Ok(_) => found.seeds.push(None),
-        }
-    }
-    found
-}
-
-impl Found {
-    fn median(&self) -> Option<u64> {
-        let mut seeds: Vec<u64> =
-            self.seeds.iter().map(|seeds| seeds.unwrap_or(u64::MAX)).collect();
-        seeds.sort_unstable();
-        Some(seeds[seeds.len() / 2]).filter(|median| *median < u64::MAX)
-    }
-}
-
 #[test]
 fn every_seeded_bug_is_found() {
-    search_for(&Bug::ALL);
+    find_all(&Bug::ALL, "sim/witnesses.txt");
 }
 
 #[test]
 fn every_seeded_bug_of_sharding_is_found() {
-    search_for(&Bug::OF_SHARDS);
+    find_all(&Bug::OF_SHARDS, "sim/shards/witnesses.txt");
 }
 
-fn search_for(bugs: &[Bug]) {
+/// Returns the seed at which the searches for a bug begin.
+fn first_seed(bug: Bug) -> u64 {
+    match bug {
+        Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
+        _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
+        _ => 0,
+    }
+}
+
+/// Returns the first failure among `count` seeds.
+fn search(bug: Bug, start: u64, count: u64) -> Option<runner::Failed> {
+    runner::run(start..start + count, Some(bug), |_| {}).err()
+}
+
+fn find_all(bugs: &[Bug], file: &str) {
+    if let Some(searches) = variable("KVORUM_SIM_SEARCHES") {
+        return measure_searches(bugs, number(&searches));
+    }
+    let mut witnesses = Witnesses::read(file);
+    let is_missed = |&bug: &Bug| {
+        let reveals = |seed: &u64| search(bug, *seed, 1).is_some();
+        witnesses
+            .find(bug, reveals, || Some(search(bug, first_seed(bug), SEEDS_MAX)?.seed))
+            .is_none()
+    };
+    let missed: Vec<Bug> = bugs.iter().copied().filter(is_missed).collect();
+    assert!(missed.is_empty(), "not found within {SEEDS_MAX} seeds: {missed:?}");
+    witnesses.finish();
+}
+
+/// Searches for each bug several times, and prints how many seeds that takes.
+fn measure_searches(bugs: &[Bug], searches: u64) {
     let mut missed = Vec::new();
-    println!("| bug | seeds to find it (median of {}) | broken rule |", searches());
+    println!("| bug | seeds to find it (median of {searches}) | broken rule |");
     println!("|---|---|---|");
     for &bug in bugs {
-        let found = search(bug);
-        let rules: Vec<&str> = found.rules.keys().copied().collect();
-        let median = found.median().map_or("not found".to_owned(), |median| median.to_string());
-        println!("| {bug:?} | {median} | {} |", rules.join("; "));
-        if found.seeds.contains(&None) {
+        let (mut counts, mut rules) = (Vec::new(), BTreeSet::new());
+        for start in (0..searches).map(|search| first_seed(bug) + search * STRIDE) {
+            let failed = search(bug, start, SEEDS_MAX);
+            rules.extend(failed.as_ref().map(|failed| failed.violation.rule));
+            counts.push(failed.map(|failed| failed.seed - start + 1));
+        }
+        counts.sort_unstable_by_key(|count| count.unwrap_or(u64::MAX));
+        let median = counts[counts.len() / 2].map_or("not found".to_owned(), |it| it.to_string());
+        println!("| {bug:?} | {median} | {} |", Vec::from_iter(rules).join("; "));
+        if counts.contains(&None) {
             missed.push(bug);
         }
     }

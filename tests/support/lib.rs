@@ -1,5 +1,5 @@
-//! Shared test helpers: server processes in their own directories, clients, system call fault
-//! injection and small disks.
+//! Internal crate, no stable API. Shared test helpers: server processes in their own directories,
+//! clients, system call fault injection and small disks.
 //!
 //! Helpers wait for an event or a condition, never for a fixed time, and panic after [`PATIENCE`].
 
@@ -38,6 +38,7 @@ pub mod snapshot_workload;
 pub mod store;
 pub mod strace;
 pub mod terminal;
+pub mod witnesses;
 
 use std::io::Write as _;
 use std::process::{Command, Stdio};

@@ -19,6 +19,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 
 use kvorum::core::injected_bugs::Bug;
+use kvorum_test_support::witnesses::Witnesses;
 use script::Script;
 
 test_each_file::test_each_path! { in "./tests/core/golden/node" as node => run_node }
@@ -37,19 +38,24 @@ fn run_cluster(path: &Path) {
 #[test]
 fn each_known_bug_changes_a_trace() {
     let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/core/golden/cluster");
-    let scripts = fs::read_dir(folder).expect("the scripts are there");
-    let mut scripts: Vec<_> = scripts
-        .map(|entry| fs::read_to_string(entry.unwrap().path()).unwrap().replace("\r\n", "\n"))
-        .collect();
-    scripts.sort_unstable_by_key(String::len);
-    let shows = |bug, script: &String| {
+    let scripts = fs::read_dir(&folder).expect("the scripts are there");
+    let mut scripts: Vec<_> = scripts.map(Result::unwrap).collect();
+    scripts.sort_by_cached_key(|entry| (entry.metadata().unwrap().len(), entry.file_name()));
+    let names = || scripts.iter().map(|entry| entry.file_name().into_string().unwrap());
+    let shows = |bug, name: &String| {
+        let Ok(script) = fs::read_to_string(folder.join(name)) else { return false };
+        let script = script.replace("\r\n", "\n");
         let mut runner = cluster_script::Script::with_bug(bug);
-        let traced = catch_unwind(AssertUnwindSafe(|| goldenscript::generate(&mut runner, script)));
-        !matches!(traced, Ok(Ok(trace)) if trace == *script)
+        let traced =
+            catch_unwind(AssertUnwindSafe(|| goldenscript::generate(&mut runner, &script)));
+        !matches!(traced, Ok(Ok(trace)) if trace == script)
     };
-    let not_shown: Vec<Bug> = Bug::ALL
-        .into_iter()
-        .filter(|bug| !scripts.iter().any(|script| shows(*bug, script)))
-        .collect();
+    let mut witnesses = Witnesses::read("core/golden/witnesses.txt");
+    let is_hidden = |&bug: &Bug| {
+        let shows = |name: &String| shows(bug, name);
+        witnesses.find(bug, shows, || names().find(shows)).is_none()
+    };
+    let not_shown: Vec<Bug> = Bug::ALL.into_iter().filter(is_hidden).collect();
     assert_eq!(not_shown, []);
+    witnesses.finish();
 }
