@@ -35,8 +35,35 @@ pub const ETCD: u16 = 7;
 /// Adds [sharding](crate::shards), and gaps in the log.
 pub const SHARDS: u16 = 8;
 
-/// The highest version that this release supports.
-pub const NEWEST: u16 = SHARDS;
+/// The highest version that this release supports. All changes of one release share one version.
+pub const NEWEST: u16 = 9;
+
+/// Each release, with the highest version that it supports.
+pub const RELEASES: &[(&str, u16)] =
+    &[("0.1.0", OLDEST), ("0.1.1", COUNTED_LOOPS), ("0.1.2", SHARDS), ("0.1.3", NEWEST)];
+
+/// Returns the first release that supports `version`.
+#[must_use]
+pub fn first_release(version: u16) -> Option<&'static str> {
+    RELEASES.iter().find(|(_, newest)| *newest >= version).map(|(release, _)| *release)
+}
+
+/// Lists the features that need a version above `held`, or returns "no feature".
+#[must_use]
+pub fn features_above(held: u16) -> String {
+    const FEATURES: [(u16, &str); 7] = [
+        (COMMANDS, "all writes but SET, MSET and DEL"),
+        (COUNTED_LOOPS, "permission checks in scripts"),
+        (HARDENED, "lease owners, replicated settings"),
+        (COLLECTIONS, "hashes, sets, sorted sets, lists"),
+        (STREAMS, "streams, write forwarding"),
+        (ETCD, "the etcd keyspace, IMPORT"),
+        (SHARDS, "sharding"),
+    ];
+    let above = FEATURES.iter().filter(|(version, _)| *version > held);
+    let names: Vec<&str> = above.map(|(_, names)| *names).collect();
+    if names.is_empty() { "no feature".to_owned() } else { names.join(", ") }
+}
 
 /// The name of the call in an [`announcement`]. No command has it.
 const ANNOUNCEMENT: &[u8] = b"CLUSTER-VERSION";
@@ -57,4 +84,21 @@ pub fn announced(transaction: Transaction<'_>) -> Option<u16> {
     let mut words = transaction.calls(false).next()?.iter();
     let version = words.next().filter(|name| *name == ANNOUNCEMENT).and(words.next())?;
     str::from_utf8(version).ok()?.parse().ok().filter(|version| *version >= ETCD)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn this_release_is_listed_with_the_newest_version() {
+        assert_eq!(RELEASES.last(), Some(&(env!("CARGO_PKG_VERSION"), NEWEST)));
+        assert_eq!([4, 8, NEWEST + 1].map(first_release), [Some("0.1.2"), Some("0.1.2"), None]);
+    }
+
+    #[test]
+    fn a_hold_disables_the_features_of_later_versions() {
+        assert_eq!(features_above(STREAMS), "the etcd keyspace, IMPORT, sharding");
+        assert_eq!(features_above(NEWEST), "no feature");
+    }
 }

@@ -43,25 +43,33 @@ mod watch;
 
 use std::io;
 use std::process::ExitCode;
+use std::sync::LazyLock;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
+use kvorum_protocol::cluster_version;
 
 use crate::bench;
-use crate::config::{ServeFlags, redacted};
+use crate::config::{SettingFlags, redacted};
 use crate::server::{self, Tone};
 use access::AccessFlags;
 use error::Error;
 use servers::ClientError;
 use wal::WalCommand;
 
+/// The output of `--version`, after the program's name.
+static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
+    format!("{} (cluster version {})", env!("CARGO_PKG_VERSION"), cluster_version::NEWEST)
+});
+
 /// A Redis-compatible key-value server that replicates with Raft
 #[derive(Debug, Parser)]
-#[command(name = "kvorum", version, args_conflicts_with_subcommands = true, max_term_width = 100)]
+#[command(name = "kvorum", version, long_version = LONG_VERSION.as_str())]
+#[command(args_conflicts_with_subcommands = true, max_term_width = 100)]
 // `kvorum serve --help` lists the server flags.
 #[command(mut_args = |flag| flag.hide(true))]
 struct Cli {
     #[command(flatten)]
-    serve: ServeFlags,
+    serve: SettingFlags,
     #[command(subcommand)]
     command: Option<Command>,
 }
@@ -75,7 +83,7 @@ enum Command {
     /// Flags override the environment, which overrides the file. A SIZE is a number of bytes or has
     /// a unit: k, m and g are powers of 1000; kb, mb, gb, KiB, MiB and GiB are powers of 1024. Logs
     /// go to standard error.
-    Serve(Box<ServeFlags>),
+    Serve(Box<SettingFlags>),
     /// Print the value of a key
     ///
     /// Prints the value unchanged, followed by a newline. If the key does not exist, prints

@@ -9,19 +9,20 @@ use super::Error;
 use super::access::{PASSWORD_FILE, access_of_node};
 use super::servers::ClientError;
 use crate::client::{Client, Options};
-use crate::config::{CgroupLimits, Config, LogFormat, RawConfig, ServeFlags};
-use crate::server::{LogStyle, ServeError, serve, start_log};
+use crate::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
+use crate::server::{LogStyle, ServeError, serve_with, start_log};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(super) fn run(flags: &ServeFlags) -> Result<(), Error> {
-    let raw = RawConfig::gather(flags, std::env::vars_os())?;
-    let config = Config::new(&raw)?.within(&raw, CgroupLimits::read());
+pub(super) fn run(flags: &SettingFlags) -> Result<(), Error> {
+    let raw = RawConfig::gather_all(flags, std::env::vars_os())?;
+    let settings = Settings::new(&raw, CgroupLimits::read())?;
+    let config = &settings.base;
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
-    if flags.password_file.is_none()
+    if flags.base.password_file.is_none()
         && std::env::var_os(PASSWORD_FILE).is_some_and(|it| !it.is_empty())
     {
         log::warn!(
@@ -29,8 +30,8 @@ pub(super) fn run(flags: &ServeFlags) -> Result<(), Error> {
              for client commands only, use KVORUM_CLIENT_PASSWORD_FILE instead"
         );
     }
-    let access = access_of_node(&config).map_err(ClientError::from)?;
-    Ok(serve(config, &|servers| ask_members(servers, &access))?)
+    let access = access_of_node(config).map_err(ClientError::from)?;
+    Ok(serve_with(settings, &|servers| ask_members(servers, &access))?)
 }
 
 fn log_style(format: LogFormat) -> LogStyle {

@@ -3,6 +3,8 @@
 //! The given servers are queried first, then the members that they report, then the other groups of
 //! a sharded store.
 
+pub(super) mod versions;
+
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
@@ -34,7 +36,7 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 13] = [
+const SHOWN: [&str; 14] = [
     "group",
     "id",
     "role",
@@ -48,6 +50,7 @@ const SHOWN: [&str; 13] = [
     "memory_bytes",
     "commit",
     "durable",
+    "version",
 ];
 
 #[derive(Debug, clap::Args)]
@@ -103,6 +106,10 @@ impl Row {
         pairs(line).into_iter().find_map(|(this, value)| (this == name).then_some(value))
     }
 
+    fn number(&self, name: &str) -> Option<u16> {
+        self.field(name)?.parse().ok()
+    }
+
     /// The `name=value` pairs of its row.
     fn pairs(&self) -> Vec<(&str, String)> {
         let own = |(name, value): (&'static str, &str)| (name, value.to_owned());
@@ -142,6 +149,7 @@ fn query(mut to_ask: Vec<String>, client: &Client, options: &Options) -> Vec<Row
         to_ask = unasked(&rows);
     }
     identify_silent(&mut rows);
+    versions::complete(&mut rows);
     rows
 }
 
@@ -232,15 +240,24 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let options = flags.client.options()?;
     let mut rows = query(flags.client.servers(), &client, &options);
     let mut problems = Vec::from_iter(leader_problem(&rows, &client));
-    for (number, group) in query_groups(&rows, &client, &options) {
-        problems.extend(leader_problem(&group, &client).map(|it| format!("group {number}: {it}")));
+    let groups = query_groups(&rows, &client, &options);
+    let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
+    let own = rows.iter().find_map(|row| row.field("group"));
+    let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();
+    problems.extend(versions::notes(&rows, is_held).iter().map(|it| format!("{prefix}{it}")));
+    for (number, group) in groups {
+        let notes = leader_problem(&group, &client).into_iter();
+        let notes = notes.chain(versions::notes(&group, is_held));
+        problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);
     }
     let named = flags.client.servers().len();
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),
         (false, true) => table(&rows, None),
-        _ if io::stdout().is_terminal() => table(&rows, Some(TERMINAL_COLUMNS_MAX)),
+        _ if io::stdout().is_terminal() => {
+            table(&rows, Some(TERMINAL_COLUMNS_MAX)) + &versions::summary(&rows)
+        }
         (false, false) => table(&rows, Some(COLUMNS_MAX)),
     };
     let mut out = io::stdout().lock();

@@ -81,7 +81,7 @@ pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
 pub use stats::facts::{
     ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
-    ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts,
+    ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts, VersionFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::observed::{AuditClass, CommandNumber, Observed};

@@ -2,8 +2,33 @@
 
 use std::path::PathBuf;
 
-/// The flags of `kvorum serve`. Values stay unparsed, so that flags, variables and the file share
+/// All flags of `kvorum serve`. Values stay unparsed, so that flags, variables and the file share
 /// one parser.
+#[derive(Clone, Debug, Default, clap::Args)]
+#[command(about = None, long_about = None)]
+#[non_exhaustive]
+pub struct SettingFlags {
+    /// The flags of release 0.1.2.
+    #[command(flatten)]
+    pub base: ServeFlags,
+
+    /// Keep the cluster version at or below N, so that an upgrade can be undone; 8 allows going
+    /// back to release 0.1.2 [default: none]
+    #[arg(long, value_name = "N", help_heading = "Cluster")]
+    pub hold_cluster_version: Option<String>,
+}
+
+impl SettingFlags {
+    /// Returns each setting's name in the file, and its values on the command line.
+    pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
+        let mut words = self.base.words();
+        words.push(("hold_cluster_version", self.hold_cluster_version.as_slice()));
+        words
+    }
+}
+
+/// The flags that `kvorum serve` had in release 0.1.2. A new field would break the programs that
+/// construct this type, so new flags go into [`SettingFlags`].
 #[derive(Clone, Debug, Default, clap::Args)]
 #[command(about = None, long_about = None)]
 pub struct ServeFlags {
@@ -316,8 +341,7 @@ pub struct ServeFlags {
 }
 
 impl ServeFlags {
-    /// Returns each setting's name in the file, and its values on the command line.
-    pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
+    fn words(&self) -> Vec<(&'static str, &[String])> {
         vec![
             ("id", self.id.as_slice()),
             ("data", self.data.as_slice()),

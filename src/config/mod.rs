@@ -1,5 +1,5 @@
 //! A node's configuration, built in two steps. [`RawConfig`] holds the unparsed values and their
-//! origins (flag, environment or file). [`Config`] is the typed and fully validated form that the
+//! origins (flag, environment or file). [`Settings`] is the typed and fully validated form that the
 //! server uses, with units in the field names.
 
 mod cgroup;
@@ -9,6 +9,7 @@ mod flags;
 mod raw;
 mod redact;
 mod relaxed;
+mod settings;
 mod suggest;
 mod value;
 
@@ -21,11 +22,12 @@ use log::LevelFilter;
 
 pub use cgroup::CgroupLimits;
 pub use error::{ConfigError, Origin};
-pub use flags::ServeFlags;
+pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;
 pub use raw::RawConfig;
 pub use redact::redacted;
 pub use relaxed::Relaxed;
+pub use settings::Settings;
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::is_wildcard;
 
@@ -72,8 +74,11 @@ const ADDRESS_LIMITS: [&str; 3] =
 const USER_LIMITS: [&str; 3] =
     ["connections_per_user_max", "requests_per_second_per_user_max", "memory_per_user_max"];
 
-/// The settings of one node. Addresses are `HOST:PORT` as given, where the host may be a name, and
-/// an IPv6 address is in brackets.
+/// The settings that a node had in release 0.1.2. A new field would break the programs that
+/// construct this type, so new settings go into [`Settings`].
+///
+/// Addresses are `HOST:PORT` as given, where the host may be a name, and an IPv6 address is in
+/// brackets.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Config {
     /// This node's id.

@@ -9,7 +9,7 @@ use clap::{ArgAction, Args as _};
 use toml::de::{DeTable, DeValue};
 
 use super::error::{ConfigError, Origin};
-use super::{ServeFlags, closest_name, redacted, setting_of_redis};
+use super::{ServeFlags, SettingFlags, closest_name, redacted, setting_of_redis};
 
 /// The prefix of the environment variables.
 const VARIABLE_PREFIX: &str = "KVORUM_";
@@ -84,17 +84,29 @@ impl Given {
 }
 
 impl RawConfig {
+    /// Like [`RawConfig::gather_all`], with only the flags of release 0.1.2.
+    ///
+    /// # Errors
+    /// As `gather_all`.
+    pub fn gather(
+        flags: &ServeFlags,
+        environment: impl IntoIterator<Item = (OsString, OsString)>,
+    ) -> Result<RawConfig, ConfigError> {
+        let flags = SettingFlags { base: flags.clone(), ..SettingFlags::default() };
+        RawConfig::gather_all(&flags, environment)
+    }
+
     /// Merges the flags, the variables of the environment, and the file that `--config` or
     /// `KVORUM_CONFIG` names.
     ///
     /// # Errors
     /// The file is unreadable or not TOML, a name is unknown, or a value has the wrong type.
-    pub fn gather(
-        flags: &ServeFlags,
+    pub fn gather_all(
+        flags: &SettingFlags,
         environment: impl IntoIterator<Item = (OsString, OsString)>,
     ) -> Result<RawConfig, ConfigError> {
         let mut raw = RawConfig::default();
-        let mut config = flags.config.clone();
+        let mut config = flags.base.config.clone();
         for (key, words) in flags.words() {
             if !words.is_empty() {
                 raw.give(key, words.to_vec(), Origin::Flag { name: key.replace('_', "-") });
@@ -167,7 +179,7 @@ impl RawConfig {
                 None => ConfigError::Syntax { path, line, message: error.message().to_owned() },
             }
         })?;
-        let flags = ServeFlags::augment_args(clap::Command::new("serve"));
+        let flags = SettingFlags::augment_args(clap::Command::new("serve"));
         for (key, value) in table.get_ref() {
             let name = key.get_ref();
             let origin = Origin::File {
@@ -221,7 +233,7 @@ fn is_redis_directive(line: &str) -> bool {
 
 /// The name of the setting, if one has this name.
 fn setting(name: &str) -> Option<&'static str> {
-    let flags = ServeFlags::default();
+    let flags = SettingFlags::default();
     flags.words().into_iter().find_map(|(key, _)| (key == name).then_some(key))
 }
 
@@ -251,7 +263,7 @@ fn variable(key: &str) -> String {
 
 /// Returns the setting that an unknown name most likely means.
 fn nearest(name: &str) -> Option<&'static str> {
-    let keys: Vec<&str> = ServeFlags::default().words().into_iter().map(|(key, _)| key).collect();
+    let keys: Vec<&str> = SettingFlags::default().words().into_iter().map(|(key, _)| key).collect();
     setting_of_redis(name).or_else(|| closest_name(name, &keys))
 }
 

@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES};
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
@@ -36,6 +37,18 @@ pub(super) fn number(word: &str, max: u64) -> Result<u64, String> {
     match word.parse() {
         Ok(number) if (1..=max).contains(&number) => Ok(number),
         _ => Err(format!("a number from 1 to {max}")),
+    }
+}
+
+pub(super) fn held_version(word: &str) -> Result<Option<u16>, String> {
+    match word.parse() {
+        Ok(version @ OLDEST..=NEWEST) => Ok(Some(version)),
+        _ if word == "none" => Ok(None),
+        _ => {
+            let releases = RELEASES.iter().map(|(release, it)| format!("{it} for {release}"));
+            let releases = releases.collect::<Vec<_>>().join(", ");
+            Err(format!("'none' or a cluster version from {OLDEST} to {NEWEST}: {releases}"))
+        }
     }
 }
 

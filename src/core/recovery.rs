@@ -401,6 +401,15 @@ impl Recovery {
         self.log.uncommitted.iter().rev().find_map(last_in).unwrap_or_default()
     }
 
+    /// Returns the highest cluster version among the entries not known to be committed, or 0.
+    pub(crate) fn unapplied_version(&self) -> u16 {
+        let entries = self.log.uncommitted.iter().flat_map(Batch::entries);
+        entries.fold(0, |highest, (_, command)| match command.op {
+            Op::Raise { version, .. } => highest.max(version),
+            _ => highest,
+        })
+    }
+
     /// The last member list in the log; `None` on first boot.
     #[must_use]
     pub fn members(&self) -> Option<&MemberList> {

@@ -19,6 +19,7 @@ mod fatal;
 mod group;
 mod poller;
 mod shutdown;
+mod stored_version;
 
 use std::io;
 use std::sync::Arc;
@@ -46,6 +47,7 @@ use admin::Admin;
 use clients::Clients;
 use group::RaftGroup;
 use poller::Poller;
+use stored_version::StoredVersion;
 
 const CLIENT_LISTENERS: Token = Token(usize::MAX);
 const WAKER: Token = Token(usize::MAX - 1);
@@ -67,6 +69,7 @@ pub struct Reactor {
     clients: Clients,
     group: RaftGroup,
     admin: Admin,
+    stored_version: StoredVersion,
     is_stopping: bool,
 }
 
@@ -105,13 +108,14 @@ impl Reactor {
         let (registry, waker) = (poller.registry(), poller.waker());
         registry.register(&mut SourceFd(&signals.descriptor()), SIGNALS, Interest::READABLE)?;
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
+        let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
             responder.begin(Arc::clone(waker), group.log.sync_times(), signals.activity());
         }
         let admin = Admin::new(responder);
-        Ok(Reactor { poller, signals, clients, group, admin, is_stopping: false })
+        Ok(Reactor { poller, signals, clients, group, admin, stored_version, is_stopping: false })
     }
 
     /// Runs until a single node is the leader and has applied its log. A cluster member runs until
@@ -262,6 +266,7 @@ impl Reactor {
 
     /// Step 5. Sends watch events and `MONITOR` lines, advances snapshots, and checks timeouts.
     fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
+        self.stored_version.follow(&self.group.node);
         self.admin.report_events(now, &mut self.group.node, &mut self.clients.server);
         self.clients.follow_cluster(now, &mut self.group);
         self.clients.maintain_store(now, &mut self.group);

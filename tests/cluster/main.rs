@@ -22,5 +22,6 @@ mod peer_tls;
 mod scripts;
 mod settings;
 mod sharding;
+mod upgrades;
 
 use kvorum_test_support as support;

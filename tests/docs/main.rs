@@ -68,7 +68,8 @@ fn root() -> &'static Path {
 }
 
 fn pages() -> Vec<Page> {
-    let manual = fs::read_dir(root().join("docs")).expect("the manual is there");
+    let list = |folder| fs::read_dir(root().join(folder)).expect("the manual is there");
+    let manual = list("docs").chain(list(".github"));
     let mut paths: Vec<PathBuf> = manual.map(|entry| entry.unwrap().path()).collect();
     paths.retain(|path| path.is_file() && path.extension() != Some("png".as_ref()));
     paths.push(root().join("README.md"));

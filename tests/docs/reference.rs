@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 use std::fs;
 
 use clap::Args as _;
-use kvorum::config::ServeFlags;
+use kvorum::config::SettingFlags;
 use serde_json::Value;
 
 use crate::root;
@@ -37,7 +37,7 @@ pub fn cell(text: &str) -> String {
 #[test]
 fn every_setting_is_in_the_manual() {
     let mut table = String::from("| flag | meaning | default |\n|---|---|---|\n");
-    let command = ServeFlags::augment_args(clap::Command::new("serve"));
+    let command = SettingFlags::augment_args(clap::Command::new("serve"));
     for argument in command.get_arguments() {
         let name = argument.get_long().expect("all are flags");
         let value = argument.get_value_names().expect("all have a value").join(" ");

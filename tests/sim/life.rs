@@ -82,6 +82,7 @@ impl World {
             // This network loses messages of connections that stand.
             resend_timeout: self.options.election_timeout,
             joins: place >= usize::from(self.options.members()),
+            held_version: self.options.held_version(place),
             promotion_lag_max: PROMOTION_LAG_MAX,
             checkpoint_entries: CHECKPOINT_ENTRIES,
             history_bytes: self.watchers.history_bytes,

@@ -7,8 +7,10 @@
 use std::time::Duration;
 
 use kvorum::storage::GROUP_BYTES_MAX;
+use kvorum_protocol::cluster_version::NEWEST;
 
 use crate::chance::Chance;
+use crate::network::Place;
 use crate::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
 use crate::sessions::SessionOptions;
 use crate::snapshots::SnapshotOptions;
@@ -23,6 +25,8 @@ pub struct Options {
     pub learners: u16,
     /// Machines that are no members at first.
     pub spares: u16,
+    /// Whether a majority of the voters holds the cluster version.
+    pub holds_version: bool,
     pub heartbeat: Duration,
     pub election_timeout: Duration,
     pub quorum_timeout: Duration,
@@ -132,6 +136,7 @@ impl Options {
         let (heartbeat, election) = chance.one_of(&[(20, 100), (50, 300), (50, 300), (100, 1000)]);
         let mut options = Options {
             spares: 0,
+            holds_version: false,
             voters,
             learners,
             heartbeat: Duration::from_millis(heartbeat),
@@ -149,8 +154,16 @@ impl Options {
         };
         if options.faults.members.is_some() {
             options.spares = chance.one_of(&[1, 2, 3]);
+        } else {
+            options.holds_version = chance.one_of(&[false, true]);
         }
         options
+    }
+
+    /// Returns the cluster version that a machine holds. Every leader has met one of a majority, so
+    /// the hold applies from the first election on.
+    pub fn held_version(&self, place: Place) -> Option<u16> {
+        (self.holds_version && place <= usize::from(self.voters / 2)).then_some(NEWEST - 1)
     }
 
     /// Those of the first boot.

@@ -157,6 +157,11 @@ impl World {
 
     fn take_in(&mut self, place: Place, process: &mut Process, now: &Now, input: Input) -> Checked {
         let core = &mut process.core;
+        let version = core.cluster_version();
+        let is_held = self.options.held_version(0).is_none_or(|held| version <= held);
+        ensure(is_held, "a held cluster version does not rise", || {
+            format!("n{} is at cluster version {version}", place + 1)
+        })?;
         match input {
             Input::Message(from, message) => {
                 let received = core.receive(now, from, message);
@@ -165,7 +170,8 @@ impl World {
                 })?;
             }
             Input::Joined(member) => {
-                core.met(member, cluster_version::NEWEST);
+                let held = self.options.held_version(place_of(member));
+                core.met(member, held.unwrap_or(cluster_version::NEWEST));
                 core.member_connected(now, member);
             }
             Input::Lost(member) => {

@@ -1,13 +1,13 @@
 //! Several `kvorum serve` processes that form a cluster on the loopback interface.
 
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kvorum_protocol::{Member, MemberList, Role};
 
 use super::client::Text;
 use super::ports::free_address;
-use super::server::{Exit, Server};
+use super::server::{Exit, Server, kvorum_at};
 use super::until;
 
 /// Voters first, then learners; their ids count from 1.
@@ -112,6 +112,15 @@ impl Cluster {
     pub fn start_node_with(&mut self, id: usize, more: &[&str]) {
         let started = self.try_start(id, more);
         started.unwrap_or_else(|exit| panic!("node {id} did not start: {exit:?}"));
+    }
+
+    /// Starts a node with the binary of another release, which may fail.
+    pub fn try_start_release(&mut self, id: usize, binary: &Path) -> Result<(), Exit> {
+        let arguments = self.arguments_of(id);
+        let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
+        let server = Server::try_start_by(kvorum_at(binary), &self.data(id), &arguments)?;
+        self.nodes[id - 1].server = Some(server);
+        Ok(())
     }
 
     /// Starts a node, which may fail.

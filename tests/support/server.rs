@@ -16,12 +16,21 @@ use super::resources::is_stopped;
 use super::strace::Strace;
 use super::{PATIENCE, deadline, until};
 
-/// The binary under test, with none of this environment's settings.
+/// The binary under test, with none of this environment's settings. `TEST_KVORUM` selects another
+/// build of it.
 pub fn kvorum() -> Command {
+    if let Some(binary) = std::env::var_os("TEST_KVORUM") {
+        return kvorum_at(Path::new(&binary));
+    }
     // Cargo puts the tests into `deps/`, and the binaries into the directory above it.
     let test = std::env::current_exe().expect("the test binary has a path");
     let profile = test.ancestors().nth(2).expect("the test binary is in a target directory");
-    let mut command = Command::new(profile.join("kvorum"));
+    kvorum_at(&profile.join("kvorum"))
+}
+
+/// Like [`kvorum`], for any build.
+pub fn kvorum_at(binary: &Path) -> Command {
+    let mut command = Command::new(binary);
     for (name, _) in std::env::vars_os() {
         if name.to_string_lossy().starts_with("KVORUM_") {
             command.env_remove(name);
@@ -214,7 +223,8 @@ impl Server {
         process.wait()
     }
 
-    fn try_start_by(command: Command, data: &Path, arguments: &[&str]) -> Result<Server, Exit> {
+    /// Starts a server on this directory with this command, which may fail.
+    pub fn try_start_by(command: Command, data: &Path, arguments: &[&str]) -> Result<Server, Exit> {
         let anywhere = ["--listen", "127.0.0.1:0"];
         let is_told = arguments.contains(&"--listen");
         let listen = if is_told { &[][..] } else { &anywhere };

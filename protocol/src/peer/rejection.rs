@@ -4,6 +4,7 @@ use std::fmt;
 
 use super::introduction::Introduction;
 use super::{VERSION, VERSION_MIN};
+use crate::cluster_version::first_release;
 use crate::types::{LogIndex, NodeId};
 
 /// The longest refusal message, in bytes.
@@ -33,11 +34,14 @@ pub enum Reason {
     Removed,
     /// The acceptor requires TLS, and the dialer does not use it.
     NeedsTls,
-    /// A reason code from another release.
+    /// A reason code without a variant: [`Reason::CLUSTER_VERSION`], or one of a later release.
     Other(u8),
 }
 
 impl Reason {
+    /// The peer does not accept the cluster version that is in effect.
+    pub const CLUSTER_VERSION: Reason = Reason::Other(11);
+
     pub(super) fn code(self) -> u8 {
         match self {
             Reason::Version => 1,
@@ -103,6 +107,21 @@ impl Rejection {
         Rejection::new(
             Reason::Removed,
             format!("node {own} reports that node {theirs} was removed from the cluster"),
+        )
+    }
+
+    /// The cluster runs version `in_effect`, whose entries `theirs` could not apply.
+    #[must_use]
+    pub fn cluster_version(theirs: &Introduction, in_effect: u16) -> Rejection {
+        let Introduction { from, cluster_version: accepted, .. } = theirs;
+        let release = first_release(in_effect).unwrap_or_default();
+        Rejection::new(
+            Reason::CLUSTER_VERSION,
+            format!(
+                "the cluster runs cluster version {in_effect}, but node {from} accepts at most \
+                 {accepted}; start it with release {release} or later, and without \
+                 --hold-cluster-version"
+            ),
         )
     }
 

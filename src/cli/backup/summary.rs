@@ -17,7 +17,7 @@ pub(in crate::cli) fn verify_file(file: &Path) -> Result<Vec<Verified>, Snapshot
 /// Prints one line for each snapshot.
 pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
     for Verified { summary, map, .. } in snapshots {
-        let Summary { index, term, keys, sessions, bytes, cluster } = summary;
+        let Summary { index, term, keys, sessions, bytes, cluster, cluster_version } = summary;
         let cluster = format!("{:016x}", cluster.0);
         let mut text = format!(
             "index={index} term={term} keys={keys} sessions={sessions} bytes={bytes} \
@@ -25,7 +25,7 @@ pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> 
         );
         let mut object = json!({
             "index": index.0, "term": term.0, "keys": keys, "sessions": sessions, "bytes": bytes,
-            "cluster": cluster,
+            "cluster": cluster, "cluster_version": cluster_version,
         });
         if let Some(map) = map.as_ref().filter(|map| map.groups.len() > 1) {
             let (group, slots) = (map.own, map.slots_of(map.own).len());

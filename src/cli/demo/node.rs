@@ -14,7 +14,7 @@ use super::NODES;
 use crate::cli::Error;
 use crate::cli::serve;
 use crate::cli::servers::invalid;
-use crate::config::ServeFlags;
+use crate::config::SettingFlags;
 
 /// Where the first node serves clients, when that port and the next ones are free: easy to type.
 const CLIENT_PORT: u16 = 6381;
@@ -38,7 +38,7 @@ pub(in crate::cli) struct NodeFlags {
     #[arg(long, value_name = "PID")]
     parent: i32,
     #[command(flatten)]
-    serve: ServeFlags,
+    serve: SettingFlags,
 }
 
 /// Runs a node that ends when the demo does, however that ends.

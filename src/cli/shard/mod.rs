@@ -84,7 +84,8 @@ pub(super) struct PlanFlags {
     /// Print the plan, and change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Start the first move even if applications without cluster support use the client port
+    /// Start the first move even if applications without cluster support use the client port, and
+    /// move slots to a group whose cluster version their source does not accept
     #[arg(long)]
     force: bool,
     #[command(flatten)]

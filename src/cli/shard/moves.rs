@@ -50,6 +50,7 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     if moves.is_empty() {
         print_plan(flags, &store, goal, &layout, &reports)?;
         check_memory(&planned, &layout, &reports)?;
+        check_versions(&store, &planned, &reports, flags.force)?;
         if !flags.force && !planned.is_empty() && store.map.epoch() == 0 {
             check_applications(&store)?;
         }
@@ -195,6 +196,37 @@ fn print_plan(
     let groups: Json = shares.iter().map(Share::json).collect();
     let json = json!({ "moves": moves, "groups": groups, "pinned": layout.pinned().to_string() });
     flags.common.json.print(text, &json)
+}
+
+/// Fails if a move would put keys under a cluster version that one of its groups does not accept.
+/// `force` allows that of a source, whose keys then cannot move back.
+fn check_versions(
+    store: &Store<'_>,
+    planned: &[Move],
+    reports: &Reports,
+    force: bool,
+) -> Result<(), Error> {
+    let versions: BTreeMap<u32, [u16; 2]> = reports
+        .iter()
+        .filter_map(|(group, it)| {
+            Some((*group, store.root.versions_of(&it.group.leader()?.client)?))
+        })
+        .collect();
+    let back =
+        planned.iter().filter(|_| !force).map(|it| (it.source, it.target, "; or use --force"));
+    for (older, newer, or) in planned.iter().map(|it| (it.target, it.source, "")).chain(back) {
+        if let (Some([_, accepted]), Some([version, _])) =
+            (versions.get(&older), versions.get(&newer))
+            && accepted < version
+        {
+            return Err(Error::Refused(format!(
+                "group {newer} runs cluster version {version}, so its slots cannot move to \
+                 group {older}, which accepts only {accepted}; upgrade the members of group \
+                 {older}, and remove their --hold-cluster-version{or}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Fails if a target has no memory for all that it receives. It checks again before each move.

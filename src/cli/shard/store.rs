@@ -6,6 +6,8 @@ use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, St
 
 use crate::cli::Error;
 use crate::cli::servers::{ClientError, ClientFlags, pause};
+use crate::cli::status::pairs;
+use crate::cli::status::versions::member_versions;
 use crate::client::{self, Cause, Client, ErrorKind, Options, Value};
 
 /// A connection to one group, or to a cluster that may become one.
@@ -101,6 +103,15 @@ impl Remote {
     /// Returns the report of one member.
     pub(super) fn status_of(&self, server: &str) -> Result<Status, client::Error> {
         status_of(&self.client, server)
+    }
+
+    /// Returns the cluster version at a server of any group, and the highest that all its members
+    /// accept; `None` if it does not report them.
+    pub(super) fn versions_of(&self, server: &str) -> Option<[u16; 2]> {
+        let line = self.client.status(server).ok()?;
+        let field = |name| pairs(&line).into_iter().find_map(|it| (it.0 == name).then_some(it.1));
+        let accepted = member_versions(field("member_versions")?).map(|it| it.1).min()?;
+        Some([field("cluster_version")?.parse().ok()?, accepted])
     }
 
     pub(super) fn usage(&self) -> Result<SlotUsage, Error> {

@@ -2,6 +2,7 @@
 //! connections.
 
 use kvorum_protocol::notices::Notices;
+use kvorum_protocol::{NodeId, cluster_version};
 
 use super::commands::CommandStats;
 use super::hot_keys::HotKeys;
@@ -19,6 +20,31 @@ pub use kvorum_protocol::facts::{
     StatsFacts,
 };
 
+/// The cluster version, and the versions that limit it.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct VersionFacts {
+    /// The cluster version that is in effect.
+    pub in_effect: u16,
+    /// This node's `--hold-cluster-version`.
+    pub held: Option<u16>,
+    /// The highest version that each member accepts, as far as the members have reported it.
+    pub members: Vec<(NodeId, u16)>,
+}
+
+impl VersionFacts {
+    /// Returns the fields of INFO and STATUS.
+    #[must_use]
+    pub fn fields(&self) -> [(&'static str, String); 4] {
+        let members = self.members.iter().map(|(id, version)| format!("{id}:{version}"));
+        [
+            ("cluster_version", self.in_effect.to_string()),
+            ("cluster_version_max", cluster_version::NEWEST.to_string()),
+            ("cluster_version_hold", self.held.map_or("none".into(), |held| held.to_string())),
+            ("member_versions", members.collect::<Vec<_>>().join(",")),
+        ]
+    }
+}
+
 /// The state of a node when a command is [executed](crate::dispatch::execute()).
 ///
 /// `other_clients` must omit the requesting connection, because `execute` borrows its
@@ -32,6 +58,8 @@ pub struct Facts<'a> {
     pub other_clients: ClientVisitor<'a>,
     /// The node's view of the cluster.
     pub cluster: ClusterFacts<'a>,
+    /// Returns the cluster version.
+    pub versions: &'a dyn Fn() -> VersionFacts,
     /// The mode of the connection's port.
     pub mode: Mode,
     /// Returns the members with their addresses for that mode.

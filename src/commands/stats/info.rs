@@ -101,6 +101,9 @@ fn server(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let server = &facts.server;
     write!(text, "redis_version:{REDIS_VERSION}\r\n")?;
     write!(text, "kvorum_version:{}\r\n", server.version)?;
+    for (name, value) in (facts.versions)().fields() {
+        write!(text, "kvorum_{name}:{value}\r\n")?;
+    }
     write!(text, "redis_mode:{}\r\n", facts.mode.word())?;
     write!(text, "os:{} {}\r\n", std::env::consts::OS, std::env::consts::ARCH)?;
     write!(text, "arch_bits:{}\r\n", usize::BITS)?;

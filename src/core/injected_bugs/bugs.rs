@@ -80,6 +80,10 @@ pub enum Bug {
     RetryTellsItself,
     /// A write of a session with W below a majority is answered before it is committed.
     SessionAnswersBeforeCommit,
+    /// A leader raises the cluster version above the one that a member accepts.
+    RaisesPastMember,
+    /// A new cluster starts above the version that a connected member accepts.
+    NewClusterIgnoresMembers,
     /// One node does not apply DELETEs.
     DeleteSkipped,
     /// One node stores values with the version of another entry.
@@ -176,7 +180,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 75] = [
+    pub const ALL: [Bug; 77] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -213,6 +217,8 @@ impl Bug {
         Bug::TooOldRunsAgain,
         Bug::RetryTellsItself,
         Bug::SessionAnswersBeforeCommit,
+        Bug::RaisesPastMember,
+        Bug::NewClusterIgnoresMembers,
         Bug::DeleteSkipped,
         Bug::VersionOff,
         Bug::TwoChangesInFlight,

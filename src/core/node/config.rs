@@ -35,6 +35,8 @@ pub struct NodeConfig {
     pub members: MemberList,
     /// Joins an existing cluster instead of bootstrapping an empty log.
     pub joins: bool,
+    /// The cluster version does not rise above this one while this node is a member.
+    pub held_version: Option<u16>,
     /// Default write quorum (W).
     pub write_quorum: Quorum,
     /// Default read quorum (R).
@@ -84,6 +86,7 @@ impl NodeConfig {
             id,
             members,
             joins: false,
+            held_version: None,
             write_quorum: Quorum::Majority,
             read_quorum: Quorum::Majority,
             quorum_timeout: Duration::from_secs(5),

@@ -117,6 +117,7 @@ impl Node {
     pub fn new(config: NodeConfig, mut recovery: Recovery, log_capacity_bytes: u64) -> Node {
         let snapshot = recovery.void_log();
         let applied = recovery.log.committed.index;
+        let versions = Versions::new(recovery.unapplied_version());
         let mut lists = recovery.lists;
         if lists.first().is_none_or(|(index, _)| *index > recovery.log.committed.index) {
             lists.insert(0, (LogIndex(0), config.members.clone()));
@@ -134,7 +135,7 @@ impl Node {
             log: Log::new(recovery.log, kept_bytes_max),
             state: recovery.state,
             applying: Applying::default(),
-            versions: Versions::default(),
+            versions,
             clocks: Clocks::default(),
             leading: None,
             following: Following::default(),

@@ -2,6 +2,7 @@
 
 use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
 
+use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
 
@@ -55,6 +56,7 @@ impl Node {
 
     /// Returns the highest version that all members are known to support.
     fn common_version(&self) -> u16 {
+        inject_bug!(self, RaisesPastMember, return cluster_version::NEWEST);
         let older = self.oldest_members(cluster_version::NEWEST);
         older
             .map(|(_, known)| known.unwrap_or(cluster_version::OLDEST))
@@ -69,22 +71,25 @@ impl Node {
     }
 
     /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
-    /// cluster version. A new cluster starts at the highest version that all members are known to
-    /// support, and at least at `COMMANDS` unless a member is known to be older.
+    /// cluster version.
+    ///
+    /// A new cluster does not wait for members that have not started: it takes the highest version
+    /// that the connected ones accept. The handshake refuses an older member that starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
         self.versions.set_proposed(0);
         self.expiry.begin_leadership();
         self.evictor.begin_leadership();
         self.compactor.begin_leadership();
         let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
-        if self.state.metadata.version > cluster_version::OLDEST {
-            return self.push_raise(self.state.metadata.version);
+        let oldest = self.oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
+        inject_bug!(self, NewClusterIgnoresMembers, oldest = None);
+        let version = match is_new {
+            true => oldest.unwrap_or(cluster_version::NEWEST).max(self.cluster_version()),
+            false => self.cluster_version(),
+        };
+        match version {
+            cluster_version::OLDEST => self.log.push(&Command::new(Op::Noop)),
+            _ => self.push_raise(version),
         }
-        if is_new
-            && !self.oldest_members(cluster_version::COMMANDS).any(|(_, known)| known.is_some())
-        {
-            return self.push_raise(self.common_version().max(cluster_version::COMMANDS));
-        }
-        self.log.push(&Command::new(Op::Noop))
     }
 }

@@ -126,10 +126,14 @@ impl Node {
         {
             return Ok(None);
         }
-        self.need_version(|| match command.session {
+        let raised = self.need_version(|| match command.session {
             Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
             _ => cluster_version_of(&command.op),
-        })?;
+        });
+        if let Err(refusal) = raised {
+            // An entry of an earlier leader may still raise the version.
+            return if self.is_ready() { Err(refusal) } else { Ok(None) };
+        }
         // After the version is raised, which changes the rule for scripts.
         if let Some(max) = self.config.memory_max
             && !self.has_memory(max, may_wait, command)?

@@ -1,24 +1,33 @@
 //! Tracks the highest cluster version that each member supports. The cluster version can be raised
-//! once all members support a higher one.
+//! once all members support a higher one. A member that holds the version reports the held one, so
+//! a leader of any release treats it like a member of an older release.
 
 use std::collections::BTreeMap;
 
+use kvorum_commands::VersionFacts;
 use kvorum_protocol::NodeId;
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
 use crate::node::Node;
 use crate::state::settings;
 
 /// The versions that members have reported since this process started, and the one that this
 /// node has proposed.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Versions {
     known: BTreeMap<NodeId, u16>,
     /// The cluster version that this leader has proposed in its term, or 0.
     proposed: u16,
+    /// The highest cluster version among the entries that recovery did not apply, or 0.
+    recovered: u16,
 }
 
 impl Versions {
+    /// Starts with the highest cluster version among the entries that recovery did not apply.
+    pub fn new(recovered: u16) -> Versions {
+        Versions { known: BTreeMap::new(), proposed: 0, recovered }
+    }
+
     /// Records the highest version that a member supports.
     pub fn learn(&mut self, member: NodeId, version: u16) {
         self.known.insert(member, version);
@@ -42,6 +51,44 @@ impl Node {
         self.versions.learn(id, cluster_version);
     }
 
+    /// Returns the cluster version that is in effect.
+    #[must_use]
+    pub fn cluster_version(&self) -> u16 {
+        self.state.metadata.version
+    }
+
+    /// Returns the cluster version that a release must support to read this node's data.
+    #[must_use]
+    pub fn stored_version(&self) -> u16 {
+        self.cluster_version().max(self.versions.recovered)
+    }
+
+    /// Returns the highest cluster version that this node accepts. A hold cannot undo a raise.
+    #[must_use]
+    pub fn accepted_version(&self) -> u16 {
+        self.config.held_version.map_or(NEWEST, |held| held.max(self.stored_version()))
+    }
+
+    /// Returns the cluster version, and the versions that limit it.
+    #[must_use]
+    pub fn version_facts(&self) -> VersionFacts {
+        let known = self.member_versions().filter_map(|(id, known)| Some((id, known?)));
+        VersionFacts {
+            in_effect: self.cluster_version(),
+            held: self.config.held_version,
+            members: known.collect(),
+        }
+    }
+
+    /// Returns each member with the highest version that it accepts, or with `None` if there has
+    /// been no handshake with it.
+    fn member_versions(&self) -> impl Iterator<Item = (NodeId, Option<u16>)> {
+        self.members().members().iter().map(|member| match member.id == self.config.id {
+            true => (member.id, Some(self.accepted_version())),
+            false => (member.id, self.versions.of(member.id)),
+        })
+    }
+
     /// Returns the cluster version under which the next entry of this leader is applied, as far as
     /// the applied entries and its own proposal determine it.
     #[inline]
@@ -63,12 +110,10 @@ impl Node {
         kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.state.store))
     }
 
-    /// Returns the other voters and learners that are not known to support `version`, in ID order.
+    /// Returns the voters and learners that are not known to accept `version`, in ID order.
     /// Each comes with its highest version, or `None` if there has been no handshake with it.
     pub fn oldest_members(&self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
-        let others = self.members().members().iter().filter(|member| member.id != self.config.id);
-        let known = others.map(|member| (member.id, self.versions.of(member.id)));
-        known.filter(move |(_, known)| known.is_none_or(|known| known < version))
+        self.member_versions().filter(move |(_, known)| known.is_none_or(|known| known < version))
     }
 }
 

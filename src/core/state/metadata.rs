@@ -91,7 +91,7 @@ mod tests {
         metadata.encode(&mut bytes);
         let bytes: [u8; METADATA_BYTES] = bytes.try_into().unwrap();
         assert_eq!(StateMetadata::decode(&bytes), Ok(metadata));
-        for (at, byte) in [(0, 1), (0, 9), (2, 0), (3, 16), (METADATA_BYTES - 1, 1)] {
+        for (at, byte) in [(0, 1), (0, u8::MAX), (2, 0), (3, 16), (METADATA_BYTES - 1, 1)] {
             let mut wrong = bytes;
             wrong[at] = byte;
             assert!(StateMetadata::decode(&wrong).is_err(), "byte {at}");

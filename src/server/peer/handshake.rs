@@ -9,7 +9,7 @@ use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
 use kvorum_protocol::peer::wire;
 use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION};
-use kvorum_protocol::{LogIndex, NodeId, cluster_version};
+use kvorum_protocol::{LogIndex, NodeId};
 use mio::net::TcpStream;
 use mio::{Interest, Token};
 
@@ -150,14 +150,14 @@ impl Peers {
     }
 
     /// Sends HELLO on a newly connected link.
-    pub(super) fn send_hello(&mut self, link: &mut Link, now: &Now) {
+    pub(super) fn send_hello(&mut self, link: &mut Link, now: &Now, node: &Node) {
         let Origin::Dialed { member, lane, .. } = link.origin else {
             unreachable!("only dialed links have a connect stage")
         };
         self.epoch += 1;
         let Some(route) = self.routes.get(&member) else { return };
         let version = route.dials[lane_index(lane)].version;
-        let own = self.introduction(member, lane, version);
+        let own = self.introduction(member, lane, version, node);
         let secret = self.secret.clone();
         link.stage = Stage::Dialing(link.outbox.append(|out| Dialer::new(own, secret, out)));
         link.deadline = now.monotonic.after(HANDSHAKE_MAX);
@@ -209,15 +209,32 @@ impl Peers {
     /// reason.
     fn leave(&mut self, member: NodeId, now: &Now, node: &mut Node) {
         self.routes.remove(&member);
+        self.disconnect(member, || End::Left, now, node);
+        log::info!("node {member} is no longer a member");
+    }
+
+    /// Disconnects the members that do not accept a new cluster version. They may have been
+    /// admitted before it took effect. If they reconnect, the rejection gives the reason.
+    pub(super) fn follow_version(&mut self, now: &Now, node: &mut Node) {
+        let version = node.cluster_version();
+        if std::mem::replace(&mut self.checked_version, version) == version {
+            return;
+        }
+        let older = node.oldest_members(version).filter_map(|(id, known)| known.and(Some(id)));
+        for member in older.collect::<Vec<_>>() {
+            self.disconnect(member, || End::OldClusterVersion, now, node);
+        }
+    }
+
+    fn disconnect(&mut self, member: NodeId, end: fn() -> End, now: &Now, node: &mut Node) {
         let is_to_member = |link: &Link| match link.origin {
             Origin::Dialed { member: called, .. } => called == member,
             Origin::Accepted(Some(caller)) => caller.member == member,
             Origin::Accepted(None) => false,
         };
         while let Some(link) = self.links.values().find(|link| is_to_member(link)) {
-            self.end(link.id, End::Left, now, node);
+            self.end(link.id, end(), now, node);
         }
-        log::info!("node {member} is no longer a member");
     }
 
     // Accepting
@@ -272,7 +289,7 @@ impl Peers {
         let id = self.next_id();
         self.register(&mut stream, id)?;
         // The acceptor learns the actual peer, lane and version from the caller.
-        let own = self.introduction(self.id, Lane::Control, VERSION);
+        let own = self.introduction(self.id, Lane::Control, VERSION, node);
         let stage = Stage::Accepting(Acceptor::new(own, self.secret.clone()));
         let deadline = now.monotonic.after(HANDSHAKE_MAX);
         let origin = Origin::Accepted(None);
@@ -283,11 +300,11 @@ impl Peers {
 
     // The handshake
 
-    fn introduction(&self, to: NodeId, lane: Lane, version: u16) -> Introduction {
+    fn introduction(&self, to: NodeId, lane: Lane, version: u16, node: &Node) -> Introduction {
         let (members_index, members) = self.roster.committed();
         Introduction {
             version,
-            cluster_version: cluster_version::NEWEST,
+            cluster_version: node.accepted_version(),
             http_port: self.http_port,
             from: self.id,
             to,
@@ -363,7 +380,7 @@ impl Peers {
             true => Err(Rejection::removed(self.id, theirs.from)),
             false => self.known.authorize(self.id, &theirs, self.roster.list()),
         };
-        if let Err(refusal) = authorized {
+        if let Err(refusal) = authorized.and_then(|()| check_cluster_version(&theirs, node)) {
             let Link { stage, outbox, .. } = link;
             outbox.append(|out| match stage {
                 Stage::Dialing(dialer) => dialer.refuse(&refusal, out),
@@ -551,4 +568,13 @@ impl Peers {
         }
         Ok(())
     }
+}
+
+/// Refuses a peer that could not apply the log. Its version is still recorded, for the status.
+fn check_cluster_version(theirs: &Introduction, node: &mut Node) -> Result<(), Rejection> {
+    if theirs.cluster_version >= node.cluster_version() {
+        return Ok(());
+    }
+    node.met(theirs.from, theirs.cluster_version);
+    Err(Rejection::cluster_version(theirs, node.cluster_version()))
 }

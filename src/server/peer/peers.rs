@@ -110,6 +110,8 @@ pub struct Peers {
     pub(super) handshakes: Handshakes,
     /// See [`PeersConfig::http_port`].
     pub(super) http_port: u16,
+    /// The cluster version that the open links were checked against.
+    pub(super) checked_version: u16,
     pub(super) known: Known,
     pub(super) known_file: KnownFile,
     /// A fatal rejection: this node has lost data, was removed, or belongs to another cluster.
@@ -170,6 +172,7 @@ impl Peers {
             security: config.security,
             handshakes: Handshakes::default(),
             http_port: config.http_port,
+            checked_version: 0,
             known: config.known,
             known_file: KnownFile::start(config.disk, Arc::clone(&waker))?,
             fatal_rejection: None,
@@ -238,6 +241,7 @@ impl Peers {
     /// Passes received messages to the core, and maintains the connections.
     pub fn receive(&mut self, now: &Now, node: &mut Node) {
         self.follow_members(now, node);
+        self.follow_version(now, node);
         self.handshakes.begin_turn();
         for _ in 0..self.queue.len() {
             let Some(id) = self.queue.pop_front() else { break };
@@ -340,7 +344,7 @@ impl Peers {
                 return Ok(());
             }
             self.secure_dialed(link)?;
-            self.send_hello(link, now);
+            self.send_hello(link, now, node);
         }
         if link.is_new && !self.detect_tls(link)? {
             return Ok(());

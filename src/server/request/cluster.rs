@@ -87,15 +87,23 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
 /// it.
 #[cold]
 pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
+    let own = turn.node.config().id;
     let old = turn.node.oldest_members(version).map(|(id, known)| match known {
-        Some(_) => format!("node {id} runs an older release"),
+        Some(held) if id == own => format!("node {id} holds cluster version {held}"),
+        Some(held) => format!("node {id} runs an older release or holds cluster version {held}"),
         None => format!("node {id} has not reported its release"),
     });
-    let message = format!(
-        "not applied: this command needs a newer release on all members: {}; upgrade them, or \
-         remove members that no longer exist",
-        old.collect::<Vec<_>>().join(", ")
-    );
+    let old = old.collect::<Vec<_>>().join(", ");
+    let message = match turn.node.accepted_version() < version {
+        true => format!(
+            "not applied: this command needs cluster version {version}: {old}; restart the members \
+             without --hold-cluster-version"
+        ),
+        false => format!(
+            "not applied: this command needs a newer release on all members: {old}; upgrade them \
+             and remove --hold-cluster-version, or remove members that no longer exist"
+        ),
+    };
     Response::Error { code: ErrorCode::BadRequest, message: status::in_scratch(turn, &message) }
 }
 

@@ -12,7 +12,7 @@ use super::data::Opened;
 use super::data::first_members::{self, Start};
 use super::error::ServeError;
 use super::ports::Ports;
-use crate::config::{self, Config, TlsMode};
+use crate::config::{self, Config, Settings, TlsMode};
 use crate::core::{Evict, Node, NodeConfig};
 use crate::disk::Disk;
 use crate::server::auth::Users;
@@ -63,7 +63,8 @@ impl Prepared {
     ///
     /// # Errors
     /// A system call fails.
-    pub fn assemble(mut self, config: Config, shared: Shared) -> Result<Reactor, ServeError> {
+    pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
+        let Settings { base: config, hold_cluster_version: held_version } = settings;
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.addresses.has_peer_address() => self
@@ -79,7 +80,8 @@ impl Prepared {
         let Opened { disk, data, start } = opened;
         let is_reachable = ports.are_exposed();
         let awaited = data.recovery.open_change_of_users();
-        let mut node = Node::new(node_config(&config, start), data.recovery, data.writer.room());
+        let node_config = NodeConfig { held_version, ..node_config(&config, start) };
+        let mut node = Node::new(node_config, data.recovery, data.writer.room());
         node.set_notices(config.notices);
         node.time_writes(clock::monotonic);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);

@@ -20,4 +20,4 @@ pub mod signals;
 pub use data::join::AskMembers;
 pub use data::repair::{Repaired, repair};
 pub use error::ServeError;
-pub use serve::serve;
+pub use serve::{serve, serve_with};

@@ -18,7 +18,7 @@ use super::data::{self, directory, outvoted};
 use super::descriptors;
 use super::error::ServeError;
 use super::ports::EarlyPorts;
-use crate::config::{Config, LogFormat, Relaxed};
+use crate::config::{Config, LogFormat, Relaxed, Settings};
 use crate::disk::Disk;
 use crate::server::logging::AuditFile;
 use crate::server::reactor::{Fatal, Reactor};
@@ -34,12 +34,21 @@ const STACK_BYTES: usize = 8 << 20;
 /// How long the node waits for its ready line to be written.
 const ANNOUNCE_MAX: Duration = Duration::from_millis(250);
 
+/// Like [`serve_with`], with the defaults of the settings that [`Config`] does not have.
+///
+/// # Errors
+/// As `serve_with`.
+pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
+    serve_with(config.into(), ask)
+}
+
 /// Runs a node until a signal stops it. Call it on the main thread, which then handles signals
 /// while the node runs on another.
 ///
 /// # Errors
 /// A one-line message with the failure, its location and the remedy.
-pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
+pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeError> {
+    let config = &settings.base;
     if config.is_memory_tight() {
         crate::allocator::save_memory();
     }
@@ -62,7 +71,7 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
         Shared { controls, read_certificates: asked, control_sender, audit: audit.clone() };
     thread::scope(|scope| {
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
-        let node = node.spawn_scoped(scope, || run(config, ask, shared, &manager));
+        let node = node.spawn_scoped(scope, || run(settings, ask, shared, &manager));
         let node = node.map_err(ServeError::system("start the node thread"))?;
         let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
         signals.watch(
@@ -81,23 +90,24 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
 
 /// Runs the startup stages, then the node.
 fn run(
-    config: Config,
+    settings: Settings,
     ask: AskMembers<'_>,
     shared: Shared,
     manager: &ServiceManager,
 ) -> Result<(), ServeError> {
+    let config = &settings.base;
     crate::crash::install(config.log_format == LogFormat::Json);
-    let credentials = Credentials::read(&config)?;
-    let ports = EarlyPorts::bind(&config, credentials.certificates.as_ref())?;
-    let opened = data::open(&config, ask, manager)?;
+    let credentials = Credentials::read(config)?;
+    let ports = EarlyPorts::bind(config, credentials.certificates.as_ref())?;
+    let opened = data::open(config, ask, manager)?;
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
-    let addresses = Addresses::find(&config, members, recovery)?;
+    let addresses = Addresses::find(config, members, recovery)?;
     let others = match addresses.has_peer_address() {
         true => members.members().len().max(OTHERS_EXPECTED),
         false => 0,
     };
-    let connections_max = descriptors::raise_limit(&config, others);
-    let ports = ports.complete(&config, &addresses)?;
+    let connections_max = descriptors::raise_limit(config, others);
+    let ports = ports.complete(config, &addresses)?;
     let service = Service {
         id: config.id,
         listen: ports.clients.local_addr().map_err(ServeError::system("read the client port"))?,
@@ -109,7 +119,7 @@ fn run(
     log::info!("{}", directory::describe_contents(&config.data, recovery.last_index()));
     let prepared = Prepared { credentials, opened, addresses, ports, connections_max };
     let probe = shared.controls.probe(shared.control_sender.clone());
-    let reactor = prepared.assemble(config, shared)?;
+    let reactor = prepared.assemble(settings, shared)?;
     let feeder = manager.feed_watchdog(move || probe.is_alive());
     let _feeder = feeder.map_err(ServeError::system("start the thread that notifies systemd"))?;
     service.run(reactor, manager)

@@ -63,6 +63,7 @@ pub fn with_facts<R>(
             client: client_facts(client, addresses, socket, turn),
             other_clients: &others,
             cluster: *cluster,
+            versions: &|| turn.node.version_facts(),
             mode,
             topology: &|| topology(turn, mode),
             each_key: &|database, visit| state.of(database).each(visit),

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::Mode;
+use kvorum_commands::{Mode, VersionFacts};
 use kvorum_protocol::facts::{NodeRole, StatsFacts};
 use kvorum_protocol::{NodeId, Role, shards};
 
@@ -35,6 +35,8 @@ pub struct Report {
     pub durable: u64,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
+    /// The cluster version.
+    pub versions: VersionFacts,
     /// The relaxed guarantees: label and description.
     pub relaxed: Vec<(&'static str, String)>,
     /// Counters since the process started, and current sizes.
@@ -121,6 +123,7 @@ impl Report {
             last: cluster.last.0,
             durable: cluster.durable.0,
             members: members(turn),
+            versions: node.version_facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
             stats,
             latencies: server.latencies.clone(),

@@ -66,6 +66,8 @@ pub struct Summary {
     pub bytes: u64,
     /// The cluster that it belongs to.
     pub cluster: ClusterId,
+    /// The cluster version of its state.
+    pub cluster_version: u16,
 }
 
 /// Verifies every byte of a snapshot.
@@ -153,6 +155,7 @@ impl<'a> Reader<'a> {
             sessions: totals.sessions,
             bytes: totals.bytes,
             cluster: self.cluster,
+            cluster_version: self.head.metadata.version,
         }
     }
 

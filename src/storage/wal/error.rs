@@ -105,6 +105,11 @@ pub enum WalError {
         /// The file.
         path: PathBuf,
     },
+    /// The directory needs a later release.
+    LaterRelease {
+        /// The guard file, which names that release.
+        guard: PathBuf,
+    },
     /// The identity file is corrupt.
     IdentityDamaged {
         /// The file.
@@ -290,6 +295,12 @@ impl fmt::Display for WalError {
                 write!(f, "{}; {REPLACE}", self.finding())
             }
             WalError::Missing { .. } => write!(f, "{}; {RESTORE}", self.finding()),
+            WalError::LaterRelease { guard } => write!(
+                f,
+                "{}: this release cannot read the cluster version of the directory; nothing was \
+                 changed; start the release in that file's name, or a later one",
+                guard.display()
+            ),
             WalError::MalformedName { path } => write!(
                 f,
                 "{} has a malformed log segment name; restore its name if it is a segment, or \

@@ -53,9 +53,11 @@ pub(super) fn list_files(disk: &dyn Disk) -> Result<Files, WalError> {
     for name in names {
         match FileName::parse(&name) {
             FileName::Segment(sequence) => sequences.push(sequence),
-            FileName::NoSegment => {
-                return Err(WalError::MalformedName { path: disk.path(&name) });
-            }
+            FileName::NoSegment => match super::guard::admits(&name) {
+                Some(true) => {}
+                Some(false) => return Err(WalError::LaterRelease { guard: disk.path(&name) }),
+                None => return Err(WalError::MalformedName { path: disk.path(&name) }),
+            },
             FileName::Other if STRAYS.contains(&name.as_str()) => strays.push(name),
             FileName::Other => {}
         }

@@ -17,6 +17,9 @@ use crate::support::{PATIENCE, until};
 use super::caller::{call, introduction};
 use super::{assert_works, lines};
 
+/// That release is a member only while the cluster is at version 1.
+const HELD: [&str; 2] = ["--hold-cluster-version", "1"];
+
 /// Where node 3 would listen.
 struct OldMember {
     listener: TcpListener,
@@ -98,7 +101,7 @@ fn next_frame(socket: &mut TcpStream, phase: Phase) -> Vec<u8> {
 
 #[test]
 fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, 0, &HELD);
     cluster.kill(3);
     let leader = cluster.leader_of(&[1, 2]);
     let mut old = OldMember::new(&cluster);
@@ -143,7 +146,7 @@ fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
 /// It was replaced just when it was called: the release before has refused, the newer one answers.
 #[test]
 fn a_member_that_was_taken_for_the_release_before_is_called_again() {
-    let mut cluster = Cluster::start(3);
+    let mut cluster = Cluster::start_with(3, 0, &HELD);
     cluster.kill(3);
     let mut old = OldMember::new(&cluster);
     let mut open = Vec::new();

@@ -211,6 +211,7 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         bind: "",
         forwarded_writes: None,
         other_clients: &nobody,
+        versions: &Default::default,
         cluster: ClusterFacts {
             cluster_id: ClusterId(1),
             node_id: NodeId(1),

@@ -8,7 +8,7 @@ use kvorum_commands::keyspace::KeyCount;
 use kvorum_commands::{
     ClientFacts, ClusterFacts, CommandStats, ConnectionState, Facts, Fsync, HotKeys, LeaderFacts,
     LocalSettings, LogLevel, MemberFacts, Mode, NodeRole, ReplicaFacts, ServerFacts, SlowLog,
-    SnapshotFacts, SocketFacts, StatsFacts, Topology, UserFacts,
+    SnapshotFacts, SocketFacts, StatsFacts, Topology, UserFacts, VersionFacts,
 };
 use kvorum_protocol::{ClusterId, LogIndex, NodeId, Notices, Quorum, Term};
 
@@ -17,6 +17,11 @@ pub fn facts() -> Facts<'static> {
     Facts {
         client: client(7),
         other_clients: &|visit| visit(client(8), &ConnectionState::default()),
+        versions: &|| VersionFacts {
+            in_effect: 8,
+            held: Some(8),
+            members: vec![(NodeId(1), 8), (NodeId(2), 9)],
+        },
         cluster: ClusterFacts {
             cluster_id: ClusterId(0xabc),
             node_id: NodeId(1),

@@ -93,10 +93,27 @@ const ETCD: [Metric; 7] = [
     }),
 ];
 
-const CLUSTER: [Metric; 17] = [
+const CLUSTER: [Metric; 20] = [
     gauge("kvorum_build_info", "Always 1. The label is the kvorum version.", |_, out| {
         out.labeled("version", env!("CARGO_PKG_VERSION"), 1);
     }),
+    gauge("kvorum_cluster_version", "Cluster version that is in effect.", |source, out| {
+        source.report().for_each(|report| out.one(report.versions.in_effect));
+    }),
+    gauge(
+        "kvorum_cluster_version_hold",
+        "This node's --hold-cluster-version, or 0 without it.",
+        |source, out| source.report().for_each(|it| out.one(it.versions.held.unwrap_or(0))),
+    ),
+    gauge(
+        "kvorum_member_cluster_version",
+        "Highest cluster version that a member accepts.",
+        |source, out| {
+            for (id, version) in source.report().flat_map(|report| &report.versions.members) {
+                out.labeled("member", id, version);
+            }
+        },
+    ),
     gauge("kvorum_node_id", "ID of this node.", |source, out| {
         source.report().for_each(|report| out.one(report.id));
     }),

@@ -1,0 +1,338 @@
+//! Cluster versions: the version of a new cluster, holding it, and undoing an upgrade.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
+use std::thread;
+
+use kvorum::client::{Client, Options};
+use kvorum_protocol::cluster_version::NEWEST;
+
+use crate::support::child::Ends as _;
+use crate::support::cluster::Cluster;
+use crate::support::http::{get, metric};
+use crate::support::ports::free_address;
+use crate::support::resp::Resp;
+use crate::support::server::{Server, kvorum, kvorum_at};
+use crate::support::store::{Group, Store};
+use crate::support::terminal::Terminal;
+use crate::support::{PATIENCE, Raises, program, until};
+
+const RELEASE: &str = env!("CARGO_PKG_VERSION");
+
+const HOLD: &str = "--hold-cluster-version";
+
+fn ask(cluster: &Cluster, id: usize, command: &str) -> String {
+    let mut client = Resp::connect(cluster.address(id));
+    client.send(&command.split(' ').collect::<Vec<_>>());
+    client.next().trim_end().to_owned()
+}
+
+/// Returns the standard output and the standard error of `kvorum status`.
+fn status(cluster: &Cluster) -> [String; 2] {
+    let output = kvorum().args(["status", "-u", &cluster.servers()]).output_in_time().unwrap();
+    assert!(output.status.success(), "{output:?}");
+    [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+}
+
+fn transfer(cluster: &Cluster, to: usize) {
+    cluster.wait_until_applied(&[to]);
+    let arguments = ["transfer", "-u", &cluster.servers(), "--to", &to.to_string()];
+    let output = kvorum().args(arguments).output_in_time().unwrap();
+    assert!(output.status.success(), "{output:?}");
+}
+
+fn await_version(cluster: &Cluster, version: u16) {
+    for id in cluster.running() {
+        cluster.node(id).wait_for_status("cluster_version", |it| it == u64::from(version));
+    }
+}
+
+/// Restarts a node with this release, and waits until it has caught up.
+fn restart(cluster: &mut Cluster, id: usize, flags: &[&str]) {
+    assert_eq!(cluster.terminate(id).code, Some(0));
+    cluster.start_node_with(id, flags);
+    cluster.wait_until_applied(&[id]);
+}
+
+/// Waits until the leader has completed or refused a handshake with every member.
+fn await_member_versions(cluster: &Cluster, leader: usize, expected: &str) {
+    until(expected, || (cluster.node(leader).status("member_versions") == expected).then_some(()));
+}
+
+#[test]
+fn a_node_reports_its_release_and_the_cluster_version() {
+    let version = kvorum().arg("--version").output_in_time().unwrap().stdout;
+    assert_eq!(version, format!("kvorum {RELEASE} (cluster version {NEWEST})\n").as_bytes());
+
+    let http = free_address();
+    let server = Server::start(&["--http-listen", &http, HOLD, "8"]);
+    let mut client = Resp::connect(server.address());
+    assert_eq!(client.ask(&["INCR", "n"]), [":1 "]);
+    let info = client.ask(&["INFO", "server"]).concat();
+    for field in [
+        format!("kvorum_version:{RELEASE}"),
+        "kvorum_cluster_version:8".into(),
+        format!("kvorum_cluster_version_max:{NEWEST}"),
+        "kvorum_cluster_version_hold:8".into(),
+        "kvorum_member_versions:1:8".into(),
+    ] {
+        assert!(info.lines().any(|line| line == field), "{field}: {info}");
+    }
+    assert_eq!(metric(&http, "kvorum_cluster_version"), Some(8.0));
+    assert_eq!(metric(&http, "kvorum_cluster_version_hold"), Some(8.0));
+    let metrics = get(&http, "/metrics").body;
+    assert!(metrics.contains("kvorum_member_cluster_version{member=\"1\"} 8\n"), "{metrics}");
+    assert!(metrics.contains(&format!("kvorum_build_info{{version=\"{RELEASE}\"}}")), "{metrics}");
+    let (_, screen) = Terminal::start(kvorum().args(["status", "-u", server.address()])).end();
+    assert!(
+        screen.contains(&format!("release {RELEASE} at cluster version 8: 1 of 1")),
+        "{screen}"
+    );
+}
+
+#[test]
+fn a_new_cluster_serves_all_commands_before_its_last_member_starts() {
+    let mut cluster = Cluster::prepare(3, 0, &[]);
+    [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
+    assert_eq!(ask(&cluster, follower, "HSET h b 2"), ":1");
+
+    // A member that could not apply the log receives none of it.
+    cluster.start_node_with(3, &[HOLD, "3"]);
+    await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:3"));
+    assert_eq!(ask(&cluster, leader, "HSET h c 3"), ":1");
+    assert!(cluster.node(3).status_number("last") <= 1);
+    assert!(
+        status(&cluster)[1].contains("node 3 is refused, because it accepts cluster version 3")
+    );
+    let log = cluster.terminate(3).stderr;
+    assert!(log.contains("but node 3 accepts at most 3; start it with release"), "{log}");
+
+    cluster.start_node(3);
+    assert_eq!(ask(&cluster, 3, "HLEN h"), ":3");
+}
+
+#[test]
+fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
+    let mut cluster = Cluster::prepare(3, 0, &[]);
+    cluster.start_node_with(1, &[HOLD, "6"]);
+    cluster.start_node(2);
+    cluster.leader();
+    cluster.start_node(3);
+    for leader in [1, 2] {
+        transfer(&cluster, leader);
+        await_member_versions(&cluster, leader, &format!("1:6,2:{NEWEST},3:{NEWEST}"));
+        assert_eq!(ask(&cluster, 3, &format!("HSET h {leader} v")), ":1");
+        let refusal = ask(&cluster, leader, "IMPORT FLUSHSLOTS 0 1");
+        assert!(
+            refusal.contains("node 1 ") && refusal.contains("holds cluster version 6"),
+            "{refusal}"
+        );
+        await_version(&cluster, 6);
+    }
+    let [table, note] = status(&cluster);
+    assert_eq!(table.matches(&format!(" {RELEASE}/6\n")).count(), 3, "{table}");
+    assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
+    assert!(note.contains("disables the etcd keyspace, IMPORT, sharding; set it on node 2, 3"));
+
+    restart(&mut cluster, 1, &[]);
+    await_member_versions(&cluster, cluster.leader(), &format!("1:{NEWEST},2:{NEWEST},3:{NEWEST}"));
+    assert_eq!(ask(&cluster, cluster.leader(), "HSET h 3 v"), ":1");
+    await_version(&cluster, NEWEST);
+    assert_eq!(status(&cluster)[1], "");
+
+    // A hold that comes too late changes nothing, even if recovery cannot apply the raise yet.
+    cluster.kill(1);
+    cluster.start_node_with(1, &[HOLD, "3"]);
+    transfer(&cluster, 1);
+    assert_eq!(ask(&cluster, 2, "HSET h 4 v"), ":1");
+    assert!(status(&cluster)[1].contains("3 cannot lower cluster version"));
+    assert!(cluster.terminate(1).stderr.contains("3 cannot lower the version"));
+}
+
+#[test]
+fn a_member_that_was_admitted_before_the_version_rose_is_disconnected() {
+    let mut cluster = Cluster::prepare(1, 2, &[]);
+    cluster.start_node(2);
+    cluster.start_node_with(3, &[HOLD, "8"]);
+    await_member_versions(&cluster, 2, &format!("2:{NEWEST},3:8"));
+    // The only voter elects itself before it meets the learners.
+    cluster.pause(3);
+    cluster.start_node(1);
+    cluster.node(2).wait_for_status("cluster_version", |it| it == u64::from(NEWEST));
+    cluster.resume(3);
+    let log = cluster.terminate(2).stderr;
+    assert!(log.contains("the peer does not accept the cluster version"), "{log}");
+}
+
+#[test]
+fn slots_do_not_leave_a_held_group_for_a_newer_one_by_mistake() {
+    let mut store = Store::launch(&[1], &[HOLD, "8"]);
+    let second = store.push(Group::launch(1, &[]));
+    store.group(second).leader();
+    store.join(second);
+    let status = store.command(&["status"]).output_in_time().unwrap();
+    let notes = String::from_utf8(status.stderr).unwrap();
+    assert!(
+        notes.contains("group 1: --hold") && notes.contains("group 2: no member has"),
+        "{notes}"
+    );
+    let assert_refused = |arguments: &[&str]| {
+        let output = store.try_shard(&[&["move", "0-9", "--yes", "--to"], arguments].concat());
+        let cause = "cannot move to group 1, which accepts only 8";
+        assert!(String::from_utf8_lossy(&output.stderr).contains(cause), "{output:?}");
+        assert_eq!(output.status.code(), Some(2));
+    };
+    assert_refused(&["2"]);
+    store.move_slots("0-9", 2);
+    assert_refused(&["1", "--force"]);
+}
+
+#[test]
+fn a_directory_of_a_later_release_is_refused() {
+    let mut server = Server::start(&[]);
+    let guard = server.data().join(format!("segment-guard-needs-kvorum-{RELEASE}"));
+    until("the directory is guarded", || guard.exists().then_some(()));
+    server.terminate();
+    std::fs::rename(&guard, guard.with_file_name("segment-guard-needs-kvorum-99.0.0")).unwrap();
+    let exit = Server::try_start(server.data(), &["--repair-from-peers"]).err().unwrap();
+    assert!(exit.last_words().contains("99.0.0: this release cannot read"), "{exit:?}");
+}
+
+#[test]
+fn a_hold_must_be_a_known_cluster_version() {
+    let directory = tempfile::tempdir().unwrap();
+    for value in ["0", "0.1.2", "yes", &(NEWEST + 1).to_string()] {
+        let Err(exit) = Server::try_start(directory.path(), &[HOLD, value]) else {
+            panic!("{value} is accepted")
+        };
+        assert_eq!(exit.code, Some(2));
+        assert!(exit.last_words().contains("8 for 0.1.2"), "{exit:?}");
+    }
+}
+
+/// Tests with the binary of release 0.1.2, which `tests/run --upgrade` builds.
+mod previous_release {
+    use super::*;
+
+    fn start_old(cluster: &mut Cluster, id: usize, old: &str) {
+        cluster.try_start_release(id, Path::new(old)).unwrap();
+    }
+
+    /// Waits until the writers have had this many more rounds acknowledged.
+    fn await_rounds(rounds: &AtomicU64, more: u64) {
+        let goal = rounds.load(SeqCst) + more;
+        until("the writers make progress", || (rounds.load(SeqCst) >= goal).then_some(()));
+    }
+
+    /// Writes each family of commands once.
+    fn write_round(client: &Client, name: &str) {
+        let script = "return redis.call('ZINCRBY', KEYS[1], 1, 'm')";
+        for command in [
+            &["INCR", "count"][..],
+            &["HSET", "hash", name, "v"],
+            &["RPUSH", "list", name],
+            &["XADD", "stream", "*", "f", name],
+            &["EVAL", script, "1", "zset"],
+            &["SET", name, "v", "EX", "3600"],
+        ] {
+            client.command(command).unwrap();
+        }
+    }
+
+    #[test]
+    fn an_upgrade_under_load_is_undone_repeated_and_released() {
+        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let mut cluster = Cluster::prepare(3, 0, &[]);
+        (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+        let options = Options { timeout: PATIENCE, ..Options::default() };
+        let client = Client::connect(cluster.servers().split(','), options).unwrap();
+        until("all members have reported", || client.command(&["SADD", "set", "m"]).ok());
+        let (is_done, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
+        thread::scope(|scope| {
+            let _done = Raises(&is_done);
+            for writer in 0..2 {
+                let (client, is_done, rounds) = (&client, &is_done, &rounds);
+                scope.spawn(move || {
+                    for round in (0..).take_while(|_| !is_done.load(SeqCst)) {
+                        write_round(client, &format!("key:{writer}:{round}"));
+                        rounds.fetch_add(1, SeqCst);
+                    }
+                });
+            }
+            let upgrade = |cluster: &mut Cluster, flags: &[&str], version| {
+                for id in 1..=3 {
+                    restart(cluster, id, flags);
+                    await_rounds(&rounds, 20);
+                }
+                await_version(cluster, version);
+            };
+            restart(&mut cluster, 1, &[HOLD, "8"]);
+            until("all releases are known", || {
+                let [table, _] = status(&cluster);
+                (table.matches(" 0.1.2\n").count() == 2).then_some(())
+            });
+            upgrade(&mut cluster, &[HOLD, "8"], 8);
+            for id in 1..=3 {
+                // The old release must read the snapshots of the new one too.
+                assert!(cluster.text(id).ask("SNAPSHOT").starts_with("SNAPSHOT index="));
+                cluster.kill(id);
+                start_old(&mut cluster, id, &old);
+                cluster.wait_until_applied(&[id]);
+                await_rounds(&rounds, 20);
+            }
+            upgrade(&mut cluster, &[HOLD, "8"], 8);
+            upgrade(&mut cluster, &[], NEWEST);
+        });
+
+        let directory = tempfile::tempdir().unwrap();
+        let mut backup = kvorum_at(Path::new(&old));
+        backup.args(["backup", "-u", &cluster.servers()]).arg(directory.path().join("backup"));
+        let backup = backup.output_in_time().unwrap();
+        assert!(backup.status.success(), "{backup:?}");
+
+        // The old release no longer touches the directory, which it would take for damaged.
+        let guard = cluster.data(1).join(format!("segment-guard-needs-kvorum-{RELEASE}"));
+        until("the directory is guarded", || guard.exists().then_some(()));
+        cluster.terminate(1);
+        let exit = cluster.try_start_release(1, Path::new(&old)).unwrap_err();
+        assert!(exit.code == Some(1) && exit.last_words().contains("needs-kvorum"), "{exit:?}");
+        let restore = |source: &Path, target: &str| {
+            let mut restore = kvorum_at(Path::new(&old));
+            restore.arg("restore").arg(source).arg("--data").arg(directory.path().join(target));
+            restore.output_in_time().unwrap().status.success()
+        };
+        assert!(!restore(&cluster.data(1), "truncated"));
+        // Its own backup is the remaining way back.
+        assert!(restore(&directory.path().join("backup"), "restored"));
+        cluster.start_node(1);
+
+        let rounds = rounds.load(SeqCst);
+        for id in 1..=3 {
+            for count in ["HLEN hash", "LLEN list", "XLEN stream"] {
+                assert_eq!(ask(&cluster, id, count), format!(":{rounds}"), "{count}");
+            }
+            for count in ["GET count", "ZSCORE zset m"] {
+                assert!(ask(&cluster, id, count).ends_with(&format!(" {rounds}")), "{count}");
+            }
+            assert_eq!(ask(&cluster, id, "DBSIZE"), format!(":{}", rounds + 6));
+        }
+    }
+
+    #[test]
+    fn an_old_member_that_starts_late_is_refused_until_it_is_upgraded() {
+        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let mut cluster = Cluster::prepare(3, 0, &[]);
+        [1, 2].into_iter().for_each(|id| cluster.start_node(id));
+        let leader = cluster.leader();
+        assert_eq!(ask(&cluster, leader, "HSET h a 1"), ":1");
+        start_old(&mut cluster, 3, &old);
+        await_member_versions(&cluster, leader, &format!("1:{NEWEST},2:{NEWEST},3:8"));
+        assert_eq!(ask(&cluster, leader, "HSET h b 2"), ":1");
+        let exit = cluster.terminate(3);
+        assert!(exit.code == Some(0) && exit.stderr.contains("accepts at most 8"), "{exit:?}");
+        cluster.start_node(3);
+        assert_eq!(ask(&cluster, 3, "HLEN h"), ":2");
+    }
+}
