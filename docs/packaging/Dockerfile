@@ -5,7 +5,7 @@
 FROM rust:1-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN cargo build --release --locked --bin kvorum && strip target/release/kvorum
+RUN cargo build --profile production --locked --bin kvorum && strip target/production/kvorum
 
 FROM debian:bookworm-slim
 RUN apt-get update \
@@ -14,7 +14,7 @@ RUN apt-get update \
     && groupadd --gid 10001 kvorum \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/kvorum --shell /usr/sbin/nologin kvorum \
     && install -d -m 700 -o kvorum -g kvorum /var/lib/kvorum
-COPY --from=build /src/target/release/kvorum /usr/local/bin/kvorum
+COPY --from=build /src/target/production/kvorum /usr/local/bin/kvorum
 
 ENV KVORUM_DATA=/var/lib/kvorum KVORUM_LISTEN=0.0.0.0:6379 KVORUM_HTTP_LISTEN=0.0.0.0:8379
 # Kubernetes can verify `runAsNonRoot` only for a numeric user.
