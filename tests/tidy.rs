@@ -280,11 +280,12 @@ fn unsafe_code_is_where_it_is_known_to_be() {
     report("unsafe code is where it is known to be", &breaches);
 }
 
-/// The README documents the test command; `.ci/run` must run the same one, in its long form.
+/// The README documents the test command; `.ci/run` must run the same one.
 #[test]
 fn the_readme_and_ci_run_the_same_tests() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR"));
-    for (file, command) in [("README.md", "tests/run"), (".ci/run", "tests/run --all")] {
+    let command = "tests/run";
+    for file in ["README.md", ".ci/run"] {
         let Ok(text) = fs::read_to_string(root.join(file)) else { panic!("there is no {file}") };
         let mut commands = text.lines().map(|line| line.split('#').next().unwrap_or_default());
         assert!(commands.any(|line| line.trim() == command), "{file} has no line `{command}`");
