@@ -212,7 +212,7 @@ fn a_hold_must_be_a_known_cluster_version() {
     }
 }
 
-/// Tests with the binary of release 0.1.2, which `tests/run --upgrade` builds.
+/// Tests with the binary of release 0.1.2, which `tests/run --programs` builds.
 mod previous_release {
     use super::*;
 
