@@ -35,12 +35,15 @@ pub const ETCD: u16 = 7;
 /// Adds [sharding](crate::shards), and gaps in the log.
 pub const SHARDS: u16 = 8;
 
-/// The highest version that this release supports. All changes of one release share one version.
-pub const NEWEST: u16 = 9;
+/// All changes of release 0.1.3. The table in `docs/operations.md` lists them.
+pub const RELEASE_0_1_3: u16 = 9;
+
+/// The highest version that this release supports.
+pub const NEWEST: u16 = RELEASE_0_1_3;
 
 /// Each release, with the highest version that it supports.
 pub const RELEASES: &[(&str, u16)] =
-    &[("0.1.0", OLDEST), ("0.1.1", COUNTED_LOOPS), ("0.1.2", SHARDS), ("0.1.3", NEWEST)];
+    &[("0.1.0", OLDEST), ("0.1.1", COUNTED_LOOPS), ("0.1.2", SHARDS), ("0.1.3", RELEASE_0_1_3)];
 
 /// Returns the first release that supports `version`.
 #[must_use]
@@ -51,7 +54,7 @@ pub fn first_release(version: u16) -> Option<&'static str> {
 /// Lists the features that need a version above `held`, or returns "no feature".
 #[must_use]
 pub fn features_above(held: u16) -> String {
-    const FEATURES: [(u16, &str); 7] = [
+    const FEATURES: [(u16, &str); 8] = [
         (COMMANDS, "all writes but SET, MSET and DEL"),
         (COUNTED_LOOPS, "permission checks in scripts"),
         (HARDENED, "lease owners, replicated settings"),
@@ -59,6 +62,7 @@ pub fn features_above(held: u16) -> String {
         (STREAMS, "streams, write forwarding"),
         (ETCD, "the etcd keyspace, IMPORT"),
         (SHARDS, "sharding"),
+        (RELEASE_0_1_3, "keeping the default user's etcd access in ACL SETUSER"),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();
@@ -98,7 +102,7 @@ mod tests {
 
     #[test]
     fn a_hold_disables_the_features_of_later_versions() {
-        assert_eq!(features_above(STREAMS), "the etcd keyspace, IMPORT, sharding");
+        assert!(features_above(STREAMS).starts_with("the etcd keyspace, IMPORT, sharding, "));
         assert_eq!(features_above(NEWEST), "no feature");
     }
 }

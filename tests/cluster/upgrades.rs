@@ -134,7 +134,8 @@ fn one_member_holds_the_version_until_it_restarts_without_the_setting() {
     let [table, note] = status(&cluster);
     assert_eq!(table.matches(&format!(" {RELEASE}/6\n")).count(), 3, "{table}");
     assert!(note.contains("6 allows a downgrade to release 0.1.2"), "{note}");
-    assert!(note.contains("disables the etcd keyspace, IMPORT, sharding; set it on node 2, 3"));
+    assert!(note.contains("disables the etcd keyspace, IMPORT, sharding"), "{note}");
+    assert!(note.contains("; set it on node 2, 3 too"), "{note}");
 
     restart(&mut cluster, 1, &[]);
     await_member_versions(&cluster, cluster.leader(), &format!("1:{NEWEST},2:{NEWEST},3:{NEWEST}"));

@@ -4,7 +4,7 @@
 //! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
 //! connections act as `default`, which exists implicitly until it is changed.
 
-use kvorum_protocol::cluster_version::COMMANDS;
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -198,7 +198,7 @@ const NO_FILE: CommandError<'static> = CommandError::Words(
      and saved as all of it is",
 );
 
-/// Returns a stored user, or the implicit `default` user.
+/// Returns a stored user, or the implicit `default` user as Redis shows it: without its etcd rule.
 pub(crate) fn user_of(keys: &dyn Keyspace, name: &[u8]) -> Option<User> {
     let found =
         keys.of(USERS).find(name).and_then(|found| found.value.as_string()).map(User::parse);
@@ -284,7 +284,11 @@ fn set_user<'a>(
     if before.is_none() && keys.count(USERS).keys >= USERS_MAX {
         return Err(CommandError::Words("ERR there are 10000 users, and may not be more"));
     }
-    let mut user = before.clone().unwrap_or_default();
+    let is_initial = name == DEFAULT && keys.of(USERS).find(name.as_bytes()).is_none();
+    let mut user = match is_initial && keys.cluster_version() >= RELEASE_0_1_3 {
+        true => User::initial_default(),
+        false => before.clone().unwrap_or_default(),
+    };
     for modifier in &modifiers {
         if let Err(why) = user.change_in(modifier, keys.cluster_version()) {
             let why = format!("': {why}");
