@@ -198,31 +198,30 @@ fn print_plan(
     flags.common.json.print(text, &json)
 }
 
-/// Fails if a move would put keys under a cluster version that one of its groups does not accept.
-/// `force` allows that of a source, whose keys then cannot move back.
+/// Fails if the groups of a move accept different cluster versions. `force` allows a move to the
+/// higher version, after which the keys cannot move back.
 fn check_versions(
     store: &Store<'_>,
     planned: &[Move],
     reports: &Reports,
     force: bool,
 ) -> Result<(), Error> {
-    let versions: BTreeMap<u32, [u16; 2]> = reports
-        .iter()
-        .filter_map(|(group, it)| {
-            Some((*group, store.root.versions_of(&it.group.leader()?.client)?))
-        })
-        .collect();
+    let mut versions = BTreeMap::new();
+    for (group, report) in reports {
+        if let Some(leader) = report.group.leader() {
+            versions.insert(*group, store.root.accepted_version(&leader.client)?);
+        }
+    }
     let back =
         planned.iter().filter(|_| !force).map(|it| (it.source, it.target, "; or use --force"));
     for (older, newer, or) in planned.iter().map(|it| (it.target, it.source, "")).chain(back) {
-        if let (Some([_, accepted]), Some([version, _])) =
-            (versions.get(&older), versions.get(&newer))
-            && accepted < version
+        if let (Some(low), Some(high)) = (versions.get(&older), versions.get(&newer))
+            && low < high
         {
             return Err(Error::Refused(format!(
-                "group {newer} runs cluster version {version}, so its slots cannot move to \
-                 group {older}, which accepts only {accepted}; upgrade the members of group \
-                 {older}, and remove their --hold-cluster-version{or}"
+                "group {newer} accepts cluster version {high}, so its slots cannot move to group \
+                 {older}, which accepts only {low}; upgrade the members of group {older}, and \
+                 remove their --hold-cluster-version{or}"
             )));
         }
     }

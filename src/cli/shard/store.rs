@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
 use crate::cli::Error;
@@ -105,13 +106,15 @@ impl Remote {
         status_of(&self.client, server)
     }
 
-    /// Returns the cluster version at a server of any group, and the highest that all its members
-    /// accept; `None` if it does not report them.
-    pub(super) fn versions_of(&self, server: &str) -> Option<[u16; 2]> {
-        let line = self.client.status(server).ok()?;
+    /// Returns the highest cluster version that all members of a leader's group accept. A move is a
+    /// write, so it raises the group to that version.
+    pub(super) fn accepted_version(&self, leader: &str) -> Result<u16, Error> {
+        let line = self.retry(|| self.client.status(leader)).map_err(ClientError::Call)?;
         let field = |name| pairs(&line).into_iter().find_map(|it| (it.0 == name).then_some(it.1));
-        let accepted = member_versions(field("member_versions")?).map(|it| it.1).min()?;
-        Some([field("cluster_version")?.parse().ok()?, accepted])
+        let members = member_versions(field("member_versions").unwrap_or_default());
+        let in_effect = field("cluster_version").and_then(|version| version.parse().ok());
+        // Only release 0.1.2 has sharding and does not report these fields.
+        Ok(members.map(|it| it.1).min().max(in_effect).unwrap_or(SHARDS))
     }
 
     pub(super) fn usage(&self) -> Result<SlotUsage, Error> {
