@@ -21,7 +21,7 @@ pub(super) fn run(flags: &RepairFlags) -> Result<(), Error> {
     // Opening would create and lock the directory, so first check that it belongs to a node.
     let read_only = FileDisk::open_read_only(directory);
     let names = read_only.list().unwrap_or_default();
-    if !names.iter().any(|name| name == IDENTITY_NAME || name.starts_with("segment-")) {
+    if !names.iter().any(|name| name == IDENTITY_NAME || name.starts_with("segment-0")) {
         return Err(ServeError::NoData { directory: directory.clone() }.into());
     }
     let disk = FileDisk::open(directory, true).map_err(ServeError::Disk)?;

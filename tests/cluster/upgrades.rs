@@ -170,9 +170,12 @@ fn a_member_that_was_admitted_before_the_version_rose_is_disconnected() {
 #[test]
 fn slots_do_not_leave_a_held_group_for_a_newer_one_by_mistake() {
     let mut store = Store::launch(&[1], &[HOLD, "8"]);
-    let second = store.push(Group::launch(1, &[]));
-    store.group(second).leader();
+    let mut group = Group::prepare(1, &[]);
+    group.start_node_with(1, &[HOLD, "8"]);
+    let second = store.push(group);
     store.join(second);
+    // The move itself would raise this group's version.
+    restart(store.group_mut(second), 1, &[]);
     let status = store.command(&["status"]).output_in_time().unwrap();
     let notes = String::from_utf8(status.stderr).unwrap();
     assert!(
@@ -193,10 +196,11 @@ fn slots_do_not_leave_a_held_group_for_a_newer_one_by_mistake() {
 #[test]
 fn a_directory_of_a_later_release_is_refused() {
     let mut server = Server::start(&[]);
-    let guard = server.data().join(format!("segment-guard-needs-kvorum-{RELEASE}"));
+    let guard = server.data().join(format!("segment-DO-NOT-REMOVE-needs-kvorum-{RELEASE}"));
     until("the directory is guarded", || guard.exists().then_some(()));
     server.terminate();
-    std::fs::rename(&guard, guard.with_file_name("segment-guard-needs-kvorum-99.0.0")).unwrap();
+    std::fs::rename(&guard, guard.with_file_name("segment-DO-NOT-REMOVE-needs-kvorum-99.0.0"))
+        .unwrap();
     let exit = Server::try_start(server.data(), &["--repair-from-peers"]).err().unwrap();
     assert!(exit.last_words().contains("99.0.0: this release cannot read"), "{exit:?}");
 }
@@ -294,7 +298,7 @@ mod previous_release {
         assert!(backup.status.success(), "{backup:?}");
 
         // The old release no longer touches the directory, which it would take for damaged.
-        let guard = cluster.data(1).join(format!("segment-guard-needs-kvorum-{RELEASE}"));
+        let guard = cluster.data(1).join(format!("segment-DO-NOT-REMOVE-needs-kvorum-{RELEASE}"));
         until("the directory is guarded", || guard.exists().then_some(()));
         cluster.terminate(1);
         let exit = cluster.try_start_release(1, Path::new(&old)).unwrap_err();

@@ -10,6 +10,8 @@ use crate::support::cluster::{Cluster, Place};
 use crate::support::resp::Resp;
 use crate::support::server::{Exit, Server, kvorum};
 
+const GUARD: &str = concat!("segment-DO-NOT-REMOVE-needs-kvorum-", env!("CARGO_PKG_VERSION"));
+
 fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
@@ -206,5 +208,14 @@ fn a_directory_with_a_snapshot_and_a_later_restart_is_restored() {
     server.terminate();
     let restored = server.data().with_file_name("restored");
     succeeds(&["restore", text(server.data()), "--data", text(&restored)]);
+    assert!(restored.join(GUARD).exists());
     assert_eq!(Server::start_in(&restored, &[]).text().ask("GET a"), "VALUE 3");
+}
+
+#[test]
+fn the_guard_of_deleted_data_is_removed() {
+    let directory = tempfile::tempdir().unwrap();
+    std::fs::write(directory.path().join(GUARD), "").unwrap();
+    Server::start_in(directory.path(), &["--hold-cluster-version", "8"]).terminate();
+    assert!(!directory.path().join(GUARD).exists());
 }

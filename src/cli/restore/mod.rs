@@ -371,6 +371,8 @@ fn restore(
         return Err(RestoreError::OtherGroup { found }.into());
     }
     begin_log(node.id, target.disk(), cluster, origin.end)?;
+    let (disk, name) = (target.disk(), snapshot::snapshot_name(origin.end.index));
+    wal::guard(&*disk, snapshot::Reader::open(&*disk, &name, None)?.head().metadata.version)?;
     target.keep();
     let mut out = io::stdout().lock();
     let (data, index) = (node.data.display(), origin.index);

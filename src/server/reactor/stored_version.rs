@@ -1,7 +1,8 @@
 //! Reacts when the node's data begins to need a higher cluster version.
 
+use std::fmt::Display;
 use std::sync::Arc;
-use std::thread;
+use std::thread::{self, JoinHandle};
 
 use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
@@ -13,12 +14,14 @@ use crate::wal;
 pub struct StoredVersion {
     disk: Arc<dyn Disk>,
     version: u16,
+    /// The thread that writes the guard file.
+    writer: Option<JoinHandle<()>>,
 }
 
 impl StoredVersion {
     /// Starts at the version of an empty directory.
     pub fn new(disk: Arc<dyn Disk>) -> StoredVersion {
-        StoredVersion { disk, version: OLDEST }
+        StoredVersion { disk, version: OLDEST, writer: None }
     }
 
     /// Logs a new version, and guards the directory against older releases.
@@ -31,7 +34,7 @@ impl StoredVersion {
     }
 
     #[cold]
-    fn on_raise(&self, held: Option<u16>) {
+    fn on_raise(&mut self, held: Option<u16>) {
         let (disk, version) = (Arc::clone(&self.disk), self.version);
         let release = first_release(version).unwrap_or_default();
         let state = format!("cluster version {version}: the data needs release {release} or later");
@@ -45,15 +48,19 @@ impl StoredVersion {
                 features_above(held)
             ),
         }
-        let warn = |error| {
+        let warn = |error: &dyn Display| {
             log::warn!(
-                "cannot mark the data directory against older releases: {error}; the next start \
-                 tries again"
+                "older releases are not locked out of the data until the next start: {error}"
             );
         };
-        let guard = move || wal::guard(&*disk, version).unwrap_or_else(warn);
-        if let Err(error) = thread::Builder::new().name("kvorum-guard".into()).spawn(guard) {
-            warn(error);
-        }
+        let guard = move || wal::guard(&*disk, version).unwrap_or_else(|error| warn(&error));
+        let spawned = thread::Builder::new().name("kvorum-guard".into()).spawn(guard);
+        self.writer = spawned.inspect_err(|error| warn(error)).ok();
+    }
+}
+
+impl Drop for StoredVersion {
+    fn drop(&mut self) {
+        _ = self.writer.take().map(JoinHandle::join);
     }
 }

@@ -49,18 +49,22 @@ pub(super) fn list(disk: &dyn Disk) -> Result<Files, WalError> {
 pub(super) fn list_files(disk: &dyn Disk) -> Result<Files, WalError> {
     let names = disk.list().map_err(|source| io_error(disk, "list", "", source))?;
     let mut sequences = Vec::new();
-    let mut strays = Vec::new();
+    let (mut strays, mut guards) = (Vec::new(), Vec::new());
     for name in names {
         match FileName::parse(&name) {
             FileName::Segment(sequence) => sequences.push(sequence),
             FileName::NoSegment => match super::guard::admits(&name) {
-                Some(true) => {}
+                Some(true) => guards.push(name),
                 Some(false) => return Err(WalError::LaterRelease { guard: disk.path(&name) }),
                 None => return Err(WalError::MalformedName { path: disk.path(&name) }),
             },
             FileName::Other if STRAYS.contains(&name.as_str()) => strays.push(name),
             FileName::Other => {}
         }
+    }
+    if sequences.is_empty() {
+        // The data that they guarded is gone.
+        strays.append(&mut guards);
     }
     sequences.sort_unstable();
     Ok(Files { sequences, strays })
