@@ -52,6 +52,15 @@ impl Server {
         taken.call(&call(request, deadline), now)
     }
 
+    /// Checks that an unanswered call fails at its deadline. The time starts once it is connected.
+    fn miss(&self, request: &Request<'_>) {
+        let taken = self.pool.take(Instant::now(), Instant::now() + PATIENCE).unwrap();
+        let now = Instant::now();
+        let deadline = now + Duration::from_millis(20);
+        assert_eq!(taken.call(&call(request, deadline), now).unwrap_err(), Miss::Late);
+        assert!(Instant::now() >= deadline);
+    }
+
     fn ask(&self, request: &Request<'_>) -> Reply {
         self.call(request, Instant::now() + PATIENCE).expect("an answer").reply
     }
@@ -221,8 +230,7 @@ fn a_connection_that_the_server_closed_instead_of_an_answer_is_not_used_again() 
         closed.send(()).unwrap();
     });
     let now = Instant::now();
-    let missed = server.call(&get(b"late"), now + Duration::from_millis(20)).unwrap_err();
-    assert_eq!(missed, Miss::Late);
+    server.miss(&get(b"late"));
     close.send(()).unwrap();
     is_closed.recv().unwrap();
     let taken = server.pool.take(Instant::now() + LOOK_AFTER, now + PATIENCE);
@@ -336,9 +344,7 @@ fn an_answer_that_comes_too_late_does_not_disturb_the_next() {
         peer.echo(id, &next);
         let _ = peer.next();
     });
-    let deadline = Instant::now() + Duration::from_millis(20);
-    assert_eq!(server.call(&get(b"late"), deadline).unwrap_err(), Miss::Late);
-    assert!(Instant::now() >= deadline);
+    server.miss(&get(b"late"));
     assert_eq!(server.ask(&get(b"next")), value(b"next"));
     assert_eq!(server.accepted(), 1);
 }
