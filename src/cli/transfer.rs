@@ -9,7 +9,7 @@ use kvorum_protocol::NodeId;
 use super::Error;
 use super::servers::{ClientError, ClientFlags, pause};
 use super::status::pairs;
-use crate::client::Client;
+use crate::client::{Client, ErrorKind};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TransferFlags {
@@ -41,7 +41,11 @@ pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
     if before.is_some_and(|before| flags.to == Some(before.leader)) {
         return report(before);
     }
-    client.transfer(flags.to.map(NodeId)).map_err(ClientError::Call)?;
+    match client.transfer(flags.to.map(NodeId)) {
+        // The servers' status shows the outcome of a request that got no reply.
+        Err(error) if error.kind() == ErrorKind::OutcomeUnknown => {}
+        result => result.map_err(ClientError::Call)?,
+    }
     // Keep the newest view for the error, because the last poll may get no answer.
     let mut newest = before;
     loop {
