@@ -262,10 +262,15 @@ impl Connection {
         }))
     }
 
+    /// Returns a field of `INFO`, or `None` if it is not available.
+    pub(super) fn info_text(&mut self, section: &str, name: &str) -> Result<Option<String>, Error> {
+        let mut fields = self.info(section)?.into_iter().flatten();
+        Ok(fields.find(|(known, _)| known == name).map(|(_, value)| value))
+    }
+
     /// Returns a number from `INFO`, or `None` if it is not available.
     pub(super) fn info_number(&mut self, section: &str, name: &str) -> Result<Option<u64>, Error> {
-        let mut fields = self.info(section)?.into_iter().flatten();
-        Ok(fields.find(|(known, _)| known == name).and_then(|(_, value)| value.parse().ok()))
+        Ok(self.info_text(section, name)?.and_then(|value| value.parse().ok()))
     }
 
     pub(super) fn replication_offset(&mut self) -> Result<Option<u64>, Error> {

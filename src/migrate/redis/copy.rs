@@ -88,15 +88,9 @@ pub(super) fn survey(
     options: Options,
 ) -> Result<Topology, Error> {
     let (mut nodes, mut needed) = (Nodes::connect(source)?, 0_u64);
-    let members = groups.clients().iter().filter_map(|client| client.members().ok());
-    let members = members.map(|line| line.to_string()).collect::<Vec<_>>().join(" ");
-    if members.split([' ', '=', ',', '/']).any(|address| address == source.address) {
-        return Err(Error::fatal(format!(
-            "{} is the target itself; check --servers",
-            source.address
-        )));
-    }
+    let identities = identities(groups)?;
     for connection in &mut nodes.connections {
+        check_identity(connection, &identities, options)?;
         let used = connection.info_number("memory", "used_memory_dataset")?;
         needed = needed.saturating_add(used.unwrap_or(0));
     }
@@ -109,6 +103,34 @@ pub(super) fn survey(
         )));
     }
     Ok(nodes.topology)
+}
+
+/// Returns the target's cluster ids, as in `INFO`, and the client addresses of its members.
+fn identities(groups: &Groups) -> Result<Vec<String>, Error> {
+    let hex = |id: u64| format!("{id:016x}");
+    let Some(map) = groups.map() else {
+        let line = groups.clients()[0].members()?;
+        let addresses = line.members.members().iter().map(|member| member.client.clone());
+        return Ok(addresses.chain(line.cluster.map(|id| hex(id.0))).collect());
+    };
+    let addresses = map.groups.iter().flat_map(|it| &it.members).map(|it| it.client.clone());
+    Ok(addresses.chain(map.groups.iter().map(|group| hex(group.cluster))).collect())
+}
+
+/// Fails if a node of the source has one of the `target`'s identities, or if that cannot be
+/// excluded and the target is to be flushed.
+fn check_identity(node: &mut Connection, target: &[String], options: Options) -> Result<(), Error> {
+    let id = node.info_text("kvorum", "cluster_id")?;
+    let cause = if target.contains(id.as_ref().unwrap_or(&node.address)) {
+        "is the target itself; check --from and --servers"
+    } else if id.is_none() && options.replaces && node.has_command("LEASE")? {
+        // Only kvorum has this command, and the probe needs no permission.
+        "is a kvorum that refuses INFO, so it may be the target that --replace would flush; grant \
+         +info"
+    } else {
+        return Ok(());
+    };
+    Err(Error::fatal(format!("{} {cause}", node.address)))
 }
 
 /// Returns a function that decides whether unsupported data is skipped, and then reports it.

@@ -252,3 +252,19 @@ fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
     });
     assert_eq!(exported, format!("{}\n", lines[1]).as_bytes());
 }
+
+#[test]
+fn an_import_refuses_any_address_of_its_target() {
+    let store = Store::start(&[1, 1]);
+    let (root, port) = (client(store.root()), store.root().cluster_port(1));
+    let replace =
+        |from: &str| store.command(&["import", "--replace", "--from", &format!("redis://{from}")]);
+    root.set("k", "1").unwrap();
+    for from in [port, store.group(2).cluster_port(1), store.group(2).address(1)] {
+        fails(&mut replace(from), "is the target itself");
+        fails(replace(from).arg("--follow"), "is the target itself");
+    }
+    root.command(&["ACL", "SETUSER", "app", "on", ">pw", "~*", "+@all", "-@dangerous"]).unwrap();
+    fails(&mut replace(&format!("app:pw@{port}")), "is a kvorum that refuses INFO");
+    assert!(root.get("k").unwrap().is_some());
+}

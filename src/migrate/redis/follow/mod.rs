@@ -85,8 +85,9 @@ pub fn follow(
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Status),
 ) -> Result<Outcome, Error> {
-    let client = &only_owner(client)?;
-    let mut topology = survey(source, &Groups::one(client), options)?;
+    let groups = Groups::of(client)?;
+    let client = &only_owner(&groups)?;
+    let mut topology = survey(source, &groups, options)?;
     check_target(client, options)?;
     if options.replaces {
         end_imports(client)?;
@@ -120,8 +121,7 @@ fn end_imports(client: &Client) -> Result<i64, Error> {
 
 /// Returns a client of the group that owns all slots. A position and the writes up to it must share
 /// one log, and no slot leaves a group while it has a position.
-fn only_owner(client: &Client) -> Result<Client, Error> {
-    let groups = Groups::of(client)?;
+fn only_owner(groups: &Groups) -> Result<Client, Error> {
     let mut owners = groups.clients().iter().enumerate().filter(|(at, _)| groups.has_slots(*at));
     match (owners.next(), owners.next()) {
         (Some((_, owner)), None) => Ok(owner.clone()),
