@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{Cause, Client, Error};
 use kvorum_protocol::shards::{
-    Claim, Envelope, Map, Message as _, MoveState, ROOT, Status, Step, hash_slot,
+    Claim, Envelope, Map, Message as _, MoveState, ROOT, SLOTS, Status, Step, hash_slot,
 };
 
 use crate::redis::{Notify, Stop};
@@ -113,8 +113,14 @@ impl Groups {
     /// Returns whether the group at a position owns any slot.
     #[must_use]
     pub fn has_slots(&self, position: usize) -> bool {
-        let owns = |map: &Map| map.claims.iter().any(|it| it.group == map.groups[position].number);
-        self.map.as_ref().is_none_or(owns)
+        self.slot_count(position) > 0
+    }
+
+    /// Returns the number of slots that the group at a position owns.
+    #[must_use]
+    pub fn slot_count(&self, position: usize) -> usize {
+        let count = |map: &Map| map.slots_of(map.groups[position].number).len();
+        self.map.as_ref().map_or(SLOTS.into(), count)
     }
 
     /// Returns whether a group has gained or lost slots since the map was read.

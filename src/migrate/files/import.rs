@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use kvorum_protocol::Limits;
 
 use super::loader::{Loader, admit};
-use super::pass::{Notice, Pass};
+use super::pass::{Need, Notice, Pass};
 use super::{FileError, Files, Summary};
 use crate::groups::Groups;
 use crate::target::{Error, Memory, Target, TargetError};
@@ -158,17 +158,17 @@ struct Import<'a> {
 impl Import<'_> {
     fn check(&mut self, target: Option<&Target>) -> Result<Summary, ImportError> {
         (self.notify)(Event::Checking);
-        let checked = self.check_files().and_then(|summary| {
+        let checked = self.check_files().and_then(|(summary, needs)| {
             let admitted = target.map_or(Ok(()), |target| {
                 admit(target, summary.is_aof, self.options)?;
-                self.check_memory(target, summary)
+                self.check_memory(target, &needs)
             });
             admitted.map(|()| summary).map_err(|failure| failure.at(self.files.path()))
         });
         checked.map_err(|error| error.leaving(UNCHANGED))
     }
 
-    fn check_files(&mut self) -> Result<Summary, ImportError> {
+    fn check_files(&mut self) -> Result<(Summary, Vec<Need>), ImportError> {
         let (is_aof, groups) = (self.files.has_manifest, self.groups.clone());
         let mut pass = Pass::new(is_aof, None, groups, self.options, self.limits);
         let mut unsupported = None;
@@ -177,7 +177,7 @@ impl Import<'_> {
             unsupported = unsupported.or(pass.first_unsupported.take().zip(Some(at)));
         }
         match unsupported.filter(|_| !self.options.skips_unsupported) {
-            None => Ok(pass.summary),
+            None => Ok((pass.summary, pass.needs)),
             Some((error, at)) => {
                 let others = match pass.summary.unsupported - 1 {
                     0 => String::new(),
@@ -189,35 +189,30 @@ impl Import<'_> {
         }
     }
 
-    fn check_memory(&mut self, target: &Target, summary: Summary) -> Result<(), Failure> {
-        let Some((free, limit)) = self.free_memory(target) else {
-            if target.capacity().memory.is_none() {
-                let warning = "cannot check --memory-max, because the user may not run INFO";
-                (self.notify)(Event::Warning(warning.to_owned()));
-            }
-            return Ok(());
-        };
-        let (keys, all) = (summary.memory_bytes, summary.memory_bytes + summary.command_bytes);
-        if keys > free && !self.options.ignores_memory_max {
-            return Err(Failure::Refused(format!(
-                "the keys need about {}, but {limit}; raise it, or use --ignore-memory-max if they \
-                 replace existing keys",
-                Bytes(keys)
-            )));
+    fn check_memory(&mut self, target: &Target, needs: &[Need]) -> Result<(), Failure> {
+        if target.capacity().memory.is_none() {
+            let warning = "cannot check --memory-max, because the user may not run INFO";
+            (self.notify)(Event::Warning(warning.to_owned()));
         }
-        if all > free {
-            let warning = format!("the data may not fit: it can take {}, and {limit}", Bytes(all));
-            (self.notify)(Event::Warning(warning));
+        for memory in target.capacity().limited() {
+            let (free, limit) = free_memory(memory, self.options);
+            let Need { key_bytes, command_bytes } = needs[memory.position];
+            if key_bytes > free && !self.options.ignores_memory_max {
+                return Err(Failure::Refused(format!(
+                    "the keys need about {}{}, but {limit}; raise it, or use --ignore-memory-max \
+                     if they replace existing keys",
+                    Bytes(key_bytes),
+                    memory.place
+                )));
+            }
+            if key_bytes + command_bytes > free {
+                let (all, place) = (Bytes(key_bytes + command_bytes), &memory.place);
+                let warning =
+                    format!("the data may not fit: it can take {all}{place}, and {limit}");
+                (self.notify)(Event::Warning(warning));
+            }
         }
         Ok(())
-    }
-
-    /// Returns the bytes that are free if there is a limit, and a description of both.
-    fn free_memory(&self, target: &Target) -> Option<(u64, String)> {
-        let Memory { max, used, .. } = target.capacity().memory?;
-        let (max, used) = (max?, if self.options.replaces { 0 } else { used });
-        let free = max.saturating_sub(used);
-        Some((free, format!("only {} of --memory-max {} are free", Bytes(free), Bytes(max))))
     }
 
     fn store(
@@ -236,7 +231,10 @@ impl Import<'_> {
         let at_end = |failure: Failure| failure.at(self.files.path());
         // An input without data must still replace the target's.
         let stored = stored.and_then(|()| loader.begin(summary.is_aof).map_err(at_end));
-        let finished = loader.finish().map_err(|error| at_end(error.into()));
+        let finished = loader.finish();
+        let finished = finished
+            .and_then(|()| loader.target.check_evictions(self.options.ignores_memory_max))
+            .map_err(|error| at_end(error.into()));
         for warning in loader.target.take_warnings() {
             (self.notify)(Event::Warning(warning));
         }
@@ -251,24 +249,33 @@ impl Import<'_> {
 
     /// Reads one file. Only the first pass reports what it finds.
     fn read(&mut self, pass: &mut Pass<'_>, at: usize, is_first: bool) -> Result<(), ImportError> {
-        let free = pass.loader.as_ref().and_then(|loader| self.free_memory(loader.target));
+        let limited = pass.loader.as_ref().map(|it| it.target.capacity().limited().to_vec());
         let is_last = at + 1 == self.files.members.len();
         let member = &mut self.files.members[at];
         let mut input = member.input()?;
         let read = pass.file(&mut input, is_last, &mut |notice| {
-            let warning = match (notice, &free) {
+            let warning = match notice {
                 _ if !is_first => return,
-                (Notice::Skipped(error), _) => format!("skipping {}: {error}", shown(&member.path)),
+                Notice::Skipped(error) => format!("skipping {}: {error}", shown(&member.path)),
                 // Without a pass that checks, this is all that is known beforehand.
-                (Notice::SourceMemory(bytes), Some((free, limit))) if bytes > *free => {
-                    format!("the data may not fit: it took {} in Redis, and {limit}", Bytes(bytes))
+                Notice::SourceMemory(bytes) => {
+                    let free = |memory| free_memory(memory, self.options);
+                    let mut groups = limited.iter().flatten();
+                    let Some(full) = groups.find(|it| it.share(bytes) > free(it).0) else { return };
+                    let (bytes, limit, place) = (Bytes(bytes), free(full).1, &full.place);
+                    format!("the data may not fit: it took {bytes} in Redis, and {limit}{place}")
                 }
-                (Notice::SourceMemory(_), _) => return,
             };
             (self.notify)(Event::Warning(warning));
         });
         read.map_err(|failure| failure.at(&member.path))
     }
+}
+
+/// Returns the bytes that are free in a group, and a description of them and the limit.
+fn free_memory(memory: &Memory, options: Options) -> (u64, String) {
+    let free = memory.max.saturating_sub(if options.replaces { 0 } else { memory.used });
+    (free, format!("only {} of --memory-max {} are free", Bytes(free), Bytes(memory.max)))
 }
 
 /// Displays an amount of memory.

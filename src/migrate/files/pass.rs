@@ -30,10 +30,17 @@ pub struct Summary {
     pub unsupported: u64,
     /// The estimated memory of the keys. Only a pass that checks computes it.
     pub memory_bytes: u64,
-    /// The bytes of the commands' arguments.
-    pub command_bytes: u64,
     /// Whether the input is an AOF or the base of one.
     pub is_aof: bool,
+}
+
+/// The estimated memory that an input needs in one group.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Need {
+    /// The memory of the keys. Only a pass that checks computes it.
+    pub(super) key_bytes: u64,
+    /// The bytes of the commands' arguments.
+    pub(super) command_bytes: u64,
 }
 
 /// Something that a pass has found.
@@ -48,6 +55,8 @@ type Notify<'a> = &'a mut dyn FnMut(Notice<'_>);
 
 pub(super) struct Pass<'t> {
     pub(super) summary: Summary,
+    /// One for each group.
+    pub(super) needs: Vec<Need>,
     /// The first unsupported record of the current file.
     pub(super) first_unsupported: Option<FileError>,
     /// `None` in a pass that checks.
@@ -68,7 +77,9 @@ impl<'t> Pass<'t> {
         limits: Limits,
     ) -> Pass<'t> {
         let summary = Summary { is_aof, ..Summary::default() };
-        Pass { summary, first_unsupported: None, loader, groups, options, limits, now: now_ms() }
+        let needs = vec![Need::default(); groups.as_ref().map_or(1, |it| it.clients().len())];
+        let now = now_ms();
+        Pass { summary, needs, first_unsupported: None, loader, groups, options, limits, now }
     }
 
     /// Reads an RDB file, commands, or both.
@@ -148,7 +159,11 @@ impl<'t> Pass<'t> {
                 Value::Large(large) => estimate::collection(large.size()?),
             };
             let bytes = estimate::key(&key.name, key.expires_at.is_some(), bytes);
-            self.summary.memory_bytes += if has_expired { 0 } else { bytes };
+            if !has_expired {
+                let group = self.groups.as_ref().map_or(0, |groups| groups.position(&key.name));
+                self.needs[group].key_bytes += bytes;
+                self.summary.memory_bytes += bytes;
+            }
         }
         self.summary.expired += u64::from(has_expired);
         self.summary.keys += u64::from(!has_expired && !is_empty);
@@ -164,6 +179,8 @@ impl<'t> Pass<'t> {
         let converted = convert(write, self.limits, &mut |words| {
             let Some(groups) = self.groups.as_ref().filter(|_| routed.is_ok()) else { return };
             routed = route(groups, words, &mut |group, words| {
+                let bytes = words[1..].iter().map(|word| word.len() as u64);
+                self.needs[group].command_bytes += bytes.sum::<u64>();
                 if let Some(loader) = self.loader.as_mut().filter(|_| stored.is_ok()) {
                     stored = loader.command(group, write.offset, database, words);
                 }
@@ -172,8 +189,6 @@ impl<'t> Pass<'t> {
         stored.and(converted.map_err(Failure::from))?;
         routed.map_err(|what| Failure::Refused(format!("offset {}: {what}", write.offset)))?;
         self.summary.commands += 1;
-        self.summary.command_bytes +=
-            write.words[1..].iter().map(|it| it.len() as u64).sum::<u64>();
         Ok(())
     }
 

@@ -74,7 +74,9 @@ pub fn copy(
         scan_and_dump(&mut connection, &mut target, &mut copied, &skips)?;
     }
     target.flush()?;
+    let checked = target.check_evictions(options.ignores_memory_max);
     target.take_warnings().iter().for_each(|warning| notify(warning));
+    checked?;
     // A key that has moved between two shards meanwhile may have been missed.
     Nodes::of(topology, source)?;
     Ok(keys)
@@ -94,13 +96,15 @@ pub(super) fn survey(
         let used = connection.info_number("memory", "used_memory_dataset")?;
         needed = needed.saturating_add(used.unwrap_or(0));
     }
-    let max = Capacity::of(groups)?.memory.and_then(|memory| memory.max);
-    if let Some(max) = max.filter(|max| *max < needed && !options.ignores_memory_max) {
-        let (needed, max) = (Bytes(needed), Bytes(max));
-        return Err(Error::fatal(format!(
-            "the source's data takes {needed}, which may not fit in --memory-max of {max}; nothing \
-             was changed; raise the limit, or pass --ignore-memory-max"
-        )));
+    for memory in Capacity::of(groups)?.limited() {
+        if memory.share(needed) > memory.max && !options.ignores_memory_max {
+            let (needed, max, place) =
+                (Bytes(memory.share(needed)), Bytes(memory.max), &memory.place);
+            return Err(Error::fatal(format!(
+                "the source's data takes {needed}{place}, which may not fit in --memory-max of \
+                 {max}; nothing was changed; raise the limit, or pass --ignore-memory-max"
+            )));
+        }
     }
     Ok(nodes.topology)
 }

@@ -1,38 +1,48 @@
-//! The limits of a cluster and its use of them, according to the leader.
+//! The limits of a store's groups and their use of them, according to the leaders.
 
 use kvorum_client::{Cause, Client, Error};
 use kvorum_protocol::Limits;
+use kvorum_protocol::shards::SLOTS;
 
 use crate::groups::{Groups, if_permitted};
 
-/// The limits of a cluster.
-#[derive(Clone, Copy, Debug)]
+/// The limits of the groups that own slots.
+#[derive(Clone, Debug)]
 pub struct Capacity {
-    /// The limits on keys and values.
+    /// The lowest limits on keys and values.
     pub limits: Limits,
-    /// `None` if the user may not run `INFO`.
-    pub memory: Option<Memory>,
+    /// The memory of each group that has a limit. `None` if the user may not run `INFO`.
+    pub memory: Option<Vec<Memory>>,
 }
 
-/// The memory for keys and values, in bytes.
-#[derive(Clone, Copy, Debug)]
+/// One group's memory for keys and values, in bytes.
+#[derive(Clone, Debug)]
 pub struct Memory {
+    /// The group's [position](Groups::position).
+    pub position: usize,
+    /// ` in group N` for messages, or empty if the target is not sharded.
+    pub place: String,
     /// `--memory-max`.
-    pub max: Option<u64>,
+    pub max: u64,
     /// The amount that counts against it.
     pub used: u64,
     /// Whether keys are evicted at the limit.
     pub evicts: bool,
+    slots: usize,
+    /// The server that has reported this.
+    server: String,
+    /// The keys that this server has evicted since its start.
+    evicted: u64,
 }
 
 impl Capacity {
-    /// Returns the lowest limits and the total memory of the groups that own slots.
+    /// Fetches the capacity from the leaders.
     ///
     /// # Errors
     /// The leader of a group did not answer.
     pub fn of(groups: &Groups) -> Result<Capacity, Error> {
-        let owners = groups.clients().iter().enumerate().filter(|(at, _)| groups.has_slots(*at));
-        let all = owners.map(|(_, client)| Capacity::of_group(client));
+        let owners = (0..groups.clients().len()).filter(|at| groups.has_slots(*at));
+        let all = owners.map(|position| Capacity::of_group(groups, position));
         let total = all.reduce(|one, other| Ok(one?.and(other?)));
         total.unwrap_or_else(|| Err(Error::failed("TRYAGAIN no known group owns a slot")))
     }
@@ -42,16 +52,12 @@ impl Capacity {
             key_bytes_max: self.limits.key_bytes_max.min(other.limits.key_bytes_max),
             value_bytes_max: self.limits.value_bytes_max.min(other.limits.value_bytes_max),
         };
-        let memory = self.memory.zip(other.memory).map(|(one, other)| Memory {
-            max: one.max.zip(other.max).map(|(one, other)| one.saturating_add(other)),
-            used: one.used.saturating_add(other.used),
-            evicts: one.evicts || other.evicts,
-        });
+        let memory = self.memory.zip(other.memory).map(|(one, other)| [one, other].concat());
         Capacity { limits, memory }
     }
 
-    /// Fetches the capacity from the group's leader.
-    fn of_group(client: &Client) -> Result<Capacity, Error> {
+    fn of_group(groups: &Groups, position: usize) -> Result<Capacity, Error> {
+        let client = &groups.clients()[position];
         // Unlike the requests below, a read waits for an election.
         match client.command(&["DBSIZE"]) {
             Err(error) if *error.cause() != Cause::Denied => return Err(error),
@@ -66,16 +72,48 @@ impl Capacity {
             key_bytes_max: limit("key_bytes_max=").unwrap_or(default.key_bytes_max),
             value_bytes_max: limit("value_bytes_max=").unwrap_or(default.value_bytes_max),
         };
-        let info = if_permitted(client.ask_server(&leader, &["INFO", "memory"]))?;
-        let memory = info.and_then(|info| {
-            let lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
-            let max = number(lines.clone(), "maxmemory:").filter(|max| *max > 0);
-            let evicts =
-                max.is_some() && !lines.clone().any(|it| it == "maxmemory_policy:noeviction");
-            Some(Memory { max, evicts, used: number(lines, "used_memory_dataset:")? })
+        let memory = if_permitted(info(client, &leader))?.and_then(|info| {
+            let group = groups.map().map(|map| map.groups[position].number);
+            let memory = Memory {
+                position,
+                place: group.map(|number| format!(" in group {number}")).unwrap_or_default(),
+                max: number(info.lines(), "maxmemory:").unwrap_or(0),
+                used: number(info.lines(), "used_memory_dataset:")?,
+                evicts: !info.lines().any(|it| it == "maxmemory_policy:noeviction"),
+                slots: groups.slot_count(position),
+                server: leader,
+                evicted: number(info.lines(), "evicted_keys:").unwrap_or(0),
+            };
+            Some(if memory.max > 0 { vec![memory] } else { Vec::new() })
         });
         Ok(Capacity { limits, memory })
     }
+
+    /// Returns the memory of each group that is known to have a limit.
+    #[must_use]
+    pub fn limited(&self) -> &[Memory] {
+        self.memory.as_deref().unwrap_or_default()
+    }
+}
+
+impl Memory {
+    /// Returns the group's part of data that is spread evenly over all slots.
+    #[must_use]
+    pub fn share(&self, bytes: u64) -> u64 {
+        bytes.saturating_mul(self.slots as u64) / u64::from(SLOTS)
+    }
+
+    /// Returns the number of keys evicted since this report, or `None` if its server is unreachable
+    /// or was restarted.
+    pub(super) fn evicted_since(&self, groups: &Groups) -> Option<u64> {
+        let info = info(&groups.clients()[self.position], &self.server).ok()?;
+        number::<u64>(info.lines(), "evicted_keys:")?.checked_sub(self.evicted)
+    }
+}
+
+fn info(client: &Client, server: &str) -> Result<String, Error> {
+    let reply = client.ask_server(server, &["INFO", "memory", "stats"])?;
+    Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned())
 }
 
 fn number<'a, T: std::str::FromStr>(

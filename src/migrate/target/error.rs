@@ -31,6 +31,13 @@ pub enum TargetError {
         /// The cause.
         message: String,
     },
+    /// A group has reached its memory limit and evicted keys.
+    Evicted {
+        /// The group, as in [`Memory::place`](super::Memory::place).
+        place: String,
+        /// The number of keys.
+        keys: u64,
+    },
     /// The temporary file for a large stream failed.
     Spool(io::Error),
 }
@@ -49,6 +56,11 @@ impl fmt::Display for TargetError {
             TargetError::Key { offset, name, message } => {
                 write!(f, "offset {offset}, key {}: {message}", Name(name))
             }
+            TargetError::Evicted { place, keys } => write!(
+                f,
+                "{keys} keys were evicted{place} during the import, so data may be missing; raise \
+                 --memory-max"
+            ),
             TargetError::Spool(error) => {
                 write!(f, "cannot buffer a large stream in a temporary file: {error}; check TMPDIR")
             }

@@ -68,8 +68,8 @@ impl Target {
 
     /// Returns the capacity at the time of [`connect`](Self::connect).
     #[must_use]
-    pub fn capacity(&self) -> Capacity {
-        self.capacity
+    pub fn capacity(&self) -> &Capacity {
+        &self.capacity
     }
 
     /// Returns the limits on keys and values.
@@ -201,6 +201,23 @@ impl Target {
     pub fn flush(&mut self) -> Result<(), TargetError> {
         let results: Vec<_> = self.writers.iter_mut().map(Writer::flush).collect();
         results.into_iter().collect()
+    }
+
+    /// Checks that no group has evicted keys since [`connect`](Self::connect).
+    ///
+    /// # Errors
+    /// A group has. If that `is_allowed`, it causes only a warning.
+    pub fn check_evictions(&mut self, is_allowed: bool) -> Result<(), TargetError> {
+        for memory in self.capacity.limited().iter().filter(|memory| memory.evicts) {
+            let place = memory.place.clone();
+            self.warnings.push(match memory.evicted_since(&self.groups) {
+                Some(0) => continue,
+                Some(keys) if is_allowed => TargetError::Evicted { place, keys }.to_string(),
+                Some(keys) => return Err(TargetError::Evicted { place, keys }),
+                None => format!("cannot check whether keys were evicted{place} during the import"),
+            });
+        }
+        Ok(())
     }
 
     /// Returns the warnings since the last call.

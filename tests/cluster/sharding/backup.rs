@@ -268,3 +268,28 @@ fn an_import_refuses_any_address_of_its_target() {
     fails(&mut replace(&format!("app:pw@{port}")), "is a kvorum that refuses INFO");
     assert!(root.get("k").unwrap().is_some());
 }
+
+#[test]
+fn an_import_checks_the_memory_of_each_group() {
+    let (mut store, directory) = (Store::launch(&[1], &[]), tempfile::tempdir().unwrap());
+    store.push(Group::launch(1, &["--memory-max", "2MiB", "--evict", "lru"]));
+    store.join(2);
+    store.move_slots(UPPER_HALF, 2);
+    let path = directory.path().to_str().unwrap();
+    let source = Redis::start(&["--repl-diskless-sync-delay", "0", "--dir", path]);
+    let (mut redis, value) = (Resp::connect(&source.address().to_string()), "v".repeat(10_000));
+    let mut add = |half| {
+        keys_in(half, "key").take(300).for_each(|key| _ = redis.ask(&["SET", &key, &value]));
+        redis.ask(&["SAVE"]);
+    };
+    let from = || store.command(&["import", "--from", &format!("redis://{}", source.address())]);
+    let file = || store.command(&["import", &format!("{path}/dump.rdb")]);
+
+    add(UPPER_HALF);
+    fails(&mut file(), "MiB in group 2, but only");
+    // Half of this data would fit, but all of it belongs to group 2.
+    fails(&mut from(), "keys were evicted in group 2");
+    succeeds(file().arg("--ignore-memory-max"));
+    add(LOWER_HALF);
+    fails(&mut from(), "MiB in group 2, which may not fit");
+}

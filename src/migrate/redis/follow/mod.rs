@@ -141,7 +141,7 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
              members must support, and a user with all permissions"
         ))
     })?;
-    let evicts = Capacity::of(&Groups::one(client))?.memory.is_some_and(|memory| memory.evicts);
+    let evicts = Capacity::of(&Groups::one(client))?.limited().iter().any(|it| it.evicts);
     if evicts && !options.ignores_memory_max {
         return Err(Error::fatal(
             "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
