@@ -110,10 +110,26 @@ impl Layout {
         }
     }
 
-    /// Evens out the bytes of all groups.
+    /// Evens out the bytes of all groups. Changes nothing if they are within the tolerance, or if
+    /// the plan is no improvement, which the greedy placement of large slots does not exclude.
     pub(super) fn balance(&mut self) {
-        let is_fixed = self.slots.iter().map(|slot| slot.is_pinned).collect();
-        self.spread(&self.groups.clone(), is_fixed);
+        let before = self.descending_weights();
+        let share = before.iter().sum::<u64>() / before.len() as u64;
+        if before.iter().all(|weight| weight.abs_diff(share) <= share * TOLERANCE_PERCENT / 100) {
+            return;
+        }
+        let mut planned = self.clone();
+        planned.spread(&self.groups, self.slots.iter().map(|slot| slot.is_pinned).collect());
+        // If the heaviest group is unchanged, the next one decides.
+        if planned.descending_weights() < before {
+            *self = planned;
+        }
+    }
+
+    fn descending_weights(&self) -> Vec<u64> {
+        let mut weights: Vec<u64> = self.weights(|_| true).into_values().collect();
+        weights.sort_unstable_by_key(|weight| Reverse(*weight));
+        weights
     }
 
     /// Spreads the slots of a group over the others, and moves no other slot.

@@ -82,6 +82,31 @@ fn large_slots_are_separated_and_the_rest_is_even() {
 }
 
 #[test]
+fn balancing_never_makes_the_heaviest_group_heavier() {
+    // The first store is within the tolerance, and the second is not.
+    for small in [13_400_000, 12_500_000] {
+        let mut layout = layout(2, |slot| match slot {
+            0 => 20_800_000,
+            1 => 20_400_000,
+            9000..9003 => small,
+            _ => 0,
+        });
+        layout.assign(&"8192-16383".parse().unwrap(), 2);
+        layout.slots.iter_mut().for_each(|slot| slot.source = slot.target);
+        assert_eq!(balance(&mut layout), [], "{small}");
+    }
+}
+
+#[test]
+fn the_other_groups_are_balanced_if_the_heaviest_cannot_become_lighter() {
+    let mut layout = layout(2, |slot| if slot == 16_000 { 24_576_000 } else { 1000 });
+    balance(&mut layout);
+    layout.groups.push(3);
+    balance(&mut layout);
+    assert_eq!(percentages(&layout), [60, 20, 20]);
+}
+
+#[test]
 fn pinned_slots_stay() {
     let mut layout = layout(2, |_| 1000);
     let pinned: SlotSet = "16000-16383".parse().unwrap();
