@@ -30,7 +30,7 @@ pub(super) fn fetch(
     for _ in 0..ATTEMPTS_MAX {
         let (held, map) = hold(flags)?;
         file.truncate(0)?;
-        download(flags, &map.groups, file, what)?;
+        download(flags, &map, file, what)?;
         drop(held);
         match verify_file(file.partial_path()) {
             Err(SnapshotError::Ownership { group, .. }) => {
@@ -51,11 +51,11 @@ pub(in crate::cli) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> 
 
 fn download(
     flags: &ClientFlags,
-    groups: &[Group],
+    Map { store, groups, .. }: &Map,
     file: &mut PartialFile,
     what: &'static str,
 ) -> Result<(), BackupError> {
-    let open = |group| first_of_group(flags, group, |connection| Source::new(connection, flags));
+    let open = |group| first_of_group(flags, *store, group, |it, _| Source::new(it, flags));
     // All groups take their snapshots at once, so that these are close in time.
     let sources: Vec<_> = thread::scope(|scope| {
         let taking: Vec<_> = groups.iter().map(|group| scope.spawn(move || open(group))).collect();
@@ -70,19 +70,27 @@ fn download(
     file.overwrite_start(&encode_table(&table))
 }
 
-/// Like [`first_of_servers`], for the members of a group. The connection is aware of slots.
+/// Like [`first_of_servers`], for the members of a group in a store. `begin` also gets the member's
+/// map, and its connection is aware of slots.
 pub(in crate::cli) fn first_of_group<T>(
     flags: &ClientFlags,
+    store: u64,
     group: &Group,
-    begin: impl Fn(Connection) -> Result<T, String>,
+    begin: impl Fn(Connection, Map) -> Result<T, String>,
 ) -> Result<T, BackupError> {
     let mut members: Vec<_> = group.members.iter().collect();
     members.sort_by_key(|member| !member.is_reachable);
     let servers: Vec<_> = members.iter().map(|member| member.client.clone()).collect();
     let begun = first_of_servers(flags, &servers, |mut connection| {
+        let value = refusal(ask(&mut connection, flags, "MAP")?, |reply| match reply {
+            Reply::Value { value, .. } => Some(value.clone()),
+            _ => None,
+        })?;
+        let map = decode_map(&value)?.filter(|map| (map.store, map.own) == (store, group.number));
+        let map = map.ok_or("another cluster responds at this address; check the node's --data")?;
         let reply = ask(&mut connection, flags, "AWARE")?;
         refusal(reply, |reply| matches!(reply, Reply::Value { .. } | Reply::Ok).then_some(()))?;
-        begin(connection)
+        begin(connection, map)
     });
     begun.map_err(|error| match error {
         BackupError::Servers(errors) => BackupError::Group { number: group.number, errors },
@@ -97,9 +105,13 @@ pub(in crate::cli) fn map_of_groups(
 ) -> Result<Option<Map>, String> {
     // Older servers refuse the command. A sharded one refuses a snapshot if this read has failed.
     let Reply::Value { value, .. } = ask(connection, flags, "MAP")? else { return Ok(None) };
-    let Some(Value::Bytes(map)) = Value::decode(&value) else { return Ok(None) };
-    let map = Map::decode(&map[..]).ok().filter(Map::is_valid).ok_or("the slot map is invalid")?;
-    Ok((map.groups.len() > 1).then_some(map))
+    Ok(decode_map(&value)?.filter(|map| map.groups.len() > 1))
+}
+
+/// Decodes the reply to `SHARD MAP`. A cluster that is not sharded has no map.
+fn decode_map(value: &[u8]) -> Result<Option<Map>, String> {
+    let Some(Value::Bytes(map)) = Value::decode(value) else { return Ok(None) };
+    Ok(Some(Map::decode(&map[..]).ok().filter(Map::is_valid).ok_or("the slot map is invalid")?))
 }
 
 fn ask(connection: &mut Connection, flags: &ClientFlags, command: &str) -> Result<Reply, String> {

@@ -122,14 +122,12 @@ fn export_groups(
     let (_held, expected) = groups::hold(&flags.client)?;
     let owners = expected.groups.iter().filter(|it| !expected.slots_of(it.number).is_empty());
     for (at, group) in owners.enumerate() {
-        let is_expected = |map: &Map| {
-            (map.store, map.own) == (expected.store, group.number)
-                && map.slots_of(map.own) == expected.slots_of(map.own)
-        };
+        let (store, slots) = (expected.store, expected.slots_of(group.number));
         // Every move raises an epoch, so equal claims before and after are those of the snapshot.
-        let source = groups::first_of_group(&flags.client, group, |mut connection| {
-            let before = groups::map_of_groups(&mut connection, &flags.client)?;
-            let Some(before) = before.filter(is_expected) else { return Ok(None) };
+        let source = groups::first_of_group(&flags.client, store, group, |connection, before| {
+            if before.slots_of(group.number) != slots {
+                return Ok(None);
+            }
             let mut source = begin(connection, options)?;
             if let Source::Server(connection) = &mut source {
                 let after = groups::map_of_groups(connection, &flags.client)?;

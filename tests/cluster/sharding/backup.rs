@@ -13,7 +13,7 @@ use kvorum_protocol::shards::{Map, ROOT};
 use crate::support::child::Ends as _;
 use crate::support::redis::Redis;
 use crate::support::resp::{Resp, spell};
-use crate::support::server::kvorum;
+use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store, keys_in};
 use crate::support::{Raises, until};
 
@@ -292,4 +292,20 @@ fn an_import_checks_the_memory_of_each_group() {
     succeeds(file().arg("--ignore-memory-max"));
     add(LOWER_HALF);
     fails(&mut from(), "MiB in group 2, which may not fit");
+}
+
+#[test]
+fn backup_and_export_skip_a_member_address_of_another_cluster() {
+    let (mut store, directory) = (Store::start(&[1, 3]), tempfile::tempdir().unwrap());
+    store.move_slots(UPPER_HALF, 2);
+    let lines = fill(&store, directory.path());
+    let backup = directory.path().join("backup");
+    store.group_mut(2).kill(1);
+    let _other = Server::start(&["--listen", store.group(2).address(1)]);
+    store.group(2).leader();
+    assert_eq!(export(&store, &[]), lines);
+
+    [2, 3].into_iter().for_each(|id| store.group_mut(2).kill(id));
+    fails(store.command(&["backup"]).arg(&backup), "another cluster responds");
+    fails(&mut store.command(&["export", "-"]), "another cluster responds");
 }
