@@ -412,7 +412,14 @@ impl Watch {
                 let version = version.filter(|_| self.ahead.is_empty());
                 self.events.extend(version.map(|version| WatchEvent::Progress { version }));
             }
-            Item::Handover(version, handover) => self.hand_over(at, version, *handover),
+            Item::Handover(version, handover) => {
+                // This may be the last item of a group that leaves the store. At a `Take`, a page
+                // must still hide the changes that the source's stream has yet to deliver.
+                if handover.order.source == group {
+                    self.ahead.retain(|page| is_ahead(page, version));
+                }
+                self.hand_over(at, version, *handover);
+            }
             Item::Behind => self.reset(),
         }
     }

@@ -112,3 +112,27 @@ impl Pages {
         Ok(Page { after, last, slots, group, version: listed.version })
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::shards::{Handover, Move};
+
+    use super::super::stream::Item;
+    use super::*;
+    use crate::{Client, Options, Watch, WatchFrom};
+
+    #[test]
+    fn a_page_is_dropped_at_a_give_of_its_group_but_not_at_a_take() {
+        // Neither the client nor the watch connects.
+        let client = Client::new(["127.0.0.1:1"], Options::default()).unwrap();
+        let mut watch = client.watch_from("k", WatchFrom::Version(LogIndex(1))).unwrap();
+        let (group, version) = (watch.streams[0].group(), LogIndex(5));
+        watch.ahead.push(Page { after: None, last: None, slots: None, group, version });
+        for (index, source, target, pages) in [(5, group + 1, group, 1), (6, group, group + 1, 0)] {
+            let order = Move { source, target, ..Move::default() };
+            let handover = Box::new(Handover { order, ..Handover::default() });
+            Watch::take(&mut watch, 0, Item::Handover(LogIndex(index), handover));
+            assert_eq!(watch.ahead.len(), pages);
+        }
+    }
+}
