@@ -14,6 +14,7 @@ use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets, argument,
 };
+use crate::table::traits::Targets;
 
 const FAMILY: About = About {
     flags: &[Flag::NoScript],
@@ -32,6 +33,7 @@ const STEP: About = About {
     categories: &["@admin", "@slow", "@dangerous"],
     arguments: &[ENVELOPE],
     secrets: Some(Secrets::From(2)),
+    targets: Targets::None,
     ..FAMILY
 };
 

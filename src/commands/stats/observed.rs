@@ -168,7 +168,7 @@ impl<'a> Observed<'a> {
                 (Targets::Keys, Some(at)) if at + 1 < args.len() && self.is_secret(at + 1) => {
                     vec![args.get(at)]
                 }
-                (Targets::Keys, Some(_)) => Vec::new(),
+                (Targets::Keys, Some(_)) | (Targets::None, _) => Vec::new(),
                 (Targets::Keys, None) => self.keys(),
             },
             Is::Verb(..) => args.from(1).collect(),

@@ -83,4 +83,6 @@ pub(crate) enum Targets {
     All,
     /// The names of the name-value pairs after the subcommand.
     PairNames,
+    /// Nothing, because its arguments are encoded messages.
+    None,
 }

@@ -164,7 +164,9 @@ fn a_store_is_restored_from_an_archive_and_a_stopped_directory() {
     for (_, arguments) in dumps.concat().lines().filter_map(|line| line.split_once(" SHARD ")) {
         assert!(arguments.split(' ').skip(2).all(|word| word.starts_with("se")), "{arguments}");
     }
-    let found = succeeds(kvorum().args(["wal", "find", "--command", "SHARD"]).arg(&archive));
+    let sources = [archive.clone(), store.group(2).data(1)];
+    let found = succeeds(kvorum().args(["wal", "find", "--command", "SHARD"]).args(sources));
+    assert!(found.contains("shard|piece"), "{found}");
     assert!(found.lines().all(|line| line.ends_with(" keys=")), "{found}");
 
     let root = restore(&archive, &["--to-version", &version.to_string()]);
