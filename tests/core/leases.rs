@@ -1,5 +1,6 @@
 //! Leases and locks on one node in virtual time: expiry, and the order of waiters.
 
+mod ids;
 mod locks;
 mod outages;
 mod upgrade;

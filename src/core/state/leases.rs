@@ -19,7 +19,7 @@ mod locks;
 
 use kvorum_commands::acl::DEFAULT;
 use kvorum_commands::keyspace::{Keyspace as _, Lease, LeaseOwner, Leases};
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_3};
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::shards::lease_id;
@@ -30,6 +30,9 @@ use crate::state::store::leases::{OUTAGES, Outages, Terms, etcd_id_of, id_of};
 use crate::state::store::{Item, Store};
 
 const CHECKED: &str = "items of leases are checked when they are loaded";
+
+/// The number of lease ids in a slot that are below 2^53, and so are exact as a double.
+const IDS_PER_SLOT: u64 = (1 << 39) - (1 << 34);
 
 fn terms(item: &Item) -> Terms<'_> {
     Terms::decode(item.value()).expect(CHECKED)
@@ -141,6 +144,19 @@ impl KeyspaceWriter<'_> {
         keys.len()
     }
 
+    /// Returns an unused lease id, or `None` if this entry has already granted such a lease.
+    fn new_lease_id(&self, slot: Option<u16>) -> Option<LogIndex> {
+        let id = match slot {
+            None => self.version,
+            Some(slot) if self.cluster_version() < RELEASE_0_1_3 => lease_id(self.version, slot),
+            // The ids wrap around, and skip those that earlier entries have granted.
+            Some(slot) => (self.version.0..)
+                .map(|index| lease_id(LogIndex(index % IDS_PER_SLOT), slot))
+                .find(|id| self.store.lease(*id).is_none_or(|it| it.created() == self.version))?,
+        };
+        self.store.lease(id).is_none().then_some(id)
+    }
+
     fn put_lease(&mut self, id: LogIndex, deadline: LogTimeMs, value: &[u8]) {
         self.store.put(self.version, LEASES, &id.0.to_be_bytes(), Some(deadline), value);
     }
@@ -162,10 +178,7 @@ impl KeyspaceWriter<'_> {
 
 impl Leases for KeyspaceWriter<'_> {
     fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex> {
-        let id = slot.map_or(self.version, |slot| lease_id(self.version, slot));
-        if self.store.lease(id).is_some() {
-            return None;
-        }
+        let id = self.new_lease_id(slot)?;
         let user = (self.cluster_version() >= HARDENED).then_some(DEFAULT.as_bytes());
         let (deadline, value) = self.started(Terms { ttl_ms, user, ..Terms::default() });
         self.put_lease(id, deadline, &value);

@@ -7,7 +7,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
-use kvorum::client::{Client, Options};
+use kvorum::client::{Client, Options, Value};
 use kvorum_protocol::shards::{Map, ROOT};
 
 use crate::support::child::Ends as _;
@@ -310,4 +310,37 @@ fn backup_and_export_skip_a_member_address_of_another_cluster() {
     [2, 3].into_iter().for_each(|id| store.group_mut(2).kill(id));
     fails(store.command(&["backup"]).arg(&backup), "another cluster responds");
     fails(&mut store.command(&["export", "-"]), "another cluster responds");
+}
+
+#[test]
+fn waiters_keep_their_order_when_lease_ids_wrap_around() {
+    let (original, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
+    let backup = directory.path().join("backup");
+    succeeds(original.command(&["backup"]).arg(&backup));
+    let wrap = (1_u64 << 39) - (1 << 34);
+    let margin = (wrap - original.root().node(1).status_number("commit") - 30).to_string();
+    let groups =
+        ["1", "2"].map(|it| restore(&backup, &["--group", it, "--version-margin", &margin]));
+    let mut store = rejoin(groups);
+    let client = client(store.root());
+    let lock = |number: usize| {
+        let reply = client.command(&["LOCK", "k", "3600000", &number.to_string()]).unwrap();
+        let Value::Array(numbers) = reply else { panic!("{reply:?}") };
+        numbers[0].as_integer().unwrap()
+    };
+    let ids: Vec<_> = (0..40).map(lock).collect();
+    assert!(ids[39] < ids[1] && ids.iter().all(|id| *id < 1 << 53), "{ids:?}");
+    let twice = [(); 2].map(|()| kvorum::client::Command::new(&["LOCK", "k", "1000", "twice"]));
+    let replies = client.transaction(&[], &twice).unwrap().unwrap();
+    assert!(matches!(replies[..], [Value::Array(_), Value::Error(_)]), "{replies:?}");
+
+    client.command(&["LEASE", "KEEPALIVE", &ids[1].to_string()]).unwrap();
+    store.move_key("k", 2);
+    assert!(store.group(2).text(1).ask("SNAPSHOT").starts_with("SNAPSHOT"));
+    store.group_mut(2).kill(1);
+    store.group_mut(2).start_node(1);
+    for (number, id) in ids.iter().enumerate() {
+        assert_eq!(client.get("k").unwrap().unwrap().value, number.to_string().as_bytes());
+        client.command(&["LEASE", "REVOKE", &id.to_string()]).unwrap();
+    }
 }

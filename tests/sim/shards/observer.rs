@@ -72,7 +72,7 @@ struct Slot {
     model: Replica,
     /// The index of the last write.
     version: LogIndex,
-    /// The token and the lease of the lock's last holder.
+    /// The token of the lock's last holder, and the entry that granted its lease.
     holder: (LogIndex, Option<LogIndex>),
     /// The slot before its last `Give`.
     given: Option<Metadata>,
@@ -453,7 +453,8 @@ impl Observer {
             let waiter = store.next_waiting(LEASE_DATABASE, key.as_bytes());
             return ensure(waiter.is_none(), "a free lock has no waiter", || key.clone());
         };
-        let holder = (item.created(), item.lease());
+        let lease = item.lease().and_then(|id| store.lease(id));
+        let holder = (item.created(), lease.map(|lease| lease.created()));
         let last = std::mem::replace(&mut self.slots[tag].holder, holder);
         let is_next = holder == last || holder.0 > last.0 && holder.1 > last.1;
         ensure(is_next, "fencing tokens never decrease", || format!("{key}: {last:?}, {holder:?}"))

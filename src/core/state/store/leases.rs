@@ -27,14 +27,23 @@ const KEY_BYTES: usize = 24;
 /// The approximate size of a holder or a waiter in the index, without the name of the lock.
 const LOCK_BYTES: usize = 64;
 
+/// A lease's position in the queue of a lock.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Queued {
+    /// The entry that granted a lease of a slot, whose ids wrap around. Renewals, snapshots and
+    /// moves preserve it. Other leases have `None`, so they come first, in the order of their ids.
+    granted: Option<LogIndex>,
+    id: LogIndex,
+}
+
 /// Leases by the name of their lock, each in the order of the log.
-type ByLock = BTreeMap<Name, BTreeSet<LogIndex>>;
+type ByLock = BTreeMap<Name, BTreeSet<Queued>>;
 
 fn first(leases: &ByLock, db_index: u8, key: &[u8]) -> Option<LogIndex> {
     if leases.is_empty() {
         return None;
     }
-    leases.get(&name_of(db_index, key))?.first().copied()
+    leases.get(&name_of(db_index, key))?.first().map(|lease| lease.id)
 }
 
 /// The indexes. Keys are named by their hash, as in [`Deadlines`].
@@ -68,10 +77,10 @@ impl Leases {
         if let Some(deadline) = item.deadline() {
             self.ends.insert(deadline, hash);
         }
-        if let Some((id, name, is_holder)) = lock_of(item) {
+        if let Some((lease, name, is_holder)) = lock_of(item) {
             self.bytes += LOCK_BYTES + name.len();
             let leases = if is_holder { &mut self.holders } else { &mut self.waiters };
-            leases.entry(name).or_default().insert(id);
+            leases.entry(name).or_default().insert(lease);
         }
     }
 
@@ -90,9 +99,10 @@ impl Leases {
         if let Some(deadline) = item.deadline() {
             self.ends.remove(deadline, hash);
         }
-        if let Some((id, name, is_holder)) = lock_of(item) {
+        if let Some((lease, name, is_holder)) = lock_of(item) {
             self.bytes -= LOCK_BYTES + name.len();
-            remove_from(if is_holder { &mut self.holders } else { &mut self.waiters }, &name, &id);
+            let leases = if is_holder { &mut self.holders } else { &mut self.waiters };
+            remove_from(leases, &name, &lease);
         }
     }
 
@@ -135,7 +145,7 @@ impl Leases {
         self.vacated.extend(names);
     }
 
-    fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&Name, &BTreeSet<LogIndex>)> {
+    fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&Name, &BTreeSet<Queued>)> {
         let names = move || name_of(db_index, b"")..name_of(db_index + 1, b"");
         self.holders.range(names()).chain(self.waiters.range(names()))
     }
@@ -159,10 +169,11 @@ fn merge<K: Ord, V: Ord>(sets: &mut BTreeMap<K, BTreeSet<V>>, others: BTreeMap<K
     others.into_iter().for_each(|(key, set)| sets.entry(key).or_default().extend(set));
 }
 
-/// Returns the id of a lease that names a lock, the lock, and whether the lease holds it.
-fn lock_of(item: &Item) -> Option<(LogIndex, Name, bool)> {
+/// Returns a lease that names a lock, the lock, and whether the lease holds it.
+fn lock_of(item: &Item) -> Option<(Queued, Name, bool)> {
     let (id, terms) = (id_of(item.key())?, Terms::decode(item.value())?);
-    terms.lock.map(|lock| (id, name_of(lock.db_index, lock.key), terms.is_holder()))
+    let lease = Queued { granted: slot_of_lease(id).map(|_| item.created()), id };
+    terms.lock.map(|lock| (lease, name_of(lock.db_index, lock.key), terms.is_holder()))
 }
 
 impl Item {
@@ -226,9 +237,9 @@ impl Store {
 
     /// Returns the keys of the locks for which a lease without a slot waits.
     pub(crate) fn keys_awaited_by_root_leases(&self) -> impl Iterator<Item = &[u8]> {
-        let is_root = |id: &LogIndex| slot_of_lease(*id).is_none();
+        let is_root = |lease: &Queued| slot_of_lease(lease.id).is_none();
         let locks =
-            self.leases.waiters.iter().filter(move |(_, ids)| ids.first().is_some_and(is_root));
+            self.leases.waiters.iter().filter(move |(_, queue)| queue.first().is_some_and(is_root));
         locks.map(|(name, _)| &name[1..])
     }
 
@@ -296,7 +307,7 @@ impl Store {
     /// Returns the keys of the locks in a database, once per lease that holds or waits for them.
     pub fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
         let locks = self.leases.locks_at(db_index);
-        locks.flat_map(|(name, ids)| ids.iter().map(|id| (&name[1..], *id)))
+        locks.flat_map(|(name, queue)| queue.iter().map(|lease| (&name[1..], lease.id)))
     }
 
     /// Exchanges the items that one key has in two places. They keep all fields but their version.

@@ -60,7 +60,7 @@ impl LeaseDirectory for Directory<'_> {
             return (0, Vec::new());
         };
         let value = |id| Some(Terms::decode(self.store.lease(id)?.value())?.lock?.value);
-        let first = queue.iter().take(count).map(|id| (*id, value(*id).unwrap_or_default()));
+        let first = queue.iter().take(count).map(|it| (it.id, value(it.id).unwrap_or_default()));
         (queue.len(), first.collect())
     }
 }
