@@ -7,6 +7,7 @@
 //! - `raft`: the log, elections, replication, membership and state hash checks.
 //! - `pending`: pending requests, from admission to reply.
 //! - `forwarding`: requests at a follower, and those that outlive a leadership.
+//! - `authorization`: keeps a request from passing a change of its user.
 //! - [`state`]: the state machine, which holds the keys and client sessions.
 //! - `shards`: the leader's work in a sharded store, such as moving slots.
 //! - `recovery`: rebuilds a node from its snapshot and log.
@@ -39,6 +40,7 @@
 //! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
 //! an action that must still wait.
 
+mod authorization;
 mod forwarding;
 pub mod injected_bugs;
 mod node;
@@ -54,6 +56,7 @@ mod time;
 mod values;
 pub mod zero_copy;
 
+pub use authorization::{Authentication, Principal};
 pub use kvorum_etcd as etcd;
 pub use node::{
     MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, TransferError,

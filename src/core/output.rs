@@ -274,11 +274,15 @@ pub enum Refusal {
         /// The key's slot.
         slot: u16,
     },
-    /// This group of a sharded store does not allow the request, for this reason; not applied.
+    /// This group does not allow the request, for this reason; not applied.
     Sharded(&'static str),
 }
 
 impl Refusal {
+    /// The user was changed after the request was authorized; not applied.
+    pub const DENIED: Refusal =
+        Refusal::Sharded("this user was changed or deleted, and may not run the command any more");
+
     /// The code that every protocol reports.
     #[must_use]
     pub fn code(self) -> ErrorCode {
@@ -288,6 +292,7 @@ impl Refusal {
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
             Refusal::OldMembers | Refusal::WrongType => ErrorCode::BadRequest,
+            Refusal::DENIED => ErrorCode::Denied,
             Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,

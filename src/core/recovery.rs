@@ -7,16 +7,14 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use kvorum_crash as crash;
 use kvorum_crash::Suspect;
-use kvorum_protocol::shards::Step;
 use kvorum_protocol::{
-    Batch, BatchHeader, Command, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term,
-    batch,
+    Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
 };
 
+use crate::authorization::last_user_change_in;
 use crate::injected_bugs::inject_bug;
 use crate::raft::log::{EntryId, LogEnd, LogStart};
 use crate::raft::terms::Terms;
-use crate::shards::envelope_of;
 use crate::state::State;
 use crate::state::apply::{apply, for_each_entry};
 use crate::state::sessions::SessionBounds;
@@ -395,10 +393,7 @@ impl Recovery {
     /// Permissions are uncertain until that entry is committed or truncated.
     #[must_use]
     pub fn open_change_of_users(&self) -> LogIndex {
-        let last_in = |batch: &Batch| {
-            batch.entries().filter(|(_, it)| changes_users(it)).last().map(|(index, _)| index)
-        };
-        self.log.uncommitted.iter().rev().find_map(last_in).unwrap_or_default()
+        self.log.uncommitted.iter().rev().find_map(last_user_change_in).unwrap_or_default()
     }
 
     /// Returns the highest cluster version among the entries not known to be committed, or 0.
@@ -417,15 +412,6 @@ impl Recovery {
     }
 }
 
-/// Whether a command is `ACL`, or brings the root's users to a group of a sharded store.
-fn changes_users(command: &Command<'_>) -> bool {
-    let Op::Call(call) = command.op else { return false };
-    match envelope_of(command).and_then(|envelope| envelope.step) {
-        Some(Step::Announce(announcement)) => announcement.users.is_some(),
-        _ => call.iter().next().is_some_and(|name| name.eq_ignore_ascii_case(b"acl")),
-    }
-}
-
 /// Whether the list contains only this node.
 fn is_alone_in(list: &MemberList, own: NodeId) -> bool {
     list.members().len() == 1 && list.members()[0].id == own
@@ -433,7 +419,7 @@ fn is_alone_in(list: &MemberList, own: NodeId) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use kvorum_protocol::{BatchBuilder, LogTimeMs};
+    use kvorum_protocol::{BatchBuilder, Command, LogTimeMs};
 
     use super::*;
     use crate::state::metadata::StateMetadata;

@@ -439,6 +439,7 @@ impl Reactor {
     /// Routes the core's output to the log, peers, snapshots, other groups and clients.
     fn deliver(&mut self, now: &Now) {
         self.group.route_output(now);
+        self.clients.follow_users(&mut self.group);
         self.clients.follow_store(now, &mut self.group);
         self.clients.note_forwarded(&self.group.node, &self.group.out.forwarded);
         self.clients.notify_before_replies(now, &mut self.group.node);

@@ -19,6 +19,7 @@ mod milestones;
 mod monitoring;
 mod peer_port;
 mod peer_tls;
+mod revocation;
 mod scripts;
 mod settings;
 mod sharding;

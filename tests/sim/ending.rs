@@ -161,6 +161,7 @@ impl World {
         self.judge_forwarding()?;
         self.watchers_hear_all()?;
         self.judge_etcd()?;
+        self.judge_users()?;
         self.tally.elections = self.checks.elections() as u64;
         self.tally.time = self.now;
         Ok(self.tally)

@@ -11,7 +11,7 @@
 //! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
 //! - Workloads: [`clients`]: reads and writes; [`commands`]: expiry, counters and transactions;
 //!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches; [`etcd`]: the
-//!   etcd keyspace.
+//!   etcd keyspace; [`users`]: revocations.
 //! - [`shards`]: a simulator of several groups that move slots, with its own seeds.
 //!
 //! # Running it
@@ -52,6 +52,7 @@ mod snapshots;
 mod told;
 mod trace;
 mod turn;
+mod users;
 mod watchers;
 mod wire;
 mod world;
@@ -67,6 +68,9 @@ const SEEDS: Range<u64> = 0..200;
 
 /// The seeds of the short form that also have etcd clients.
 const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 30;
+
+/// The seeds of the short form that also revoke permissions.
+const SEEDS_WITH_USERS: Range<u64> = users::USER_SEEDS..users::USER_SEEDS + 12;
 
 /// How many events a failure shows.
 const LINES: usize = 60;
@@ -129,6 +133,11 @@ fn whole_clusters_keep_every_promise() {
 #[test]
 fn etcd_clients_see_every_revision_once() {
     run(SEEDS_WITH_ETCD, |_| {});
+}
+
+#[test]
+fn no_write_follows_the_revocation_of_its_user() {
+    run(SEEDS_WITH_USERS, |_| {});
 }
 
 /// Nothing but the seed decides what happens.

@@ -60,6 +60,8 @@ pub struct Process {
     pub requests: VecDeque<OpNumber>,
     /// The number of etcd requests that have arrived.
     pub etcd_requests: usize,
+    /// The number of requests of the administrator and the user that have arrived.
+    pub user_requests: usize,
     /// Requests that the core could not take, with the time when the node gives them up.
     pub backlog: VecDeque<(OpNumber, Time)>,
     /// Requests whose answer is due, and the latest time for it.
@@ -135,6 +137,7 @@ impl Process {
             inbox: Vec::new(),
             requests: VecDeque::new(),
             etcd_requests: 0,
+            user_requests: 0,
             backlog: VecDeque::new(),
             waiting: BTreeMap::new(),
             last_writes: BTreeMap::new(),

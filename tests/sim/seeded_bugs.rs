@@ -7,6 +7,7 @@ use kvorum::core::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
 use crate::etcd::ETCD_SEEDS;
+use crate::users::USER_SEEDS;
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -29,6 +30,7 @@ fn every_seeded_bug_of_sharding_is_found() {
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
+        Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ => 0,
     }

@@ -21,6 +21,7 @@ use crate::queue::{MICROSECOND, MILLISECOND, Time};
 use crate::register::Action;
 use crate::told::Told;
 use crate::trace::words;
+use crate::users;
 use crate::wire;
 use crate::world::{Event, World};
 
@@ -106,6 +107,7 @@ impl World {
         self.speak(process, &mut said);
         self.serve_requests(place, process, &now, &mut said);
         self.serve_etcd(process, &now, &mut said.etcd);
+        self.serve_users(process, &now);
         if !process.core.is_alone() {
             self.speak(process, &mut said);
         }
@@ -511,7 +513,8 @@ impl Said {
             };
             self.etcd.push((reply.to.tag, contents));
         }
-        let of_clients = out.replies.iter().filter(|reply| reply.to.connection != OPERATOR);
+        let unchecked = [OPERATOR, users::CONNECTION];
+        let of_clients = out.replies.iter().filter(|it| !unchecked.contains(&it.to.connection));
         let answers = of_clients.map(|reply| {
             let told = match &reply.answer {
                 Answer::Refused(refusal) => Told::Refused(*refusal),

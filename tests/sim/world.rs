@@ -27,6 +27,7 @@ use crate::queue::{MICROSECOND, MILLISECOND, Queue, SECOND, Time};
 use crate::sessions::CourseNumber;
 use crate::told::Told;
 use crate::trace::{self, Trace};
+use crate::users::Users;
 use crate::watchers::Watchers;
 
 /// More than any sound world has: beyond it something chatters without end.
@@ -100,6 +101,8 @@ pub enum Event {
     Watch(usize),
     /// The etcd clients act.
     Etcd,
+    /// The administrator or the user acts.
+    Users,
     /// A client sends a write of its session again.
     Resend(CourseNumber),
     /// The network has kept a copy of a sending until now.
@@ -125,6 +128,7 @@ pub struct World {
     pub forwarding: Forwarding,
     pub watchers: Watchers,
     pub etcd: Etcd,
+    pub users: Users,
     pub checks: Invariants,
     pub leader_times: LeaderTimes,
     pub trace: Trace,
@@ -185,6 +189,7 @@ impl World {
             forwarding: Forwarding::new(seed),
             watchers: Watchers::new(seed),
             etcd: Etcd::new(seed),
+            users: Users::new(seed, options.holds_version),
             checks: Invariants::new(nodes, &options),
             leader_times: LeaderTimes::default(),
             trace,
@@ -207,6 +212,7 @@ impl World {
         self.begin_asking();
         self.begin_watching();
         self.use_etcd()?;
+        self.use_users();
         self.begin_trouble();
         self.queue.schedule(LOOK_INTERVAL, Event::LookForOverdue);
         self.queue.schedule(self.options.trouble, Event::Heal);
@@ -261,6 +267,7 @@ impl World {
             Event::GiveUp(op) => self.give_up(op),
             Event::Watch(watcher) => self.watch(watcher)?,
             Event::Etcd => self.use_etcd()?,
+            Event::Users => self.use_users(),
             Event::Resend(course) => self.send_course(course),
             Event::Twin(course) => self.twin_comes(course),
             Event::LookForOverdue => {

@@ -3,14 +3,15 @@
 
 use kvorum_protocol::command::{Call, Command, Op, Transaction, TransactionBuilder};
 use kvorum_protocol::request::{Read, Request};
-use kvorum_protocol::resp::Args;
+use kvorum_protocol::resp::{Args, Arguments};
 
-use super::{Denial, User};
+use super::{Denial, Reason, User};
 use crate::data::leases::owners::needs_owner;
 use crate::stats::spelled::Spelled;
 use crate::table::flag::Flag;
 use crate::table::resolve;
 use crate::table::spec::Handler;
+use crate::table::traits::Role;
 
 impl User {
     /// Checks the permission to change users. It lets a user grant itself any other, so
@@ -38,7 +39,9 @@ impl User {
             Request::Read(_) | Request::Write(_) | Request::Ping => {
                 match Spelled::of(request, &mut Args::new()) {
                     Spelled::Command(args, _) => self.permits(args),
-                    Spelled::Transaction(transaction) => self.permits_transaction(transaction),
+                    Spelled::Transaction(transaction) => {
+                        self.permits_transaction(transaction, |args| self.permits(args))
+                    }
                     // No client can ask for the other operations of the log.
                     Spelled::Nothing => self.permits_administration(),
                 }
@@ -66,8 +69,36 @@ impl User {
         }
     }
 
+    /// Whether the user, whose name is `name`, may execute a read or a write that was authorized
+    /// against its earlier rules, and has passed [`in_name_of`].
+    #[must_use]
+    pub fn still_permits(&self, name: &[u8], request: &Request<'_>) -> bool {
+        let permits = |args: Arguments<'_>| match resolve(args) {
+            Ok(row) if row.about.role == Role::RunsAsUser && args.get(2) == name => {
+                self.permits(args.rest(3))
+            }
+            // Without a user's name, these run with all permissions.
+            Ok(row)
+                if (row.has(Flag::RunsScript) || needs_owner(row)) && !self.is_unrestricted() =>
+            {
+                Err(Denial { reason: Reason::Command, object: row.name.as_bytes().into() })
+            }
+            _ => self.permits(args),
+        };
+        self.is_on()
+            && match Spelled::of(request, &mut Args::new()) {
+                Spelled::Command(args, _) => permits(args).is_ok(),
+                Spelled::Transaction(all) => self.permits_transaction(all, permits).is_ok(),
+                Spelled::Nothing => self.permits_request(request).is_ok(),
+            }
+    }
+
     /// Covers both branches, and the preconditions, which reveal information about their keys.
-    fn permits_transaction(&self, transaction: Transaction<'_>) -> Result<(), Denial> {
+    fn permits_transaction(
+        &self,
+        transaction: Transaction<'_>,
+        permits: impl Fn(Arguments<'_>) -> Result<(), Denial>,
+    ) -> Result<(), Denial> {
         let mut args = Args::new();
         for check in transaction.checks() {
             args.clear();
@@ -76,7 +107,7 @@ impl User {
         }
         let mut args = Args::new();
         let mut calls = transaction.calls(true).chain(transaction.calls(false));
-        calls.try_for_each(|call| self.permits(args.load(call)))
+        calls.try_for_each(|call| permits(args.load(call)))
     }
 }
 

@@ -248,6 +248,13 @@ impl User {
         self.passwords.iter().map(|hash| &**hash)
     }
 
+    /// Returns whether the user accepts every password that it accepted as `former`.
+    #[must_use]
+    pub fn has_passwords_of(&self, former: &User) -> bool {
+        let has_all = former.passwords.iter().all(|hash| self.passwords.contains(hash));
+        self.needs_no_password || !former.needs_no_password && has_all
+    }
+
     /// Returns whether the user is unrestricted, so that checks can be skipped.
     #[must_use]
     pub fn is_unrestricted(&self) -> bool {
@@ -345,6 +352,7 @@ fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::command::{Call, Command, Op};
     use kvorum_protocol::resp::Args;
 
     use super::*;
@@ -420,6 +428,29 @@ mod tests {
         }
         assert!(!permits(&user("on ~ab* +list"), "list a"), "there are others beside ab*");
         assert!(!permits(&user("on ~a*b +list"), "list a"));
+    }
+
+    #[test]
+    fn a_script_is_permitted_again_only_in_the_name_of_its_user() {
+        let still_permits = |user: &User, command: &str| {
+            let (words, mut bytes): (Vec<_>, _) = (command.split(' ').collect(), Vec::new());
+            Call::encode(0, words.into_iter().map(str::as_bytes), &mut bytes);
+            let command = Command::new(Op::Call(Call::written(&bytes)));
+            user.still_permits(b"ada", &Request::Write(command))
+        };
+        let ada = user("on ~a* +@all -@admin");
+        for (command, expected) in [
+            ("set a 1", true),
+            ("set b 1", false),
+            ("acl run ada eval x 1 a", true),
+            ("acl run ada eval x 1 b", false),
+            ("acl run bob eval x 1 a", false),
+            ("eval x 1 a", false),
+        ] {
+            assert_eq!(still_permits(&ada, command), expected, "{command}");
+        }
+        assert!(still_permits(&User::unrestricted(), "eval x 1 a"));
+        assert!(!still_permits(&user("off ~* &* +@all"), "set a 1"));
     }
 
     #[test]

@@ -6,6 +6,7 @@
 use kvorum_protocol::{Batch, LogIndex};
 
 use super::reads::HeldRead;
+use crate::authorization::Principal;
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::{Refusal, ReplyTo};
@@ -62,13 +63,15 @@ impl Node {
             }
         }
         unapplied.sort_unstable_by_key(|write| write.index);
-        let term = self.raft.term();
+        // The log has no user names. It has no unapplied user change before a client's write
+        // either, so these are the users that have permitted all the writes.
+        let (term, principal) = (self.raft.term(), Some(Principal::unknown(self.users_print())));
         let batches = self.log.batches_from(self.log.applied().next()).chain(&open);
         let mut entries = batches.flat_map(Batch::entries);
         let forwarding = &mut self.pending.forwarding;
         for write in &unapplied {
             let (_, command) = entries.find(|it| it.0 == write.index).expect("it is not applied");
-            forwarding.writes.push(write.to, write.deadline, &command, write.voters);
+            forwarding.writes.push(write.to, write.deadline, (&command, principal), write.voters);
             forwarding.writes.mark_appended(term, write.index);
             forwarding.timeouts.note(write.deadline);
         }

@@ -7,6 +7,7 @@ use kvorum_protocol::limits::{COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
+use crate::authorization::Principal;
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
@@ -14,8 +15,8 @@ use crate::raft::RaftRole;
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 4] =
-    [Refusal::Busy, Refusal::MemoryLimit, Refusal::DiskFull, Refusal::OldMembers];
+const REFUSALS: [Refusal; 5] =
+    [Refusal::Busy, Refusal::MemoryLimit, Refusal::DiskFull, Refusal::OldMembers, Refusal::DENIED];
 
 /// Returns the refusal that a report's code stands for.
 pub(super) fn refusal_of(code: u8) -> Refusal {
@@ -38,7 +39,7 @@ struct Origin {
     processed: u64,
     /// The writes after those, for which the log has no capacity yet.
     queue: VecDeque<Bytes>,
-    /// The index of its last appended write.
+    /// The index of its last appended write, or the applied index at a later denial.
     last_index: LogIndex,
     /// The code of its latest refusal.
     refusal: u8,
@@ -111,6 +112,10 @@ impl Node {
                     Ok(None) => break,
                     Ok(Some(index)) => origin.last_index = index,
                     Err(refusal) => {
+                        if refusal == Refusal::DENIED {
+                            // The member must have the new users when it answers its client.
+                            origin.last_index = origin.last_index.max(self.log.applied());
+                        }
                         let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
                         origin.refusal = code.map_or(0, |(code, _)| code);
                         refused.extend((refused.last() != Some(&id)).then_some(id));
@@ -136,9 +141,11 @@ impl Node {
         name: SessionSequence,
         bytes: &[u8],
     ) -> Result<Option<LogIndex>, Refusal> {
+        let (principal, bytes) = Principal::split(bytes).ok_or(Refusal::Busy)?;
+        inject_bug!(self, TrustsLaggingMember, principal = None);
         let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
         let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
-        self.append_write(now, &command, true)
+        self.append_write(now, &command, principal, true)
     }
 
     fn report_to(&mut self, origin: u64, resend_from: Option<u64>) {

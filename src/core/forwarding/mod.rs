@@ -41,8 +41,8 @@ use kvorum_protocol::SessionSequence;
 use kvorum_protocol::cluster_version::FORWARDING;
 
 use crate::node::{Node, Outbox};
-use crate::output::{Output, Refusal};
-use crate::pending::read_queue::TimeoutScan;
+use crate::output::{Output, Refusal, ReplyTo};
+use crate::pending::read_queue::{OwnedRead, TimeoutScan};
 use crate::time::{Instant, Now};
 
 pub(crate) use handover::UnansweredRead;
@@ -96,6 +96,11 @@ impl Forwarding {
     /// Returns the time of the next timeout.
     pub(crate) fn deadline(&self) -> Instant {
         self.timeouts.deadline()
+    }
+
+    /// Drops the reads that `keep` rejects.
+    pub(crate) fn retain_reads(&mut self, mut keep: impl FnMut(ReplyTo, &OwnedRead) -> bool) {
+        self.reads.retain(|held| keep(held.to, &held.read));
     }
 
     /// Fails the requests whose deadline has passed.
@@ -163,7 +168,7 @@ impl Node {
     }
 
     #[inline]
-    fn has_queued_writes(&self) -> bool {
+    pub(crate) fn has_queued_writes(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| {
             leading.origins.has_queued()
                 || self.pending.forwarding.writes.may_send(self.raft.term())

@@ -102,12 +102,22 @@ impl Reads {
         outbox: &mut Outbox,
     ) -> Instant {
         let mut earliest = Instant::NEVER;
+        self.retain(|read| {
+            match read.deadline > time {
+                true => earliest = earliest.min(read.deadline),
+                false => outbox.refuse(read.to, refusal),
+            }
+            read.deadline > time
+        });
+        earliest
+    }
+
+    /// Drops the reads that `keep` rejects.
+    pub(super) fn retain(&mut self, mut keep: impl FnMut(&HeldRead) -> bool) {
         let mut is_kept = |read: &HeldRead| {
-            if read.deadline > time {
-                earliest = earliest.min(read.deadline);
+            if keep(read) {
                 return true;
             }
-            outbox.refuse(read.to, refusal);
             (self.len, self.bytes) = (self.len - 1, self.bytes - read.read.key_bytes());
             false
         };
@@ -116,7 +126,6 @@ impl Reads {
             queue.retain(&mut is_kept);
             !queue.is_empty()
         });
-        earliest
     }
 }
 
@@ -228,6 +237,9 @@ impl Node {
         let may_run = !self.applying.is_paused() && !self.is_midway() && !self.is_loading();
         if self.pending.forwarding.reads.is_empty() || !may_run {
             return false;
+        }
+        if self.has_unreported_users() {
+            return true;
         }
         let steps_end = self.steps() + self.config.slice_steps;
         let number = self.pending.forwarding.writes.first_number();

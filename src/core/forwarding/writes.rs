@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
-use kvorum_protocol::cluster_version::FORWARDING;
+use kvorum_protocol::cluster_version::{FORWARDING, RELEASE_0_1_3};
 use kvorum_protocol::limits::{
     APPEND_BYTES_SOFT, COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX,
 };
@@ -11,6 +11,7 @@ use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Quorum, SessionSequence, Term};
 
 use super::leader::refusal_of;
+use crate::authorization::Principal;
 use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, Outbox, WriteOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
@@ -30,11 +31,18 @@ struct Write {
     /// `None` once the client has received an error.
     to: Option<ReplyTo>,
     deadline: Instant,
+    /// Its principal, if any, and its command.
     command: Bytes,
     /// Its W, unless that is a majority.
     voters: Option<usize>,
     /// Once it is sent: its sequence number, or its index if this node has appended it.
     position: u64,
+}
+
+impl Write {
+    fn split(&self) -> (Option<Principal<'_>>, &[u8]) {
+        Principal::split(&self.command).expect("this node has encoded it")
+    }
 }
 
 /// The writes in order of arrival. The first `sent` of them were sent in `term`.
@@ -108,12 +116,15 @@ impl Writes {
         &mut self,
         to: ReplyTo,
         deadline: Instant,
-        command: &Command<'_>,
+        (command, principal): (&Command<'_>, Option<Principal<'_>>),
         voters: Option<usize>,
     ) {
-        let length = command.encoded_len();
+        let length = principal.map_or(0, |it| it.encoded_len()) + command.encoded_len();
         if self.buffer.capacity() < length {
             self.buffer = BytesMut::with_capacity(length.max(CHUNK_BYTES));
+        }
+        if let Some(principal) = principal {
+            principal.encode_with(|part| self.buffer.extend_from_slice(part));
         }
         command.encode_with(|part| self.buffer.extend_from_slice(part));
         let (number, command) = (self.next_number(), self.buffer.split().freeze());
@@ -227,6 +238,7 @@ impl Node {
         to: ReplyTo,
         command: &Command<'_>,
         options: &Options,
+        principal: Option<Principal<'_>>,
     ) -> WriteOutcome {
         let quorum = options.quorum.unwrap_or(self.config.write_quorum);
         let voters = match self.quorum_size(quorum) {
@@ -246,7 +258,7 @@ impl Node {
             Quorum::Majority => None,
         };
         let deadline = now.monotonic.after(options.timeout.unwrap_or(self.config.quorum_timeout));
-        self.pending.forwarding.writes.push(to, deadline, command, voters);
+        self.pending.forwarding.writes.push(to, deadline, (command, principal), voters);
         self.pending.forwarding.timeouts.note(deadline);
         WriteOutcome::Forwarded
     }
@@ -293,6 +305,11 @@ impl Node {
     /// Transmits the sent writes from place `from` in the queue on.
     fn transmit(&mut self, leader: NodeId, mut from: usize) {
         let (term, origin) = (self.raft.term(), self.pending.forwarding.origin);
+        let takes_principals = self.versions.of(leader) >= Some(RELEASE_0_1_3);
+        let encode = |write: &Write| match takes_principals {
+            true => write.command.clone(),
+            false => write.command.slice_ref(write.split().1),
+        };
         while from < self.pending.forwarding.writes.sent {
             let writes = &self.pending.forwarding.writes;
             let mut bytes = 0;
@@ -301,7 +318,7 @@ impl Node {
                 bytes += size_of::<u32>() + write.command.len();
                 fits
             });
-            let commands: Vec<Bytes> = some.map(|write| write.command.clone()).collect();
+            let commands: Vec<Bytes> = some.map(encode).collect();
             let first = writes.queue[from].position;
             from += commands.len();
             self.send(leader, Message::Forward(Forward { term, origin, first, commands }));
@@ -333,8 +350,9 @@ impl Node {
         while self.pending.forwarding.writes.may_send(term) {
             let at = self.pending.forwarding.writes.sent;
             let bytes = self.pending.forwarding.writes.queue[at].command.clone();
-            let command = Command::decode(&bytes).expect("this node has encoded it");
-            match self.append_write(now, &command, true) {
+            let (principal, command) = Principal::split(&bytes).expect("this node has encoded it");
+            let command = Command::decode(command).expect("this node has encoded it");
+            match self.append_write(now, &command, principal, true) {
                 Ok(Some(index)) => self.pending.forwarding.writes.mark_appended(term, index),
                 Ok(None) => return,
                 Err(refusal) => {

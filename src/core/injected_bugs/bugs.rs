@@ -162,6 +162,10 @@ pub enum Bug {
     EtcdIndexLostAtInstall,
     /// A linearizable read of the etcd keyspace is served from the local state.
     EtcdReadIsLocal,
+    /// The leader appends a forwarded write without checking whether its user has changed.
+    TrustsLaggingMember,
+    /// The leader appends writes after a user change that it has not applied yet.
+    WritesPassUserChange,
     /// The owner of a slot is checked only when a write is admitted.
     OwnershipOnlyAtAdmission,
     /// The source sends `Take` before the move is committed.
@@ -180,7 +184,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 77] = [
+    pub const ALL: [Bug; 79] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -258,6 +262,8 @@ impl Bug {
         Bug::ReadSeesLaterWrite,
         Bug::EtcdIndexLostAtInstall,
         Bug::EtcdReadIsLocal,
+        Bug::TrustsLaggingMember,
+        Bug::WritesPassUserChange,
     ];
 
     /// The bugs that need a store of several groups.

@@ -8,11 +8,13 @@ mod requests;
 mod status;
 mod watching;
 
+use kvorum_protocol::limits::USERS;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
+use crate::authorization::UserChanges;
 use crate::injected_bugs::inject_bug;
 use crate::output::{Output, Record, Refusal};
 use crate::pending::compaction::Compactor;
@@ -88,6 +90,7 @@ pub struct Node {
     pub(super) following: Following,
     pub(super) election_timer: ElectionTimer,
     pub(super) pending: PendingRequests,
+    pub(super) user_changes: UserChanges,
     pub(super) outbox: Outbox,
     /// The guaranteed free capacity of the log.
     pub(super) capacity: LogCapacity,
@@ -128,6 +131,7 @@ impl Node {
         let mut rng = SmallRng::seed_from_u64(config.seed);
         let first_query_id = rand::RngExt::random::<u64>(&mut rng) >> 1;
         let kept_bytes_max = if is_alone { 0 } else { config.log_cache_bytes };
+        let reported = recovery.state.store.print_of(USERS);
         let mut node = Node {
             now: Instant::default(),
             pending: PendingRequests::new(majority(voters.len()), first_query_id),
@@ -140,6 +144,7 @@ impl Node {
             leading: None,
             following: Following::default(),
             election_timer: ElectionTimer::new(config.election_timeout),
+            user_changes: UserChanges { last: LogIndex(0), reported },
             outbox: Outbox::default(),
             capacity: LogCapacity::new(log_capacity_bytes),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
@@ -273,6 +278,7 @@ impl Node {
         more |= self.answer_forwarded(out);
         self.outbox.drain_peer_output(self.log.durable_lsn(), out);
         out.steps.append(&mut self.shards.requests);
+        self.report_users();
         more
     }
 

@@ -193,6 +193,15 @@ impl ReadQueries {
         self.queries.retain(|query| !query.reads.is_empty());
     }
 
+    /// Drops the reads that `keep` rejects.
+    pub fn retain(&mut self, mut keep: impl FnMut(ReplyTo, &OwnedRead) -> bool) {
+        let reads = self.queries.iter_mut().map(|query| &mut query.reads);
+        let mut dropped = Vec::new();
+        reads.for_each(|all| dropped.extend(all.extract_if(.., |it| !keep(it.to, &it.read))));
+        self.forget(&dropped);
+        self.queries.retain(|query| !query.reads.is_empty());
+    }
+
     /// Fails all reads.
     pub fn fail_all(&mut self, mut refuse: impl FnMut(ReplyTo)) {
         for query in std::mem::take(&mut self.queries) {

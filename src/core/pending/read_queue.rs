@@ -225,7 +225,8 @@ impl PendingReads {
         });
     }
 
-    fn retain(&mut self, mut keep: impl FnMut(&PendingRead) -> bool) {
+    /// Drops the reads that `keep` rejects.
+    pub(crate) fn retain(&mut self, mut keep: impl FnMut(&PendingRead) -> bool) {
         let (mut len, mut key_bytes) = (0, 0);
         self.reads.retain(|_, queue| {
             queue.retain(|read| {

@@ -355,6 +355,9 @@ impl Node {
     /// Answers the reads that have waited for the applied index; true when `out` is full first, or
     /// [`steps`](Node::steps) reach `steps_end`.
     pub(crate) fn answer_reads(&mut self, steps_end: u64, out: &mut Output) -> bool {
+        if self.has_answerable_read() && self.has_unreported_users() {
+            return true;
+        }
         while self.steps() < steps_end
             && let Some(waiting) = self.pending.reads.take(self.log.applied())
         {

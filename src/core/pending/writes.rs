@@ -10,6 +10,7 @@ use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
 
+use crate::authorization::{Principal, changes_users};
 use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, WriteOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
@@ -46,7 +47,7 @@ impl Node {
         capacity.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
     }
 
-    /// Admits a write into the log, or returns why it was not admitted.
+    /// Like [`write_as`](Node::write_as), for a write that no user change affects.
     #[inline]
     pub fn write(
         &mut self,
@@ -55,14 +56,34 @@ impl Node {
         command: &Command<'_>,
         options: &Options,
     ) -> WriteOutcome {
+        self.write_as(now, to, command, options, None)
+    }
+
+    /// Admits a write into the log, or returns why it was not admitted. The caller has authorized
+    /// it for `principal`.
+    #[inline]
+    pub fn write_as(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        command: &Command<'_>,
+        options: &Options,
+        principal: Option<Principal<'_>>,
+    ) -> WriteOutcome {
         let needed = match self.admit(command, options) {
             Ok(needed) => needed,
-            Err(refusal) => return self.forward_or_refuse(now, to, command, options, refusal),
+            Err(refusal) => {
+                return self.forward_or_refuse(now, to, (command, principal), options, refusal);
+            }
         };
+        if self.has_queued_writes() && changes_users(command) {
+            // A series of user changes must not starve the writes that the previous one has held.
+            self.append_queued_writes(now);
+        }
         if to.forwards && !self.pending.forwarding.is_idle() {
             return WriteOutcome::Later;
         }
-        match self.append_write(now, command, to.connection != NOBODY.connection) {
+        match self.append_write(now, command, principal, to.connection != NOBODY.connection) {
             Ok(Some(index)) => {
                 let timeout = options.timeout.unwrap_or(self.config.quorum_timeout);
                 self.pending.writes.push(index, needed, to, now.monotonic.after(timeout));
@@ -80,7 +101,7 @@ impl Node {
         &mut self,
         now: &Now,
         to: ReplyTo,
-        command: &Command<'_>,
+        (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
         refusal: Refusal,
     ) -> WriteOutcome {
@@ -90,7 +111,7 @@ impl Node {
         let is_for_all = || matches!(command.op, Op::Call(call) if is_forwardable(call));
         let has_version = || self.state.metadata.version >= FORWARDING && self.leader().is_some();
         if self.forwards_writes() && (to.forwards || has_version() && is_for_all()) {
-            return self.forward_write(now, to, command, options);
+            return self.forward_write(now, to, command, options, principal);
         }
         self.forward(now, to, command, options).unwrap_or(WriteOutcome::Refused(refusal))
     }
@@ -105,10 +126,19 @@ impl Node {
         &mut self,
         now: &Now,
         command: &Command<'_>,
+        principal: Option<Principal<'_>>,
         may_wait: bool,
     ) -> Result<Option<LogIndex>, Refusal> {
         if self.is_transferring() || self.is_backlogged() || self.is_throttled() {
             return Ok(None);
+        }
+        if let Some(principal) = principal {
+            if self.awaits_user_change() {
+                return Ok(None);
+            }
+            if principal.users != self.users_print() {
+                self.authorize_again(principal, command)?;
+            }
         }
         if self.state.store.is_sharded() && !self.admit_to_slots(now, command)? {
             return Ok(None);
@@ -140,7 +170,11 @@ impl Node {
         {
             return Ok(None);
         }
-        Ok(Some(self.log.push(command)))
+        let index = self.log.push(command);
+        if changes_users(command) {
+            self.user_changes.last = index;
+        }
+        Ok(Some(index))
     }
 
     /// Validates a write and returns the number of durable copies that it waits for.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::limits::{APPEND_BYTES_SOFT, USERS};
+use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
@@ -320,10 +320,9 @@ impl Node {
     /// Sends the commit index at once to the members whose clients wait for it. A change of users
     /// concerns all members, because each authorizes its own clients.
     fn announce_awaited_commits(&mut self) {
-        let (term, commit) = (self.raft.term(), self.log.committed());
+        let (term, commit, users) = (self.raft.term(), self.log.committed(), self.users_print());
         let Some(leading) = &mut self.leading else { return };
         let (round, mut waiting) = (leading.rounds.begun(), Vec::new());
-        let users = self.state.store.print_of(USERS);
         if leading.users_print.replace(users).is_some_and(|former| former != users) {
             leading.members.iter_mut().for_each(|it| it.awaited = it.awaited.max(commit));
         }

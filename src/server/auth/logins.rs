@@ -63,6 +63,8 @@ pub enum Answer {
     Again,
     /// The verdict on the attempt with this digest.
     Checked(Digest, Verdict),
+    /// The barrier for the correct password with this digest has succeeded, or failed.
+    Confirmed(Digest, bool),
     /// The modifiers of `ACL SETUSER`, with hashes for passwords.
     Prepared(Digest, Vec<Vec<u8>>),
 }

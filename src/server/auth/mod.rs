@@ -1,7 +1,9 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
 //! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and
-//! `permissions` authenticates and authorizes a connection. `tokens` are for etcd clients.
+//! `confirmations` checks that a password is not outdated. `permissions` authenticates and
+//! authorizes a connection. `tokens` are for etcd clients.
 
+mod confirmations;
 mod hashes;
 mod logins;
 mod permissions;
@@ -19,9 +21,10 @@ use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, Request};
 use sha2::Sha256;
 
-use crate::core::Node;
+use crate::core::{Authentication, Node, Principal};
 use crate::server::connection::QuotaHandle;
 
+use confirmations::Confirmations;
 pub use hashes::{HashThread, is_same_secret, sha256};
 pub use logins::Answer;
 use logins::{Digest, Logins};
@@ -29,10 +32,23 @@ pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_re
 pub use published::{Profile, PublishedUsers};
 
 /// A user and its name.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Debug)]
 struct Account {
     name: Box<str>,
     user: User,
+    /// The entries that have created the user and last changed it; 0 if it is not stored.
+    created: LogIndex,
+    version: LogIndex,
+    /// The fingerprint of all users when this one was read.
+    users: u64,
+}
+
+impl Account {
+    /// Returns an account with all permissions that is not stored.
+    fn implicit(name: &str, users: u64) -> Account {
+        let (user, created, version) = (User::initial_default(), LogIndex(0), LogIndex(0));
+        Account { name: name.into(), user, created, version, users }
+    }
 }
 
 /// A permission that a call on the etcd keyspace needs.
@@ -65,6 +81,8 @@ pub struct Access {
     /// `None` if the client must authenticate first.
     account: Option<Rc<Account>>,
     has_logged_in: bool,
+    /// The barrier that confirms a [provisional](confirmations) login.
+    unconfirmed_until: Option<u64>,
     /// Whether its commands need authorization. False for an unrestricted user.
     pub is_restricted: bool,
     /// Whether its next request takes the slow path, on which it is checked. Always true for a
@@ -79,19 +97,62 @@ pub struct Access {
 impl Access {
     fn new(account: Option<Rc<Account>>, has_logged_in: bool) -> Access {
         let is_restricted = account.as_ref().is_none_or(|account| !account.user.is_unrestricted());
-        let (is_checked, is_group) = (true, false);
-        Access { account, has_logged_in, is_restricted, is_checked, is_group, quota: None }
+        let (is_checked, is_group, unconfirmed_until, quota) = (true, false, None, None);
+        Access {
+            account,
+            has_logged_in,
+            unconfirmed_until,
+            is_restricted,
+            is_checked,
+            is_group,
+            quota,
+        }
     }
 
     /// Returns the access of another group, which does not depend on the users.
     fn of_group() -> Access {
-        let account = Account { name: GROUP_USER.into(), user: User::initial_default() };
+        let account = Account::implicit(GROUP_USER, 0);
         Access { is_group: true, ..Access::new(Some(Rc::new(account)), true) }
     }
 
     /// Returns the name of its user; `default` before authentication.
     pub fn user(&self) -> &str {
         self.account.as_ref().map_or(DEFAULT, |account| &account.name)
+    }
+
+    /// Returns a copy that does not count toward the user's quota.
+    pub fn without_quota(&self) -> Access {
+        Access { account: self.account.clone(), quota: None, ..*self }
+    }
+
+    /// Returns the principal of its writes; `None` for another group.
+    #[inline]
+    pub fn principal(&self) -> Option<Principal<'_>> {
+        let Account { name, version, users, .. } =
+            self.account.as_deref().filter(|_| !self.is_group)?;
+        let authentication = match (self.has_logged_in, self.unconfirmed_until) {
+            (false, _) => Authentication::Anonymous,
+            (true, None) => Authentication::Confirmed,
+            (true, Some(_)) => Authentication::Provisional,
+        };
+        Some(Principal { name: name.as_bytes(), authentication, version: *version, users: *users })
+    }
+
+    /// Confirms a provisional login that precedes the barrier with this number.
+    pub fn confirm(&mut self, barrier: u64) {
+        self.unconfirmed_until.take_if(|needed| *needed <= barrier);
+    }
+
+    /// Whether the requests that `former` has permitted are still permitted. A provisional login
+    /// may have overtaken the reads of another user.
+    pub fn is_same_as(&self, former: &Access) -> bool {
+        let version = |access: &Access| access.account.as_ref().map(|account| account.version);
+        version(self) == version(former) && self.unconfirmed_until.is_none()
+    }
+
+    /// Whether its user may execute a request that was authorized before the user changed.
+    pub fn still_permits(&self, request: &Request<'_>) -> bool {
+        self.account.as_ref().is_some_and(|it| it.user.still_permits(it.name.as_bytes(), request))
     }
 
     /// Returns the reason why its user may not make a request, if any.
@@ -141,6 +202,8 @@ pub struct Users {
     pub published: Option<PublishedUsers>,
     /// Password checks and their throttling.
     pub logins: Logins,
+    /// The read barriers of correct passwords.
+    pub confirmations: Confirmations,
     /// The HMAC key for cached password digests. Random per process, and never exposed.
     secret: [u8; 32],
 }
@@ -167,6 +230,7 @@ impl Users {
             denials: Denials::default(),
             published: None,
             logins: Logins::default(),
+            confirmations: Confirmations::default(),
             secret: rand::random(),
         }
     }
@@ -176,7 +240,7 @@ impl Users {
     pub fn are_outdated(&self, node: &Node) -> bool {
         // While loading, the state has no users, which would grant every client full access.
         !node.is_loading()
-            && (self.seen != Some(node.store().print_of(USERS))
+            && (self.seen != Some(node.users_print())
                 || self.awaited > LogIndex(0) && self.is_decided(node))
     }
 
@@ -189,17 +253,19 @@ impl Users {
 
     /// Reloads the users from the state.
     pub fn reload(&mut self, node: &Node) {
-        let store = node.store();
-        self.seen = Some(store.print_of(USERS));
+        let (store, users) = (node.store(), node.users_print());
+        self.seen = Some(users);
         self.generation += 1;
         if self.is_decided(node) {
             self.awaited = LogIndex(0);
         }
-        let default = Account { name: DEFAULT.into(), user: User::initial_default() };
+        let default = Account::implicit(DEFAULT, users);
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
         store.each(USERS, |item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();
-            let account = Account { name: name.clone(), user: User::parse(item.value()) };
+            let (user, created, version) =
+                (User::parse(item.value()), item.created(), item.version());
+            let account = Account { name: name.clone(), user, created, version, users };
             accounts.insert(name, Rc::new(account));
         });
         self.accounts = accounts;
@@ -266,18 +332,24 @@ impl Users {
     }
 
     /// Recomputes a client's access after the users have changed. Returns `None` if the connection
-    /// must close: its user is deleted or disabled, or it `listens` and its permissions have
-    /// changed to restricted ones.
+    /// must close: its user is deleted or disabled, or loses a password during a provisional login,
+    /// or the client `listens` and its permissions have changed to restricted ones.
     pub fn renew(&self, access: &Access, listens: bool) -> Option<Access> {
         let renewed = match access.has_logged_in {
             true if access.is_group => access.clone(),
-            true => Access { quota: access.quota.clone(), ..self.admit(access.user())? },
+            true => {
+                let (quota, unconfirmed_until) = (access.quota.clone(), access.unconfirmed_until);
+                Access { quota, unconfirmed_until, ..self.admit(access.user())? }
+            }
             false => self.anonymous_access(),
         };
-        let has_lost = access.account.is_some() && renewed.account.is_none();
-        let has_changed = access.account != renewed.account;
-        let may_leak_events = has_changed && renewed.is_restricted && listens;
-        (!has_lost && !may_leak_events).then_some(renewed)
+        let Some(old) = &access.account else { return Some(renewed) };
+        let new = renewed.account.as_ref()?;
+        let is_another_user = new.created != old.created && &*new.name != DEFAULT;
+        let may_be_outdated =
+            access.unconfirmed_until.is_some() && !new.user.has_passwords_of(&old.user);
+        let may_leak_events = new.user != old.user && renewed.is_restricted && listens;
+        (!is_another_user && !may_be_outdated && !may_leak_events).then_some(renewed)
     }
 
     /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.

@@ -124,28 +124,37 @@ impl ClientState {
             return Some(self.log_in_as_group(turn, password));
         }
         let users = &mut turn.server.users;
-        if let Some(hashes) = users.hashes(name, password) {
-            let words = [name, password].into_iter();
-            let digest = users.digest(words.chain(hashes.iter().map(|hash| hash.as_bytes())));
-            let ticket = Ticket { connection: self.id, digest };
-            let verdict = match self.password_check.take().map(|password_check| *password_check) {
-                Some(PasswordCheck::Asked(asked)) if asked == digest => None,
-                Some(PasswordCheck::Answered(Answer::Checked(to, verdict))) if to == digest => {
-                    Some(verdict)
-                }
-                _ => {
-                    let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
-                    let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
-                    let job = || Job::Check { ticket, password: password.into(), hashes };
-                    let is_correct = users.logins.check(now, ticket, self.peer.ip(), user, job);
-                    is_correct.then_some(Verdict::Correct)
-                }
-            };
-            let Some(verdict) = verdict else {
-                self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));
-                return None;
-            };
-            if verdict != Verdict::Correct {
+        let hashes = users.hashes(name, password);
+        let kind: &[u8] = if hashes.is_some() { b"passwords" } else { b"nopass" };
+        let known = hashes.iter().flatten().map(|hash| hash.as_bytes());
+        let digest = users.digest([name, password, kind].into_iter().chain(known));
+        let ticket = Ticket { connection: self.id, digest };
+        let verdict = match (self.password_check.take().map(|check| *check), hashes) {
+            (Some(PasswordCheck::Asked(asked)), _) if asked == digest => None,
+            (Some(PasswordCheck::Answered(Answer::Confirmed(to, is_confirmed))), _)
+                if to == digest =>
+            {
+                return Some(self.finish_login(turn, name, is_confirmed));
+            }
+            (Some(PasswordCheck::Answered(Answer::Checked(to, verdict))), _) if to == digest => {
+                Some(verdict)
+            }
+            (_, None) => Some(Verdict::Correct),
+            (_, Some(hashes)) => {
+                let (now, user) = (turn.now.monotonic, users.digest([name].into_iter()));
+                let password = &password[..password.len().min(PASSWORD_BYTES_MAX)];
+                let job = || Job::Check { ticket, password: password.into(), hashes };
+                let is_correct = users.logins.check(now, ticket, self.peer.ip(), user, job);
+                is_correct.then_some(Verdict::Correct)
+            }
+        };
+        match verdict {
+            None => {}
+            Some(Verdict::Correct) if turn.node.is_alone() || turn.node.leader().is_none() => {
+                return Some(self.finish_login(turn, name, turn.node.is_alone()));
+            }
+            Some(Verdict::Correct) => users.confirmations.ask(ticket),
+            Some(verdict) => {
                 let name: String = String::from_utf8_lossy(name).chars().take(64).collect();
                 // Repeats are not throttled, and would flood the log.
                 if verdict == Verdict::Wrong {
@@ -159,9 +168,17 @@ impl ClientState {
                 return Some(Login::Denied);
             }
         }
+        self.password_check = Some(Box::new(PasswordCheck::Asked(digest)));
+        None
+    }
+
+    /// Switches to a user whose password is correct.
+    fn finish_login(&mut self, turn: &mut Turn<'_>, name: &[u8], is_confirmed: bool) -> Login {
+        let users = &mut turn.server.users;
         let access = str::from_utf8(name).ok().and_then(|name| users.admit(name));
-        let access = access.expect("a correct password implies an enabled user");
-        Some(self.switch_user(turn.server, access, turn.now.monotonic))
+        let mut access = access.expect("a correct password implies an enabled user");
+        access.unconfirmed_until = (!is_confirmed).then(|| users.confirmations.defer());
+        self.switch_user(turn.server, access, turn.now.monotonic)
     }
 
     /// Authenticates another group, which no quota limits. The secret is too long to guess, so

@@ -32,6 +32,11 @@ impl Connection {
         self.client.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
     }
 
+    /// Confirms a provisional login that precedes the barrier with this number.
+    pub fn confirm_login(&mut self, barrier: u64) {
+        self.client.access.confirm(barrier);
+    }
+
     /// Updates the permissions after the users have changed. Returns false if the connection must
     /// close. `watches` is whether it has key watches.
     pub fn renew_access(&mut self, users: &Users, watches: bool) -> bool {

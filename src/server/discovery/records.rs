@@ -9,7 +9,8 @@ use kvorum_commands::Record;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op};
 
 use crate::core::state::settings;
-use crate::core::{Options, ReplyTo};
+use crate::core::{Authentication, Options, Principal, ReplyTo};
+use crate::server::auth::Access;
 use crate::server::request::Turn;
 
 /// The reply address of these writes. No connection has this id, so the replies are dropped.
@@ -78,14 +79,17 @@ pub(super) fn advertise(turn: &mut Turn<'_>) {
     if now >= turn.server.discovery.next_write && own != Addresses::stored(turn, id) {
         let text = own.encode();
         turn.server.discovery.next_write = now.after(RETRY_INTERVAL);
-        write(turn, Record::Addresses(id), &text);
+        write(turn, Record::Addresses(id), &text, None);
     }
 }
 
 /// Asks the leader of the current term to transfer leadership. Returns false if a member runs a
 /// release that cannot pass the request on.
-pub fn request_transfer(turn: &mut Turn<'_>) -> bool {
-    write(turn, Record::Transfer, &turn.node.status().term.to_string())
+pub fn request_transfer(turn: &mut Turn<'_>, access: &Access) -> bool {
+    // The record does not name the user's command, so any change of the user refuses it.
+    let authentication = Authentication::Provisional;
+    let principal = access.principal().map(|principal| Principal { authentication, ..principal });
+    write(turn, Record::Transfer, &turn.node.status().term.to_string(), principal)
 }
 
 /// Starts a leadership transfer if a member has requested one in this leader's term.
@@ -148,11 +152,16 @@ fn read<'t>(turn: &'t Turn<'_>, record: Record) -> Option<(LogIndex, &'t str)> {
 
 /// Submits a record, without waiting for the outcome. Returns false if the cluster has no records
 /// yet, because a member runs an older release.
-fn write(turn: &mut Turn<'_>, record: Record, text: &str) -> bool {
+fn write(
+    turn: &mut Turn<'_>,
+    record: Record,
+    text: &str,
+    principal: Option<Principal<'_>>,
+) -> bool {
     let has_records = turn.node.forwards_writes();
     if has_records {
         with_command(turn, record, text, |turn, command| {
-            turn.node.write(turn.now, RECORDS, command, &Options::default())
+            turn.node.write_as(turn.now, RECORDS, command, &Options::default(), principal)
         });
     }
     has_records

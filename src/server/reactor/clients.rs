@@ -73,10 +73,6 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
 
-/// The reply address of the read by which logins catch up with the leader. No connection has this
-/// id.
-const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
-
 /// All client connections, and the state that they share.
 pub struct Clients {
     /// The client ports.
@@ -88,6 +84,8 @@ pub struct Clients {
     backlog: RetryQueue,
     /// Connections that have exceeded a rate limit.
     rate_limited: RetryQueue,
+    /// The last user change after which the backlog was retried.
+    last_user_change: LogIndex,
     /// When to check for timeouts and stalled clients next.
     sweep_at: Instant,
     pubsub: PubSub,
@@ -114,6 +112,7 @@ impl Clients {
             server,
             backlog: RetryQueue::new(BACKLOG_RETRY),
             rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),
+            last_user_change: LogIndex(0),
             sweep_at: Instant::NEVER,
             pubsub: PubSub::default(),
             hash_thread: HashThread::new(Arc::clone(poller.waker())),
@@ -225,8 +224,7 @@ impl Clients {
         }
     }
 
-    /// Queues the connections whose pause is over, and reloads the users if they have changed. Runs
-    /// before requests are served.
+    /// Queues the connections whose pause is over. Runs before requests are served.
     pub fn resume_paused(&mut self, now: &Now, node: &Node) {
         // Retry the backlog periodically, so that its requests can time out.
         if self.backlog.restart_if_expired(now.monotonic) {
@@ -236,9 +234,6 @@ impl Clients {
             while let Some(id) = self.rate_limited.pop() {
                 self.connections.enqueue(id);
             }
-        }
-        if self.server.users.are_outdated(node) {
-            self.reload_users(node);
         }
         let logins = &mut self.server.users.logins;
         self.hash_thread.take_results().for_each(|done| logins.on_result(done));
@@ -377,9 +372,7 @@ impl Clients {
                     etcd.on_reply(reply, out, node);
                     continue;
                 }
-                if reply.to == LOGINS {
-                    self.server.users.logins.end_catch_up();
-                }
+                self.on_login_barrier(reply);
                 unclaimed(reply);
                 continue;
             };

@@ -363,12 +363,13 @@ impl ClientState {
     ) -> Result<Outcome, Response<'t>> {
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
-        let outcome =
-            match shards::is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command)) {
-                // Its entry could follow the one that splits the store, and then miss keys.
-                true => WriteOutcome::Later,
-                false => turn.node.write(turn.now, to, command, &options),
-            };
+        let outcome = match shards::is_fenced(turn.node)
+            && self.needs_all_keys(&Request::Write(*command))
+        {
+            // Its entry could follow the one that splits the store, and then miss keys.
+            true => WriteOutcome::Later,
+            false => turn.node.write_as(turn.now, to, command, &options, self.access.principal()),
+        };
         let refusal = match outcome {
             outcome @ (WriteOutcome::Waiting(_) | WriteOutcome::Forwarded) => {
                 if let WriteOutcome::Waiting(index) = outcome {

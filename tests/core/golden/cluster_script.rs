@@ -64,6 +64,13 @@ pub enum Step {
         #[arg(key)]
         session: Option<Name>,
     },
+    /// A SET that the node has authorized for a user.
+    SetAs {
+        client: Client,
+        user: Text,
+        key: Text,
+        value: Text,
+    },
     Delete {
         client: Client,
         keys: Vec<Text>,
@@ -460,6 +467,10 @@ fn ask(cluster: &mut Cluster, id: NodeId, request: &Step) -> Result<String, Box<
         Step::Set { client, key, value, w, timeout, session } => {
             let op = Op::Set { key: &key.0, value: &value.0 };
             machine.write(client.0, &command(*session, op), &options(*w, *timeout))
+        }
+        Step::SetAs { client, user, key, value } => {
+            let set = Command::new(Op::Set { key: &key.0, value: &value.0 });
+            machine.write_as(client.0, &set, &Options::default(), Some(&user.0))
         }
         Step::Call { client, words, session } => {
             Call::encode(0, words.iter().map(|word| &word.0[..]), scratch);

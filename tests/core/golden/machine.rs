@@ -7,9 +7,11 @@ use std::time::Duration;
 use kvorum::core::injected_bugs::Bug;
 use kvorum::core::state::history::Step;
 use kvorum::core::{
-    Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options, Output, ReadContext,
-    ReadOutcome, Recovery, ReplyTo, SessionBounds, TransferError, Violation, Wait, WriteOutcome,
+    Authentication, Disagreement, Fetch, Instant, NextSegment, Node, NodeConfig, Now, Options,
+    Output, Principal, ReadContext, ReadOutcome, Recovery, ReplyTo, SessionBounds, TransferError,
+    Violation, Wait, WriteOutcome,
 };
+use kvorum_protocol::limits::USERS;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{
     Batch, Change, Command, LogIndex, Lsn, Member, MemberList, NodeId, Read, Response, Role,
@@ -155,9 +157,26 @@ impl Machine {
     // Requests
 
     pub fn write(&mut self, client: u64, command: &Command<'_>, options: &Options) -> String {
+        self.write_as(client, command, options, None)
+    }
+
+    /// Writes as a user that this node has applied.
+    pub fn write_as(
+        &mut self,
+        client: u64,
+        command: &Command<'_>,
+        options: &Options,
+        user: Option<&[u8]>,
+    ) -> String {
+        let principal = user.map(|name| Principal {
+            name,
+            authentication: Authentication::Confirmed,
+            version: self.node.store().item(USERS, name).expect("the user exists").version(),
+            users: self.node.users_print(),
+        });
         let to = self.next_request(client);
         let request = words::command(command);
-        let said = match self.node.write(&self.now, to, command, options) {
+        let said = match self.node.write_as(&self.now, to, command, options, principal) {
             WriteOutcome::Waiting(index) => {
                 self.clients.entry(client).or_default().last_write = index;
                 self.waiting.insert((client, to.tag), request.clone());

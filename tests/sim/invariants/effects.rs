@@ -16,8 +16,8 @@ use super::keys::Keys;
 use super::locks::Locks;
 use super::{Checked, ensure};
 use crate::commands::{Check, is_gone};
-use crate::locks;
 use crate::told::Told;
+use crate::{locks, users};
 
 /// A session that is not over.
 struct Alive {
@@ -122,6 +122,7 @@ impl Effects {
                 self.etcd.apply(index, call, &mut self.locks);
                 return None;
             }
+            Op::Call(call) if call.database() == users::DATABASE => return None,
             Op::Call(call) => Told::Reply(index, self.run(index, call)),
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {

@@ -69,11 +69,13 @@ pub struct Caller {
     /// The generation of the users for which `access` is valid.
     generation: Option<u64>,
     access: Result<Rc<Access>, Error>,
+    /// Whether the users have changed since the call began.
+    has_changed: bool,
 }
 
 impl Caller {
     pub fn new(token: Option<Box<[u8]>>) -> Caller {
-        Caller { token, generation: None, access: Err(Error::UserEmpty) }
+        Caller { token, generation: None, access: Err(Error::UserEmpty), has_changed: false }
     }
 
     /// Identifies the user again if the users have changed, and returns whether they have. An
@@ -89,7 +91,19 @@ impl Caller {
         if before != Some(generation) || self.has_invalid_token() {
             self.access = credentials.identify(self.token.as_deref(), client, turn);
         }
-        before.is_some_and(|before| before != generation)
+        let is_new = before.is_some_and(|before| before != generation);
+        self.has_changed |= is_new;
+        is_new
+    }
+
+    /// Whether the users have changed since the call began.
+    pub fn has_changed(&self) -> bool {
+        self.has_changed
+    }
+
+    /// Returns the user's permissions for a write that outlasts this step of the call.
+    pub fn share(&self) -> Result<Rc<Access>, Error> {
+        self.access.clone()
     }
 
     pub fn has_invalid_token(&self) -> bool {
@@ -110,6 +124,14 @@ impl Context<'_, '_> {
     ) -> Result<(), Status> {
         let is_permitted = self.client.authorize_etcd(self.turn, self.caller.access()?, needs);
         if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
+    }
+
+    /// Repeats a [check](Context::check) after a wait, if the users have changed.
+    pub fn check_again<'k>(
+        &mut self,
+        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
+    ) -> Result<(), Status> {
+        if self.caller.has_changed() { self.check(needs) } else { Ok(()) }
     }
 
     /// Checks that the caller has all these permissions, and audits the call.

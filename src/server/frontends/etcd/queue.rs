@@ -2,9 +2,10 @@
 //!
 //! The core sees two clients, whatever the number of connections: one sends all writes, and one all
 //! read barriers, so that a read never waits for an unrelated write. All linearizable reads of a
-//! turn share one barrier, and all its lease renewals share entries.
+//! turn share one barrier, and consecutive lease renewals of a user share entries.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -21,6 +22,7 @@ use super::task::CallId;
 use crate::core::{
     self, Answer, Instant, Node, Options, Output, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
 };
+use crate::server::auth::Access;
 use crate::server::request::Turn;
 
 /// The connection ids in the core. No real connection has them.
@@ -58,9 +60,9 @@ pub struct Queue {
     /// By the tag of the reply.
     waiting: Slab<Waiting>,
     readers: Vec<CallId>,
-    renewals: VecDeque<(CallId, Vec<LeaseKeepAliveRequest>)>,
+    renewals: VecDeque<(CallId, Rc<Access>, Vec<LeaseKeepAliveRequest>)>,
     /// Writes whose calls have ended.
-    cleanups: VecDeque<Write>,
+    cleanups: VecDeque<(Write, Option<Rc<Access>>)>,
     /// Since when the core has had no capacity for these, and when they are retried.
     blocked: Option<(Instant, Instant)>,
     replies: Vec<(CallId, Reply)>,
@@ -78,7 +80,7 @@ impl Queue {
         ReplyTo { forwards: true, ..ReplyTo::new(connection, tag) }
     }
 
-    /// Submits a call's command. Returns false if it must be retried later.
+    /// Submits a command that `access` has permitted. Returns false if it must be retried later.
     ///
     /// # Errors
     /// The command is refused, and not applied.
@@ -87,10 +89,11 @@ impl Queue {
         turn: &mut Turn<'_>,
         call: CallId,
         command: &Command<'_>,
+        access: Option<&Access>,
     ) -> Result<bool, Refusal> {
         // The cleanup of a canceled Lock must not delete the key of its repetition.
-        let is_admitted =
-            self.submit_cleanups(turn, false) && admit(turn, self.next_address(WRITES), command)?;
+        let is_admitted = self.submit_cleanups(turn, false)
+            && admit(turn, self.next_address(WRITES), command, access)?;
         if is_admitted {
             self.waiting.insert(Waiting::Write(Some(call)));
         }
@@ -103,9 +106,10 @@ impl Queue {
         turn: &mut Turn<'_>,
         call: CallId,
         write: &Write,
+        access: &Access,
     ) -> Result<bool, Refusal> {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let result = self.command(turn, call, &write.command(&mut scratch));
+        let result = self.command(turn, call, &write.command(&mut scratch), Some(access));
         self.scratch = scratch;
         result
     }
@@ -116,13 +120,14 @@ impl Queue {
     }
 
     /// Lets a call wait for the renewal of at most [`RENEWALS_MAX`] leases.
-    pub fn renew(&mut self, call: CallId, leases: Vec<LeaseKeepAliveRequest>) {
-        self.renewals.push_back((call, leases));
+    pub fn renew(&mut self, call: CallId, access: Rc<Access>, leases: Vec<LeaseKeepAliveRequest>) {
+        self.renewals.push_back((call, access, leases));
     }
 
-    /// Submits a write whose outcome no call waits for.
-    pub fn clean_up(&mut self, write: Write) {
-        self.cleanups.push_back(write);
+    /// Submits a write whose outcome no call waits for. With `access`, it is refused if that user
+    /// has changed.
+    pub fn clean_up(&mut self, write: Write, access: Option<Rc<Access>>) {
+        self.cleanups.push_back((write, access));
     }
 
     /// Returns when [`submit`](Queue::submit) has work.
@@ -164,17 +169,18 @@ impl Queue {
     }
 
     fn submit_renewals(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
-        while !self.renewals.is_empty() {
+        while let Some(access) = self.renewals.front().map(|(_, access, _)| Rc::clone(access)) {
             let (mut leases, mut calls) = (Vec::new(), Vec::new());
-            for (call, own) in &self.renewals {
-                if leases.len() + own.len() > RENEWALS_MAX {
+            for (call, user, own) in &self.renewals {
+                if leases.len() + own.len() > RENEWALS_MAX || user.principal() != access.principal()
+                {
                     break;
                 }
                 leases.extend_from_slice(own);
                 calls.push((*call, own.len()));
             }
             let (write, count) = (Write::Renew(RenewRequest { leases }), calls.len());
-            if !self.submit_shared(turn, &write, Waiting::Renewals(calls), is_late) {
+            if !self.submit_shared(turn, &write, Some(&access), Waiting::Renewals(calls), is_late) {
                 return false;
             }
             self.renewals.drain(..count);
@@ -183,9 +189,9 @@ impl Queue {
     }
 
     fn submit_cleanups(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
-        while let Some(write) = self.cleanups.pop_front() {
-            if !self.submit_shared(turn, &write, Waiting::Write(None), is_late) {
-                self.cleanups.push_front(write);
+        while let Some((write, access)) = self.cleanups.pop_front() {
+            if !self.submit_shared(turn, &write, access.as_deref(), Waiting::Write(None), is_late) {
+                self.cleanups.push_front((write, access));
                 return false;
             }
         }
@@ -197,11 +203,12 @@ impl Queue {
         &mut self,
         turn: &mut Turn<'_>,
         write: &Write,
+        access: Option<&Access>,
         waiting: Waiting,
         is_late: bool,
     ) -> bool {
         let to = self.next_address(WRITES);
-        match admit(turn, to, &write.command(&mut self.scratch)) {
+        match admit(turn, to, &write.command(&mut self.scratch), access) {
             Ok(true) => _ = self.waiting.insert(waiting),
             Ok(false) if !is_late => return false,
             Ok(false) => self.answer(waiting, Err(Refusal::Busy)),
@@ -235,12 +242,9 @@ impl Queue {
             Waiting::Renewals(calls) => {
                 let decode = |reply| Ok(decode_reply::<RenewResponse>(reply)?.leases.into_iter());
                 let mut leases = result.map_err(Status::from).and_then(decode).map_err(|status| {
-                    // Clients reopen a stream only after UNAVAILABLE.
-                    if status == Error::TooManyRequests.into() {
-                        Error::Timeout.into()
-                    } else {
-                        status
-                    }
+                    // Clients reopen a stream only after UNAVAILABLE. The stream itself checks
+                    // whether its user has lost the permission.
+                    if status.may_follow_user_change() { Error::Timeout.into() } else { status }
                 });
                 self.replies.extend(calls.into_iter().map(|(call, count)| match &mut leases {
                     Ok(leases) => (call, Reply::Renewed(leases.take(count).collect())),
@@ -257,8 +261,14 @@ impl Queue {
 }
 
 /// Passes a write to the core. Returns false if it must be retried later.
-fn admit(turn: &mut Turn<'_>, to: ReplyTo, command: &Command<'_>) -> Result<bool, Refusal> {
-    match turn.node.write(turn.now, to, command, &Options::default()) {
+fn admit(
+    turn: &mut Turn<'_>,
+    to: ReplyTo,
+    command: &Command<'_>,
+    access: Option<&Access>,
+) -> Result<bool, Refusal> {
+    let principal = access.and_then(Access::principal);
+    match turn.node.write_as(turn.now, to, command, &Options::default(), principal) {
         WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
         WriteOutcome::Later => Ok(false),
         WriteOutcome::Refused(refusal) => Err(refusal),

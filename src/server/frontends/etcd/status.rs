@@ -41,6 +41,12 @@ impl Status {
     pub fn new(code: Code, message: String) -> Status {
         Status { code, message: Cow::Owned(message) }
     }
+
+    /// Whether the core refuses a write with this status if its user has changed. Such a write is
+    /// not applied.
+    pub fn may_follow_user_change(&self) -> bool {
+        [Error::PermissionDenied, Error::TooManyRequests].map(Status::from).contains(self)
+    }
 }
 
 impl From<Error> for Status {

@@ -2,11 +2,13 @@
 //! of them share.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use kvorum_etcd::messages::ResponseHeader;
 use kvorum_etcd::{Code, Error, View, Write, decode_reply};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 
+use super::calls::check_write;
 use super::credentials::Caller;
 use super::methods::Method;
 use super::queue::{Queue, Reply};
@@ -15,6 +17,7 @@ use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
 use super::wire::{Channel, Message};
 use crate::core::{Instant, Refusal};
+use crate::server::auth::Access;
 use crate::server::request::{ClientState, Turn};
 
 /// Identifies a call on this node.
@@ -219,10 +222,12 @@ impl Context<'_, '_> {
     }
 }
 
-/// A write on its way through the core.
+/// A write on its way through the core. The leader refuses it if its user has changed in any way.
+/// It is then authorized against the new user, and submitted again.
 pub struct Submission {
-    /// `None` once the core has admitted it.
-    write: Option<Write>,
+    write: Write,
+    /// The user for whom the core has admitted it.
+    admitted_for: Option<Rc<Access>>,
     admission_deadline: Option<Instant>,
 }
 
@@ -231,12 +236,12 @@ impl Submission {
     /// The write is invalid.
     pub fn new(write: Write) -> Result<Submission, Status> {
         write.check()?;
-        Ok(Submission { write: Some(write), admission_deadline: None })
+        Ok(Submission { write, admitted_for: None, admission_deadline: None })
     }
 
-    /// Whether the write may be applied.
-    pub fn is_admitted(&self) -> bool {
-        self.write.is_none()
+    /// Returns the user of the write, if the write may be applied.
+    pub fn admitted_for(&self) -> Option<Rc<Access>> {
+        self.admitted_for.clone()
     }
 
     /// Returns the response, or the step by which the call waits for it.
@@ -244,18 +249,29 @@ impl Submission {
         &mut self,
         context: &mut Context<'_, '_>,
     ) -> Result<Result<R, Step>, Status> {
-        if let Some(write) = &self.write {
-            let submit = |queue: &mut Queue, turn: &mut Turn<'_>, id| queue.write(turn, id, write);
-            if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
-                return Ok(Err(step));
+        if let Some(former) = &self.admitted_for {
+            let principal = context.caller.access().ok().and_then(Access::principal);
+            let has_changed = principal != former.principal();
+            match context.take_reply() {
+                Ok(Some(Reply::Applied(reply))) => return Ok(Ok(decode_reply(&reply)?)),
+                Ok(_) => return Ok(Err(Step::Wait)),
+                Err(status) if has_changed && status.may_follow_user_change() => {}
+                Err(status) => return Err(status),
             }
-            self.write = None;
-            context.channel.hold(0);
+            self.admitted_for = None;
         }
-        match context.take_reply()? {
-            Some(Reply::Applied(reply)) => Ok(Ok(decode_reply(&reply)?)),
-            _ => Ok(Err(Step::Wait)),
+        let (write, access) = (&self.write, context.caller.share()?);
+        if context.caller.has_changed() {
+            check_write(context, write)?;
         }
+        let submit =
+            |queue: &mut Queue, turn: &mut Turn<'_>, id| queue.write(turn, id, write, &access);
+        if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
+            return Ok(Err(step));
+        }
+        (self.admitted_for, self.admission_deadline) = (Some(access), None);
+        context.channel.hold(0);
+        Ok(Err(Step::Wait))
     }
 }
 

@@ -132,7 +132,7 @@ impl RespFrontend {
                 Ok(())
             }
             After::RequestTransfer => {
-                if !request_transfer(turn) {
+                if !request_transfer(turn, &client.access) {
                     out.truncate(start);
                     out.extend_from_slice(OLD_MEMBERS);
                 }

@@ -1,27 +1,71 @@
 //! Applies changes of the users to the connections, and starts password checks.
 
-use super::{Clients, LOGINS};
-use crate::core::{Node, Now};
+use foldhash::HashMap;
+use kvorum_protocol::{Read, Request};
+
+use super::{Clients, RETRIED_BYTES_MIN};
+use crate::core::{self, Now, Reply, ReplyTo};
+use crate::server::auth::Answer;
 use crate::server::reactor::group::RaftGroup;
 use crate::server::request::blocking::End;
 
+/// The reply address of the barrier before wrong passwords are refused. No connection has this id.
+const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
+
+/// The connection id of the barriers that confirm correct passwords.
+const CONFIRMATIONS: u64 = u64::MAX - 24;
+
+/// The number of election timeouts for which a correct password waits for its barrier.
+const CONFIRMATION_ELECTION_TIMEOUTS: u32 = 2;
+
 impl Clients {
+    /// Follows the user changes that the core has applied. Runs after each poll, before its replies
+    /// and pushes are delivered.
+    #[inline]
+    pub fn follow_users(&mut self, group: &mut RaftGroup) {
+        if self.server.users.are_outdated(&group.node) {
+            self.reload_users(group);
+        }
+        let node = &group.node;
+        if self.last_user_change != node.last_user_change() && !node.awaits_user_change() {
+            // The held writes precede the next change of the connection that is answered now.
+            self.last_user_change = node.last_user_change();
+            self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
+        }
+    }
+
     #[cold]
-    pub(super) fn reload_users(&mut self, node: &Node) {
-        self.server.users.reload(node);
+    fn reload_users(&mut self, group: &mut RaftGroup) {
+        self.server.users.reload(&group.node);
         self.server.etcd.iter_mut().for_each(|etcd| etcd.wake_all());
+        // The new access of each affected connection; `None` if it is closed.
+        let mut changed = HashMap::default();
         self.connections.enqueue_if(|connection| {
-            let watches = self.pubsub.has_watcher(connection.id());
+            let (id, former) = (connection.id(), connection.client().access.without_quota());
+            let watches = self.pubsub.has_watcher(id);
             let must_close = !connection.renew_access(&self.server.users, watches);
+            let access = &connection.client().access;
             if must_close {
                 let peer = connection.client().peer;
                 log::info!("{peer}: closed: its user was changed, disabled or deleted");
                 connection.close();
-                self.server.waiters.end(connection.id(), &End::Closed);
+                self.server.waiters.end(id, &End::Closed);
+                changed.insert(id, None);
             } else {
-                self.server.waiters.authorize(connection.id(), &connection.client().access);
+                self.server.waiters.authorize(id, access);
+                changed.extend(
+                    (!access.is_same_as(&former)).then(|| (id, Some(access.without_quota()))),
+                );
             }
             must_close
+        });
+        group.node.refuse_reads(&mut group.out, |to, read| match changed.get(&to.connection) {
+            None => false,
+            // A barrier returns no data.
+            Some(_) if matches!(read, Read::Exists(keys) if keys.is_empty()) => false,
+            Some(access) => {
+                !access.as_ref().is_some_and(|it| it.still_permits(&Request::Read(*read)))
+            }
         });
     }
 
@@ -38,5 +82,39 @@ impl Clients {
         if logins.begin_catch_up() && group.read_barrier(now, LOGINS, None).is_some() {
             logins.end_catch_up();
         }
+        if let Some(tag) = self.server.users.confirmations.begin(|| group.node.leader().is_some()) {
+            // The barrier outlasts a change of leader.
+            let to = ReplyTo { forwards: true, ..ReplyTo::new(CONFIRMATIONS, tag) };
+            let config = group.node.config();
+            let timeout = config.election_timeout * CONFIRMATION_ELECTION_TIMEOUTS;
+            let timeout = timeout.min(config.quorum_timeout);
+            if let Some(result) = group.read_barrier(now, to, Some(timeout)) {
+                self.end_confirmation(tag, result.is_ok());
+            }
+        }
+    }
+
+    /// Takes a reply of the core, if it ends a barrier of logins.
+    pub(super) fn on_login_barrier(&mut self, reply: &Reply) {
+        if reply.to == LOGINS {
+            self.server.users.logins.end_catch_up();
+        } else if reply.to.connection == CONFIRMATIONS {
+            self.end_confirmation(reply.to.tag, !matches!(reply.answer, core::Answer::Refused(_)));
+        }
+    }
+
+    fn end_confirmation(&mut self, tag: u32, has_succeeded: bool) {
+        let (tickets, barrier) = self.server.users.confirmations.end(tag, has_succeeded);
+        for ticket in tickets {
+            if let Some(connection) = self.connections.enqueue(ticket.connection) {
+                connection.wake(Answer::Confirmed(ticket.digest, has_succeeded));
+            }
+        }
+        let Some(barrier) = barrier else { return };
+        self.connections.enqueue_if(|connection| {
+            connection.confirm_login(barrier);
+            self.server.waiters.authorize(connection.id(), &connection.client().access);
+            false
+        });
     }
 }

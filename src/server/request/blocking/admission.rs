@@ -101,6 +101,7 @@ impl ClientState {
             connection: self.id,
             tag,
             index: LogIndex(0),
+            access: self.access.without_quota(),
             is_tracked: false,
             is_read,
             forwards,

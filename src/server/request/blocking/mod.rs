@@ -104,6 +104,7 @@ pub struct Blocked {
     pub index: LogIndex,
     /// Whether its connection caches the reply, and so needs an invalidation for the next change.
     pub is_tracked: bool,
+    access: Access,
     is_read: bool,
     /// Whether it waits on any node, and across a change of leader.
     forwards: bool,
@@ -200,6 +201,7 @@ impl Waiters {
     pub fn authorize(&mut self, connection: u64, access: &Access) {
         let slots: Vec<usize> = self.queues.of_connection(connection).collect();
         for slot in slots {
+            self.queues.request_mut(slot).access = access.without_quota();
             if let Some(denial) = access.denial_of(&self.queues.request(slot).request()) {
                 self.queues.end(slot, End::Denied(denial.to_string()));
             }
@@ -381,7 +383,8 @@ impl Waiters {
             return self.read(slot, now, node, stamp);
         }
         let to = reply_to(slot, stamp, blocked.forwards);
-        match node.write(now, to, &blocked.command(), &blocked.options) {
+        let principal = blocked.access.principal();
+        match node.write_as(now, to, &blocked.command(), &blocked.options, principal) {
             WriteOutcome::Waiting(index) => blocked.index = index,
             WriteOutcome::Forwarded => {}
             WriteOutcome::Later => return false,
@@ -466,7 +469,11 @@ pub(super) fn follow_pushes(turn: &mut Turn<'_>, command: &Command<'_>) {
 
 /// Whether the core cannot run commands for a short while, during which waiters do not advance.
 fn is_suspended(node: &Node) -> bool {
-    node.is_loading() || node.is_transferring() || node.is_forwarding_full() || is_fenced(node)
+    node.is_loading()
+        || node.is_transferring()
+        || node.is_forwarding_full()
+        || node.awaits_user_change()
+        || is_fenced(node)
 }
 
 fn reply_to(slot: usize, stamp: u32, forwards: bool) -> ReplyTo {

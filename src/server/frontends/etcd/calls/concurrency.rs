@@ -242,13 +242,16 @@ impl Task for Candidate {
     /// Deletes the key, which would block later candidates until its lease ends. If the node is
     /// stopping or cut off, the client repeats the call elsewhere, and must keep that key.
     fn abandon(&mut self, shared: &mut Shared) {
+        let mut access = None;
         match &self.state {
-            State::Entering(submission) if !submission.is_admitted() => return,
+            State::Entering(submission) if submission.admitted_for().is_none() => return,
+            // If the leader refuses the write, the key may be that of another client.
+            State::Entering(submission) => access = submission.admitted_for(),
             State::Waiting(watcher) => shared.watches.remove(watcher),
-            _ => {}
+            State::Searching(_) => {}
         }
         if !shared.is_draining && !shared.is_leaderless {
-            shared.queue.clean_up(Write::DeleteRange(delete(&self.own.key)));
+            shared.queue.clean_up(Write::DeleteRange(delete(&self.own.key)), access);
         }
     }
 }
@@ -289,6 +292,7 @@ pub fn leader(context: &mut Context<'_, '_>, request: LeaderRequest) -> Advanced
     let all = Candidates::of(&request.name);
     context.authorize(&[all.need(EtcdUse::Read)])?;
     context.after_barrier(task(move |context| {
+        context.check_again([all.need(EtcdUse::Read)])?;
         let current = view(context.turn);
         let mut lookup = Lookup::new(current, all.first(), current.revision())?;
         Ok(Step::Continue(task(move |context| {

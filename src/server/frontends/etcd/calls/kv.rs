@@ -65,6 +65,35 @@ fn write_with_leases(
     }))
 }
 
+/// Checks all permissions of a write again, after the users have changed.
+pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), Status> {
+    let (mut needs, mut leases) = (Vec::new(), BTreeSet::new());
+    match write {
+        Write::Put(put) => {
+            add_write(&put.key, &[], put.prev_kv, &mut needs);
+            leases.extend((put.lease != 0).then_some(put.lease));
+        }
+        Write::DeleteRange(it) => add_write(&it.key, &it.range_end, it.prev_kv, &mut needs),
+        Write::Txn(txn) => {
+            add_txn(txn, &mut needs);
+            add_leases(txn, &mut leases);
+        }
+        Write::Grant(_) | Write::Renew(_) => needs.push(EtcdNeed::Any(Change)),
+        Write::Revoke(lease) => {
+            needs.push(EtcdNeed::Any(Change));
+            leases.insert(lease.id);
+        }
+        Write::Compact(_) | Write::Import(_) | Write::Purge(_) => needs.push(EtcdNeed::All(Change)),
+    }
+    context.check(needs)?;
+    for lease in leases {
+        if let Some(key) = denied_key(context, lease, Change)? {
+            context.check([EtcdNeed::Range(Change, &key, &[])])?;
+        }
+    }
+    Ok(())
+}
+
 pub fn put(context: &mut Context<'_, '_>, request: PutRequest) -> Advanced {
     let mut needs = Vec::new();
     add_write(&request.key, &[], request.prev_kv, &mut needs);
@@ -93,7 +122,14 @@ pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
         return write_with_leases(context, leases, write);
     }
     let is_serializable = request.is_serializable();
-    let read = task(move |context| context.respond(view(context.turn).txn(&request)?));
+    let read = task(move |context| {
+        if context.caller.has_changed() {
+            let mut needs = Vec::new();
+            add_txn(&request, &mut needs);
+            context.check(needs)?;
+        }
+        context.respond(view(context.turn).txn(&request)?)
+    });
     context.read(is_serializable, read)
 }
 

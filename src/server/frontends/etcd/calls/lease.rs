@@ -53,6 +53,7 @@ pub(super) fn denied_key(
 pub fn time_to_live(context: &mut Context<'_, '_>, request: LeaseTimeToLiveRequest) -> Advanced {
     context.authorize(&[READER])?;
     context.after_barrier(task(move |context| {
+        context.check_again([READER])?;
         if request.keys
             && let Some(key) = denied_key(context, request.id, EtcdUse::Read)?
         {
@@ -64,7 +65,10 @@ pub fn time_to_live(context: &mut Context<'_, '_>, request: LeaseTimeToLiveReque
 
 pub fn leases(context: &mut Context<'_, '_>) -> Advanced {
     context.authorize(&[READER])?;
-    context.after_barrier(task(|context| context.respond(view(context.turn).leases())))
+    context.after_barrier(task(|context| {
+        context.check_again([READER])?;
+        context.respond(view(context.turn).leases())
+    }))
 }
 
 /// Renews leases in batches. A stream has one batch in the core, so its responses stay in order.
@@ -91,7 +95,7 @@ pub fn keep_alive(context: &mut Context<'_, '_>) -> Advanced {
         if leases.is_empty() {
             return Ok(if context.channel.has_ended() { Step::Done } else { Step::Wait });
         }
-        context.shared.queue.renew(context.id, leases);
+        context.shared.queue.renew(context.id, context.caller.share()?, leases);
         is_renewing = true;
         Ok(Step::Wait)
     })))

@@ -65,7 +65,7 @@ impl Authenticating {
         }
         if !self.is_storing_key {
             let submit = |queue: &mut Queue, turn: &mut Turn<'_>, id| {
-                store_token_key(turn, |turn, command| queue.command(turn, id, command))
+                store_token_key(turn, |turn, command| queue.command(turn, id, command, None))
             };
             if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
                 return Ok(step);

@@ -23,6 +23,8 @@ use super::wire::{Channel, Encoding, Route, TEXT};
 use crate::core::Node;
 use crate::server::request::Turn;
 
+pub use kv::check_write;
+
 /// Returns the task for a request, or answers the request at once.
 pub fn begin(route: Route, channel: &mut Channel, turn: &Turn<'_>) -> Option<Box<dyn Task>> {
     match route {

@@ -43,6 +43,8 @@ struct Measuring {
 
 impl Task for Measuring {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
+        let RangeRequest { key, range_end, .. } = &self.request;
+        context.check_again([EtcdNeed::Range(EtcdUse::Read, key, range_end)])?;
         let view = view(context.turn);
         let scan = match &mut self.scan {
             Some(scan) => scan,

@@ -1,0 +1,236 @@
+//! Keeps a request from passing a change of its user.
+//!
+//! The shell authorizes a request against the applied users, which may be outdated.
+//!
+//! - The leader appends no client's write while a user change is in its log but not applied. So its
+//!   applied users are those that precede the write in the log.
+//! - A write carries its [`Principal`] to the leader, which authorizes it again if the user has
+//!   changed.
+//! - After a user change, no pending read is executed before the next poll. Meanwhile the shell
+//!   [refuses](Node::refuse_reads) the reads that are no longer permitted.
+
+use kvorum_commands::acl::{DEFAULT, User};
+use kvorum_protocol::limits::USERS;
+use kvorum_protocol::shards::Step;
+use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
+
+use crate::injected_bugs::inject_bug;
+use crate::node::Node;
+use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::pending::read_queue::OwnedRead;
+use crate::shards::envelope_of;
+
+/// The first byte of an encoded principal. No command has this opcode.
+const MARKER: u8 = 0xff;
+
+/// How a client has become its user. `PEER.md` lists the codes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Authentication {
+    /// The user is not known, so any user change refuses the write.
+    Unknown = 0,
+    /// The client is `default` because that user needs no password.
+    Anonymous = 1,
+    /// The client has authenticated, and stays so if the password changes.
+    Confirmed = 2,
+    /// The password may have been outdated, so any change of the user refuses the write.
+    Provisional = 3,
+}
+
+/// The user of a write, and the state against which the write was authorized.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Principal<'a> {
+    /// The user's name, of at most 255 bytes.
+    pub name: &'a [u8],
+    /// How the client has become this user.
+    pub authentication: Authentication,
+    /// The version of the user's item; 0 for the implicit `default` user.
+    pub version: LogIndex,
+    /// The fingerprint of all users.
+    pub users: u64,
+}
+
+impl<'a> Principal<'a> {
+    /// The length of the encoding before the name.
+    const HEAD_BYTES: usize = 3 + 2 * size_of::<u64>();
+
+    /// Returns the principal of a write of which only the fingerprint of the users is known.
+    pub(crate) fn unknown(users: u64) -> Principal<'static> {
+        let (authentication, version) = (Authentication::Unknown, LogIndex(0));
+        Principal { name: &[], authentication, version, users }
+    }
+
+    pub(crate) fn encoded_len(&self) -> usize {
+        Principal::HEAD_BYTES + self.name.len()
+    }
+
+    pub(crate) fn encode_with(&self, mut put: impl FnMut(&[u8])) {
+        let length = u8::try_from(self.name.len()).expect("bounded by USER_BYTES_MAX");
+        put(&[MARKER, self.authentication as u8, length]);
+        put(&self.version.0.to_le_bytes());
+        put(&self.users.to_le_bytes());
+        put(self.name);
+    }
+
+    /// Splits a forwarded write into its principal, if any, and its command. Returns `None` if the
+    /// principal is malformed.
+    pub(crate) fn split(bytes: &'a [u8]) -> Option<(Option<Principal<'a>>, &'a [u8])> {
+        use Authentication::{Anonymous, Confirmed, Provisional, Unknown};
+        let [MARKER, code, length, rest @ ..] = bytes else { return Some((None, bytes)) };
+        let authentication =
+            *[Unknown, Anonymous, Confirmed, Provisional].get(usize::from(*code))?;
+        let (version, rest) = rest.split_first_chunk()?;
+        let (users, rest) = rest.split_first_chunk()?;
+        let (name, command) = rest.split_at_checked(usize::from(*length))?;
+        let (version, users) = (LogIndex(u64::from_le_bytes(*version)), u64::from_le_bytes(*users));
+        Some((Some(Principal { name, authentication, version, users }), command))
+    }
+}
+
+/// The user changes that requests must not pass.
+#[derive(Debug)]
+pub(crate) struct UserChanges {
+    /// The last entry in this leader's log that may change users.
+    pub(crate) last: LogIndex,
+    /// The fingerprint of the users at the end of the last poll.
+    pub(crate) reported: u64,
+}
+
+/// Whether a command is an `ACL` write other than `ACL RUN`, or brings the root's users to a group
+/// of a sharded store.
+#[inline]
+pub(crate) fn changes_users(command: &Command<'_>) -> bool {
+    let Op::Call(call) = command.op else { return false };
+    let mut words = call.iter();
+    match words.next() {
+        Some(name) if name.eq_ignore_ascii_case(b"acl") => {
+            words.next().is_some_and(|name| !name.eq_ignore_ascii_case(b"run"))
+        }
+        Some(name) if name.eq_ignore_ascii_case(b"shard") => {
+            let step = envelope_of(command).and_then(|envelope| envelope.step);
+            matches!(step, Some(Step::Announce(announcement)) if announcement.users.is_some())
+        }
+        _ => false,
+    }
+}
+
+/// Returns the last entry of a batch that may change users.
+pub(crate) fn last_user_change_in(batch: &Batch) -> Option<LogIndex> {
+    batch.entries().filter(|(_, command)| changes_users(command)).last().map(|(index, _)| index)
+}
+
+impl Node {
+    /// Returns the fingerprint of the applied users.
+    #[inline]
+    #[must_use]
+    pub fn users_print(&self) -> u64 {
+        self.state.store.print_of(USERS)
+    }
+
+    /// Returns the last user change for which this node has held writes as the leader, or 0.
+    #[inline]
+    #[must_use]
+    pub fn last_user_change(&self) -> LogIndex {
+        self.user_changes.last
+    }
+
+    /// Whether this leader holds the writes of clients until it has applied a user change.
+    #[inline]
+    #[must_use]
+    pub fn awaits_user_change(&self) -> bool {
+        inject_bug!(self, WritesPassUserChange, return false);
+        (self.user_changes.last > self.log.applied() || self.is_loading()) && self.raft.is_leader()
+    }
+
+    /// Finds the user changes that earlier leaders have left in the log of a new one.
+    pub(crate) fn find_user_changes(&mut self) {
+        let batches = self.log.batches_from(self.log.applied().next());
+        self.user_changes.last = batches.filter_map(last_user_change_in).last().unwrap_or_default();
+    }
+
+    /// Checks a write that was authorized against other users than the applied ones.
+    ///
+    /// # Errors
+    /// The reason for refusing it.
+    #[cold]
+    pub(crate) fn authorize_again(
+        &self,
+        principal: Principal<'_>,
+        command: &Command<'_>,
+    ) -> Result<(), Refusal> {
+        let Principal { name, authentication, version, .. } = principal;
+        if authentication == Authentication::Unknown {
+            return Err(Refusal::Busy);
+        }
+        let is_default = name == DEFAULT.as_bytes();
+        let is_permitted = match self.state.store.item(USERS, name) {
+            None => is_default,
+            Some(item) if item.version() == version => true,
+            // The user was deleted, and another one has its name.
+            Some(item) if item.created() > version && !is_default => false,
+            // An etcd token ends with its password. The member checks it, and repeats the write.
+            Some(_) if matches!(command.op, Op::Call(call) if call.is_etcd()) => false,
+            Some(item) => {
+                let user = User::parse(item.value());
+                let is_authenticated = match authentication {
+                    Authentication::Anonymous => user.needs_no_password(),
+                    other => other == Authentication::Confirmed,
+                };
+                is_authenticated && user.still_permits(name, &Request::Write(*command))
+            }
+        };
+        if is_permitted { Ok(()) } else { Err(Refusal::DENIED) }
+    }
+
+    /// Whether the users have changed since the last poll, so that pending reads must wait.
+    #[inline]
+    pub(crate) fn has_unreported_users(&self) -> bool {
+        self.user_changes.reported != self.users_print()
+    }
+
+    /// Ends a poll, after which the shell looks at the users.
+    #[inline]
+    pub(crate) fn report_users(&mut self) {
+        if !self.is_loading() {
+            self.user_changes.reported = self.users_print();
+        }
+    }
+
+    /// Refuses the pending reads for which `is_denied` returns true. The shell calls this after a
+    /// poll that has changed the users, and before the next one.
+    pub fn refuse_reads(
+        &mut self,
+        out: &mut Output,
+        mut is_denied: impl FnMut(ReplyTo, &Read<'_>) -> bool,
+    ) {
+        let mut keep = |to: ReplyTo, read: &OwnedRead| {
+            let is_denied = is_denied(to, &read.borrow());
+            out.replies.extend(is_denied.then_some(Reply { to, answer: DENIED }));
+            !is_denied
+        };
+        self.pending.reads.retain(|read| keep(read.to, &read.read));
+        self.pending.queries.retain(&mut keep);
+        self.pending.forwarding.retain_reads(keep);
+    }
+}
+
+const DENIED: Answer = Answer::Refused(Refusal::DENIED);
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_principal_is_decoded_whole_or_not_at_all() {
+        let (authentication, version) = (Authentication::Provisional, LogIndex(7));
+        let (principal, mut bytes) =
+            (Principal { name: b"ada", authentication, version, users: 9 }, Vec::new());
+        principal.encode_with(|part| bytes.extend_from_slice(part));
+        assert_eq!(bytes.len(), principal.encoded_len());
+        assert!((3..bytes.len()).all(|end| Principal::split(&bytes[..end]).is_none()));
+        bytes.extend_from_slice(b"command");
+        assert_eq!(Principal::split(&bytes), Some((Some(principal), &b"command"[..])));
+        assert_eq!(Principal::split(b"command"), Some((None, &b"command"[..])));
+        bytes[1] = 4;
+        assert_eq!(Principal::split(&bytes), None);
+    }
+}
