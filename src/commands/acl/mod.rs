@@ -14,6 +14,7 @@ mod denials;
 mod etcd;
 mod requests;
 mod selector;
+mod sentinel;
 mod user;
 
 pub use crate::data::leases::owners::uses_leases;

@@ -183,7 +183,12 @@ impl Selector {
         Ok(())
     }
 
-    fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
+    /// Whether a rule denies exactly this command or subcommand, and not its category.
+    pub(super) fn denies_by_name(&self, name: &str) -> bool {
+        self.rules.iter().any(|rule| rule.strip_prefix('-') == Some(name))
+    }
+
+    pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         let last = self.rules.iter().rev().find_map(|rule| {
             let (sign, name) = rule.split_at(1);
             rule_matches(name, row, args).then_some(sign == "+")

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, HARDENED, NEWEST, RELEASE_0_1_3};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
@@ -288,6 +288,16 @@ impl User {
         selectors.any(|selector| selector.permits_channel(channel, is_pattern))
     }
 
+    /// Whether a selector allows a command, whatever its keys and channels are.
+    pub(super) fn permits_command(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
+        std::iter::once(&self.root).chain(&self.others).any(|it| it.permits_command(row, args))
+    }
+
+    /// Whether a rule of the root selector denies exactly this command or subcommand.
+    pub(super) fn denies_by_name(&self, name: &str) -> bool {
+        self.root.denies_by_name(name)
+    }
+
     pub(crate) fn permits_row(
         &self,
         row: &CommandSpec,
@@ -310,6 +320,9 @@ impl User {
             if (obstacle.0, obstacle.1) > (furthest.0, furthest.1) {
                 furthest = obstacle;
             }
+        }
+        if cluster_version >= RELEASE_0_1_3 && self.permits_discovery(row, args) {
+            return Ok(());
         }
         let (reason, _, object) = furthest;
         Err(Denial { reason, object: object.into() })

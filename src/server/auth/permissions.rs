@@ -71,6 +71,12 @@ impl ClientState {
         refusal
     }
 
+    /// Whether a command is a subscription that the user may make on a Sentinel port.
+    #[cold]
+    pub fn may_follow_sentinel(&self, args: Arguments<'_>) -> bool {
+        self.access.account.as_ref().is_some_and(|it| it.user.permits_sentinel_subscription(args))
+    }
+
     /// Authorizes a request of any protocol. Returns the refusal, if any.
     pub fn authorize_request(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
         let account = match &self.access.account {

@@ -327,7 +327,10 @@ impl RespFrontend {
         let mut reply = std::mem::take(&mut turn.server.scratch.reply);
         reply.clear();
         let limits = turn.server.limits();
-        let refusal = client.authorize(turn, args, self.state.is_in_transaction());
+        let refusal = match self.state.mode() {
+            Mode::Sentinel if client.may_follow_sentinel(args) => None,
+            _ => client.authorize(turn, args, self.state.is_in_transaction()),
+        };
         let refusal = refusal.as_ref();
         let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
         let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {

@@ -73,6 +73,36 @@ fn a_sentinel_port_serves_no_data() {
 }
 
 #[test]
+fn a_user_that_may_run_info_is_a_sentinel_client() {
+    let address = free_address();
+    let server = Server::start(&["--sentinel-listen", &address]);
+    let mut admin = Resp::connect(server.address());
+    let mut ask_as = |rules: &str, address: &str, command: &str| {
+        let user = format!("ACL SETUSER app reset on nopass ~app:* +@all -@admin {rules}");
+        assert_eq!(ask(&mut admin, user.trim_end()), "+OK");
+        let mut client = Resp::connect(address);
+        assert_eq!(ask(&mut client, "AUTH app x"), "+OK");
+        !ask(&mut client, command).starts_with("-NOPERM")
+    };
+    for (rules, command, at_client_port, at_sentinel_port) in [
+        ("", MASTER, true, true),
+        ("", "SENTINEL sentinels mymaster", true, true),
+        ("", "SENTINEL failover mymaster", false, false),
+        ("", "SUBSCRIBE +switch-master +replica-reconf-done", true, true),
+        ("", "SUBSCRIBE +switch-master news", false, true),
+        ("", "PSUBSCRIBE *", false, true),
+        ("", "PUBLISH +switch-master x", false, false),
+        ("-info", MASTER, false, false),
+        ("-info", "SUBSCRIBE +switch-master", false, false),
+        ("-sentinel", MASTER, false, false),
+        ("-subscribe", "SUBSCRIBE +switch-master", false, false),
+    ] {
+        let permitted = [server.address(), &address].map(|port| ask_as(rules, port, command));
+        assert_eq!(permitted, [at_client_port, at_sentinel_port], "{rules} {command}");
+    }
+}
+
+#[test]
 fn each_survivor_announces_the_new_leader() {
     let mut nodes = Nodes::start(&[]);
     let (old, followers) = (nodes.cluster.leader(), nodes.cluster.followers());
