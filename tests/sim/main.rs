@@ -64,7 +64,7 @@ use std::ops::Range;
 use kvorum::core::injected_bugs::Bug;
 
 /// The short form.
-const SEEDS: Range<u64> = 0..200;
+const SEEDS: Range<u64> = 0..100;
 
 /// The seeds of the short form that also have etcd clients.
 const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 30;

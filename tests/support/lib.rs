@@ -25,6 +25,7 @@ pub mod mirror;
 pub mod mock;
 pub mod package;
 pub mod ports;
+pub mod production;
 #[path = "../../src/commands/tests/beside_redis/programs.rs"]
 mod programs;
 #[path = "../../src/commands/tests/beside_redis/server.rs"]
@@ -114,4 +115,9 @@ pub fn try_tool(program: &str, arguments: &[&str]) -> Result<(), String> {
     }
     let said = String::from_utf8_lossy(&output.stderr);
     Err(format!("{program} {arguments:?} ({}): {}", output.status, said.trim()))
+}
+
+/// Whether the searches that have a short form run in full, as they do in `.ci/run --full`.
+pub fn is_exhaustive() -> bool {
+    std::env::var_os("TEST_EXHAUSTIVE").is_some()
 }

@@ -31,8 +31,8 @@ fn a_power_cut_at_any_operation_loses_nothing_durable_and_invents_nothing() {
         let outcome = script(&disk, &mut journal);
         assert!(outcome.is_err(), "operation {at} was reached");
         for loss in Loss::EACH {
-            let seeds = if matches!(loss, Loss::All | Loss::Nothing) { 1 } else { 4 };
-            for seed in 0..seeds {
+            let is_random = !matches!(loss, Loss::All | Loss::Nothing);
+            for seed in 0..if is_random && crate::support::is_exhaustive() { 4 } else { 1 } {
                 let seed = at * 10 + seed;
                 println!("power cut at operation {at}, loss {loss:?}, seed {seed}");
                 let found = disk.after_power_cut(loss, seed);

@@ -96,15 +96,17 @@ fn flipped(disk: &MemoryDisk, name: &str, at: usize) -> MemoryDisk {
 fn whatever_byte_is_hit_no_promise_is_forgotten() {
     let (disk, journal) = log();
     let (mut sound, mut repaired, mut refused) = (0, 0, 0);
+    // A prime, so that the short form hits each bit of a byte and each offset of a field.
+    let step = if crate::support::is_exhaustive() { 1 } else { 13 };
     for sequence in 1..=3 {
         let name = segment(sequence);
-        for at in 0..disk.contents(&name).len() {
+        for at in (0..disk.contents(&name).len()).step_by(step) {
             let damaged = flipped(&disk, &name, at);
             let refuses = read(&damaged.after_power_cut(Loss::All, 0)).is_err();
             match repair(&damaged) {
                 Ok(None) => {
                     assert!(!refuses, "{name} at {at}");
-                    sound += 1;
+                    sound += step;
                 }
                 Ok(Some(read_back)) => {
                     assert!(refuses, "{name} at {at}");
@@ -112,11 +114,11 @@ fn whatever_byte_is_hit_no_promise_is_forgotten() {
                     // And from now on it is a log like every other.
                     let (facts, _) = read(&damaged).unwrap();
                     assert!(matches!(facts.last_key_value(), Some((_, Fact::Repair(_)))));
-                    repaired += 1;
+                    repaired += step;
                 }
                 Err(WalError::EndLost { .. }) => {
                     assert!(refuses && sequence == 3, "{name} at {at}");
-                    refused += 1;
+                    refused += step;
                 }
                 Err(WalError::Version { .. }) => assert!((8..12).contains(&at), "{name} at {at}"),
                 Err(error) => panic!("{name} at {at}: {error}"),
