@@ -229,7 +229,7 @@ fn nothing_is_left_over() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 11] = [
+const WAITS_FOR_TIME: [&str; 12] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster.rs",
@@ -238,6 +238,7 @@ const WAITS_FOR_TIME: [&str; 11] = [
     "src/client/shards/routed.rs",
     "src/client/watch/mod.rs",
     "src/client/watch/stream.rs",
+    "src/server/shards/verifier.rs",
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",
     "tests/support/lib.rs",

@@ -62,7 +62,7 @@ pub fn features_above(held: u16) -> String {
         (STREAMS, "streams, write forwarding"),
         (ETCD, "the etcd keyspace, IMPORT"),
         (SHARDS, "sharding"),
-        (RELEASE_0_1_3, "keeping the default user's etcd access in ACL SETUSER"),
+        (RELEASE_0_1_3, "repairs of a sharded store, permission checks of forwarded writes"),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

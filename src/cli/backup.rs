@@ -129,7 +129,8 @@ impl fmt::Display for BackupError {
             }
             BackupError::Moving => f.write_str(
                 "slots moved while the groups were read, so the copy is incomplete; retry when \
-                 kvorum shard list shows no moves, or as a user who may run SHARD STEP",
+                 kvorum shard list shows no moves and no errors, or as a user who may run SHARD \
+                 STEP",
             ),
             BackupError::Replaced { server } => write!(
                 f,

@@ -61,6 +61,7 @@ pub use connection::routing::{Destination, Mode, SLOT_NOT_SERVED, reject_by_mode
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
+pub use data::functions::moves::{libraries_version, lists_deleted_libraries, receive_library};
 pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
 pub use data::pop::{Blocking, Pop, blocking_of};
@@ -88,7 +89,7 @@ pub use stats::observed::{AuditClass, CommandNumber, Observed};
 pub use stats::script_trace::{ScriptCalls, ScriptTrace};
 pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::spelled::{Spelled, command_of};
-pub use stats::topology::{MemberFacts, Topology, cluster_master_of};
+pub use stats::topology::{MemberFacts, Topology};
 pub use table::traits::Role;
 pub use table::{
     cluster_version_of, data_commands, first_key, likely_element, likely_read, reports_leader,

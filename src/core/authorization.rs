@@ -11,7 +11,7 @@
 
 use kvorum_commands::acl::{DEFAULT, User};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::shards::Step;
+use kvorum_protocol::shards::{Envelope, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
 
 use crate::injected_bugs::inject_bug;
@@ -106,7 +106,7 @@ pub(crate) fn changes_users(command: &Command<'_>) -> bool {
             words.next().is_some_and(|name| !name.eq_ignore_ascii_case(b"run"))
         }
         Some(name) if name.eq_ignore_ascii_case(b"shard") => {
-            let step = envelope_of(command).and_then(|envelope| envelope.step);
+            let step = envelope_of::<Envelope>(command).and_then(|envelope| envelope.step);
             matches!(step, Some(Step::Announce(announcement)) if announcement.users.is_some())
         }
         _ => false,
@@ -165,8 +165,8 @@ impl Node {
         let is_permitted = match self.state.store.item(USERS, name) {
             None => is_default,
             Some(item) if item.version() == version => true,
-            // The user was deleted, and another one has its name.
-            Some(item) if item.created() > version && !is_default => false,
+            // The user was deleted or disabled since.
+            Some(item) if item.created() > version && version > LogIndex(0) => false,
             // An etcd token ends with its password. The member checks it, and repeats the write.
             Some(_) if matches!(command.op, Op::Call(call) if call.is_etcd()) => false,
             Some(item) => {
@@ -178,7 +178,7 @@ impl Node {
                 is_authenticated && user.still_permits(name, &Request::Write(*command))
             }
         };
-        if is_permitted { Ok(()) } else { Err(Refusal::DENIED) }
+        if is_permitted { Ok(()) } else { Err(Refusal::Denied) }
     }
 
     /// Whether the users have changed since the last poll, so that pending reads must wait.
@@ -213,7 +213,7 @@ impl Node {
     }
 }
 
-const DENIED: Answer = Answer::Refused(Refusal::DENIED);
+const DENIED: Answer = Answer::Refused(Refusal::Denied);
 
 #[cfg(test)]
 mod tests {

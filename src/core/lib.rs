@@ -9,7 +9,7 @@
 //! - `forwarding`: requests at a follower, and those that outlive a leadership.
 //! - `authorization`: keeps a request from passing a change of its user.
 //! - [`state`]: the state machine, which holds the keys and client sessions.
-//! - `shards`: the leader's work in a sharded store, such as moving slots.
+//! - [`shards`]: the leader's work in a sharded store, such as moving slots.
 //! - `recovery`: rebuilds a node from its snapshot and log.
 //!
 //! # The path of a SET
@@ -50,7 +50,7 @@ mod raft;
 mod recovery;
 mod salvage;
 mod sampling;
-mod shards;
+pub mod shards;
 pub mod state;
 mod time;
 mod values;

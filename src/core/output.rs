@@ -276,13 +276,11 @@ pub enum Refusal {
     },
     /// This group does not allow the request, for this reason; not applied.
     Sharded(&'static str),
+    /// The user was changed after the request was authorized; not applied.
+    Denied,
 }
 
 impl Refusal {
-    /// The user was changed after the request was authorized; not applied.
-    pub const DENIED: Refusal =
-        Refusal::Sharded("this user was changed or deleted, and may not run the command any more");
-
     /// The code that every protocol reports.
     #[must_use]
     pub fn code(self) -> ErrorCode {
@@ -292,7 +290,7 @@ impl Refusal {
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
             Refusal::OldMembers | Refusal::WrongType => ErrorCode::BadRequest,
-            Refusal::DENIED => ErrorCode::Denied,
+            Refusal::Denied => ErrorCode::Denied,
             Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
             Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
@@ -335,6 +333,9 @@ impl Refusal {
             Refusal::WrongType => WRONG_TYPE,
             Refusal::Moved { .. } => "another group of the store owns the key, not applied",
             Refusal::Sharded(cause) => cause,
+            Refusal::Denied => {
+                "this user was changed or deleted, and may not run the command any more"
+            }
             Refusal::ReplyTooLarge => "the values together are too large for one reply",
             Refusal::RequestTooLarge => "the request is too large for one log entry",
             Refusal::SnapshotFailed => {

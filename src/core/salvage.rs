@@ -33,10 +33,8 @@ impl SalvagedState {
     /// Detaches a group from the sharded store that it was a part of: see `Record::restored`.
     pub fn leave_store(&mut self) {
         let store = &mut self.state.store;
-        if let Some(record) = store.record() {
-            store.put_record(store.applied(), record.clone().restored());
-            self.head.state_hash = self.state.hash();
-        }
+        store.detach(store.applied());
+        self.head.state_hash = self.state.hash();
     }
 }
 

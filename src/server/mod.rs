@@ -47,5 +47,6 @@ mod workers;
 pub use logging::{
     Style as LogStyle, Tone, finish as finish_log, say, say_event, start as start_log,
 };
+pub(crate) use shards::new_secret;
 pub use startup::{AskMembers, Repaired, ServeError, repair, serve, serve_with};
 pub use workers::wal::{Fetched, LogReader};

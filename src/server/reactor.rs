@@ -131,6 +131,11 @@ impl Reactor {
         loop {
             let node = &self.group.node;
             if node.is_ready() || !node.is_alone() && node.status().durable > LogIndex(0) {
+                if node.is_blank() {
+                    let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);
+                    self.clients.acceptor.delay_cluster_port(opens_at);
+                    self.clients.server.shards.logins.note_blank_start(clock::monotonic());
+                }
                 self.clients.acceptor.open();
                 return Ok(true);
             }

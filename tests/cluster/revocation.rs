@@ -86,6 +86,31 @@ fn a_new_user_with_the_same_name_does_not_inherit_connections() {
     check_deleted(&["ACL DELUSER ada", "ACL SETUSER ada on ~* +@all"]);
 }
 
+#[test]
+fn a_user_that_was_disabled_for_a_moment_loses_its_connections() {
+    check_deleted(&["ACL SETUSER ada off", "ACL SETUSER ada on"]);
+}
+
+#[test]
+fn user_changes_at_one_follower_do_not_starve_the_writes_at_another() {
+    let nodes = Nodes::start();
+    let followers = nodes.cluster.followers();
+    for (changer, writer) in [(followers[0], followers[1]), (followers[1], followers[0])] {
+        let mut changers = [(); 4].map(|()| nodes.log_in(changer));
+        let mut writer = nodes.log_in(writer);
+        let changes: Vec<String> = (0..50).map(|it| format!("ACL SETUSER other ~{it}")).collect();
+        let mut changes: Vec<&str> = changes.iter().map(String::as_str).collect();
+        changes.push("SET finished 1");
+        assert!(ask(&mut writer, "DEL finished").starts_with(':'));
+        changers.iter_mut().for_each(|changer| send(changer, &changes));
+        assert_eq!(ask(&mut writer, "SET k 1"), "+OK");
+        send(&mut writer, &["MULTI", "SET k 2", "EXISTS finished", "EXEC"]);
+        assert_eq!(replies(&mut writer, 3), "+OK +QUEUED +QUEUED");
+        assert_eq!(writer.next(), "*2 +OK :0 ");
+        changers.iter_mut().for_each(|changer| _ = replies(changer, changes.len()));
+    }
+}
+
 fn check_deleted(changes: &[&str]) {
     let mut nodes = Nodes::start();
     assert_eq!(ask(&mut nodes.admin, "RPUSH list hidden"), ":1");

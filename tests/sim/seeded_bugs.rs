@@ -26,12 +26,18 @@ fn every_seeded_bug_of_sharding_is_found() {
     find_all(&Bug::OF_SHARDS, "sim/shards/witnesses.txt");
 }
 
+#[test]
+fn every_seeded_bug_of_a_failed_group_is_found() {
+    find_all(&Bug::OF_DISASTERS, "sim/shards/disaster_witnesses.txt");
+}
+
 /// Returns the seed at which the searches for a bug begin.
 fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
+        _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ => 0,
     }
 }

@@ -93,7 +93,7 @@ impl World {
     /// Each write in the log is by the user that exists there, and that user may write.
     pub fn judge_users(&self) -> Checked {
         let ledger = self.checks.ledger();
-        let (mut created, mut may_write) = (None::<LogIndex>, false);
+        let (mut created, mut is_on, mut may_write) = (None::<LogIndex>, false, false);
         let batches = ledger.batches_up_to(ledger.end());
         for (index, command) in batches.iter().flat_map(|batch| batch.entries()) {
             let Op::Call(call) = command.op else { continue };
@@ -107,7 +107,11 @@ impl World {
                     format!("entry {index} is {line}; the user is created by {created:?}")
                 })?;
             } else {
+                // Disabling a user ends its connections as a deletion does.
+                let is_disabled = line.ends_with(" off");
+                created.take_if(|_| is_on && is_disabled);
                 created = line.contains("SETUSER").then(|| created.unwrap_or(index));
+                is_on = line == GRANT || is_on && !is_disabled && created.is_some();
                 may_write = line == GRANT || may_write && line == HARMLESS;
             }
         }

@@ -249,7 +249,8 @@ impl Cluster {
             named.all(|name| name == first).then_some(())?;
             let reply = self.text(leader).ask("GET nothing");
             // In a sharded store, another group may own that key.
-            let is_served = reply == "NOT_FOUND" || reply.starts_with("ERROR BAD_REQUEST MOVED ");
+            let is_foreign = reply.contains(" MOVED ") || reply.contains(" CLUSTERDOWN ");
+            let is_served = reply == "NOT_FOUND" || is_foreign;
             (is_served && self.node(leader).status("role") == "leader").then_some(leader)
         })
     }

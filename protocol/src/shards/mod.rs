@@ -12,7 +12,7 @@
 //! Groups communicate only by [`Step`]s. A step is an ordinary write at the receiving group, so it
 //! is durable once it is acknowledged. Any step may arrive twice or late. Each leader sends an
 //! [`Announcement`] to all other groups when its members or slots change, and after its election.
-//! An idle store therefore sends nothing, and no group needs the root to find another.
+//! An idle store therefore sends no step, and no group needs the root to find another.
 //!
 //! # Moving slots
 //!
@@ -41,6 +41,10 @@
 //! Before `Give`, S can `Abort` the move. It then announces the verdict at once, and sends `Drop`
 //! until T confirms it or is removed from the store. A new leader of T or of the root continues
 //! from its log alone. The slots depend on both groups only between `Give` and `Take`.
+//!
+//! From cluster version 9, S deletes its copies only after T has confirmed `Take`, and a later move
+//! sets a cancelled one aside without waiting for its other end. `src/core/shards/extension.rs`
+//! specifies the fields and steps for this, and for the repair of a store.
 //!
 //! # Versions and time
 //!

@@ -219,11 +219,16 @@ impl Move {
 impl Record {
     /// Returns the record of this group after a restore. It has no address of the original store,
     /// and neither its id nor its secret, so it cannot disturb that store. The restored groups of
-    /// one store get the same id and secret.
+    /// one store get the same id and secret. Each group has a cluster id but no members until it is
+    /// added again.
     #[must_use]
     pub fn restored(self) -> Record {
         let Record { map, secret, schedule, .. } = self;
-        let groups = map.groups.iter().map(|it| Group { number: it.number, ..Group::default() });
+        let groups = map.groups.iter().map(|it| Group {
+            number: it.number,
+            cluster: it.cluster.max(1),
+            ..Group::default()
+        });
         let secret = Sha256::digest(secret).iter().map(|byte| format!("{byte:02x}")).collect();
         let Schedule { last_group, last_move, .. } = schedule;
         Record {

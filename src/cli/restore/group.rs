@@ -27,6 +27,9 @@ pub(super) fn print_steps(map: &Map, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(out, "group={} slots={}", map.own, map.slots_of(map.own))?;
     writeln!(out, "restore and start the other groups: {others}")?;
+    if map.own == ROOT {
+        writeln!(out, "a group that still runs needs no restore: add it with --force")?;
+    }
     let which = if map.own == ROOT { "each of them" } else { "this group" };
     writeln!(out, "then add {which}: kvorum shard add ADDRESS --servers ADDRESS_OF_GROUP_1")
 }

@@ -36,7 +36,7 @@ use target::Target;
 const NEW_CLUSTER: u64 = 0x9e37_79b9_7f4a_7c15;
 
 /// Each log entry takes one version. This covers 11 days at a million writes a second.
-const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
+pub(super) const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 
 /// A margin may advance the counter up to here, which leaves half of all versions for writes.
 const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;

@@ -7,18 +7,23 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::PrefaceError;
-use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Status, Step};
+use kvorum_protocol::shards::{GROUP_USER, Group, Invitation, Map, ROOT, Status, Step};
 use serde_json::json;
 
-use super::Flags;
+use super::rejoin::{self, is_in_place};
 use super::store::{self, Remote, addresses, decode};
+use super::{Flags, secret};
 use crate::cli::Error;
 use crate::cli::address::{UrlSettings, parse_servers};
 use crate::cli::servers::{ClientError, ClientFlags, invalid, pause};
-use crate::client::{Cause, Failure, Options};
+use crate::client::{Cause, Failure, Login, Options};
+use crate::server::new_secret;
 
 /// The time that the members of a new cluster get to publish their cluster ports.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A group that is not known after this long may have missed a rotation of the secret.
+const REPAIR_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A cluster to be added.
 struct Candidate {
@@ -26,24 +31,36 @@ struct Candidate {
     status: Status,
 }
 
-pub(super) fn run(flags: &Flags, groups: &[String]) -> Result<(), Error> {
+pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), Error> {
     let (root, status) = store::root(&flags.client)?;
+    let token = root.report()?.extension.join_token;
     let mut candidates: Vec<Candidate> = Vec::new();
     for addresses in groups {
-        let candidate = Candidate::open(&flags.client, addresses, &status)?;
-        candidate.check(&status, &candidates)?;
+        let candidate = Candidate::open(&flags.client, token.as_deref(), addresses, &status)?;
+        candidate.check(&status, &candidates, force)?;
         candidates.push(candidate);
+    }
+    let is_in_place = |it: &Candidate| status.map.iter().any(|map| is_in_place(&it.status, map));
+    if let [first, ..] = &candidates[..]
+        && candidates.iter().all(is_in_place)
+    {
+        let (name, group) = (first.remote.name(), first.status.group.number);
+        return Err(Error::Refused(format!(
+            "cannot add {name}: group {group} is already in this store; see `kvorum shard list`"
+        )));
     }
     if status.map.is_none() {
         warn_of_missing_ports(root.name(), &status.group)?;
     }
     for candidate in &candidates {
         warn_of_missing_ports(candidate.remote.name(), &candidate.status.group)?;
-        let number = match &candidate.status.map {
-            None => candidate.join(&root, &status.group)?,
-            Some(own) => candidate.rejoin(&flags.client, &root, own.own)?,
+        let (number, map) = match &candidate.status.map {
+            None => candidate.join(&flags.client, &root, &status.group)?,
+            Some(own) => {
+                let number = rejoin::run(&flags.client, &root, (&candidate.remote, own), force)?;
+                (number, wait_until_known(&flags.client, &root, number, || Ok(()))?)
+            }
         };
-        let map = wait_until_known(&flags.client, &root, number)?;
         let (members, slots) = (addresses(&candidate.status.group), map.slots_of(number).len());
         let hint = if slots == 0 { "; `kvorum shard balance` moves slots to it" } else { "" };
         let text = format!("added group {number} ({}) with {slots} slots{hint}", members.join(","));
@@ -73,10 +90,19 @@ fn warn_of_missing_ports(name: &str, group: &Group) -> io::Result<()> {
 }
 
 /// Waits until the root has the addresses of a group, and the group has the root's users. Returns
-/// the root's map.
-fn wait_until_known(flags: &ClientFlags, root: &Remote, number: u32) -> Result<Map, Error> {
-    let deadline = flags.deadline();
+/// the root's map. `repair` is called now and then while that takes long.
+pub(super) fn wait_until_known(
+    flags: &ClientFlags,
+    root: &Remote,
+    number: u32,
+    mut repair: impl FnMut() -> Result<(), Error>,
+) -> Result<Map, Error> {
+    let (deadline, mut repaired_at) = (flags.deadline(), Instant::now());
     loop {
+        if repaired_at.elapsed() > REPAIR_INTERVAL {
+            repair()?;
+            repaired_at = Instant::now();
+        }
         let Status { map, uninformed, .. } = root.status()?;
         let is_known = |map: &Map| map.group(number).is_some_and(|it| !it.members.is_empty());
         match map.filter(is_known) {
@@ -92,12 +118,23 @@ fn wait_until_known(flags: &ClientFlags, root: &Remote, number: u32) -> Result<M
     }
 }
 
+/// Creates a connection that logs in as a group.
+fn as_group(flags: &ClientFlags, servers: &[String], password: &str) -> Result<Remote, Error> {
+    let options = Options { login: Some(Login::new(GROUP_USER, password)), ..flags.options()? };
+    Remote::with_options(options, servers, servers.join(","))
+}
+
 /// Connects to a cluster to be added, and returns its report. A new cluster has none of the root's
-/// users yet, so a denied login is followed by an attempt without credentials.
-fn connect(flags: &ClientFlags, servers: &[String]) -> Result<(Remote, Status), Error> {
+/// users yet, so a denied login is followed by one with the root's join token, and one without
+/// credentials.
+fn connect(
+    flags: &ClientFlags,
+    token: Option<&str>,
+    servers: &[String],
+) -> Result<(Remote, Status), Error> {
     let name = servers.join(",");
     let remote = Remote::at(flags, servers, name.clone())?;
-    let error = match remote.try_status() {
+    let error = match remote.try_report().map(|report| report.status) {
         Ok(status) => return Ok((remote, status)),
         Err(error) => error,
     };
@@ -111,14 +148,19 @@ fn connect(flags: &ClientFlags, servers: &[String]) -> Result<(Remote, Status), 
         }
         _ => return Err(remote.error(error)),
     }
+    if let Some(remote) = token.map(|token| as_group(flags, servers, token)).transpose()?
+        && let Ok(status) = remote.try_report().map(|report| report.status)
+    {
+        return Ok((remote, status));
+    }
     let anonymous = Options { login: None, ..flags.options()? };
     let remote = Remote::with_options(anonymous, servers, name.clone())?;
-    match remote.try_status() {
+    match remote.try_report().map(|report| report.status) {
         Ok(status) => Ok((remote, status)),
         Err(second) if matches!(second.cause(), Cause::Denied | Cause::LoginRequired) => {
             Err(Error::Refused(format!(
-                "cannot add {name}: {}; a new group has only the user `default`, so start it with \
-                 the root's --password-file, and run this command with that file and no --user",
+                "cannot add {name}: {}; a new group needs the root's --password-file. For a \
+                 group with data, first give your user at the root the password that it has there",
                 ClientError::Call(error)
             )))
         }
@@ -127,13 +169,18 @@ fn connect(flags: &ClientFlags, servers: &[String]) -> Result<(Remote, Status), 
 }
 
 impl Candidate {
-    fn open(flags: &ClientFlags, addresses: &str, root: &Status) -> Result<Candidate, Error> {
+    fn open(
+        flags: &ClientFlags,
+        token: Option<&str>,
+        addresses: &str,
+        root: &Status,
+    ) -> Result<Candidate, Error> {
         let invalid = |reason| Error::Usage(invalid("ADDRESS", reason));
         let (servers, url) = parse_servers(addresses, None).map_err(invalid)?;
         if url != UrlSettings::default() {
             return Err(invalid("all groups use the TLS settings and credentials of --servers"));
         }
-        let (remote, mut status) = connect(flags, &servers)?;
+        let (remote, mut status) = connect(flags, token, &servers)?;
         let deadline = flags.deadline().min(Instant::now() + PUBLICATION_TIMEOUT);
         loop {
             if !has_cluster_port(&root.group) {
@@ -154,10 +201,15 @@ impl Candidate {
         }
     }
 
-    fn check(&self, root: &Status, earlier: &[Candidate]) -> Result<(), Error> {
+    fn check(&self, root: &Status, earlier: &[Candidate], force: bool) -> Result<(), Error> {
         let earlier = earlier.iter().map(|candidate| &candidate.status);
         let cause = obstacle(&self.status, root, earlier)
-            .or_else(|| taken_address(&self.status.group, root))
+            .or_else(|| match &self.status.map {
+                Some(own) => {
+                    rejoin::obstacle((&self.remote, &self.status, own), root.map.as_ref(), force)
+                }
+                None => taken_address(&self.status.group, root),
+            })
             .or_else(|| root.has_password.then(|| self.unprotected_member()).flatten());
         match cause {
             Some(cause) => {
@@ -172,8 +224,8 @@ impl Candidate {
     fn unprotected_member(&self) -> Option<String> {
         self.status.group.members.iter().find_map(|member| {
             let id = member.id;
-            match self.remote.status_of(&member.client) {
-                Ok(status) if status.has_password => None,
+            match self.remote.report_of(&member.client) {
+                Ok(report) if report.status.has_password => None,
                 Ok(_) => Some(format!(
                     "node {id} has no password, but the root has one; start all nodes with the \
                      same --password-file"
@@ -186,25 +238,32 @@ impl Candidate {
         })
     }
 
-    /// Makes an empty cluster a group, and returns its number.
-    fn join(&self, root: &Remote, description: &Group) -> Result<u32, Error> {
+    /// Makes an empty cluster a group. Returns its number, and the root's map.
+    fn join(
+        &self,
+        flags: &ClientFlags,
+        root: &Remote,
+        description: &Group,
+    ) -> Result<(u32, Map), Error> {
         // The root ignores these unless it founds the store.
         let map = Map::new(rand::random_range(1..=u64::MAX), description.clone());
-        let secret = format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>());
-        let reply = root.step(0, ROOT, Step::Reserve(Invitation { map, secret }))?;
+        let reply = root.step(0, ROOT, Step::Reserve(Invitation { map, secret: new_secret() }))?;
         let invitation: Invitation = decode(&reply).map_err(ClientError::Call)?;
-        let number = invitation.map.own;
+        let (store, number) = (invitation.map.store, invitation.map.own);
+        let mut known = invitation.secret.clone();
         self.remote.step(0, number, Step::Join(invitation))?;
-        Ok(number)
-    }
-
-    /// Sends the root's addresses to a restored group, and returns its number.
-    fn rejoin(&self, flags: &ClientFlags, root: &Remote, number: u32) -> Result<u32, Error> {
-        let map = wait_until_known(flags, root, ROOT)?;
-        let store = map.store;
-        let announcement = Announcement { map, ..Announcement::default() };
-        self.remote.step(store, number, Step::Announce(announcement))?;
-        Ok(number)
+        // The invitation lacks the version of the secret.
+        secret::share(root, store, (number, &self.remote))?;
+        // A rotation does not reach a group of which the root has yet to learn.
+        let follow_rotation = || match secret::of_root(root, store)? {
+            Some(secret) if secret.text != known => {
+                let former = std::mem::replace(&mut known, secret.text);
+                let remote = as_group(flags, &addresses(&self.status.group), &former)?;
+                secret::share(root, store, (number, &remote))
+            }
+            _ => Ok(()),
+        };
+        Ok((number, wait_until_known(flags, root, number, follow_rotation)?))
     }
 }
 
@@ -225,31 +284,10 @@ fn obstacle<'a>(
     if earlier.any(is_same) {
         return Some("the same group is named twice; give one ADDRESS for each group".to_owned());
     }
-    let Some(own) = &new.map else {
-        return new.holds_data.then(|| {
-            "it already holds data (keys, leases or etcd data); start it with empty data \
-             directories"
-                .to_owned()
-        });
-    };
-    let Some(map) = root.map.as_ref().filter(|map| map.store == own.store) else {
-        return Some(format!(
-            "it is group {} of another store; start a new group with empty data directories",
-            own.own
-        ));
-    };
-    let group = own.own;
-    if map.removed.contains(&group) {
-        Some(format!("it is the removed group {group}; start it with empty data directories"))
-    } else if map.group(group).is_some_and(|known| !known.members.is_empty()) {
-        Some(format!("group {group} is already in this store; see `kvorum shard list`"))
-    } else if map.slots_of(group) != own.slots_of(group) {
-        Some(format!(
-            "the root expects other slots in group {group}; restore all groups from one backup"
-        ))
-    } else {
-        None
-    }
+    (new.map.is_none() && new.holds_data).then(|| {
+        "it already holds data (keys, leases or etcd data); start it with empty data directories"
+            .to_owned()
+    })
 }
 
 /// Describes an address of a new cluster that the root has for a member of another group.
@@ -258,31 +296,9 @@ fn taken_address(new: &Group, root: &Status) -> Option<String> {
     root.map.iter().flat_map(|map| &map.groups).chain([&root.group]).find_map(|group| {
         let member = group.members.iter().find(|member| own.contains(&member.client))?;
         Some(format!(
-            "{} is the address of node {} of group {}; start the new cluster at another address",
+            "{} is the address of node {} of group {}; start the new cluster at another address, \
+             or first run `kvorum shard abandon` if that group is lost",
             member.client, member.id, group.number
         ))
     })
-}
-
-#[cfg(test)]
-mod tests {
-    use kvorum_protocol::shards::Record;
-
-    use super::*;
-
-    #[test]
-    fn a_restored_group_needs_the_slots_that_the_root_has_for_it() {
-        let restored = |own: u32, slots: &str| {
-            let mut map = Map { own, ..Map::new(7, Group::default()) };
-            map.groups.push(Group { number: 2, ..Group::default() });
-            map.assign(&slots.parse().unwrap(), 2, 1);
-            let map = Some(Record { map, ..Record::default() }.restored().map);
-            let group = Group { cluster: own.into(), ..Group::default() };
-            Status { map, group, ..Status::default() }
-        };
-        let root = restored(ROOT, "0-99");
-        assert_eq!(obstacle(&restored(2, "0-99"), &root, [].into_iter()), None);
-        let cause = obstacle(&restored(2, "0-50"), &root, [].into_iter()).unwrap();
-        assert!(cause.contains("restore all groups from one backup"), "{cause}");
-    }
 }

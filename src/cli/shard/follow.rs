@@ -54,8 +54,7 @@ pub(super) fn follow(
             failures.extend((ended.state() == MoveState::Failed).then_some(ended));
         }
         if Instant::now() >= next_report {
-            // Ignore a closed standard error.
-            let _ = report(store, &open);
+            report(store, &open)?;
             next_report = Instant::now() + REPORT_INTERVAL;
         }
     }
@@ -76,15 +75,33 @@ fn update(order: &mut Move, store: &Store<'_>) {
 }
 
 /// Prints the progress of the moves that have started.
-fn report(store: &Store<'_>, open: &[Move]) -> io::Result<()> {
+///
+/// # Errors
+/// Only cancelled moves are left, and their sources do not respond.
+fn report(store: &Store<'_>, open: &[Move]) -> Result<(), Error> {
     let started = open.iter().filter(|order| order.state() != MoveState::Waiting);
-    let lines = ask_all(started.collect(), |order| match store.query(order.source) {
-        Ok((_, source)) => scheduled_move(order, Some(&source)).0,
-        Err(error) => format!("{}; waiting: {error}", scheduled_move(order, None).0),
-    });
-    let mut out = io::stderr().lock();
-    if lines.is_empty() && store.status.schedule.held_until_ms > store.status.time_ms {
-        writeln!(out, "the moves wait for a backup")?;
+    let replies = ask_all(started.collect(), |order| store.query(order.source).map(|it| it.1));
+    let is_stuck = |(order, reply): &&(&Move, Result<_, _>)| {
+        order.state() == MoveState::Cancelling && reply.is_err()
+    };
+    if let [Move { number, source, .. }, ..] = open
+        && replies.iter().filter(is_stuck).count() == open.len()
+    {
+        return Err(Error::Shard(format!(
+            "move {number} is cancelled, and ends when group {source} responds again; the other \
+             groups can move slots meanwhile. If it is lost for good, run `kvorum shard abandon \
+             {source}`"
+        )));
     }
-    lines.iter().try_for_each(|(_, line)| writeln!(out, "{line}"))
+    let mut lines: Vec<String> = Vec::new();
+    if replies.is_empty() && store.status.schedule.held_until_ms > store.status.time_ms {
+        lines.push("the moves wait for a backup".to_owned());
+    }
+    lines.extend(replies.iter().map(|(order, reply)| match reply {
+        Ok(source) => scheduled_move(order, Some(source)).0,
+        Err(error) => format!("{}; waiting: {error}", scheduled_move(order, None).0),
+    }));
+    // Ignore a closed standard error.
+    lines.iter().for_each(|line| _ = writeln!(io::stderr(), "{line}"));
+    Ok(())
 }

@@ -7,12 +7,16 @@ use serde_json::{Value as Json, json};
 
 use super::Flags;
 use super::format::{self, Share};
+use super::moves::check_owners;
 use super::store::{Remote, addresses, query};
 use crate::cli::Error;
 use crate::cli::servers::ask_all;
 
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
-    let Some(mut map) = Remote::of_flags(&flags.client)?.status()?.map else {
+    let seed = Remote::of_flags(&flags.client)?;
+    let report = seed.report()?;
+    let Some(mut map) = report.status.map.clone() else {
+        seed.check_current(&report)?;
         let text = "the cluster is not sharded; `kvorum shard add` adds a second group";
         return Ok(flags.json.print(text, &json!({ "store": null, "groups": [], "moves": [] }))?);
     };
@@ -62,5 +66,5 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
         writeln!(io::stderr(), "kvorum: {error}")?;
         result = Err(Error::Exited(1));
     }
-    result
+    check_owners(&map).and(result)
 }

@@ -5,14 +5,20 @@
 //! a command may be killed at any point, and running it again resumes it.
 //!
 //! Reading order: `store` (the requests), `add`, `planner` (the choice of moves, without I/O),
-//! `moves` (checks and submits a plan), `follow`, then `list` and `format`.
+//! `moves` (checks and submits a plan), `follow`, then `list` and `format`. After a failure:
+//! `repair`, `rejoin`, `abandon` and `refill`.
 
+mod abandon;
 mod add;
 mod follow;
 mod format;
 mod list;
 mod moves;
 mod planner;
+mod refill;
+mod rejoin;
+mod repair;
+mod secret;
 mod store;
 
 use clap::Subcommand;
@@ -30,11 +36,14 @@ pub(super) enum ShardCommand {
     /// Add empty clusters to the store as groups without slots
     ///
     /// The first `add` makes the cluster of --servers the root, group 1. A new group receives the
-    /// root's users, and must accept the same credentials and TLS settings. After a restore, this
-    /// command joins the restored groups to the restored root.
+    /// root's users, and needs the root's --password-file and TLS settings. This command also joins
+    /// restored groups to the restored root, and groups whose addresses have changed.
     Add {
         #[command(flatten)]
         flags: Flags,
+        /// With a restored root: take over running groups, and accept slots that no group has
+        #[arg(long)]
+        force: bool,
         /// One client address for each new group, or a comma-separated list of its members
         #[arg(required = true, value_name = "ADDRESS")]
         groups: Vec<String>,
@@ -66,6 +75,15 @@ pub(super) enum ShardCommand {
         #[arg(value_name = "N")]
         group: u32,
     },
+    /// Give up groups that are lost for good, and serve their slots from another
+    ///
+    /// Shows the slots that lose their keys, and asks for confirmation. The nodes of the groups
+    /// must be stopped. If the command is interrupted, run it again.
+    Abandon(abandon::AbandonFlags),
+    /// Replace the secret with which the groups authenticate to each other
+    ///
+    /// The root also does so by itself when a group or a member is removed.
+    RotateSecret(Flags),
 }
 
 #[derive(Debug, clap::Args)]
@@ -94,7 +112,9 @@ pub(super) struct PlanFlags {
 
 pub(super) fn run(command: &ShardCommand) -> Result<(), Error> {
     match command {
-        ShardCommand::Add { flags, groups } => add::run(flags, groups),
+        ShardCommand::Add { flags, force, groups } => add::run(flags, groups, *force),
+        ShardCommand::Abandon(flags) => abandon::run(flags),
+        ShardCommand::RotateSecret(flags) => secret::rotate(flags),
         ShardCommand::List(flags) => list::run(flags),
         ShardCommand::Balance(flags) => moves::run(flags, Goal::Balance),
         ShardCommand::Move { flags, slots, to } => moves::run(flags, Goal::Move(slots, *to)),

@@ -2,22 +2,23 @@
 //!
 //! A command plans for the layout that results from the moves in progress. If nothing is left to
 //! do, it is a repetition of the command that has started them, and follows them. Otherwise it
-//! competes with that command, and is refused.
+//! competes with that command, and is refused, unless those moves wait for a group that is down.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _, Write as _};
 
-use kvorum_protocol::shards::{Move, MoveState, Plan, ROOT, SlotSet, Status, Step};
+use kvorum_protocol::shards::{Claim, Map, Move, MoveState, Plan, ROOT, SlotSet, Status, Step};
 use serde_json::{Value as Json, json};
 
-use super::PlanFlags;
 use super::follow::follow;
 use super::format::{self, Share, printable, ranges, size};
 use super::planner::Layout;
 use super::store::{Store, addresses, decode};
+use super::{PlanFlags, secret};
 use crate::cli::Error;
 use crate::cli::servers::{ClientError, ask_all};
 use crate::cli::table::align;
+use crate::core::shards::{ExtraStep, HeldCopy, absent_groups};
 
 /// The most applications that an error names.
 const CLIENTS_SHOWN: usize = 10;
@@ -36,9 +37,15 @@ type Reports = BTreeMap<u32, Status>;
 
 pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     let mut store = Store::open(&flags.common.client)?;
-    let open = store.status.schedule.moves.iter().filter(|order| order.is_open());
-    let mut moves: Vec<Move> = open.cloned().collect();
-    let (layout, reports) = plan(&store, goal, &moves)?;
+    let is_active = |it: &&Move| matches!(it.state(), MoveState::Waiting | MoveState::Running);
+    let mut moves: Vec<Move> =
+        store.status.schedule.moves.iter().filter(is_active).cloned().collect();
+    let (mut layout, mut reports) = plan(&store, goal, &moves)?;
+    let stalled = stalling(&store, &moves, &layout.moves());
+    if !stalled.is_empty() {
+        moves.clear();
+        (layout, reports) = plan(&store, goal, &moves)?;
+    }
     let planned = layout.moves();
     if let Goal::Remove(group) = goal
         && planned.is_empty()
@@ -67,7 +74,11 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
         return Ok(());
     }
     if moves.is_empty() && (!planned.is_empty() || matches!(goal, Goal::Remove(_))) {
-        confirm(flags)?;
+        confirm(flags.yes)?;
+    }
+    for group in stalled {
+        store.extra_step(0, ExtraStep::Stall(group))?;
+        writeln!(io::stderr(), "kvorum: cancelled the moves of group {group}, which is down")?;
     }
     if !planned.is_empty() {
         let plan = Plan { base: store.status.schedule.last_move, moves: planned };
@@ -86,16 +97,68 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
         )));
     }
     if let Goal::Remove(group) = goal {
+        check_handovers(&store, group)?;
         store.step(Step::Remove(group))?;
+        secret::await_rotation(&store.root)?;
         let text = format!("removed group {group}; its nodes can be stopped");
         flags.common.json.print(text, &json!({ "removed": group }))?;
     }
     Ok(())
 }
 
+/// Returns the groups that do not respond, if each of the active `moves` has one of them, and no
+/// `planned` move has.
+fn stalling(store: &Store<'_>, moves: &[Move], planned: &[Move]) -> Vec<u32> {
+    if planned.is_empty() {
+        return Vec::new();
+    }
+    let groups: BTreeSet<u32> = moves.iter().flat_map(|it| [it.source, it.target]).collect();
+    let replies = ask_all(groups.into_iter().collect(), |group| store.responds(*group));
+    let silent: Vec<u32> = replies.into_iter().filter(|it| !it.1).map(|it| it.0).collect();
+    let is_stalled = |order: &Move| silent.iter().any(|group| order.involves(*group));
+    if moves.iter().all(is_stalled) && !planned.iter().any(is_stalled) {
+        silent
+    } else {
+        Vec::new()
+    }
+}
+
+/// Fails if a group has the only reachable copy of slots that it has given away.
+fn check_handovers(store: &Store<'_>, group: u32) -> Result<(), Error> {
+    let members = store.map.group(group).map(addresses).unwrap_or_default();
+    let leader = ask_all(members, |address| store.root.report_of(address).ok());
+    let leader = leader.into_iter().filter_map(|it| it.1).max_by_key(|it| it.extension.index);
+    let copies = leader.map(|report| report.extension.copies).unwrap_or_default();
+    copies.iter().find(|copy| !copy.is_arrival).map_or(Ok(()), |HeldCopy { number, peer, .. }| {
+        Err(Error::Refused(format!(
+            "group {group} keeps the keys of move {number} until group {peer} confirms them; start \
+             group {peer}, or run `kvorum shard abandon {peer}` if it is lost"
+        )))
+    })
+}
+
+/// Fails if an interrupted `shard abandon` has left slots without an owner.
+pub(super) fn check_owners(map: &Map) -> Result<(), Error> {
+    let orphaned = map.claims.iter().find(|claim| map.removed.contains(&claim.group));
+    orphaned.map_or(Ok(()), |Claim { group, .. }| {
+        Err(Error::Shard(format!(
+            "slots {} have no owner; repeat `kvorum shard abandon {group}`, with its --refill if \
+             it had one",
+            ranges(&map.slots_of(*group))
+        )))
+    })
+}
+
 /// Checks the goal, and plans the moves that it needs after the `open` ones.
 fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Reports), Error> {
     let map = &store.map;
+    check_owners(map)?;
+    if let Some(group) = absent_groups(map).next() {
+        return Err(Error::Refused(format!(
+            "the restored group {group} is missing; run `kvorum shard add` for it, or `kvorum \
+             shard abandon {group}`"
+        )));
+    }
     let mut groups: Vec<u32> = map.groups.iter().map(|group| group.number).collect();
     match goal {
         Goal::Balance => {}
@@ -119,8 +182,19 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
         // Only the pinned slots affect whether anything is left to do.
         groups = vec![ROOT];
     }
-    let running = open.iter().filter(|order| order.state() != MoveState::Cancelling);
-    let (mut layout, mut reports) = (Layout::new(map, running), Reports::new());
+    let (mut layout, mut reports) = (Layout::new(map, open.iter()), Reports::new());
+    let is_needed = |group: u32| match goal {
+        Goal::Balance => group == ROOT,
+        Goal::Move(..) => true,
+        Goal::Remove(leaving) => group == ROOT || group == leaving,
+    };
+    for (group, is_up) in ask_all(groups.clone(), |it| is_needed(*it) || store.responds(*it)) {
+        if !is_up {
+            writeln!(io::stderr(), "kvorum: warning: group {group} is down, and is left out")?;
+            groups.retain(|it| *it != group);
+            layout.leave_out(group);
+        }
+    }
     let survey = |group: &u32| {
         let (remote, status) = store.query(*group)?;
         Ok::<_, Error>((remote.usage()?, status))
@@ -190,7 +264,7 @@ fn print_plan(
     let shares: Vec<Share> = shares.collect();
     let text = match goal {
         Goal::Remove(group) if moves.is_empty() => format!("group {group} has no slots"),
-        _ if moves.is_empty() => "the groups are balanced; nothing to move".to_owned(),
+        _ if moves.is_empty() => "no move would improve the balance; nothing to move".to_owned(),
         _ => format!("Moves:\n{}\nAfter the moves:\n{}", align(&rows), format::shares(&shares)),
     };
     let groups: Json = shares.iter().map(Share::json).collect();
@@ -249,7 +323,9 @@ fn check_memory(moves: &[Move], layout: &Layout, reports: &Reports) -> Result<()
 
 /// Fails if a reachable member of the root reports applications that the first move would break.
 fn check_applications(store: &Store<'_>) -> Result<(), Error> {
-    let replies = ask_all(addresses(&store.status.group), |server| store.root.status_of(server));
+    let replies = ask_all(addresses(&store.status.group), |server| {
+        store.root.report_of(server).map(|it| it.status)
+    });
     let statuses = replies.into_iter().filter_map(|(_, status)| status.ok());
     let mut clients: Vec<String> = statuses.flat_map(|status| status.unaware_clients).collect();
     clients.sort_unstable();
@@ -283,9 +359,14 @@ fn enumerate(clients: &[String]) -> String {
     printable(&shown.join(", ")) + &more
 }
 
+/// Whether there is a terminal for a question and its answer.
+pub(super) fn can_ask() -> bool {
+    io::stdin().is_terminal() && io::stderr().is_terminal()
+}
+
 /// Asks for confirmation if there is a terminal.
-fn confirm(flags: &PlanFlags) -> Result<(), Error> {
-    if flags.yes || !io::stdin().is_terminal() || !io::stderr().is_terminal() {
+pub(super) fn confirm(yes: bool) -> Result<(), Error> {
+    if yes || !can_ask() {
         return Ok(());
     }
     let mut answer = String::new();

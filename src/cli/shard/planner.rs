@@ -38,6 +38,8 @@ struct Slot {
     target: u32,
     totals: Totals,
     is_pinned: bool,
+    /// Its group is down, so it neither moves nor counts.
+    is_left_out: bool,
 }
 
 /// The weight and the slots of one move.
@@ -49,7 +51,7 @@ type Weights = BTreeMap<u32, u64>;
 impl Slot {
     fn weight(&self) -> u64 {
         // The bound keeps sums from overflowing, whatever a server reports.
-        self.totals.bytes.min(1 << 40) + SLOT_WEIGHT
+        if self.is_left_out { 0 } else { self.totals.bytes.min(1 << 40) + SLOT_WEIGHT }
     }
 }
 
@@ -63,6 +65,7 @@ impl Layout {
             target: owner,
             totals: Totals::default(),
             is_pinned: false,
+            is_left_out: false,
         };
         Layout {
             groups: map.groups.iter().map(|group| group.number).collect(),
@@ -78,6 +81,14 @@ impl Layout {
         usage.pinned.iter().for_each(|slot| self.slots[usize::from(slot)].is_pinned = true);
     }
 
+    /// Plans as if the store did not have a group and its slots.
+    pub(super) fn leave_out(&mut self, group: u32) {
+        self.groups.retain(|it| *it != group);
+        for slot in self.slots.iter_mut().filter(|slot| slot.target == group) {
+            (slot.is_pinned, slot.is_left_out) = (true, true);
+        }
+    }
+
     fn select(&self, is_selected: impl Fn(&Slot) -> bool) -> SlotSet {
         let slots = (0..SLOTS).zip(&self.slots);
         slots.filter(|(_, slot)| is_selected(slot)).map(|(number, _)| number).collect()
@@ -89,7 +100,7 @@ impl Layout {
     }
 
     pub(super) fn pinned(&self) -> SlotSet {
-        self.select(|slot| slot.is_pinned)
+        self.select(|slot| slot.is_pinned && !slot.is_left_out)
     }
 
     /// Returns the keys and bytes of some slots.
@@ -171,7 +182,8 @@ impl Layout {
     /// Returns each group's weight, counting only the slots at the selected positions.
     fn weights(&self, is_counted: impl Fn(usize) -> bool) -> Weights {
         let mut weights: Weights = self.groups.iter().map(|group| (*group, 0)).collect();
-        for (_, slot) in self.slots.iter().enumerate().filter(|(at, _)| is_counted(*at)) {
+        let slots = self.slots.iter().enumerate().filter(|(_, slot)| !slot.is_left_out);
+        for (_, slot) in slots.filter(|(at, _)| is_counted(*at)) {
             *weights.entry(slot.target).or_default() += slot.weight();
         }
         weights

@@ -2,14 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
+use super::format::printable;
 use crate::cli::Error;
-use crate::cli::servers::{ClientError, ClientFlags, pause};
+use crate::cli::servers::{ClientError, ClientFlags, ask_all, pause};
 use crate::cli::status::pairs;
 use crate::cli::status::versions::member_versions;
 use crate::client::{self, Cause, Client, ErrorKind, Options, Value};
+use crate::core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension};
 
 /// A connection to one group, or to a cluster that may become one.
 pub(super) struct Remote {
@@ -17,6 +19,12 @@ pub(super) struct Remote {
     /// Names the group in errors.
     name: String,
     timeout: Duration,
+}
+
+/// The whole reply to `SHARD STATUS`.
+pub(super) struct Report {
+    pub(super) status: Status,
+    pub(super) extension: StatusExtension,
 }
 
 /// A store, as its root reports it.
@@ -86,24 +94,62 @@ impl Remote {
     }
 
     /// Returns the leader's report, which reflects every step acknowledged so far.
-    pub(super) fn status(&self) -> Result<Status, Error> {
-        self.try_status().map_err(|error| self.error(error))
+    pub(super) fn report(&self) -> Result<Report, Error> {
+        self.try_report().map_err(|error| self.error(error))
     }
 
-    /// Like `status`, with the client's error.
-    pub(super) fn try_status(&self) -> Result<Status, client::Error> {
+    /// Like `report`, without the extension.
+    pub(super) fn status(&self) -> Result<Status, Error> {
+        self.report().map(|report| report.status)
+    }
+
+    /// Like `status`, but fails if the store has gone on without the group's data.
+    pub(super) fn current_status(&self) -> Result<Status, Error> {
+        let report = self.report()?;
+        self.check_current(&report).map(|()| report.status)
+    }
+
+    /// Fails if the store has gone on without the group's data.
+    pub(super) fn check_current(&self, report: &Report) -> Result<(), Error> {
+        let cause = report.extension.suspension.as_deref().filter(|cause| *cause != RESTORED);
+        cause.map_or(Ok(()), |cause| {
+            let cause = printable(cause.trim_start_matches("CLUSTERDOWN "));
+            Err(Error::Shard(format!("{}: {cause}", self.name)))
+        })
+    }
+
+    /// Like `report`, with the client's error.
+    pub(super) fn try_report(&self) -> Result<Report, client::Error> {
         self.retry(|| {
             // The read waits until a new leader has applied all committed entries. It also fails
             // while an old member keeps the cluster version low.
             self.client.command(&["SHARD", "MAP"])?;
             let no_leader = || client::Error::failed("TRYAGAIN there is no leader");
-            status_of(&self.client, &self.client.leader()?.ok_or_else(no_leader)?)
+            self.report_of(&self.client.leader()?.ok_or_else(no_leader)?)
         })
     }
 
     /// Returns the report of one member.
-    pub(super) fn status_of(&self, server: &str) -> Result<Status, client::Error> {
-        status_of(&self.client, server)
+    pub(super) fn report_of(&self, server: &str) -> Result<Report, client::Error> {
+        let reply = self.client.ask_server(server, &["SHARD", "STATUS"])?;
+        Ok(Report { status: decode(&reply)?, extension: decode(&reply)? })
+    }
+
+    /// Fails if the addresses of a group now lead to another cluster.
+    pub(super) fn check_identity(
+        &self,
+        status: &Status,
+        store: u64,
+        number: u32,
+    ) -> Result<(), Error> {
+        if status.map.as_ref().is_some_and(|map| (map.store, map.own) == (store, number)) {
+            return Ok(());
+        }
+        Err(Error::Shard(format!(
+            "{}: another cluster responds at its addresses; check the --data of its members, or \
+             see `kvorum shard abandon --help` if it is lost",
+            self.name
+        )))
     }
 
     /// Returns the highest cluster version that all members of a leader's group accept. A move is a
@@ -124,9 +170,58 @@ impl Remote {
 
     /// Commits a step, and returns its reply.
     pub(super) fn step(&self, store: u64, to: u32, step: Step) -> Result<Value, Error> {
-        let envelope = Envelope::new(store, to, step).encode_to_vec();
-        let reply = self.retry(|| self.client.command(&[&b"SHARD"[..], b"STEP", &envelope]));
-        reply.map_err(|error| self.error(error))
+        self.send(&Envelope::new(store, to, step), &[])
+    }
+
+    /// Like `step`, for any envelope. Only a piece has `items`.
+    pub(super) fn send(&self, envelope: &Envelope, items: &[u8]) -> Result<Value, Error> {
+        let encoded = envelope.encode_to_vec();
+        match envelope.step {
+            Some(Step::Piece(_)) => self.command(&[b"SHARD", b"PIECE", &encoded, items]),
+            _ => self.command(&[b"SHARD", b"STEP", &encoded]),
+        }
+    }
+
+    /// Commits a step of cluster version 9 above `index`, at a store's group.
+    pub(super) fn extra_step(
+        &self,
+        to: (u64, u32),
+        index: u64,
+        step: ExtraStep,
+    ) -> Result<Value, Error> {
+        self.try_extra_step(to, index, step)?.ok_or_else(|| {
+            Error::Refused(format!(
+                "{}: the group is below cluster version {RELEASE_0_1_3}, which this command needs; \
+                 upgrade all its members, and \
+                 remove their --hold-cluster-version",
+                self.name
+            ))
+        })
+    }
+
+    /// Like `extra_step`, but returns `None` if the group's cluster version is too low.
+    pub(super) fn try_extra_step(
+        &self,
+        (store, to): (u64, u32),
+        index: u64,
+        step: ExtraStep,
+    ) -> Result<Option<Value>, Error> {
+        let envelope = step.encode_in(&Envelope { store, to, index, ..Envelope::default() });
+        match self.command(&[b"SHARD", b"STEP", &envelope]) {
+            Err(Error::Refused(message)) if message.contains(MALFORMED) => Ok(None),
+            reply => reply.map(Some),
+        }
+    }
+
+    /// Replaces the group's function libraries with those of another.
+    pub(super) fn copy_libraries_from(&self, donor: &Remote) -> Result<(), Error> {
+        let dump = donor.command(&[b"FUNCTION", b"DUMP"])?;
+        let dump = dump.as_bytes().unwrap_or_default();
+        self.command(&[b"FUNCTION", b"RESTORE", dump, b"FLUSH"]).map(drop)
+    }
+
+    fn command(&self, words: &[&[u8]]) -> Result<Value, Error> {
+        self.retry(|| self.client.command(words)).map_err(|error| self.error(error))
     }
 
     /// Repeats a request that had no effect and may succeed later, until the timeout.
@@ -166,32 +261,21 @@ fn is_transient(error: &client::Error) -> bool {
 /// Connects to the root, or to the cluster of `--servers` if it is not sharded.
 pub(super) fn root(flags: &ClientFlags) -> Result<(Remote, Status), Error> {
     let seed = Remote::of_flags(flags)?;
-    let status = seed.status()?;
-    let Some(map) = status.map.as_ref().filter(|map| map.own != ROOT) else {
-        return Ok((seed, status));
+    let report = seed.report()?;
+    let Some(map) = report.status.map.as_ref().filter(|map| map.own != ROOT) else {
+        return seed.check_current(&report).map(|()| (seed, report.status));
     };
     let root = Remote::of_group(flags, map, ROOT)?;
-    let status = root.status()?;
-    check_identity(&root, &status, map.store, ROOT)?;
+    let status = root.current_status()?;
+    root.check_identity(&status, map.store, ROOT)?;
     Ok((root, status))
-}
-
-/// Fails if the addresses of a group now lead to another cluster.
-fn check_identity(remote: &Remote, status: &Status, store: u64, number: u32) -> Result<(), Error> {
-    if status.map.as_ref().is_some_and(|map| (map.store, map.own) == (store, number)) {
-        return Ok(());
-    }
-    Err(Error::Shard(format!(
-        "{}: another cluster responds at its addresses; check the --data of its members",
-        remote.name
-    )))
 }
 
 /// Returns the report of a group's leader, and the connection to the group.
 pub(super) fn query(flags: &ClientFlags, map: &Map, group: u32) -> Result<(Remote, Status), Error> {
     let remote = Remote::of_group(flags, map, group)?;
-    let status = remote.status()?;
-    check_identity(&remote, &status, map.store, group)?;
+    let status = remote.current_status()?;
+    remote.check_identity(&status, map.store, group)?;
     Ok((remote, status))
 }
 
@@ -209,7 +293,7 @@ impl<'a> Store<'a> {
     /// Reads the root's report again.
     pub(super) fn refresh(&mut self) -> Result<(), Error> {
         let mut status = self.root.status()?;
-        check_identity(&self.root, &status, self.map.store, ROOT)?;
+        self.root.check_identity(&status, self.map.store, ROOT)?;
         self.map = status.map.take().expect("the identity is in the map");
         self.status = status;
         Ok(())
@@ -223,6 +307,18 @@ impl<'a> Store<'a> {
     /// Returns the report of a group's leader, and the connection to the group.
     pub(super) fn query(&self, group: u32) -> Result<(Remote, Status), Error> {
         query(self.flags, &self.map, group)
+    }
+
+    /// Commits a step of cluster version 9 at the root, above `index`, and returns its reply.
+    pub(super) fn extra_step(&self, index: u64, step: ExtraStep) -> Result<Value, Error> {
+        self.root.extra_step((self.map.store, ROOT), index, step)
+    }
+
+    /// Whether a group has a leader that responds. If no member listens, this does not wait.
+    pub(super) fn responds(&self, number: u32) -> bool {
+        let members = self.map.group(number).map(addresses).unwrap_or_default();
+        let replies = ask_all(members, |address| self.root.report_of(address).is_ok());
+        replies.iter().any(|(_, has_replied)| *has_replied) && self.query(number).is_ok()
     }
 
     /// Fails unless the store has a group with this number.

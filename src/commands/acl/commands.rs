@@ -303,7 +303,16 @@ fn set_user<'a>(
     {
         return Err(NO_ADMINISTRATOR_LEFT);
     }
-    within(keys, USERS, |users| users.set(name.as_bytes(), &user.rules(), None));
+    // A disabled user is stored as a new one, so that a node that learns of this together with a
+    // later `on` still closes its connections.
+    let is_disabled = before.is_some_and(|before| before.is_on()) && !user.is_on();
+    let is_new = is_disabled && keys.cluster_version() >= RELEASE_0_1_3;
+    within(keys, USERS, |users| {
+        if is_new {
+            users.remove(name.as_bytes());
+        }
+        users.set(name.as_bytes(), &user.rules(), None)
+    });
     reply.simple("OK");
     Ok(())
 }

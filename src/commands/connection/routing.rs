@@ -55,8 +55,8 @@ pub enum Destination<'a> {
     Here,
     /// The one with this cluster port.
     At(&'a str),
-    /// A node of another group, for which no cluster port is known.
-    Unknown,
+    /// None, with this error.
+    Nowhere(&'static str),
 }
 
 /// Rejects a command that the connection's mode does not serve here: appends its error to `out`,
@@ -140,7 +140,7 @@ impl Keys {
         match destination(slot, needs_master) {
             Destination::Here => None,
             Destination::At(address) => Some(CommandError::Moved { slot, address }),
-            Destination::Unknown => Some(CommandError::Words(SLOT_NOT_SERVED)),
+            Destination::Nowhere(error) => Some(CommandError::Words(error)),
         }
     }
 

@@ -9,6 +9,9 @@
 //! | `d` + library | its functions, encoded for `FUNCTION LIST` |
 //! | `m` + library | the names of its functions, each preceded by a newline |
 //! | `f` + function | `w` if it may write or else `r`, followed by its library |
+//! | `x` | in a sharded store, the names of the deleted libraries, each preceded by a newline |
+
+pub(crate) mod moves;
 
 use std::collections::BTreeSet;
 
@@ -30,6 +33,7 @@ use crate::table::spec::{
 use crate::table::traits::Role;
 use crate::words::{integer, is};
 use crate::{glob, rdb};
+use moves::noting_deletions;
 
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "7.0.0", group: "scripting", ..ABOUT };
@@ -385,7 +389,7 @@ fn load<'a>(
     };
     let code = args.get(args.len() - 1);
     let Some(library) = keys.library(code, reply.out) else { return Ok(()) };
-    if keep(keys, &library, code, replaces, reply.out) {
+    if noting_deletions(keys, |keys| keep(keys, &library, code, replaces, reply.out)) {
         reply.bulk(library.name.as_bytes());
     }
     Ok(())
@@ -396,7 +400,7 @@ fn delete<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    if !remove(keys, args.get(2)) {
+    if !noting_deletions(keys, |keys| remove(keys, args.get(2))) {
         return Err(CommandError::Words("ERR Library not found"));
     }
     reply.simple("OK");
@@ -409,7 +413,7 @@ fn flush<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let refusal = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
-    flush_internal_database(FUNCTIONS, refusal, args, keys, reply)
+    noting_deletions(keys, |keys| flush_internal_database(FUNCTIONS, refusal, args, keys, reply))
 }
 
 fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
@@ -525,14 +529,15 @@ fn restore<'a>(
         reply.error(words.as_bytes());
         return Ok(());
     }
-    if flushes {
-        keys.flush(FUNCTIONS);
-    }
-    for (library, code) in libraries.iter().zip(&codes) {
-        if !keep(keys, library, code, replaces, reply.out) {
-            return Ok(());
+    let is_kept = noting_deletions(keys, |keys| {
+        if flushes {
+            keys.flush(FUNCTIONS);
         }
+        let mut all = libraries.iter().zip(&codes);
+        all.all(|(library, code)| keep(keys, library, code, replaces, reply.out))
+    });
+    if is_kept {
+        reply.simple("OK");
     }
-    reply.simple("OK");
     Ok(())
 }

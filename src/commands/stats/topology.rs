@@ -50,7 +50,7 @@ impl MemberFacts {
 /// Returns the member of another group that cluster clients treat as its master: the leader, or
 /// else a member with a cluster port, which forwards to the leader.
 #[must_use]
-pub fn cluster_master_of(group: &Group) -> Option<&GroupMember> {
+pub(crate) fn cluster_master_of(group: &Group) -> Option<&GroupMember> {
     let members = group.members.iter().filter(|member| member.cluster.is_some());
     members.min_by_key(|member| (member.id != group.leader, !member.is_reachable))
 }

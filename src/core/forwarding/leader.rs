@@ -12,11 +12,20 @@ use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
 use crate::raft::RaftRole;
+use crate::shards::{OUTDATED, REMOVED, RESTORED};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 5] =
-    [Refusal::Busy, Refusal::MemoryLimit, Refusal::DiskFull, Refusal::OldMembers, Refusal::DENIED];
+const REFUSALS: [Refusal; 8] = [
+    Refusal::Busy,
+    Refusal::MemoryLimit,
+    Refusal::DiskFull,
+    Refusal::OldMembers,
+    Refusal::Denied,
+    Refusal::Sharded(RESTORED),
+    Refusal::Sharded(REMOVED),
+    Refusal::Sharded(OUTDATED),
+];
 
 /// Returns the refusal that a report's code stands for.
 pub(super) fn refusal_of(code: u8) -> Refusal {
@@ -30,6 +39,8 @@ pub(crate) struct Origins {
     by_id: BTreeMap<u64, Origin>,
     /// The bytes of all queues.
     queued_bytes: usize,
+    /// The origin of the last user change, which holds the writes after it. It is served last.
+    last_change: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -69,7 +80,7 @@ impl Node {
         let Some(member) = leading.member_mut(from) else { return };
         // The member may wait for the first entry of this term, to learn which writes to resend.
         member.awaited = member.awaited.max(first_index);
-        let Origins { by_id, queued_bytes } = &mut leading.origins;
+        let Origins { by_id, queued_bytes, .. } = &mut leading.origins;
         let origin = by_id.entry(id).or_insert_with(|| Origin {
             member: from,
             processed: 0,
@@ -105,25 +116,35 @@ impl Node {
         let leading = self.leading.as_mut().expect("this node is the leader");
         let mut origins = std::mem::take(&mut leading.origins);
         let mut refused = Vec::new();
-        for (&id, origin) in &mut origins.by_id {
+        let first = origins.by_id.keys().take_while(|id| Some(**id) <= origins.last_change).count();
+        let mut in_turn: Vec<_> = origins.by_id.iter_mut().collect();
+        in_turn.rotate_left(first);
+        for (&id, origin) in in_turn {
+            let last_change = self.last_user_change();
             while let Some(bytes) = origin.queue.front() {
                 let name = SessionSequence { session: id, sequence: origin.processed };
                 match self.append_forwarded(now, name, bytes) {
                     Ok(None) => break,
                     Ok(Some(index)) => origin.last_index = index,
                     Err(refusal) => {
-                        if refusal == Refusal::DENIED {
+                        if refusal == Refusal::Denied {
                             // The member must have the new users when it answers its client.
                             origin.last_index = origin.last_index.max(self.log.applied());
                         }
                         let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
-                        origin.refusal = code.map_or(0, |(code, _)| code);
-                        refused.extend((refused.last() != Some(&id)).then_some(id));
+                        let (code, is_first) =
+                            (code.map_or(0, |it| it.0), refused.last() != Some(&id));
+                        // One code stands for all refusals in a report.
+                        origin.refusal = if is_first || origin.refusal == code { code } else { 0 };
+                        refused.extend(is_first.then_some(id));
                     }
                 }
                 origins.queued_bytes -= bytes.len();
                 origin.queue.pop_front();
                 origin.processed += 1;
+            }
+            if self.last_user_change() != last_change {
+                origins.last_change = Some(id);
             }
             let leading = self.leading.as_mut().expect("this node is the leader");
             if let Some(member) = leading.member_mut(origin.member) {

@@ -180,6 +180,18 @@ pub enum Bug {
     VersionsNotRaised,
     /// An arriving key keeps the version that it had at the source.
     KeepsSourceVersion,
+    /// A restored group serves its slots before its store is complete.
+    RestoredGroupServes,
+    /// A group serves its slots although the others report that it was abandoned.
+    AbandonedGroupServes,
+    /// A group on an old copy of its data ignores the later claims of the others.
+    OldCopyServes,
+    /// A target forgets the keys of a possibly committed move when it gets a later one.
+    ReadyArrivalDropped,
+    /// Clients are sent to a node that has come back empty.
+    EmptyGroupTrusted,
+    /// Clients are sent to the group of another store that has the expected number.
+    OtherStoreTrusted,
 }
 
 impl Bug {
@@ -275,6 +287,16 @@ impl Bug {
         Bug::MovedBeforeSession,
         Bug::VersionsNotRaised,
         Bug::KeepsSourceVersion,
+    ];
+
+    /// The bugs that need a group to fail as a whole.
+    pub const OF_DISASTERS: [Bug; 6] = [
+        Bug::RestoredGroupServes,
+        Bug::AbandonedGroupServes,
+        Bug::OldCopyServes,
+        Bug::ReadyArrivalDropped,
+        Bug::EmptyGroupTrusted,
+        Bug::OtherStoreTrusted,
     ];
 
     /// Whether the bug affects only [`ODD_NODE`].

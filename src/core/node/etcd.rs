@@ -56,7 +56,7 @@ impl From<Refusal> for Error {
             Refusal::NoLeader | Refusal::NotLeader { .. } => Error::NoLeader,
             Refusal::LeaderChanged => Error::LeaderChanged,
             Refusal::MemoryLimit | Refusal::DiskFull => Error::NoSpace,
-            Refusal::DENIED => Error::PermissionDenied,
+            Refusal::Denied => Error::PermissionDenied,
             Refusal::Busy => Error::TooManyRequests,
             Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Error::NotCapable,
             Refusal::RequestTooLarge => Error::RequestTooLarge,

@@ -137,7 +137,7 @@ pub fn look_up_into(
 ) -> Answer {
     // A move may have been committed while the read was waiting.
     if state.store.is_sharded()
-        && let Some(refusal) = state.route_read(read).refusal()
+        && let Some(refusal) = state.route_read(read, |_| {}).refusal()
     {
         return Answer::Refused(refusal);
     }

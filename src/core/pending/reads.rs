@@ -44,7 +44,7 @@ impl Node {
         read: &Read<'_>,
         scratch: &'a mut Vec<u8>,
     ) -> Result<ReadOutcome<'a>, Refusal> {
-        if self.state.store.is_sharded() && !self.admit_read_to_slots(read)? {
+        if self.checks_slots() && !self.admit_read_to_slots(read)? {
             return Ok(ReadOutcome::Later);
         }
         if !self.is_plain_get(asker, read)

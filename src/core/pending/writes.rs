@@ -140,7 +140,7 @@ impl Node {
                 self.authorize_again(principal, command)?;
             }
         }
-        if self.state.store.is_sharded() && !self.admit_to_slots(now, command)? {
+        if self.checks_slots() && !self.admit_to_slots(now, command)? {
             return Ok(None);
         }
         // Seal before checking the capacity: each record needs its own header and padding.

@@ -3,9 +3,12 @@
 
 use kvorum_commands::reach::Target;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::shards::{Envelope, Message as _, Step};
+use kvorum_protocol::shards::{Envelope, Message, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
 
+use super::extension::{ExtraEnvelope, ExtraStep};
+use super::suspension::RESTORED;
+use super::throttle::Gate;
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
@@ -15,7 +18,7 @@ use crate::time::Now;
 
 /// Returns the envelope of a step from another group. A call that names no command needs no
 /// permission, so it must not count as a step.
-pub(crate) fn envelope_of(command: &Command<'_>) -> Option<Envelope> {
+pub(crate) fn envelope_of<E: Message + Default>(command: &Command<'_>) -> Option<E> {
     let Op::Call(call) = command.op else { return None };
     let mut words = call.iter();
     words.next().filter(|name| name.eq_ignore_ascii_case(b"SHARD"))?;
@@ -24,7 +27,7 @@ pub(crate) fn envelope_of(command: &Command<'_>) -> Option<Envelope> {
         word if word.eq_ignore_ascii_case(b"PIECE") => 4,
         _ => return None,
     };
-    Envelope::decode(words.next().filter(|_| call.len() == arity)?).ok()
+    E::decode(words.next().filter(|_| call.len() == arity)?).ok()
 }
 
 impl Node {
@@ -39,25 +42,42 @@ impl Node {
         command: &Command<'_>,
     ) -> Result<bool, Refusal> {
         if let Some(envelope) = envelope_of(command) {
-            return self.admit_step(now, &envelope);
+            return self.admit_step(now, &envelope, &envelope_of(command).unwrap_or_default());
         }
         self.shards.client_requests += 1;
         let is_ready = self.is_ready();
-        let mut gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
-        let (mut is_gated, state) = (false, &mut self.state);
+        let gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
+        let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
+        let (mut is_gated, mut is_held, mut has_keys, mut has_users) = (false, false, false, false);
+        let state = &mut self.state;
         let scratch = (state.metadata.version, state.read_args.get_mut());
         let route = route(&state.store, &Request::Write(*command), scratch, |target| {
+            *(if target == Target::Users { &mut has_users } else { &mut has_keys }) = true;
             is_gated |= gate.as_ref().is_some_and(|gate| match target {
-                Target::Slot(slot) => gate.slots.contains(slot),
+                Target::Slot(slot) => {
+                    is_held |= gate.is_held(slot);
+                    gate.slots.contains(slot)
+                }
                 other => other == Target::Flush,
             });
         });
+        // The users and the etcd keyspace of a restored root do not depend on the other groups.
+        let is_checked = has_keys || (has_users || is_etcd) && self.suspension() != Some(RESTORED);
+        if is_checked && !self.check_suspension()? {
+            return Ok(false);
+        }
         let has_session = command.session.is_some();
         inject_bug!(self, MovedBeforeSession, has_session = false);
         let is_forwarded = command.session.is_some_and(SessionSequence::is_forwarded);
-        let is_source = state.store.record().is_some_and(|record| record.departure.is_some());
+        let is_source = self.state.store.record().is_some_and(|record| record.departure.is_some());
         match route {
-            Route::Serve => Ok(gate.take_if(|_| is_gated).is_none_or(|gate| gate.admit())),
+            // A member's forwarded writes are one queue, which has the writes to other slots too.
+            Route::Serve if is_held && is_forwarded => Err(Refusal::Busy),
+            Route::Serve if is_gated => {
+                let gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
+                Ok(!is_held && gate.is_none_or(Gate::admit))
+            }
+            Route::Serve => Ok(true),
             // A member's forwarded writes are one queue, which a stalled source must not block.
             Route::Fenced | Route::Awaited(_) if is_forwarded && !is_source => Ok(true),
             Route::Fenced | Route::Awaited(_) => Ok(false),
@@ -69,11 +89,34 @@ impl Node {
         }
     }
 
-    /// Checks that the memory suffices for a move, and skips the log past the sender's.
-    fn admit_step(&mut self, now: &Now, envelope: &Envelope) -> Result<bool, Refusal> {
-        let record = self.state.store.record().expect("the store is sharded");
-        if (envelope.store, envelope.to) != (record.map.store, record.map.own) {
+    /// Checks that the group may take a step, and skips the log past the sender's.
+    fn admit_step(
+        &mut self,
+        now: &Now,
+        envelope: &Envelope,
+        extra: &ExtraEnvelope,
+    ) -> Result<bool, Refusal> {
+        use Step::{Open, Piece, Plan, Remove, Reserve};
+        let is_new_work =
+            matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
+                || matches!(extra.step, Some(ExtraStep::Abandon(_)));
+        if is_new_work && self.suspension() != Some(RESTORED) && !self.check_suspension()? {
+            return Ok(false);
+        }
+        let record = self.state.store.record();
+        let Some(record) =
+            record.filter(|it| (envelope.store, envelope.to) == (it.map.store, it.map.own))
+        else {
             return Ok(true);
+        };
+        match self.shards.description.cluster {
+            own if extra.cluster == 0 || extra.cluster == own => {}
+            0 => return Ok(false),
+            _ => {
+                return Err(Refusal::Sharded(
+                    "it is another restore of the group; see kvorum shard list",
+                ));
+            }
         }
         if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, self.config.memory_max) {
             // The keys of an earlier attempt are deleted first, and the offer is then repeated.
@@ -88,17 +131,15 @@ impl Node {
         if envelope.index >= VERSION_END.0 / 2 {
             return Err(Refusal::Sharded("the sender's log index is too high"));
         }
-        let missing = (envelope.index + 1).saturating_sub(self.log.next_index().0);
-        if missing > 0 {
+        while let missing @ 1.. = (envelope.index + 1).saturating_sub(self.log.next_index().0) {
             self.seal_open(self.raft.term(), now);
-            if self.capacity.request(BATCH_HEADER_BYTES) {
-                let gap = self.log.skip(self.raft.term(), missing.try_into().unwrap_or(u32::MAX));
-                self.keep_record(gap);
-            } else if self.capacity.is_last() {
-                return Err(Refusal::DiskFull);
+            if !self.capacity.request(BATCH_HEADER_BYTES) {
+                return if self.capacity.is_last() { Err(Refusal::DiskFull) } else { Ok(false) };
             }
+            let gap = self.log.skip(self.raft.term(), missing.try_into().unwrap_or(u32::MAX));
+            self.keep_record(gap);
         }
-        Ok(self.log.next_index().0 > envelope.index)
+        Ok(true)
     }
 
     /// Returns whether a read may go on now. If not, it must be retried.
@@ -108,7 +149,12 @@ impl Node {
     #[inline(never)]
     pub(crate) fn admit_read_to_slots(&mut self, read: &Read<'_>) -> Result<bool, Refusal> {
         self.shards.client_requests += 1;
-        match self.state.route_read(read) {
+        let mut has_keys = false;
+        let route = self.state.route_read(read, |target| has_keys |= target != Target::Users);
+        if has_keys && !self.check_suspension()? {
+            return Ok(false);
+        }
+        match route {
             Route::Awaited(_) => Ok(false),
             Route::Moved(_) if self.leads() && !self.is_ready() => Ok(false),
             other => other.refusal().map_or(Ok(true), Err),

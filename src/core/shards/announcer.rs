@@ -7,13 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_protocol::ClusterId;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{
     Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
     Users,
 };
 
-use super::{Backoff, Lane, Leader};
+use super::{Backoff, Lane, Leader, Outgoing};
 use crate::node::Node;
 use crate::state::store::Store;
 use crate::time::Instant;
@@ -21,13 +22,15 @@ use crate::time::Instant;
 /// The facts about this group that are not in its record.
 #[derive(Default)]
 pub(super) struct Description {
-    cluster: u64,
+    pub(super) cluster: u64,
     members: Vec<GroupMember>,
     /// Counts the changes of the two fields above; 0 until the shell has reported them.
     pub(super) revision: u64,
     /// The root's users and their fingerprint. Followers collect them too, because that takes a
     /// pass over the table, which a new leader has no time for.
     users: (u64, Vec<User>),
+    /// The index of the entry that has created each of them.
+    users_created: Vec<u64>,
 }
 
 impl Description {
@@ -48,7 +51,9 @@ impl Description {
         let has_changed = self.has_other_users(store);
         if has_changed {
             self.users = (store.print_of(USERS), Vec::new());
+            self.users_created.clear();
             store.each(USERS, |item| {
+                self.users_created.push(item.created().0);
                 self.users.1.push(User { name: item.key().into(), rules: item.value().into() });
             });
         }
@@ -60,7 +65,10 @@ impl Description {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct Stamp {
     revision: u64,
-    last_taken: u64,
+    /// The last move to this group, and the count of its other gains.
+    gains: (u64, u64),
+    /// For the root: the cluster version.
+    cluster_version: u16,
     /// For the root: the number of the last finished move.
     verdict: u64,
     /// From the root: the number and the state of the recipient's move.
@@ -90,6 +98,8 @@ impl Recipient {
 /// The progress of the announcements of one leadership.
 #[derive(Default)]
 pub(super) struct Announcer {
+    /// The id of the store, which changes when a running group leaves it.
+    store: u64,
     recipients: BTreeMap<u32, Recipient>,
 }
 
@@ -113,7 +123,7 @@ impl Announcer {
 impl Node {
     /// Returns the move that the root should order from a group. Its target must have the users
     /// before it gets any data. The root does not read the reply to its own order, so it gives one
-    /// only when it takes part in no other move.
+    /// only when it takes part in no other move, or can set that aside.
     fn order_for<'r>(
         &self,
         announcer: &Announcer,
@@ -121,7 +131,9 @@ impl Node {
         to: u32,
     ) -> Option<&'r Move> {
         let users = Some(self.shards.description.users.0);
-        let is_busy = to == ROOT && (record.departure.is_some() || record.arrival.is_some());
+        let is_busy = to == ROOT
+            && self.state.metadata.version < RELEASE_0_1_3
+            && (record.departure.is_some() || record.arrival.is_some());
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
             MoveState::Running if is_busy => false,
             MoveState::Running => {
@@ -137,11 +149,13 @@ impl Node {
         let (map, description) = (&record.map, &self.shards.description);
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         let roster = (others.clone().count(), map.removed.len());
+        let gains = (record.last_taken, self.state.store.extension().gains);
         let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
             let is_from_root = map.own == ROOT && to != ROOT;
             let stamp = Stamp {
                 revision: description.revision,
-                last_taken: if to == map.own { 0 } else { record.last_taken },
+                gains: if to == map.own { (0, 0) } else { gains },
+                cluster_version: if to == ROOT { self.state.metadata.version } else { 0 },
                 verdict: if to == ROOT { record.verdict.number } else { 0 },
                 order: self.order_for(announcer, record, to).map(|it| (it.number, it.state())),
                 users: is_from_root.then(|| self.state.store.print_of(USERS)),
@@ -157,7 +171,7 @@ impl Node {
         self.outdated(announcer).into_iter().map(|(group, _)| group).collect()
     }
 
-    fn announcement(&self, announcer: &Announcer, to: u32, stamp: &Stamp) -> Announcement {
+    fn announcement(&self, announcer: &Announcer, to: u32, stamp: &Stamp) -> Outgoing {
         let record = self.state.store.record().expect("the store is sharded");
         let (whole, description) = (&record.map, &self.shards.description);
         let known = announcer.acknowledged(to);
@@ -177,18 +191,23 @@ impl Node {
         };
         map.merge(&Map { groups: vec![group], ..Map::default() });
         let users = || Users { version: self.applied().0, users: description.users.1.clone() };
-        Announcement {
+        let mut step = Outgoing::from(Step::Announce(Announcement {
             map,
             verdict: (to == ROOT).then(|| record.verdict.clone()),
             order: self.order_for(announcer, record, to).cloned(),
             users: (stamp.users != known.users).then(users),
+        }));
+        step.extra.cluster_version = stamp.cluster_version.into();
+        if stamp.users != known.users {
+            step.extra.users_created.clone_from(&description.users_created);
         }
+        step
     }
 
     /// Sends the announcements that are due, and ends the root's hold when its time is over.
     pub(super) fn announce(&mut self, leader: &mut Leader) {
         let Some(record) = self.state.store.record() else { return };
-        let (own, schedule) = (record.map.own, &record.schedule);
+        let (store, own, schedule) = (record.map.store, record.map.own, &record.schedule);
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {
             match schedule.held_until_ms.saturating_sub(self.state.read_time.0) {
@@ -199,14 +218,17 @@ impl Node {
         if self.shards.description.revision == 0 {
             return;
         }
+        if std::mem::replace(&mut leader.announcer.store, store) != store {
+            leader.announcer.recipients.clear();
+        }
         for (to, stamp) in self.outdated(&leader.announcer) {
             let retry_at = leader.announcer.recipients.entry(to).or_default().backoff.until;
             if retry_at > self.now {
                 leader.wake(retry_at);
             } else if self.is_lane_free(to, Lane::Announce) {
-                let step = Step::Announce(self.announcement(&leader.announcer, to, &stamp));
+                let step = self.announcement(&leader.announcer, to, &stamp);
                 if to != own {
-                    self.send_step(Lane::Announce, &self.envelope(to, step), &[]);
+                    self.send_step(to, Lane::Announce, step, &[]);
                     leader.announcer.recipients.entry(to).or_default().note_sent(stamp);
                 } else if self.append_step(leader, step) {
                     // The entry is committed unless this leadership ends.

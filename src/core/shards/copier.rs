@@ -23,6 +23,9 @@ pub(super) const VISITED_SOFT: usize = 4096;
 /// A collection below this fraction of a piece is sent whole again, and needs no base.
 const BASELESS_PART: usize = 16;
 
+/// A value is heavy if sending it again takes more than this many pieces.
+const HEAVY_PIECES: usize = 2;
+
 /// A key in this slot belongs to a lease that cannot move.
 pub(super) struct Pinned(pub(super) u16);
 
@@ -36,12 +39,17 @@ pub(super) struct Copier {
     bases: BTreeMap<Name, Large>,
     /// The number of keys encoded so far.
     pub(super) keys: u64,
+    /// The first round is over.
+    is_resending: bool,
+    /// The slots of the heavy values that this round has sent again.
+    pub(super) heavy_slots: BTreeSet<u16>,
 }
 
 /// A value that is being sent in parts.
 struct Transfer {
     item: Box<dyn Deref<Target = Item> + Send>,
     rest: Rest,
+    sent_bytes: usize,
 }
 
 enum Rest {
@@ -112,6 +120,7 @@ impl Copier {
     /// Starts the next round. The last one must have ended.
     pub(super) fn begin_round(&mut self, state: &mut State) {
         self.round = state.store.take_changed();
+        (self.is_resending, self.heavy_slots) = (true, BTreeSet::new());
         inject_bug!(state.store, ChangeNotResent, self.round.pop_first());
     }
 
@@ -125,7 +134,14 @@ impl Copier {
         let mut visited = 0;
         while out.len() < piece_bytes && visited < VISITED_SOFT && !self.has_ended_round(state) {
             if self.transfer.is_some() {
-                self.continue_transfer(state, piece_bytes - out.len(), out);
+                let before = out.len();
+                self.continue_transfer(state, piece_bytes - before, out);
+                if let Some(transfer) = self.transfer.as_mut().filter(|_| self.is_resending) {
+                    transfer.sent_bytes += out.len() - before;
+                    if transfer.sent_bytes > HEAVY_PIECES * piece_bytes {
+                        self.heavy_slots.insert(hash_slot(transfer.item.key()));
+                    }
+                }
                 visited += VISITED_SOFT / BASELESS_PART;
             } else if let Some(name) = self.round.pop_first() {
                 self.put_named(state, name, piece_bytes, out)?;
@@ -158,7 +174,7 @@ impl Copier {
         let mut base = self.bases.remove(&name);
         self.keys += 1;
         match state.store.stored_item(database, key) {
-            // The target keeps the scripts and functions that the source deletes.
+            // The target keeps scripts, and learns of deleted libraries from their list.
             None if slot_of(database, key).is_none() => {}
             None => MovedItem::Absent { database: number_of(state, database), key }.encode(out),
             Some(item) if put_whole(state, item, piece_bytes, out)? => {}
@@ -180,7 +196,7 @@ impl Copier {
                     Some(shared) => Box::new(shared),
                     None => Box::new(Box::new(item.with_fields(item.version(), &item.fields()))),
                 };
-                self.transfer = Some(Transfer { item, rest });
+                self.transfer = Some(Transfer { item, rest, sent_bytes: 0 });
             }
         }
         base.into_iter().for_each(|base| state.store.discard(base));
@@ -189,7 +205,7 @@ impl Copier {
 
     /// Appends the next part of the value in transfer, or ends the transfer.
     fn continue_transfer(&mut self, state: &mut State, bytes_max: usize, out: &mut Vec<u8>) {
-        let Some(Transfer { item, rest }) = &mut self.transfer else { return };
+        let Some(Transfer { item, rest, .. }) = &mut self.transfer else { return };
         let (whole, mut value) = (portable(state, item), Vec::new());
         let with =
             |form, value| EncodedItem { fields: Fields { form, ..whole.fields }, value, ..whole };
@@ -224,7 +240,7 @@ impl Copier {
     }
 
     fn end_transfer(&mut self, state: &mut State) {
-        let Some(Transfer { item, rest }) = self.transfer.take() else { return };
+        let Some(Transfer { item, rest, .. }) = self.transfer.take() else { return };
         // Drop the other references first, so that the store frees the collections in slices.
         let sent = item.large().cloned();
         drop(item);

@@ -12,10 +12,13 @@
 //! databases have the numbers that clients use. The item of a part or a chunk is a string.
 
 use kvorum_collections::Kind;
+use kvorum_commands::load_command;
 use kvorum_protocol::DecodeError;
-use kvorum_protocol::limits::VALUE_BYTES_MAX;
+use kvorum_protocol::limits::{DATABASES, LEASES, VALUE_BYTES_MAX};
+use kvorum_protocol::shards::SlotSet;
 
-use crate::state::store::EncodedItem;
+use crate::state::store::leases::{Lock, Terms};
+use crate::state::store::{EncodedItem, Fields, Form, slot_of};
 
 const WHOLE: u8 = 0;
 const ABSENT: u8 = 1;
@@ -101,5 +104,40 @@ impl<'a> MovedItem<'a> {
             }
             [other] => Err(DecodeError::UnknownOpcode(other)),
         }
+    }
+}
+
+/// Passes `each` the encodings of an item of a group's snapshot, if it is in one of the slots or is
+/// a script or a function library. A string is divided into parts of `part_bytes`.
+/// `number_of` maps the store index of a database to the number that clients use.
+pub fn encode_backup_item(
+    item: EncodedItem<'_>,
+    (slots, part_bytes): (&SlotSet, usize),
+    number_of: impl Fn(u8) -> u8,
+    mut each: impl FnMut(&[u8]),
+) {
+    let (database, mut out) = (item.fields.database, Vec::new());
+    let is_wanted = match slot_of(database, item.key) {
+        Some(slot) => slots.contains(slot),
+        None => load_command(database, item.key).is_some(),
+    };
+    if !is_wanted {
+        return;
+    }
+    let terms = Terms::decode(item.value).filter(|_| database == LEASES).map(|terms| {
+        let lock = terms.lock.map(|it| Lock { db_index: number_of(it.db_index), ..it });
+        Terms { lock, ..terms }.encode()
+    });
+    let fields = Fields { database: number_of(database), ..item.fields };
+    let item = EncodedItem { fields, value: terms.as_deref().unwrap_or(item.value), ..item };
+    let total = item.value.len();
+    if database >= DATABASES || fields.form != Form::String || total <= part_bytes {
+        MovedItem::Whole(item).encode(&mut out);
+        return each(&out);
+    }
+    for (at, value) in (0..).step_by(part_bytes).zip(item.value.chunks(part_bytes)) {
+        out.clear();
+        MovedItem::Part { total, at, item: EncodedItem { value, ..item } }.encode(&mut out);
+        each(&out);
     }
 }

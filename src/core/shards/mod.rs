@@ -6,25 +6,33 @@
 //! - `mover` drives a move from this group, with the `copier` and the `throttle`.
 //! - `purger` deletes the keys that a move has left behind.
 //! - `relay` passes pub/sub messages on to the other groups.
+//! - `upkeep` finishes the moves that were set aside, and rotates the secret.
 //!
-//! Nothing here outlives a term. The next leader derives its work from the applied state, and so
-//! starts only once it has applied the first entry of its term.
+//! On every member, `suspension` suspends a group whose record may not be its latest. Operators
+//! repair a store with `reconcile` and the steps in `extension`.
+//!
+//! Nothing of the leader's work outlives a term. The next leader derives it from the applied state,
+//! and so starts only once it has applied the first entry of its term.
 
 mod admission;
 mod announcer;
 mod copier;
+pub(crate) mod extension;
 pub(crate) mod items;
 mod mover;
 mod purger;
+mod reconcile;
 mod relay;
 mod status;
+mod suspension;
 mod throttle;
+mod upkeep;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Envelope, GroupMember, Step, StepError};
+use kvorum_protocol::shards::{Departure, Envelope, GroupMember, Phase, Record, Step, StepError};
 use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
 
 use crate::node::Node;
@@ -32,10 +40,21 @@ use crate::time::{Instant, Now};
 
 pub(crate) use admission::envelope_of;
 use announcer::{Announcer, Description};
+use extension::ExtraEnvelope;
+pub use extension::{
+    BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
+    absent_groups, encode_extended,
+};
+pub use items::encode_backup_item;
 use mover::Mover;
 use purger::Purger;
+pub use reconcile::{Holdings, Reconciliation, reconcile};
 pub(crate) use relay::Published;
 use relay::Relay;
+use suspension::Findings;
+pub use suspension::{LOST, RESTORED, Rejection, Trust};
+pub(crate) use suspension::{OUTDATED, REMOVED};
+use upkeep::Upkeep;
 
 /// The delay before a failed step is first sent again. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(2);
@@ -66,6 +85,37 @@ pub enum Lane {
     Move,
     /// Pub/sub messages. Unlike other steps, these must not be applied twice.
     Publish,
+    /// The outcomes of earlier moves, the secret and probes.
+    Upkeep,
+}
+
+/// A step of either kind, with the other fields of its envelope.
+#[derive(Default)]
+struct Outgoing {
+    envelope: Envelope,
+    extra: ExtraEnvelope,
+}
+
+impl From<Step> for Outgoing {
+    fn from(step: Step) -> Outgoing {
+        let envelope = Envelope { step: Some(step), ..Envelope::default() };
+        Outgoing { envelope, ..Outgoing::default() }
+    }
+}
+
+impl From<ExtraStep> for Outgoing {
+    fn from(step: ExtraStep) -> Outgoing {
+        let extra = ExtraEnvelope { step: Some(step), ..ExtraEnvelope::default() };
+        Outgoing { extra, ..Outgoing::default() }
+    }
+}
+
+/// Returns the step that tells the target the outcome of a move that is given or aborted.
+fn outcome_of(departure: &Departure) -> Step {
+    match departure.phase() {
+        Phase::Given => Step::Take(departure.handover()),
+        _ => Step::Drop(departure.order.number),
+    }
 }
 
 /// The delay before the next try of a step.
@@ -86,6 +136,7 @@ impl Backoff {
 #[derive(Default)]
 pub(crate) struct Shards {
     description: Description,
+    findings: Findings,
     /// The id of each request in flight, and whether it is from the present leadership.
     in_flight: BTreeMap<(u32, Lane), (u64, bool)>,
     last_id: u64,
@@ -103,6 +154,7 @@ struct Leader {
     mover: Mover,
     purger: Purger,
     relay: Relay,
+    upkeep: Upkeep,
     /// The last step that this leader has appended to its own log, until it is applied.
     own_entry: Option<LogIndex>,
     /// The versions of the record and the description at the last round of work.
@@ -132,6 +184,9 @@ impl Node {
         match found {
             Some(((group, Lane::Announce), (_, true))) => {
                 leader.announcer.on_reply(self.now, group, &outcome);
+            }
+            Some(((group, Lane::Upkeep), (_, true))) => {
+                leader.upkeep.on_reply(self.now, group, &outcome);
             }
             Some(((_, Lane::Move), (_, true))) => self.on_move_reply(&mut leader.mover, outcome),
             _ => {}
@@ -163,7 +218,7 @@ impl Node {
     }
 
     fn deadline_of(&self, leader: &Leader) -> Instant {
-        if !self.is_ready() || self.is_midway() {
+        if !self.may_work() {
             return Instant::NEVER;
         }
         let has_news = leader.seen != self.shard_versions()
@@ -171,6 +226,11 @@ impl Node {
             || self.shards.description.has_other_users(&self.state.store)
             || !self.state.store.published.is_empty();
         if has_news { self.now } else { leader.wake_at }
+    }
+
+    /// Whether the leader may act on its state. An outdated one would spread old users and keys.
+    fn may_work(&self) -> bool {
+        self.is_ready() && !self.is_midway() && !self.is_asking() && !self.is_superseded()
     }
 
     fn shard_versions(&self) -> (LogIndex, u64) {
@@ -190,46 +250,54 @@ impl Node {
 
     #[inline(never)]
     fn take_due_steps(&mut self) {
+        self.update_suspension();
         let is_due = self.shards_deadline() <= self.now;
         let has_new_users = self.shards.description.follow_users(&self.state.store);
-        let may_work = self.is_ready() && !self.is_midway() && (is_due || has_new_users);
+        let may_work = self.may_work() && (is_due || has_new_users);
         let Some(mut leader) = self.shards.leader.take_if(|_| may_work) else { return };
         (leader.seen, leader.wake_at) = (self.shard_versions(), Instant::NEVER);
         leader.own_entry.take_if(|index| *index <= self.applied());
         // In the order of their urgency, because only one appends to the own log at a time.
         self.drive_move(&mut leader);
         self.announce(&mut leader);
+        self.keep_up(&mut leader);
         self.purge(&mut leader);
         self.relay(&mut leader.relay);
         self.shards.leader = Some(leader);
     }
 
-    fn envelope(&self, to: u32, step: Step) -> Envelope {
-        let store = self.state.store.record().map_or(0, |record| record.map.store);
-        Envelope::new(store, to, step)
+    /// Returns the call of a step for a group. Only a piece has `items`.
+    fn encode_step(&self, to: u32, step: impl Into<Outgoing>, items: &[u8]) -> Vec<u8> {
+        let Outgoing { mut envelope, mut extra } = step.into();
+        if let Some(Record { map, .. }) = self.state.store.record() {
+            (envelope.store, envelope.to) = (map.store, to);
+            extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
+        }
+        extra.encode_call(&envelope, items)
     }
 
     fn is_lane_free(&self, group: u32, lane: Lane) -> bool {
         !self.shards.in_flight.contains_key(&(group, lane))
     }
 
-    /// Sends a step on a free lane.
-    fn send_step(&mut self, lane: Lane, envelope: &Envelope, items: &[u8]) {
-        let (shards, group) = (&mut self.shards, envelope.to);
+    /// Sends a step on a free lane. Only a piece has `items`.
+    fn send_step(&mut self, group: u32, lane: Lane, step: impl Into<Outgoing>, items: &[u8]) {
+        let call = self.encode_step(group, step, items);
+        let shards = &mut self.shards;
         shards.last_id += 1;
         let id = shards.last_id;
         assert!(shards.in_flight.insert((group, lane), (id, true)).is_none(), "the lane is free");
-        shards.requests.push(StepRequest { id, group, lane, call: envelope.encode_call(items) });
+        shards.requests.push(StepRequest { id, group, lane, call });
     }
 
     /// Appends a step to this group's log. Returns false if it has to wait; the leader is then
     /// woken again.
-    fn append_step(&mut self, leader: &mut Leader, step: Step) -> bool {
+    fn append_step(&mut self, leader: &mut Leader, step: impl Into<Outgoing>) -> bool {
         if leader.own_entry.is_some() {
             return false;
         }
         let own = self.state.store.record().map_or(0, |record| record.map.own);
-        let call = self.envelope(own, step).encode_call(&[]);
+        let call = self.encode_step(own, step, &[]);
         if !self.is_transferring() {
             leader.own_entry = self.push_own(&Command::new(Op::Call(Call::trusted(&call))));
         }

@@ -2,7 +2,8 @@
 //!
 //! An *attempt* opens the move at the target, and sends rounds of pieces. Once a round is short,
 //! the leader raises the fence, sends the rest with the totals, and commits the move. If the rounds
-//! do not get shorter, it throttles the writers.
+//! do not get shorter, it holds the writers of the large keys that keep changing, and otherwise
+//! throttles all writers.
 
 use std::time::Duration;
 
@@ -12,8 +13,9 @@ use kvorum_protocol::shards::{
 };
 
 use super::copier::{Copier, Pinned};
+use super::extension::ExtraStep;
 use super::throttle::Gate;
-use super::{Backoff, Lane, Leader, RETRY_MAX};
+use super::{Backoff, Lane, Leader, Outgoing, RETRY_MAX, outcome_of};
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::state::State;
@@ -136,18 +138,19 @@ impl Node {
         let Some(departure) = departure else { return };
         let map = self.state.store.record().map(|record| &record.map);
         if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
-            // A removed group has no open move, so only `Drop` can be pending. Skip it.
+            // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
             (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
         }
         let step = match departure.phase() {
             // The entry may be a step of this move, which the state does not show yet.
             _ if leader.own_entry.is_some() => None,
-            Phase::Copying | Phase::Fenced => self.copy(leader, &departure),
-            Phase::Given => self.conclude(&mut leader.mover, Step::Take(departure.handover())),
-            Phase::Aborted => self.conclude(&mut leader.mover, Step::Drop(number)),
+            Phase::Copying | Phase::Fenced => self.copy(leader, &departure).map(Outgoing::from),
+            Phase::Given | Phase::Aborted => {
+                self.conclude(&mut leader.mover, outcome_of(&departure))
+            }
         };
         if let Some(step) = step {
-            let is_fence = matches!(step, Step::Fence(_));
+            let is_fence = matches!(step.envelope.step, Some(Step::Fence(_)));
             let is_closed = self.append_step(leader, step) && is_fence;
             leader.mover.gate().into_iter().for_each(|gate| gate.is_closed = is_closed);
         }
@@ -156,13 +159,19 @@ impl Node {
 
     /// Reports the outcome to the target. Returns `Finish` once it is confirmed, and the leftovers
     /// are deleted.
-    fn conclude(&mut self, mover: &mut Mover, outcome: Step) -> Option<Step> {
+    fn conclude(&mut self, mover: &mut Mover, outcome: Step) -> Option<Outgoing> {
         mover.end_attempt(&mut self.state);
         if !mover.is_confirmed && mover.pending.is_none() {
             (mover.pending, mover.backoff) = (Some(Pending::new(outcome)), Backoff::default());
         }
-        let is_done = mover.is_confirmed && self.state.store.leftovers() == 0;
-        is_done.then_some(Step::Finish(mover.number))
+        let (store, number) = (&self.state.store, mover.number);
+        if !mover.is_confirmed {
+            None
+        } else if store.extension().copies.iter().any(|copy| copy.number == number) {
+            Some(ExtraStep::Confirm(number).into())
+        } else {
+            (store.leftovers() == 0).then(|| Step::Finish(number).into())
+        }
     }
 
     /// Advances an uncommitted move. Returns the step for the own log, if one is due.
@@ -188,7 +197,10 @@ impl Node {
                 });
                 return Some(Step::Give(index));
             }
-            if ready_for.is_none() || lifted_at <= self.now {
+            // The other slots must not wait while a large key is sent again.
+            let attempt = mover.attempt.as_mut();
+            let is_heavy = attempt.is_some_and(|it| it.gate.hold(&it.copier.heavy_slots));
+            if ready_for.is_none() || is_heavy || lifted_at <= self.now {
                 return Some(Step::Lift(number));
             }
             leader.wake(lifted_at);
@@ -257,7 +269,8 @@ impl Node {
         if pieces <= LAST_ROUND_PIECES {
             return true;
         }
-        if pieces > attempt.last_round_pieces / 4 * 3 {
+        let is_stuck = pieces > attempt.last_round_pieces / 4 * 3;
+        if is_stuck && !attempt.gate.hold(&attempt.copier.heavy_slots) {
             attempt.gate.tighten(keys, pieces);
         }
         (attempt.round_start, attempt.last_round_pieces) = (start, pieces);
@@ -313,9 +326,10 @@ impl Node {
         } else if self.is_lane_free(target, Lane::Move) {
             pending.began = Some(self.begin_work());
             let (index, time_ms) = (self.applied().0, self.state.read_time.0);
-            let envelope =
-                Envelope { index, time_ms, ..self.envelope(target, pending.step.clone()) };
-            self.send_step(Lane::Move, &envelope, &pending.items);
+            let step = Some(pending.step.clone());
+            let envelope = Envelope { index, time_ms, step, ..Envelope::default() };
+            let outgoing = Outgoing { envelope, ..Outgoing::default() };
+            self.send_step(target, Lane::Move, outgoing, &pending.items);
             if mover.gate().is_some_and(|gate| gate.is_throttling()) {
                 leader.wake(self.now.after(PAUSE_MAX));
             }

@@ -99,8 +99,7 @@ impl Node {
         relay.queues.retain(|group, queue| queue.bytes > 0 && map.group(*group).is_some());
         for (group, queue) in &mut relay.queues {
             if self.is_lane_free(*group, Lane::Publish) {
-                let envelope = self.envelope(*group, Step::Publish(queue.take_step()));
-                self.send_step(Lane::Publish, &envelope, &[]);
+                self.send_step(*group, Lane::Publish, Step::Publish(queue.take_step()), &[]);
             }
         }
     }

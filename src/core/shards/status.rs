@@ -3,10 +3,27 @@
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{Status, Totals};
 
+use super::extension::StatusExtension;
 use crate::node::Node;
 use crate::state::shards::holds_data;
 
 impl Node {
+    /// Returns the additions to [`shard_status`](Node::shard_status).
+    #[must_use]
+    pub fn shard_status_extension(&self) -> StatusExtension {
+        let (record, extension) = (self.state.store.record(), self.state.store.extension());
+        let leader = self.shards.leader.as_ref().filter(|_| self.leads());
+        StatusExtension {
+            copies: record.map(|record| extension.all_copies(record)).unwrap_or_default(),
+            suspension: self.suspension().map(str::to_owned),
+            index: self.applied().0,
+            secret_version: extension.secret_version,
+            is_rotating: extension.is_rotating(),
+            lacking_secret: leader.map(|it| self.lacking_secret(&it.upkeep)).unwrap_or_default(),
+            join_token: None,
+        }
+    }
+
     /// Returns the node's report, without the fields that the server fills in.
     #[must_use]
     pub fn shard_status(&self) -> Status {

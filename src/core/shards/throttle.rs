@@ -1,7 +1,12 @@
 //! Holds back the writes to moving slots: some while they change keys faster than the move sends
 //! them, and all once the fence is in the log.
 
+use std::collections::BTreeSet;
+
 use kvorum_protocol::shards::SlotSet;
+
+/// The most slots whose writes wait entirely. With more, all writers share the delay.
+const HELD_MAX: usize = 8;
 
 /// The credit of one write. A fraction lets one write pass per several pieces, for huge values.
 const WRITE: u64 = 1 << 10;
@@ -12,18 +17,33 @@ pub(super) struct Gate {
     /// The credit that each piece grants; `None` for no limit.
     rate: Option<u64>,
     credit: u64,
+    /// The slots of the large keys that keep changing. Their writes wait until the move ends.
+    held: BTreeSet<u16>,
     /// The fence is in the log, and not applied yet.
     pub(super) is_closed: bool,
 }
 
 impl Gate {
     pub(super) fn new(slots: SlotSet) -> Gate {
-        Gate { slots, rate: None, credit: 0, is_closed: false }
+        Gate { slots, rate: None, credit: 0, held: BTreeSet::new(), is_closed: false }
     }
 
     /// Whether writes are slowed down.
     pub(super) fn is_throttling(&self) -> bool {
-        self.rate.is_some()
+        self.rate.is_some() || !self.held.is_empty()
+    }
+
+    /// Whether all writes to a slot wait.
+    pub(super) fn is_held(&self, slot: u16) -> bool {
+        self.held.contains(&slot)
+    }
+
+    /// Holds the writes to some slots. Returns false if that changes nothing, or they are too many.
+    pub(super) fn hold(&mut self, slots: &BTreeSet<u16>) -> bool {
+        let count = self.held.union(slots).count();
+        let is_new = self.held.len() < count && count <= HELD_MAX;
+        self.held.extend(slots.iter().filter(|_| is_new));
+        is_new
     }
 
     /// Returns whether a write may pass, and counts it.
@@ -46,7 +66,7 @@ impl Gate {
 
     /// Removes the limit, because the move makes no progress anyway.
     pub(super) fn open(&mut self) {
-        self.rate = None;
+        (self.rate, self.held) = (None, BTreeSet::new());
     }
 }
 

@@ -24,6 +24,7 @@ pub mod store;
 
 use std::cell::Cell;
 
+use kvorum_commands::reach::Target;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, Read, Request, cluster_version};
 use kvorum_scripting::Scripts;
@@ -211,11 +212,12 @@ impl State {
         self.history.read(position, applied, find, each)
     }
 
-    /// Returns the way in which a group of a sharded store treats a read.
+    /// Returns the way in which a group of a sharded store treats a read. `note` is called for each
+    /// target.
     #[inline(never)]
-    pub(crate) fn route_read(&self, read: &Read<'_>) -> Route {
+    pub(crate) fn route_read(&self, read: &Read<'_>, note: impl FnMut(Target)) -> Route {
         let (mut args, request) = (self.read_args.take(), Request::Read(*read));
-        let route = route(&self.store, &request, (cluster_version::NEWEST, &mut args), |_| {});
+        let route = route(&self.store, &request, (cluster_version::NEWEST, &mut args), note);
         self.read_args.set(args);
         route
     }

@@ -7,6 +7,7 @@ use std::time::Duration;
 use super::pages::View;
 use super::response::Response;
 use crate::core::Refusal;
+use crate::core::shards::RESTORED;
 use crate::server::reactor::ShutdownReason;
 
 /// A reactor that has not responded for this long counts as stuck.
@@ -50,7 +51,9 @@ pub fn ready(view: &View) -> Vec<Check> {
     };
     let leader = report.leader.map(|leader| format!("node {leader} is the leader"));
     let leader = leader.ok_or_else(|| "no leader is known".to_owned());
-    let read = match view.read {
+    // A restored group must be reachable for `kvorum shard add`.
+    let suspension = report.suspension.filter(|cause| *cause != RESTORED);
+    let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
         Ok(()) => Ok(format!("served at index {}", report.applied)),
         Err(Refusal::ReadTimeout) => {
             Err("the read timed out: no quorum responded, or this node lags".into())

@@ -87,6 +87,10 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
              Run kvorum status with all nodes in --servers to see which ones respond.",
         );
     }
+    if let Some((cause, remedy)) = report.suspension.and_then(|error| error.split_once("; ")) {
+        let cause = cause.trim_start_matches("CLUSTERDOWN ");
+        warn(format!("No slot is served: {cause}"), &format!("To repair it, {remedy}."));
+    }
     if report.is_open {
         warn(
             "No authentication: any remote client can read and write all keys".into(),

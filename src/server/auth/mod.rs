@@ -31,6 +31,9 @@ use logins::{Digest, Logins};
 pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
 pub use published::{Profile, PublishedUsers};
 
+/// The start of a [delegation](Access::delegation).
+pub const DELEGATION: &str = "for ";
+
 /// A user and its name.
 #[derive(Debug)]
 struct Account {
@@ -48,6 +51,11 @@ impl Account {
     fn implicit(name: &str, users: u64) -> Account {
         let (user, created, version) = (User::initial_default(), LogIndex(0), LogIndex(0));
         Account { name: name.into(), user, created, version, users }
+    }
+
+    /// Identifies the user with its present rules and passwords.
+    fn delegation(&self) -> String {
+        format!("{DELEGATION}{} {}", sha256(&self.user.rules()), self.name)
     }
 }
 
@@ -90,6 +98,8 @@ pub struct Access {
     pub is_checked: bool,
     /// Whether the client is another group of the store.
     pub is_group: bool,
+    /// The version of the secret that a group has presented.
+    pub secret_version: u64,
     /// The handle on the user's quota. `None` before authentication, or without per-user limits.
     pub quota: Option<QuotaHandle>,
 }
@@ -105,14 +115,15 @@ impl Access {
             is_restricted,
             is_checked,
             is_group,
+            secret_version: 0,
             quota,
         }
     }
 
     /// Returns the access of another group, which does not depend on the users.
-    fn of_group() -> Access {
+    fn of_group(secret_version: u64) -> Access {
         let account = Account::implicit(GROUP_USER, 0);
-        Access { is_group: true, ..Access::new(Some(Rc::new(account)), true) }
+        Access { is_group: true, secret_version, ..Access::new(Some(Rc::new(account)), true) }
     }
 
     /// Returns the name of its user; `default` before authentication.
@@ -125,11 +136,16 @@ impl Access {
         Access { account: self.account.clone(), quota: None, ..*self }
     }
 
-    /// Returns the principal of its writes; `None` for another group.
+    /// Returns the password with which a group's connection to the root takes on this user.
+    pub fn delegation(&self) -> String {
+        self.account.as_deref().map(Account::delegation).unwrap_or_default()
+    }
+
+    /// Returns the principal of its writes; `None` for another group that relays for no user.
     #[inline]
     pub fn principal(&self) -> Option<Principal<'_>> {
         let Account { name, version, users, .. } =
-            self.account.as_deref().filter(|_| !self.is_group)?;
+            self.account.as_deref().filter(|it| !self.is_group || &*it.name != GROUP_USER)?;
         let authentication = match (self.has_logged_in, self.unconfirmed_until) {
             (false, _) => Authentication::Anonymous,
             (true, None) => Authentication::Confirmed,
@@ -290,6 +306,13 @@ impl Users {
         self.seen = None;
     }
 
+    /// Returns the password with which `kvorum shard add` logs in as a group at an empty node that
+    /// has the same password file. The administrator may not know that password.
+    pub fn join_token(&self) -> Option<String> {
+        let digest = keyed_hash(self.password.as_ref()?.as_bytes(), [&b"join"[..]].into_iter());
+        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+    }
+
     fn account(&self, name: &[u8]) -> Option<&Rc<Account>> {
         self.accounts.get(str::from_utf8(name).ok()?)
     }
@@ -345,7 +368,7 @@ impl Users {
         };
         let Some(old) = &access.account else { return Some(renewed) };
         let new = renewed.account.as_ref()?;
-        let is_another_user = new.created != old.created && &*new.name != DEFAULT;
+        let is_another_user = new.created != old.created && old.created > LogIndex(0);
         let may_be_outdated =
             access.unconfirmed_until.is_some() && !new.user.has_passwords_of(&old.user);
         let may_leak_events = new.user != old.user && renewed.is_restricted && listens;
@@ -356,6 +379,15 @@ impl Users {
     pub fn admit(&self, name: &str) -> Option<Access> {
         let account = self.account(name.as_bytes()).filter(|account| account.user.is_on())?;
         Some(Access::new(Some(Rc::clone(account)), true))
+    }
+
+    /// Returns the access of a group that relays a request of a user, unless that group has
+    /// authorized it against other rules. Any later change of the user refuses the request too.
+    fn delegate(&self, group: &Access, delegation: &[u8]) -> Option<Access> {
+        let name = delegation.splitn(3, |byte| *byte == b' ').nth(2)?;
+        let account = self.account(name).filter(|it| it.delegation().as_bytes() == delegation)?;
+        let (account, unconfirmed_until) = (Some(Rc::clone(account)), Some(u64::MAX));
+        Some(Access { account, unconfirmed_until, ..group.without_quota() })
     }
 
     /// Returns the hashes to check a password against: none for an unknown user. `None` if any

@@ -10,11 +10,11 @@ use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
 use super::hashes::{Job, check_modifier, is_same_secret};
 use super::logins::{Answer, Digest, Ticket, Verdict};
-use super::{Access, EtcdNeed};
+use super::{Access, DELEGATION, EtcdNeed};
 use crate::core::{Instant, Node};
 use crate::server::connection::QuotaHandle;
 use crate::server::request::{ClientState, ServerContext, Turn};
-use crate::server::shards::Routing;
+use crate::server::shards::{self, Routing};
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
@@ -190,11 +190,15 @@ impl ClientState {
     /// Authenticates another group, which no quota limits. The secret is too long to guess, so
     /// failures need no throttling, which would delay the clients at the same address.
     fn log_in_as_group(&mut self, turn: &mut Turn<'_>, password: &[u8]) -> Login {
-        if !is_group_login(turn.node, GROUP_USER.as_bytes(), password) {
+        if self.access.is_group && password.starts_with(DELEGATION.as_bytes()) {
+            let access = turn.server.users.delegate(&self.access, password);
+            return access.map(|it| self.access = it).map_or(Login::Denied, |()| Login::Done);
+        }
+        let Some(secret_version) = shards::check_login(turn, password) else {
             turn.server.users.denials.note_login(GROUP_USER, &self.describe(), turn.now.wall_ms);
             return Login::Denied;
-        }
-        (self.access, self.address_quota) = (Access::of_group(), None);
+        };
+        (self.access, self.address_quota) = (Access::of_group(secret_version), None);
         if self.routing == Routing::Binary {
             self.routing = Routing::Aware;
         }

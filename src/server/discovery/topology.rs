@@ -6,6 +6,7 @@ use kvorum_protocol::NodeId;
 use super::Addresses;
 use crate::config::is_wildcard;
 use crate::server::request::Turn;
+use crate::server::shards::trusted_map;
 use crate::server::stats::client_address;
 
 /// Returns the address of a member's cluster port, if it is known to have one.
@@ -28,13 +29,12 @@ pub fn topology(turn: &Turn<'_>, mode: Mode) -> Topology {
     let master = leader.and_then(|leader| member(turn, mode, leader));
     let master = master.or_else(|| member(turn, mode, config.id)).expect("this node has the port");
     let others = turn.node.members().members().iter().filter(|other| other.id != master.id);
-    let record = turn.node.store().record().filter(|_| mode == Mode::Cluster);
     Topology {
         name: turn.server.config.sentinel_name.clone(),
         replicas: others.filter_map(|other| member(turn, mode, other.id)).collect(),
         master,
         election_timeout_ms: turn.server.config.election_timeout_ms,
-        map: record.map(|record| record.map.clone()),
+        map: (mode == Mode::Cluster).then(|| trusted_map(turn.node)).flatten(),
     }
 }
 

@@ -32,7 +32,7 @@ use crate::server::listener::Listener;
 use crate::server::pubsub::{PubSub, PushSender};
 use crate::server::request::blocking::WAITERS;
 use crate::server::request::{ClientState, ServerContext, Turn, collect_script_calls};
-use crate::server::shards::{Links, refusal_response};
+use crate::server::shards::{Links, Verifier, refusal_response, tls_of};
 use crate::server::stats::latencies::reason_of;
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
@@ -91,6 +91,7 @@ pub struct Clients {
     pubsub: PubSub,
     hash_thread: HashThread,
     links: Links,
+    verifier: Verifier,
     /// The read buffer of all connections.
     read_buffer: Box<[u8]>,
     read_ahead: ReadAhead,
@@ -108,7 +109,8 @@ impl Clients {
         Ok(Clients {
             acceptor: Acceptor::new(listeners, registry)?,
             connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
-            links: Links::new(&server.config, Arc::clone(poller.waker())),
+            links: Links::new(tls_of(&server.config), Arc::clone(poller.waker())),
+            verifier: Verifier::new(tls_of(&server.config), Arc::clone(poller.waker())),
             server,
             backlog: RetryQueue::new(BACKLOG_RETRY),
             rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),

@@ -34,7 +34,7 @@ impl ClientState {
     ) -> Response<'t> {
         let mut reply = Vec::new();
         match command {
-            SHARD_STATUS => encode_bulk(&mut reply, &shards::status(turn)),
+            SHARD_STATUS => encode_bulk(&mut reply, &shards::status(turn, &self.access)),
             SHARD_AWARE => {
                 self.routing = Routing::Aware;
                 reply.extend_from_slice(b"+OK\r\n");

@@ -284,7 +284,9 @@ impl ClientState {
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
                 Some(Login::Done) => Response::Ok,
                 Some(Login::Denied) => {
-                    Response::Error { code: ErrorCode::Denied, message: LOGIN_FAILED }
+                    let answer = crate::server::shards::note_denied(turn, user, password.0);
+                    let message = answer.unwrap_or(LOGIN_FAILED);
+                    Response::Error { code: ErrorCode::Denied, message }
                 }
                 Some(Login::TooMany) => {
                     Response::Error { code: ErrorCode::Busy, message: TOO_MANY_OF_USER }

@@ -39,7 +39,7 @@ impl ClientState {
                     let admission = self.await_admission(turn, options.timeout);
                     let refusal = Refusal::NoLeader.response(turn.node.members());
                     admission.map(|()| Outcome::Later).map_err(|_| refusal)
-                } else if turn.server.shards.users.relay(to, call) {
+                } else if turn.server.shards.users.relay(to, call, &self.access) {
                     self.admission_deadline = None;
                     Ok(waits(turn))
                 } else {

@@ -10,12 +10,18 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{GROUP_USER, Group};
-use kvorum_protocol::{Command, ErrorCode, Op, Request};
+use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 
-use crate::client::{Connection, ConnectionError, Login, Options, Reason, Reply, Tls};
+use super::secret::USER_CHANGED;
+use super::verifier::denial_in;
+use crate::client::{Connection, ConnectionError, Identity, Login, Options, Reason, Reply, Tls};
+use crate::config::{Config, TlsMode};
 
 /// The time for a connection and its authentication, after which the next member is tried.
-const CONNECT_MAX: Duration = Duration::from_secs(1);
+pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
+
+/// The stack of a thread that talks to another group.
+pub(super) const STACK_BYTES: usize = 512 << 10;
 
 /// A connection that was idle for this long is tested first, because a write on a broken one has an
 /// unknown outcome.
@@ -28,10 +34,12 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct LinkRequest {
     /// The encoded [`Call`].
     pub call: Vec<u8>,
+    /// The [user](crate::server::auth::Access::delegation) of a relayed write.
+    pub delegation: Option<String>,
     /// The recipient, as the map describes it.
     pub group: Group,
-    /// The password of [`GROUP_USER`].
-    pub secret: String,
+    /// The passwords of [`GROUP_USER`] to try, the latest first.
+    pub secrets: Vec<String>,
     /// The time at which the attempt is abandoned.
     pub deadline: Instant,
 }
@@ -65,12 +73,66 @@ fn leader_of(group: &Group) -> &str {
     group.leader().map_or("", |leader| &leader.client)
 }
 
+/// Returns the TLS settings of the connections to other groups.
+pub fn tls_of(config: &Config) -> Option<Tls> {
+    let files = config.tls_cert_file.clone().zip(config.tls_key_file.clone());
+    files.filter(|_| config.client_tls != TlsMode::Off).map(|(certificate, key)| Tls {
+        authority: config.tls_ca_cert_file.clone(),
+        identity: Some(Identity { certificate, key }),
+        server_name: None,
+    })
+}
+
+/// Connects as a group, with the first of the secrets that the server accepts.
+pub(super) fn log_in(
+    address: &str,
+    tls: Option<&Tls>,
+    secrets: &[String],
+    deadline: Instant,
+) -> Result<Connection, ConnectionError> {
+    let (secret, others) = secrets.split_first().expect("a store has a secret");
+    let login = Some(Login::new(GROUP_USER, &**secret));
+    let options = Options { tls: tls.cloned(), login, ..Options::default() };
+    match Connection::open_with(address, &options, deadline) {
+        Err(error) if denial_in(&error).is_some() && !others.is_empty() => {
+            log_in(address, tls, others, deadline)
+        }
+        result => result,
+    }
+}
+
+/// Makes a connection act for the user of a request. Returns the denial if the server has other
+/// rules for that user. Release 0.1.2 denies it as a wrong password, and checks no user.
+fn delegate(
+    connection: &mut Connection,
+    request: &LinkRequest,
+) -> Result<Option<Reply>, ConnectionError> {
+    let Some(delegation) = &request.delegation else { return Ok(None) };
+    let auth =
+        Request::Auth { user: GROUP_USER.as_bytes(), password: Password(delegation.as_bytes()) };
+    match connection.call(
+        RequestHead::default(),
+        &auth,
+        request.deadline.min(Instant::now() + CONNECT_MAX),
+    ) {
+        // The write is not sent yet.
+        Err(ConnectionError::Lost { address, reason }) => {
+            Err(ConnectionError::Unreachable { address, reason })
+        }
+        reply => {
+            let is_denial =
+                |it: &Reply| matches!(it, Reply::Error { message, .. } if message == USER_CHANGED);
+            Ok(Some(reply?).filter(is_denial))
+        }
+    }
+}
+
 /// The state of one thread.
 pub struct LinkClient {
     tls: Option<Tls>,
     latest_leader: LatestLeader,
-    /// The connection of the last reply, the group's term in the map then, and the time.
-    kept: Option<(Connection, u64, Instant)>,
+    /// The connection of the last reply, the group's term and the secrets then, and the time.
+    kept: Option<(Connection, (u64, Vec<String>), Instant)>,
 }
 
 impl LinkClient {
@@ -86,13 +148,13 @@ impl LinkClient {
     pub fn deliver(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
         let mut members: Vec<_> = request.group.members.iter().collect();
         members.sort_by_key(|it| (it.id != request.group.leader, !it.is_reachable, !it.is_voter));
-        let mut kept = self.take_connection(request.group.term);
+        let mut kept = self.take_connection(request);
         let addresses = kept.iter().map(Connection::address);
         let addresses = addresses.chain(members.iter().map(|member| &*member.client));
         let mut addresses: VecDeque<String> = addresses.map(str::to_owned).collect();
         // A redirect may name a leader that the map does not have yet.
         let tries_max = 2 * addresses.len();
-        let (mut tried, mut cause) = (Vec::new(), None);
+        let (mut tried, mut cause, mut denial) = (Vec::new(), None, None);
         while let Some(address) = addresses.pop_front().filter(|_| tried.len() < tries_max) {
             if tried.contains(&address) || Instant::now() >= request.deadline {
                 continue;
@@ -101,6 +163,10 @@ impl LinkClient {
             match connection.and_then(|connection| self.exchange(connection, request)) {
                 Ok(Reply::NotLeader { leader }) => addresses.push_front(leader),
                 Ok(Reply::Error { code: ErrorCode::NoLeader, .. }) => {}
+                // The member may be one that lags.
+                Ok(Reply::Error { code, message }) if message == USER_CHANGED => {
+                    denial = Some(Reply::Error { code, message });
+                }
                 Ok(reply) => return Ok(reply),
                 Err(error) if error.outcome_is_open() => {
                     return Err(Undelivered { cause: error.to_string(), is_in_doubt: true });
@@ -110,12 +176,15 @@ impl LinkClient {
             tried.push(address);
         }
         let cause = cause.unwrap_or_else(|| "no leader is known".to_owned());
-        Err(Undelivered { cause, is_in_doubt: false })
+        denial.ok_or(Undelivered { cause, is_in_doubt: false })
     }
 
-    /// Returns the last connection, unless the group has had an election or it is broken.
-    fn take_connection(&mut self, term: u64) -> Option<Connection> {
-        let (mut connection, _, used_at) = self.kept.take().filter(|kept| kept.1 == term)?;
+    /// Returns the last connection, unless it is broken, or predates an election or a rotation.
+    fn take_connection(&mut self, request: &LinkRequest) -> Option<Connection> {
+        let (mut connection, (term, secrets), used_at) = self.kept.take()?;
+        if (term, &secrets) != (request.group.term, &request.secrets) {
+            return None;
+        }
         if used_at.elapsed() > TRUSTED_IDLE_MAX {
             let deadline = Instant::now() + CONNECT_MAX;
             connection.call(RequestHead::default(), &Request::Ping, deadline).ok()?;
@@ -124,9 +193,8 @@ impl LinkClient {
     }
 
     fn connect(&self, address: &str, request: &LinkRequest) -> Result<Connection, ConnectionError> {
-        let login = Some(Login::new(GROUP_USER, &*request.secret));
-        let options = Options { tls: self.tls.clone(), login, ..Options::default() };
-        Connection::open_with(address, &options, request.deadline.min(Instant::now() + CONNECT_MAX))
+        let deadline = request.deadline.min(Instant::now() + CONNECT_MAX);
+        log_in(address, self.tls.as_ref(), &request.secrets, deadline)
     }
 
     /// Sends the write, and waits for its reply. Keeps the connection if it is to the leader.
@@ -135,6 +203,9 @@ impl LinkClient {
         mut connection: Connection,
         request: &LinkRequest,
     ) -> Result<Reply, ConnectionError> {
+        if let Some(denial) = delegate(&mut connection, request)? {
+            return Ok(denial);
+        }
         let write = Request::Write(Command::new(Op::Call(Call::trusted(&request.call))));
         let id = connection.send(RequestHead::default(), &write, request.deadline)?;
         let reply = loop {
@@ -146,7 +217,8 @@ impl LinkClient {
             }
         };
         if matches!(reply, Reply::Value { .. }) {
-            self.kept = Some((connection, request.group.term, Instant::now()));
+            let setting = (request.group.term, request.secrets.clone());
+            self.kept = Some((connection, setting, Instant::now()));
         }
         Ok(reply)
     }

@@ -6,12 +6,14 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::shards::{Group, GroupMember, Message as _, ROOT};
+use kvorum_protocol::shards::{Group, GroupMember, ROOT};
 use kvorum_protocol::{NodeId, Role};
 
 use super::unaware;
 use crate::config::is_wildcard;
 use crate::core::Instant;
+use crate::core::shards::encode_extended;
+use crate::server::auth::Access;
 use crate::server::discovery::{cluster_address, on_host_of};
 use crate::server::request::Turn;
 use crate::server::stats::client_address;
@@ -85,8 +87,8 @@ fn members(turn: &Turn<'_>, own: &str) -> Vec<GroupMember> {
     turn.node.members().members().iter().filter_map(|it| describe(it.id, it.role)).collect()
 }
 
-/// Returns the encoded [`Status`](kvorum_protocol::shards::Status) of this node.
-pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
+/// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extension.
+pub fn status(turn: &mut Turn<'_>, access: &Access) -> Vec<u8> {
     let description = &mut turn.server.shards.description;
     let own = on_host_of(&description.listen, &turn.server.address);
     if !is_wildcard(&own) {
@@ -105,5 +107,8 @@ pub fn status(turn: &mut Turn<'_>) -> Vec<u8> {
     };
     status.has_password = turn.server.config.password_file.is_some();
     status.unaware_clients = unaware::list(turn);
-    status.encode_to_vec()
+    let mut extension = turn.node.shard_status_extension();
+    let is_administrator = access.has_logged_in() && !access.is_restricted && !access.is_group;
+    extension.join_token = turn.server.users.join_token().filter(|_| is_administrator);
+    encode_extended(&status, &extension)
 }

@@ -12,12 +12,12 @@ use std::time::Duration;
 use std::{io, thread};
 
 use kvorum_protocol::ErrorCode;
-use kvorum_protocol::shards::{Map, ROOT, Record, StepError};
+use kvorum_protocol::shards::{Map, ROOT, StepError};
 use mio::Waker;
 
-use super::delivery::{LatestLeader, LinkClient, LinkRequest, Undelivered};
-use crate::client::{Identity, Reply, Tls};
-use crate::config::{Config, TlsMode};
+use super::delivery::{LatestLeader, LinkClient, LinkRequest, STACK_BYTES, Undelivered};
+use super::secret::Credentials;
+use crate::client::{Reply, Tls};
 use crate::core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
 
 /// The time that a write may take, including its wait in the queue. It exceeds the default quorum
@@ -26,8 +26,6 @@ const DELIVERY_MAX: Duration = Duration::from_secs(10);
 
 /// A link ends after this long without a write.
 const IDLE_MAX: Duration = Duration::from_secs(60);
-
-const STACK_BYTES: usize = 512 << 10;
 
 /// The kind of the writes on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -42,6 +40,7 @@ impl Traffic {
             Traffic::Steps(Lane::Announce) => "the map",
             Traffic::Steps(Lane::Move) => "slots",
             Traffic::Steps(Lane::Publish) => "pub/sub messages",
+            Traffic::Steps(Lane::Upkeep) => "the secret and the outcomes of moves",
             Traffic::Users => "user changes",
         }
     }
@@ -57,6 +56,9 @@ enum Origin {
     Step(u64),
     Client(ReplyTo),
 }
+
+/// An encoded call, and the [user](LinkRequest::delegation) for whom it is relayed.
+pub(super) type Write = (Vec<u8>, Option<String>);
 
 type Delivered = Result<Reply, Undelivered>;
 
@@ -98,14 +100,7 @@ impl Reporter {
 
 impl Links {
     /// Creates an empty table. `waker` interrupts the reactor's poll when there are results.
-    pub fn new(config: &Config, waker: Arc<Waker>) -> Links {
-        let files = config.tls_cert_file.clone().zip(config.tls_key_file.clone());
-        let tls =
-            files.filter(|_| config.client_tls != TlsMode::Off).map(|(certificate, key)| Tls {
-                authority: config.tls_ca_cert_file.clone(),
-                identity: Some(Identity { certificate, key }),
-                server_name: None,
-            });
+    pub fn new(tls: Option<Tls>, waker: Arc<Waker>) -> Links {
         let (sender, results) = channel();
         let reporter = Reporter { results: sender, waker };
         Links { links: HashMap::new(), tls, reporter, results, sweep_at: Instant::NEVER }
@@ -119,17 +114,17 @@ impl Links {
     /// Sends a step of the core.
     pub fn send_step(&mut self, now: Instant, node: &Node, step: StepRequest) {
         let route = (step.group, Traffic::Steps(step.lane));
-        self.send(now, node, route, Origin::Step(step.id), step.call);
+        self.send(now, node, route, Origin::Step(step.id), (step.call, None));
     }
 
     /// Sends a client's user change to the root.
-    pub fn send_user_change(&mut self, now: Instant, node: &Node, to: ReplyTo, call: Vec<u8>) {
-        self.send(now, node, (ROOT, Traffic::Users), Origin::Client(to), call);
+    pub fn send_user_change(&mut self, now: Instant, node: &Node, to: ReplyTo, write: Write) {
+        self.send(now, node, (ROOT, Traffic::Users), Origin::Client(to), write);
     }
 
     /// Queues a write. Its result is always reported, and never before this function returns.
-    fn send(&mut self, now: Instant, node: &Node, route: Route, origin: Origin, call: Vec<u8>) {
-        if let Err(cause) = self.try_send(now, node.store().record(), route, origin, call) {
+    fn send(&mut self, now: Instant, node: &Node, route: Route, origin: Origin, write: Write) {
+        if let Err(cause) = self.try_send(now, node, route, origin, write) {
             self.reporter.report(route, origin, Err(Undelivered { cause, is_in_doubt: false }));
         }
     }
@@ -137,12 +132,13 @@ impl Links {
     fn try_send(
         &mut self,
         now: Instant,
-        record: Option<&Record>,
+        node: &Node,
         route: Route,
         origin: Origin,
-        call: Vec<u8>,
+        (call, delegation): Write,
     ) -> Result<(), String> {
-        let record = record.ok_or("this node is loading a snapshot")?;
+        let record = node.store().record().zip(Credentials::of(node));
+        let (record, credentials) = record.ok_or("this node is loading a snapshot")?;
         let group = record.map.group(route.0).ok_or("the map does not have this group")?.clone();
         let link = match self.links.entry(route) {
             Entry::Occupied(entry) => entry.into_mut(),
@@ -155,7 +151,8 @@ impl Links {
         link.latest_leader.set(&group);
         self.sweep_at = self.sweep_at.min(now.after(IDLE_MAX));
         let deadline = std::time::Instant::now() + DELIVERY_MAX;
-        let request = LinkRequest { call, group, secret: record.secret.clone(), deadline };
+        let request =
+            LinkRequest { call, delegation, group, secrets: credentials.secrets, deadline };
         link.requests.send((origin, request)).expect("the thread runs until its link is dropped");
         Ok(())
     }

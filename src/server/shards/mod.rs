@@ -3,6 +3,8 @@
 //!
 //! - `routing`: the errors that send a client to the owner of a slot;
 //! - `links` and `delivery`: the threads that carry steps to other groups;
+//! - `verifier`: checks who responds at the addresses of the other groups;
+//! - `secret`: the logins of other groups;
 //! - `description`: this group's members and addresses, for the map;
 //! - `users`: user changes, which only the root applies;
 //! - `leaders`: spreads the leaders over the hosts;
@@ -15,8 +17,10 @@ mod journal;
 mod leaders;
 mod links;
 mod routing;
+mod secret;
 mod unaware;
 mod users;
+mod verifier;
 
 use std::collections::HashSet;
 
@@ -25,13 +29,17 @@ use kvorum_protocol::limits::SETTINGS;
 use crate::core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 use crate::server::request::Turn;
 
+pub use delivery::tls_of;
 pub use description::status;
 pub use links::Links;
-pub use routing::{Place, Routing, is_fenced, owner_address, place, refusal_response};
+pub use routing::{Place, Routing, is_fenced, owner_address, place, refusal_response, trusted_map};
+pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
+pub use verifier::Verifier;
 
 use description::Description;
 use journal::Journal;
 use leaders::Spreading;
+use secret::GroupLogins;
 use unaware::ClosedClients;
 use users::UserChanges;
 
@@ -53,6 +61,8 @@ pub struct Shards {
     pub users: UserChanges,
     /// The unaware clients that have disconnected.
     pub closed_clients: ClosedClients,
+    /// The logins of other groups.
+    pub logins: GroupLogins,
     description: Description,
     spreading: Spreading,
     journal: Journal,
@@ -98,6 +108,7 @@ impl Shards {
         if let Some(record) = node.store().record() {
             (self.is_sharded, self.is_split) = (true, record.map.is_split());
             self.description.invalidate();
+            self.logins.refresh(now, node);
             self.spreading.note_change(now);
             self.journal.note(record, node.is_ready());
         }
@@ -138,9 +149,18 @@ fn fingerprint(node: &Node) -> (u64, u64) {
     (node.store().print_of(SETTINGS), node.store().slots_generation())
 }
 
-/// Keeps the group's description current, and transfers leadership if its host has too many
-/// leaders. Heartbeats wake the event loop, so this needs no timer.
+/// Keeps the group's description current, supplies a new secret, and transfers leadership if its
+/// host has too many leaders. Heartbeats wake the event loop, so this needs no timer.
 pub fn maintain(turn: &mut Turn<'_>) {
+    if turn.node.wants_secret() {
+        turn.node.propose_secret(new_secret());
+    }
+    turn.server.shards.journal.note_suspension(turn.node);
     description::update(turn);
     leaders::spread(turn);
+}
+
+/// Returns a random secret for the groups of a store.
+pub fn new_secret() -> String {
+    format!("{:032x}{:032x}", rand::random::<u128>(), rand::random::<u128>())
 }

@@ -1,15 +1,26 @@
 //! Sends clients to the group that owns a slot.
 
-use kvorum_commands::{SLOT_NOT_SERVED, cluster_master_of, host_and_port};
-use kvorum_protocol::shards::Phase;
+use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
+use kvorum_protocol::shards::{Group, Map, Phase};
 use kvorum_protocol::{ErrorCode, Response};
 
+use crate::core::shards::Trust;
+use crate::core::state::store::SlotState;
 use crate::core::{Node, Refusal};
 
 const UPGRADE: &str =
     "(the store is sharded; upgrade the client to a release that routes requests by slot)";
 
 const TIMED_OUT: &str = "CLUSTERDOWN The cluster is down";
+
+const OWNER_DOWN: &str = "CLUSTERDOWN Hash slot not served: its group is down; if that has new \
+                          addresses, run `kvorum shard add` with them";
+
+const OWNER_REPLACED: &str = "CLUSTERDOWN Hash slot not served: another cluster responds at the \
+                              addresses of its group; see `kvorum shard list`";
+
+const OWNER_ABANDONED: &str = "CLUSTERDOWN Hash slot not served: its group is not in the map; see \
+                               `kvorum shard list`";
 
 /// How a connection finds the group for a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -48,13 +59,10 @@ pub enum Place {
 /// Returns where a slot is served.
 #[inline]
 pub fn place(node: &Node, slot: u16) -> Place {
-    let Some(record) = node.store().record() else { return Place::Here };
-    if record.map.owner(slot) == record.map.own {
-        return Place::Here;
-    }
-    match &record.arrival {
-        Some(arrival) if arrival.is_ready && arrival.slots.contains(slot) => Place::Arriving,
-        _ => Place::Elsewhere,
+    match node.store().slot_state(slot) {
+        SlotState::Served | SlotState::Fenced => Place::Here,
+        SlotState::Awaited => Place::Arriving,
+        SlotState::Foreign | SlotState::Arriving => Place::Elsewhere,
     }
 }
 
@@ -65,14 +73,38 @@ pub fn is_fenced(node: &Node) -> bool {
     departure.is_some_and(|departure| departure.phase() == Phase::Fenced)
 }
 
-/// Returns the address at which a client reaches the owner of a slot, if one is known.
-pub fn owner_address(node: &Node, slot: u16, routing: Routing) -> Option<&str> {
-    let map = &node.store().record()?.map;
-    let group = map.group(map.owner(slot))?;
-    match routing {
-        Routing::Cluster => cluster_master_of(group)?.cluster.as_deref(),
-        _ => group.leader().or(group.members.first()).map(|member| &*member.client),
+/// Returns the address at which a client reaches the owner of a slot.
+///
+/// # Errors
+/// The error for the client, if no member of the owner is known to respond.
+pub fn owner_address(node: &Node, slot: u16, routing: Routing) -> Result<&str, &'static str> {
+    let map = node.store().record().map(|record| &record.map).ok_or(SLOT_NOT_SERVED)?;
+    let group = map.group(map.owner(slot)).ok_or(OWNER_ABANDONED)?;
+    let members = group.members.iter().filter_map(|member| {
+        let address =
+            if routing == Routing::Cluster { member.cluster.as_ref()? } else { &member.client };
+        let trust = node.trust(group.number, &member.client);
+        Some((trust, member.id != group.leader, !member.is_reachable, member.id, &**address))
+    });
+    match members.min() {
+        Some((Trust::Member, .., address)) => Ok(address),
+        // kvorum's own client waits for a group that restarts, and checks its identity.
+        Some((Trust::Down, .., address)) if matches!(routing, Routing::Binary | Routing::Aware) => {
+            Ok(address)
+        }
+        Some((Trust::Down, ..)) => Err(OWNER_DOWN),
+        Some((Trust::Foreign, ..)) => Err(OWNER_REPLACED),
+        None => Err(node.suspension().unwrap_or(SLOT_NOT_SERVED)),
     }
+}
+
+/// Returns the map without the members that do not respond at their addresses.
+pub fn trusted_map(node: &Node) -> Option<Map> {
+    let mut map = node.store().record()?.map.clone();
+    for Group { number, members, .. } in &mut map.groups {
+        members.retain(|member| node.trust(*number, &member.client) == Trust::Member);
+    }
+    Some(map)
 }
 
 /// Returns the response to a refusal of the core. `buffer` holds its text.
@@ -85,15 +117,18 @@ pub fn refusal_response<'a>(
 ) -> Response<'a> {
     let mut text = match refusal {
         Refusal::Moved { slot } => match owner_address(node, slot, routing) {
-            Some(address) if routing == Routing::Cluster => {
+            Ok(address) if routing == Routing::Cluster => {
                 // Redis Cluster prints an IPv6 address without brackets.
                 let (host, port) = host_and_port(address);
                 format!("MOVED {slot} {host}:{port}")
             }
-            Some(address) => format!("MOVED {slot} {address}"),
-            None => SLOT_NOT_SERVED.to_owned(),
+            Ok(address) => format!("MOVED {slot} {address}"),
+            Err(message) => return unavailable(message, routing),
         },
         Refusal::Sharded(message) if message.starts_with("SHARDED ") => message.to_owned(),
+        Refusal::Sharded(message) if message.starts_with("CLUSTERDOWN ") => {
+            return unavailable(message, routing);
+        }
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
         Refusal::Busy if routing == Routing::Cluster && node.store().record().is_some() => {
             TIMED_OUT.to_owned()
@@ -107,4 +142,10 @@ pub fn refusal_response<'a>(
     buffer.extend_from_slice(text.as_bytes());
     let message = str::from_utf8(buffer).expect("copied from a string");
     Response::Error { code: ErrorCode::BadRequest, message }
+}
+
+/// Returns a `CLUSTERDOWN` error. kvorum's own client retries it as an outage, until its timeout.
+fn unavailable(message: &str, routing: Routing) -> Response<'_> {
+    let is_own = matches!(routing, Routing::Binary | Routing::Aware);
+    Response::Error { code: if is_own { ErrorCode::Busy } else { ErrorCode::BadRequest }, message }
 }

@@ -1,8 +1,9 @@
 //! `ACL SETUSER` and `ACL DELUSER` in a store with several groups.
 //!
 //! 1. The client's node authorizes the command, hashes its passwords, and relays it to the root.
-//! 2. The root's leader applies it, and announces the users to all groups. It holds the reply until
-//!    each group has them, has failed to receive them, or [`COPIES_WAIT_MAX`] has passed.
+//! 2. The root's leader applies it if it has the same rules for the client's user, and announces
+//!    the users to all groups. It holds the reply until each group has them, has failed to receive
+//!    them, or [`COPIES_WAIT_MAX`] has passed.
 //! 3. The client's node catches up with its own leader, so that the connection's next request is
 //!    authorized against the changed users, and replies.
 //!
@@ -16,8 +17,10 @@ use kvorum_protocol::{ErrorCode, Response};
 
 use super::Links;
 use super::delivery::Undelivered;
+use super::links::Write;
 use crate::client;
-use crate::core::{Answer, Instant, Node, Output, Reply, ReplyTo};
+use crate::core::{Instant, Node, Output, Reply, ReplyTo};
+use crate::server::auth::Access;
 
 /// The longest time for which the root holds a reply. It is below the clients' default timeout.
 const COPIES_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -72,7 +75,7 @@ enum Submitted {
 #[derive(Debug, Default)]
 pub struct UserChanges {
     /// The calls that are not passed to the link yet.
-    unsent: Vec<(ReplyTo, Vec<u8>)>,
+    unsent: Vec<(ReplyTo, Write)>,
     /// The number of changes that wait for the root.
     relayed: usize,
     /// By connection and tag.
@@ -80,15 +83,20 @@ pub struct UserChanges {
     /// The replies that wait for the copies, each with the time of its change, oldest first.
     held: Vec<(Instant, ReplyTo, Outcome)>,
     ready: Vec<(ReplyTo, Outcome)>,
+    /// The connections that wait for a reply from here, and whether each must be closed after it.
+    connections: HashMap<u64, bool>,
+    /// Those of them that have their reply.
+    answered: Vec<u64>,
 }
 
 impl UserChanges {
     /// Queues a change for the root. Returns false if too many are pending.
-    pub fn relay(&mut self, to: ReplyTo, call: Call<'_>) -> bool {
+    pub fn relay(&mut self, to: ReplyTo, call: Call<'_>, access: &Access) -> bool {
         let has_capacity = self.relayed < RELAYED_MAX;
         if has_capacity {
             self.relayed += 1;
-            self.unsent.push((to, call.as_bytes().to_vec()));
+            self.connections.insert(to.connection, false);
+            self.unsent.push((to, (call.as_bytes().to_vec(), Some(access.delegation()))));
         }
         has_capacity
     }
@@ -96,6 +104,19 @@ impl UserChanges {
     /// Registers a change that the root's leader has admitted, so that its reply is held.
     pub fn note_admitted(&mut self, connection: u64, tag: u32) {
         self.submitted.insert((connection, tag), Submitted::Write);
+        self.connections.insert(connection, false);
+    }
+
+    /// Returns true if a connection must be closed only after the reply to its user change.
+    pub fn defer_closing(&mut self, connection: u64) -> bool {
+        self.connections.get_mut(&connection).map(|must_close| *must_close = true).is_some()
+    }
+
+    /// Returns the connections that have their reply, and must be closed now.
+    pub fn take_closing(&mut self) -> Vec<u64> {
+        let mut answered = std::mem::take(&mut self.answered);
+        answered.retain(|connection| self.connections.remove(connection) == Some(true));
+        answered
     }
 
     /// Takes the root's result. `catch_up` starts a read whose reply goes to `to`, and returns
@@ -125,14 +146,15 @@ impl UserChanges {
         match self.submitted.remove(&(reply.to.connection, reply.to.tag)) {
             // The change is applied, even if the read has failed.
             Some(Submitted::CatchUp(outcome)) => self.ready.push((reply.to, outcome)),
-            Some(Submitted::Write) if matches!(reply.answer, Answer::Reply { .. }) => {
-                match out.response(&reply.answer, node.members()) {
-                    Response::Reply { reply: bytes, .. } if !bytes.starts_with(b"-") => {
-                        self.held.push((now, reply.to, Outcome(Ok(bytes.to_vec()))));
-                    }
-                    _ => return false,
+            Some(Submitted::Write) => match out.response(&reply.answer, node.members()) {
+                Response::Reply { reply: bytes, .. } if !bytes.starts_with(b"-") => {
+                    self.held.push((now, reply.to, Outcome(Ok(bytes.to_vec()))));
                 }
-            }
+                _ => {
+                    self.answered.push(reply.to.connection);
+                    return false;
+                }
+            },
             _ => return false,
         }
         true
@@ -168,6 +190,7 @@ impl UserChanges {
                 self.ready.push((to, outcome));
             }
         }
+        self.answered.extend(self.ready.iter().map(|(to, _)| to.connection));
         std::mem::take(&mut self.ready)
     }
 }

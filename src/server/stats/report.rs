@@ -65,6 +65,8 @@ pub struct Report {
     pub archive: Option<ArchiveStatus>,
     /// The groups and moves; `None` if the cluster is not sharded.
     pub shards: Option<shards::Status>,
+    /// The error with which the node refuses all slots, if it does.
+    pub suspension: Option<&'static str>,
 }
 
 /// This node's view of a member.
@@ -138,6 +140,7 @@ impl Report {
             etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
             archive: turn.group.archive,
             shards: state.store.record().map(|_| node.shard_status()),
+            suspension: node.suspension(),
         })
     }
 }

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use kvorum_core::SnapshotHead;
 use kvorum_core::etcd::Restore;
+use kvorum_core::shards::{Extension, encode_extended};
 use kvorum_core::state::digest;
 use kvorum_core::state::sessions::Session;
 use kvorum_core::state::store::EncodedItem;
@@ -51,14 +52,16 @@ pub fn copy(
                     etcd_head = Some(named(Restore::HEAD));
                 }
             } else if let Some(found) = record_in(&item) {
-                record = Some((named(RECORD_KEY), found.restored()));
+                let extension = Extension::decode(item.value).unwrap_or_default().restored(&found);
+                record = Some((named(RECORD_KEY), found.restored(), extension));
             }
         }
         copy_chunk(&chunk, &mut to)?;
         progress(from.offset());
     }
     let margin = head.end.index.0.saturating_sub(from.head().end.index.0);
-    let new_record = record.as_ref().map(|(old, record)| (*old, record.encode_to_vec()));
+    let new_record =
+        record.as_ref().map(|(old, record, more)| (*old, encode_extended(record, more)));
     let changes: Vec<_> = etcd_head.zip(etcd.head(margin)).into_iter().chain(new_record).collect();
     if changes.is_empty() {
         return to.finish().map(|_| None);
@@ -91,7 +94,7 @@ pub fn copy(
         progress(from.offset());
     }
     to.finish()?;
-    Ok(record.map(|(_, record)| record.map))
+    Ok(record.map(|(_, record, _)| record.map))
 }
 
 fn copy_chunk(chunk: &Chunk<'_>, to: &mut SnapshotWriter) -> Result<(), SnapshotError> {

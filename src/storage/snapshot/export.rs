@@ -305,7 +305,7 @@ fn exported(element: Element<'_>, time: LogTimeMs, options: ExportOptions) -> Op
 }
 
 /// Returns the items of a chunk.
-pub(super) fn items<'a>(chunk: &Chunk<'a>) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
+pub fn items<'a>(chunk: &Chunk<'a>) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
     let mut rest = match chunk {
         Chunk::Items { body, .. } => *body,
         Chunk::Sessions { .. } => &[],

@@ -39,7 +39,7 @@ pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify
 pub use copy::copy;
 pub use downgrade::Downgrade;
 pub use error::SnapshotError;
-pub use export::{Export, Line};
+pub use export::{Export, Line, items};
 pub use incoming::Incoming;
 pub use layout::{Fault, snapshot_name};
 pub use load::{load, load_observed};

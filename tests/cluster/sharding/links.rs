@@ -1,9 +1,10 @@
 //! The steps between groups, users and leaders.
 
-use kvorum_protocol::shards::GROUP_USER;
+use kvorum_protocol::shards::{GROUP_USER, Step};
 
 use super::STABLE;
 use super::ports::{ask, expect, status};
+use super::tap::Tapped;
 use crate::support::certificates::Certificates;
 use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
@@ -181,5 +182,42 @@ fn leaders_spread_over_the_hosts_unless_that_is_disabled() {
     for group in &mut fixed {
         let log = group.terminate(1).stderr;
         assert!(!log.contains("whose host has fewer leaders"), "{log}");
+    }
+}
+
+#[test]
+fn the_root_refuses_a_change_that_a_group_relays_for_a_deleted_user() {
+    let [root, second] = [Tapped::start(), Tapped::start()];
+    shard(root.server.address(), &["add", second.server.address()]);
+    let mut admin = Resp::connect(root.server.address());
+    expect(&mut admin, &[("ACL SETUSER leaver on >secret ~* +@all", "+OK")]);
+    let mut leaver = Resp::connect(second.server.address());
+    expect(&mut leaver, &[("AUTH leaver secret", "+OK"), ("ACL SETUSER friend", "+OK")]);
+
+    second.arm(|step| matches!(step, Step::Announce(_)), false);
+    expect(&mut admin, &[("ACL DELUSER leaver", ":1")]);
+    expect(&mut leaver, &[("ACL SETUSER leaver on nopass +@all", "-NOPERM this user was changed")]);
+    expect(&mut admin, &[("ACL USERS", "*2")]);
+}
+
+#[test]
+fn a_new_user_does_not_inherit_connections_in_a_group_that_has_missed_the_deletion() {
+    let [root, second] = [Tapped::start(), Tapped::start()];
+    shard(root.server.address(), &["add", second.server.address()]);
+    let (mut admin, create) =
+        (Resp::connect(root.server.address()), "ACL SETUSER ada on nopass +@all");
+    expect(&mut admin, &[(create, "+OK")]);
+    let mut ada = Resp::connect(second.server.address());
+    expect(&mut ada, &[("AUTH ada any", "+OK")]);
+    second.arm(|step| matches!(step, Step::Announce(_)), false);
+    expect(&mut admin, &[("ACL DELUSER ada", ":1"), (create, "+OK")]);
+    second.disarm();
+    assert_eq!(ada.try_next(), None);
+
+    // A user that deletes itself gets the reply first.
+    for group in [&root, &second] {
+        let mut ada = Resp::connect(group.server.address());
+        expect(&mut ada, &[(create, "+OK"), ("AUTH ada any", "+OK"), ("ACL DELUSER ada", ":1")]);
+        assert_eq!(ada.try_next(), None);
     }
 }

@@ -2,12 +2,17 @@
 
 mod backup;
 mod counters;
+mod failures;
+mod functions;
+mod kills;
 mod libraries;
 mod library;
 mod links;
 mod moves;
 mod operator;
 mod ports;
+mod production;
+mod tap;
 
 /// The flags of a group that must have no unplanned election, even on a loaded machine.
 const STABLE: [&str; 2] = ["--election-timeout-ms", "1000"];

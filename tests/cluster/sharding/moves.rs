@@ -306,3 +306,30 @@ fn a_directory_of_the_last_release_is_split_under_load() {
     assert_ne!(call(&mut store.group(second).cluster_client(), &["DBSIZE"]), ":0 ");
     assert_eq!(contents(&store), before);
 }
+
+#[test]
+fn a_large_key_that_keeps_changing_holds_up_only_its_own_slot() {
+    let store = Store::start_with(&[1, 1], &["--fsync", "never", "--value-bytes-max", "32MiB"]);
+    let options = || Options { timeout: PATIENCE, ..Options::default() };
+    let connect = || Client::new([store.root().address(1)], options()).unwrap();
+    let (large, small, is_done) = (connect(), connect(), AtomicBool::new(false));
+    large.set("large", vec![b'v'; 16 << 20]).unwrap();
+    let mut passed_while_held = 0;
+    thread::scope(|scope| {
+        let _done = Raises(&is_done);
+        scope.spawn(|| {
+            while !is_done.load(Ordering::SeqCst) {
+                large.command(&["SETRANGE", "large", "0", "changed"]).unwrap();
+            }
+        });
+        store.plan("0-16383", &[[ROOT, 2]]);
+        let is_held = || store.root().shard_status(1).progress.is_some_and(|it| it.is_throttling);
+        while store.root().shard_status(1).schedule.moves[0].is_open() {
+            let was_held = is_held();
+            small.command(&["INCR", "small"]).unwrap();
+            passed_while_held += u32::from(was_held && is_held());
+        }
+    });
+    // A limit on all writers would let one write pass for several copies of the value.
+    assert!(passed_while_held > 4, "{passed_while_held}");
+}

@@ -42,7 +42,7 @@ fn text(bytes: &[u8]) -> String {
 }
 
 #[track_caller]
-fn assert_fails(output: Output, code: i32, cause: &str) {
+pub fn assert_fails(output: Output, code: i32, cause: &str) {
     let errors = text(&output.stderr);
     let is_named = errors.lines().last().is_some_and(|line| line.contains(cause));
     assert!(output.status.code() == Some(code) && is_named, "{}: {errors}", output.status);

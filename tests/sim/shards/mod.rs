@@ -5,6 +5,7 @@
 //! - [`world`]: the event loop; [`process`]: starts, turns and crashes of nodes; [`requests`]:
 //!   client requests, and the steps between groups; [`options`]: the configuration of a seed.
 //! - [`operator`]: builds the store, plans moves and waits for their end; [`nemesis`]: faults.
+//! - [`disasters`]: groups that are down for long, lost, empty or restored, and the remedies.
 //! - [`clients`]: routing, retries and sessions; [`workload`]: their commands.
 //! - [`observer`]: the invariants; [`contents`]: comparisons of the keys of a slot.
 //! - [`map`]: the cost of keeping the slot map of many groups up to date.
@@ -16,10 +17,12 @@
 //!   `KVORUM_SIM_SEEDS=3000000000..3000100000 cargo test --test sim whole_clusters`.
 //! - [`CRASH_POINT_SEEDS`] crash a leader at each step entry of a move in turn. The short form
 //!   runs two of the eight variants; `KVORUM_SIM_SEEDS=4000000000..4000000008` runs all.
+//! - [`DISASTER_SEEDS`] harm a whole group in the middle of a move.
 //! - `KVORUM_SIM_GROUPS=333 cargo test --test sim -- --nocapture shards::map` measures the map.
 
 mod clients;
 mod contents;
+mod disasters;
 mod map;
 mod mutations;
 mod nemesis;
@@ -43,9 +46,12 @@ pub const RANDOM_SEEDS: Range<u64> = 3_000_000_000..4_000_000_000;
 /// moves are cancelled.
 pub const CRASH_POINT_SEEDS: Range<u64> = 4_000_000_000..4_100_000_000;
 
+/// The seed modulo 8 selects the disaster.
+pub const DISASTER_SEEDS: Range<u64> = 4_100_000_000..4_200_000_000;
+
 /// Whether a seed belongs to this simulator.
 pub fn has_seed(seed: u64) -> bool {
-    RANDOM_SEEDS.contains(&seed) || CRASH_POINT_SEEDS.contains(&seed)
+    [RANDOM_SEEDS, CRASH_POINT_SEEDS, DISASTER_SEEDS].iter().any(|seeds| seeds.contains(&seed))
 }
 
 #[test]
@@ -56,6 +62,11 @@ fn slots_move_under_load_and_faults() {
 #[test]
 fn moves_survive_a_crash_at_each_step() {
     crate::run(CRASH_POINT_SEEDS.start + 3..CRASH_POINT_SEEDS.start + 5, |_| {});
+}
+
+#[test]
+fn a_store_survives_the_failure_of_a_whole_group() {
+    crate::run(DISASTER_SEEDS.start..DISASTER_SEEDS.start + 16, |_| {});
 }
 
 #[test]

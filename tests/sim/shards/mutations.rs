@@ -56,8 +56,8 @@ fn words_of_step(op: Op<'_>) -> Option<Words> {
     let mut envelope = Envelope::decode(&words[2][..]).expect("a leader has sent it");
     if let Some(Step::Give(fence)) = &mut envelope.step {
         *fence *= SPREAD;
+        words[2] = envelope.encode_to_vec();
     }
-    words[2] = envelope.encode_to_vec();
     Some(words)
 }
 

@@ -4,6 +4,7 @@
 use std::rc::Rc;
 
 use kvorum::core::Node;
+use kvorum::core::shards::Extension;
 use kvorum_protocol::Op;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{LEASES, USERS};
@@ -20,12 +21,12 @@ use crate::invariants::{Checked, ensure};
 use crate::queue::{MILLISECOND, Time};
 use crate::world::Tally;
 
-const STORE: u64 = 0x5707e;
+pub const STORE: u64 = 0x5707e;
 
 const MOVES_END: &str = "every move ends by itself";
 
 /// Returns the contents of a bulk string.
-fn bulk(reply: &[u8]) -> &[u8] {
+pub fn bulk(reply: &[u8]) -> &[u8] {
     let string = reply.strip_prefix(b"$").and_then(|it| it.splitn(2, |byte| *byte == b'\n').nth(1));
     let string = string.and_then(|string| string.strip_suffix(b"\r\n"));
     string.unwrap_or_else(|| panic!("expected a string: {}", reply.escape_ascii()))
@@ -44,6 +45,10 @@ impl World {
             Scenario::CrashPoints { moment, cancels } => {
                 self.crash_at_each_step(moment, cancels)?
             }
+            Scenario::Outage => self.outlast_a_group()?,
+            Scenario::Disaster(disaster) => {
+                return self.suffer(disaster).map(|()| Tally { time: self.now, ..self.tally });
+            }
         }
         self.heal();
         self.settle()?;
@@ -53,7 +58,7 @@ impl World {
     }
 
     /// Sends a command to a group until it gets a reply.
-    fn call(&mut self, group: u32, call: &[u8]) -> Checked<Vec<u8>> {
+    pub fn call(&mut self, group: u32, call: &[u8]) -> Checked<Vec<u8>> {
         const RULE: &str = "the operator gets a reply";
         let operation = Rc::new(Operation::write(None, Op::Call(Call::written(call))));
         for _ in 0..1000 {
@@ -69,7 +74,7 @@ impl World {
         ensure(false, RULE, || format!("group {group} refuses {operation}")).map(|()| Vec::new())
     }
 
-    fn step(&mut self, group: u32, step: Step) -> Checked<Vec<u8>> {
+    pub fn step(&mut self, group: u32, step: Step) -> Checked<Vec<u8>> {
         self.call(group, &Envelope::new(STORE, group, step).encode_call(&[]))
     }
 
@@ -88,7 +93,7 @@ impl World {
     }
 
     /// Returns the root's record, as its leader has it.
-    fn root(&self) -> Option<&Record> {
+    pub fn root(&self) -> Option<&Record> {
         self.node(self.leader(ROOT)?).filter(|node| node.is_ready())?.store().record()
     }
 
@@ -96,10 +101,17 @@ impl World {
         self.root().is_none_or(|root| root.schedule.moves.iter().any(Move::is_open))
     }
 
+    /// Waits until the only open moves are cancelled ones.
+    pub fn wait_for_active_moves(&mut self) -> Checked {
+        let is_active = |it: &Move| matches!(it.state(), MoveState::Waiting | MoveState::Running);
+        let is_idle = |root: &Record| !root.schedule.moves.iter().any(is_active);
+        self.run_until(MOVES_END, |world| world.root().is_some_and(is_idle))
+    }
+
     /// Plans a move of each tag, together with the slots around it. `target` maps the owner to the
     /// next owner. Returns the number of the last move.
     pub fn plan(&mut self, tags: &[usize], target: impl Fn(u32) -> u32) -> Checked<u64> {
-        self.run_until(MOVES_END, |world| !world.has_open_moves())?;
+        self.wait_for_active_moves()?;
         let (root, mut moves) = (self.root().expect("it was awaited"), Vec::<Move>::new());
         for slot in tags.iter().map(|tag| TAGS[*tag].slot) {
             let (source, slots) = (root.map.owner(slot), slot - 2..slot + 2);
@@ -205,6 +217,15 @@ impl World {
                     let is_own = |slot| map.owner(slot) == map.own && item.database() != LEASES;
                     slot_of(item).is_none_or(is_own)
                 })
+        })?;
+        let has_rotated = |node: &Node| !node.store().extension().is_rotation_due;
+        self.wait_for_nodes("a rotation begins", has_rotated)?;
+        let secret = self.root().expect("it has a leader").secret.clone();
+        self.wait_for_nodes("no copy, outcome or secret is left over", |node| {
+            let Extension { departures, copies, former_secrets, .. } = node.store().extension();
+            departures.len() + copies.len() + former_secrets.len() == 0
+                && node.store().record().is_some_and(|record| record.secret == secret)
+                && node.suspension().is_none()
         })?;
         let expected = users(self.node(self.leader(ROOT).expect("it has one")).expect("it runs"));
         self.wait_for_nodes("all groups have the root's users", |node| users(node) == expected)

@@ -2,7 +2,7 @@
 
 use kvorum::storage::{SnapshotSizes, Trigger};
 
-use super::CRASH_POINT_SEEDS;
+use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS};
 use crate::chance::Chance;
 use crate::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
 
@@ -30,9 +30,46 @@ pub struct Options {
 #[derive(Clone, Copy, Debug)]
 pub enum Scenario {
     /// Plans moves for this long, and cancels some of them.
-    Random { duration: Time, cancels: f64 },
+    Random {
+        duration: Time,
+        cancels: f64,
+    },
     /// Repeats a move with a crash at its first step entry, then at its second, and so on.
-    CrashPoints { moment: Moment, cancels: bool },
+    CrashPoints {
+        moment: Moment,
+        cancels: bool,
+    },
+    /// A group is down for long, while the others move slots.
+    Outage,
+    Disaster(Disaster),
+}
+
+/// An event that needs the operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Disaster {
+    /// A group restarts on empty disks.
+    EmptyVolume,
+    /// A group of another store runs at the addresses of a group.
+    ReusedAddress,
+    /// A group restarts on an old copy of its disks.
+    OldCopy,
+    /// A group is restored from an old backup, while the others keep running.
+    OldBackup,
+    /// A group stops, is abandoned, and then returns.
+    LostGroup,
+    /// All groups stop, and are restored from their disks.
+    WholeStoreRestored,
+}
+
+impl Disaster {
+    const ALL: [Disaster; 6] = [
+        Disaster::EmptyVolume,
+        Disaster::ReusedAddress,
+        Disaster::OldCopy,
+        Disaster::OldBackup,
+        Disaster::LostGroup,
+        Disaster::WholeStoreRestored,
+    ];
 }
 
 /// The moment at which a leader crashes, relative to a step entry in its log.
@@ -83,6 +120,17 @@ impl Options {
                 clients: 2,
                 snapshots: Some(10 * SECOND),
                 ..Options::calm(vec![if seed & 1 == 0 { 1 } else { 3 }; 3])
+            };
+        }
+        if DISASTER_SEEDS.contains(&seed) {
+            let disaster = Disaster::ALL.get((seed % 8) as usize).copied();
+            let faults = Faults { duplication: chance.one_of(&[0.0, 0.3]), ..Faults::default() };
+            return Options {
+                scenario: disaster.map_or(Scenario::Outage, Scenario::Disaster),
+                clients: if disaster.is_some() { 0 } else { 3 },
+                piece_bytes: if disaster.is_some() { 100 } else { 1000 },
+                faults,
+                ..Options::calm((0..3).map(|_| chance.one_of(&[1, 3])).collect())
             };
         }
         let duration = chance.between(2, 4) * SECOND;

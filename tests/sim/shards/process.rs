@@ -1,17 +1,18 @@
 //! The starts, turns and crashes of nodes, and their disks. A turn has the order of
 //! `src/server/reactor.rs`.
 
-use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum::core::shards::Trust;
 use kvorum::core::{
     Fetch, Node, NodeConfig, Now, Output, Record, Recovery, ReplyTo, SessionBounds, SnapshotFetch,
     StepRequest,
 };
-use kvorum::snapshot;
+use kvorum::snapshot::{self, SnapshotInfo};
 use kvorum::storage::{GROUP_BYTES_MAX, LogQueue, SnapshotDone, Snapshots, SnapshotsConfig};
 use kvorum::wal::{self, Fetcher, Identity, WalConfig};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
+use kvorum_protocol::shards::Group;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, NodeId, cluster_version};
 
 use super::options::{SNAPSHOT_SIZES, SNAPSHOT_TRIGGER};
@@ -71,10 +72,9 @@ impl Effects {
 }
 
 impl World {
-    /// Starts a process from the contents of its disk.
-    pub fn start(&mut self, place: Place) {
-        let (group, machine) = (self.groups[place], &self.machines[place]);
-        let (id, disk, now) = (machine.id, machine.disk.handle(), machine.clock.now(self.now));
+    /// Reads a disk, and returns its state, its log writer and its snapshots.
+    pub fn recover(&mut self, place: Place) -> (Recovery, wal::Writer, Vec<SnapshotInfo>) {
+        let (id, disk) = (self.machines[place].id, self.machines[place].disk.handle());
         let (secret, bounds) = (self.chance.seed(), SessionBounds::default());
         snapshot::remove_temporary_files(&*disk).expect(SOUND_DISK);
         let kept = snapshot::list(&*disk).expect(SOUND_DISK);
@@ -97,17 +97,29 @@ impl World {
             snapshot_index: kept.first().map_or(LogIndex(0), |newest| newest.index),
             ..WalConfig::new(Identity { cluster: CLUSTER, node: id, incarnation: 1 })
         };
-        let (writer, _) = wal::open(Arc::clone(&disk), config, &mut recovery).expect(SOUND_DISK);
+        let (writer, _) = wal::open(disk, config, &mut recovery).expect(SOUND_DISK);
+        (recovery, writer, kept)
+    }
+
+    /// Starts a process from the contents of its disk.
+    pub fn start(&mut self, place: Place) {
+        let (recovery, writer, kept) = self.recover(place);
+        let (group, machine) = (self.groups[place], &self.machines[place]);
+        let (id, disk, now) = (machine.id, machine.disk.handle(), machine.clock.now(self.now));
         let log_thread = LogThread::new(writer, self.epoch);
         let mut core = Node::new(self.config(place), recovery, log_thread.status().room_bytes);
         self.bug.into_iter().for_each(|bug| core.seed_bug(bug));
+        if self.has_verifiers() {
+            core.set_asking(true);
+            self.after(2 * MILLISECOND, Event::Verify(self.life(place)));
+        }
         let description = self.description(group);
         core.describe_group(ClusterId(description.cluster), description.members);
         let (trigger, sizes) = (SNAPSHOT_TRIGGER, SNAPSHOT_SIZES);
         let snapshots =
             Snapshots::new(SnapshotsConfig { trigger, sizes, kept, log_bytes: 0 }, &now);
         let (log, fetcher) = (LogQueue::new(&core, GROUP_BYTES_MAX), Fetcher::new(disk.clone()));
-        let thread = SnapshotThread::new(disk, bounds, 16 << 10);
+        let thread = SnapshotThread::new(disk, SessionBounds::default(), 16 << 10);
         let process = Process::new(core, log, log_thread, fetcher, snapshots, thread);
         self.machines[place].process = Some(Box::new(process));
         self.note(place, || "starts".to_owned());
@@ -118,6 +130,32 @@ impl World {
         self.turn_by(place, self.now);
         self.maintain_log(self.life(place));
         self.schedule_snapshot(self.life(place));
+    }
+
+    /// Whether the nodes check each other. In a large store, that would be most of the events.
+    fn has_verifiers(&self) -> bool {
+        self.options.sizes.len() <= 3
+    }
+
+    /// Does what `server/shards/verifier.rs` does.
+    pub fn verify(&mut self, life: Life) {
+        let (own, mut answers) = (self.groups[life.0], Vec::new());
+        for group in self.numbers().filter(|group| *group != own) {
+            let Group { cluster, members, .. } = self.description(group);
+            for (place, member) in self.places(group).zip(members) {
+                let map = |node: &Node| node.store().record().map(|record| record.map.clone());
+                answers.push((group, cluster, member.client, self.node(place).map(map)));
+            }
+        }
+        let Some(Process { core, .. }) = self.process(life) else { return };
+        for (group, cluster, address, answer) in answers {
+            let trust = answer.map_or(Trust::Down, |map| {
+                core.witness(group, &address, map.as_ref().map(|map| (cluster, map)))
+            });
+            core.set_trust(group, &address, trust);
+        }
+        core.set_asking(false);
+        self.after(500 * MILLISECOND, Event::Verify(life));
     }
 
     fn config(&mut self, place: Place) -> NodeConfig {
@@ -234,6 +272,9 @@ impl World {
         }
         for (id, result) in self.requests.take_step_results(self.life(place)) {
             process.core.step_replied(now, id, result);
+        }
+        if process.core.wants_secret() {
+            process.core.propose_secret(format!("{:032}", self.chance.seed()));
         }
         process.core.tick(now);
         let mut effects = Effects::default();

@@ -11,7 +11,7 @@ use kvorum_protocol::{Member, MemberList, NodeId, Role};
 
 use super::clients::Client;
 use super::observer::Observer;
-use super::options::{Moment, Options};
+use super::options::{Moment, Options, Scenario};
 use super::requests::{Requests, Response, Sender};
 use super::workload::Workload;
 use crate::chance::Chance;
@@ -48,6 +48,8 @@ pub enum Event {
     /// A client sends its operation, or begins a new one.
     Client(usize),
     Fault,
+    /// A node checks who responds at the addresses of the other groups.
+    Verify(Life),
     /// Only advances the time.
     Timer,
 }
@@ -70,7 +72,7 @@ pub struct World {
     pub requests: Requests,
     pub clients: Vec<Client>,
     pub workload: Workload,
-    /// `None` in stores that are too large for a second copy of each state.
+    /// `None` in stores that are too large for a second copy of each state, or that lose writes.
     pub observer: Option<Observer>,
     /// The leader crashes when the [count of step entries](Observer::steps) reaches this number.
     pub crash_point: Option<(Moment, u64)>,
@@ -82,7 +84,8 @@ impl World {
     pub fn new(seed: u64, bug: Option<Bug>, trace: Trace) -> World {
         let mut chance = Chance::new(seed);
         let options = Options::draw(seed, &mut chance);
-        let observer = Some(Observer::new(options.sizes.len(), bug));
+        let loses_writes = matches!(options.scenario, Scenario::Disaster(_));
+        let observer = (!loses_writes).then(|| Observer::new(options.sizes.len(), bug));
         World { observer, bug, trace, ..World::unobserved(options, chance) }
     }
 
@@ -145,7 +148,9 @@ impl World {
 
     fn handle(&mut self, event: Event) -> Checked {
         match event {
+            Event::Start(place) if self.machines[place].is_out || self.node(place).is_some() => {}
             Event::Start(place) => self.start(place),
+            Event::Verify(life) => self.verify(life),
             Event::Turn(place) => self.turn(place)?,
             Event::Synced(life) => self.finish_sync(life),
             Event::Maintain(life) => self.maintain_log(life),

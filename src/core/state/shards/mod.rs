@@ -1,22 +1,28 @@
 //! Applies the steps of a [sharded store](kvorum_protocol::shards) to a group's state.
 //!
 //! `route` decides whether the group serves a request. `root`, `source` and `target` hold the steps
-//! of each role. The leader's side, which decides when to take a step, is in `crate::shards`.
+//! of each role, `repair` those for groups that fail, and `secret` those of a rotation. The
+//! leader's side, which decides when to take a step, is in `crate::shards`.
 
+mod repair;
 mod root;
 mod route;
+mod secret;
 mod source;
 mod target;
 
 use std::collections::BTreeSet;
 
+use kvorum_commands::keyspace::Keyspace as _;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Message as _, Publications, ROOT, Record, Step, StepError,
-    User,
+    User, Users,
 };
 
 use crate::injected_bugs::inject_bug;
+use crate::shards::extension::{Extension, ExtraEnvelope, ExtraStep, MALFORMED};
 use crate::state::import::is_holding;
 use crate::state::keyspace::KeyspaceWriter;
 use crate::state::store::Store;
@@ -33,7 +39,7 @@ fn refused<T>(cause: impl Into<String>) -> Result<T, StepError> {
     Err(StepError::Refused(cause.into()))
 }
 
-const MALFORMED: &str = "the step is malformed";
+const ONLY_ROOT: &str = "only group 1 schedules moves and removes groups";
 
 /// Whether a cluster has data, and therefore cannot join a store.
 pub(crate) fn holds_data(store: &Store) -> bool {
@@ -46,14 +52,15 @@ pub(crate) fn holds_data(store: &Store) -> bool {
 impl KeyspaceWriter<'_> {
     /// Applies an encoded step. Only a piece has `items`.
     pub(super) fn step(&mut self, envelope: &[u8], items: &[u8]) -> Stepped {
-        let Ok(Envelope { store, to, index, time_ms, step: Some(step) }) =
-            Envelope::decode(envelope)
-        else {
+        let Ok(Envelope { store, to, index, time_ms, step }) = Envelope::decode(envelope) else {
             return refused(MALFORMED);
         };
+        let extra = ExtraEnvelope::decode(envelope).ok().filter(|_| self.is_extended());
+        let mut extra = extra.unwrap_or_default();
         let step = match step {
-            Step::Reserve(proposal) => return self.reserve(proposal),
-            Step::Join(invitation) => return self.join(invitation),
+            Some(Step::Reserve(proposal)) => return self.reserve(proposal),
+            Some(Step::Join(invitation)) => return self.join(invitation),
+            None if extra.step.is_none() => return refused(MALFORMED),
             step => step,
         };
         let record = self.store.record().filter(|it| (it.map.store, it.map.own) == (store, to));
@@ -65,16 +72,19 @@ impl KeyspaceWriter<'_> {
         if is_early {
             return Err(StepError::Retry("its log index is not above the sender's yet".into()));
         }
+        let Some(step) = step else {
+            return self.extra_step(record, extra.step.take().expect("it has one of the two"));
+        };
         match step {
             Step::Reserve(_) | Step::Join(_) => unreachable!("they have no recipient"),
             Step::Plan(_) | Step::Cancel(_) | Step::Remove(_) | Step::Hold(_) if to != ROOT => {
-                refused("only group 1 schedules moves and removes groups")
+                refused(ONLY_ROOT)
             }
             Step::Plan(plan) => self.plan(record, plan),
             Step::Cancel(number) => self.cancel(record, number),
             Step::Remove(group) => self.remove_group(record, group),
             Step::Hold(ms) => self.hold(record, ms),
-            Step::Announce(announcement) => self.merge(record, announcement),
+            Step::Announce(announcement) => self.merge(record, announcement, &extra),
             Step::Open(offer) => self.open(record, offer, time_ms),
             Step::Piece(piece) => self.piece(record, &piece, time_ms, items),
             Step::Take(handover) => self.take_slots(record, &handover),
@@ -92,11 +102,46 @@ impl KeyspaceWriter<'_> {
         }
     }
 
+    fn extra_step(&mut self, record: Record, step: ExtraStep) -> Stepped {
+        match step {
+            ExtraStep::Stall(_) | ExtraStep::Abandon(_) | ExtraStep::RequestRotation(())
+                if record.map.own != ROOT =>
+            {
+                return refused(ONLY_ROOT);
+            }
+            ExtraStep::Stall(group) => return self.stall(record, group),
+            ExtraStep::Abandon(lost) => return self.abandon(record, lost.removed),
+            ExtraStep::Assign(changes) => return self.assign(record, &changes),
+            ExtraStep::GetSecret(()) => return Ok(self.get_secret(record)),
+            ExtraStep::SetSecret(secret) => return self.set_secret(record, secret),
+            ExtraStep::Probe(()) => {}
+            ExtraStep::Leave(()) => self.store.detach(self.version),
+            ExtraStep::Confirm(number) => self.release(number),
+            ExtraStep::RequestRotation(()) => self.amend_extension(|it| it.is_rotation_due = true),
+            ExtraStep::ForgetSecrets(version) => self.forget_secrets(version),
+        }
+        Ok(Vec::new())
+    }
+
+    /// Whether the cluster version allows the [extension](crate::shards::extension).
+    fn is_extended(&self) -> bool {
+        self.cluster_version() >= RELEASE_0_1_3
+    }
+
+    /// Changes the extension of the stored record.
+    fn amend_extension(&mut self, change: impl FnOnce(&mut Extension)) {
+        let mut extension = self.store.extension().clone();
+        change(&mut extension);
+        if let Some(record) = self.store.record().filter(|_| extension != *self.store.extension()) {
+            self.store.put_record(self.version, record.clone(), extension);
+        }
+    }
+
     fn save(&mut self, record: Record) -> Stepped {
         if record.encoded_len() > RECORD_BYTES_MAX {
             return refused(format!("the map is over the limit of {RECORD_BYTES_MAX} bytes"));
         }
-        self.store.put_record(self.version, record);
+        self.store.put_record(self.version, record, self.store.extension().clone());
         Ok(Vec::new())
     }
 
@@ -121,7 +166,12 @@ impl KeyspaceWriter<'_> {
         self.save(Record { map, secret, ..Record::default() })
     }
 
-    fn merge(&mut self, mut record: Record, announcement: Announcement) -> Stepped {
+    fn merge(
+        &mut self,
+        mut record: Record,
+        announcement: Announcement,
+        extra: &ExtraEnvelope,
+    ) -> Stepped {
         let Announcement { map, verdict, order, users } = announcement;
         let (sender, own) = (map.own, record.map.own);
         let users = users.filter(|users| own != ROOT && users.version > record.users_version);
@@ -134,15 +184,27 @@ impl KeyspaceWriter<'_> {
         if record.map.removed.contains(&sender) {
             return refused(format!("group {sender} has been removed from the store"));
         }
-        record.map.merge(&map);
+        self.merge_map(&mut record, &map);
+        self.take_orphaned_copies(&mut record, &map);
+        if extra.cluster_version >= RELEASE_0_1_3.into() && sender != own {
+            self.note_upgraded(&record.map, sender);
+        }
         if let Some(verdict) = verdict {
             self.settle(&mut record, sender, verdict);
         }
         let order = order.filter(|order| order.source == own);
         let accepted = order.map_or(Ok(()), |order| self.accept_order(&mut record, order));
-        record.users_version = users.as_ref().map_or(record.users_version, |users| users.version);
+        let former_version = record.users_version;
+        record.users_version = users.as_ref().map_or(former_version, |users| users.version);
         let saved = self.save(record)?;
-        users.inspect(|users| self.replace_users(&users.users));
+        if let Some(Users { users, .. }) = users {
+            // A user that the root has created since must not inherit the connections of its name.
+            let is_new = |created: u64| (1..created).contains(&former_version);
+            for (user, _) in users.iter().zip(&extra.users_created).filter(|it| is_new(*it.1)) {
+                self.store.remove(USERS, &user.name);
+            }
+            self.replace_users(&users);
+        }
         accepted.map(|()| saved)
     }
 

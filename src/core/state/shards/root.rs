@@ -10,6 +10,7 @@ use kvorum_protocol::shards::{
 
 use super::source::CANCELLED;
 use super::{MALFORMED, Stepped, refused};
+use crate::shards::extension::absent_groups;
 use crate::state::keyspace::KeyspaceWriter;
 
 /// Returns the reason why a move cannot start from the ownership in `map`, if any.
@@ -26,7 +27,7 @@ fn fault_of(map: &Map, order: &Move) -> Option<String> {
     Some(format!("group {source} does not own slot {slot}; make the plan again"))
 }
 
-fn fail(order: &mut Move, cause: &str) {
+pub(super) fn fail(order: &mut Move, cause: &str) {
     order.set_state(MoveState::Failed);
     order.failure = cause.into();
 }
@@ -46,7 +47,10 @@ impl KeyspaceWriter<'_> {
         if record.map.own != ROOT {
             return refused("only group 1 adds groups");
         }
-        let number = record.schedule.last_group.checked_add(1);
+        // A restored root learns of the groups that were added after its backup.
+        let known = record.map.groups.iter().map(|it| &it.number).chain(&record.map.removed);
+        let known = known.copied().filter(|_| self.is_extended()).max().unwrap_or(ROOT);
+        let number = record.schedule.last_group.max(known).checked_add(1);
         let Some(number) = number.filter(|_| record.map.groups.len() < GROUPS_MAX) else {
             return refused(format!("the store has reached the limit of {GROUPS_MAX} groups"));
         };
@@ -58,8 +62,14 @@ impl KeyspaceWriter<'_> {
 
     pub(super) fn plan(&mut self, mut record: Record, Plan { base, mut moves }: Plan) -> Stepped {
         let schedule = &mut record.schedule;
-        if base != schedule.last_move || schedule.moves.iter().any(Move::is_open) {
+        if base != schedule.last_move || schedule.moves.iter().any(|it| self.is_blocking(it)) {
             return refused("another operator has scheduled moves; see kvorum shard list");
+        }
+        if self.is_extended() {
+            if let Some(group) = absent_groups(&record.map).next() {
+                return refused(format!("the restored group {group} has not been added yet"));
+            }
+            schedule.last_move = schedule.last_move.max(record.map.epoch());
         }
         if moves.len() > MOVES_MAX {
             return refused(format!("the plan is over the limit of {MOVES_MAX} moves"));
@@ -74,20 +84,28 @@ impl KeyspaceWriter<'_> {
             order.set_state(MoveState::Waiting);
             map.assign(&order.slots, order.target, order.number);
         }
-        schedule.moves = moves;
+        // A cancelled move stays until its source has the order.
+        schedule.moves.retain(Move::is_open);
+        let first = schedule.moves.len();
+        schedule.moves.append(&mut moves);
         self.dispatch(schedule);
-        let plan = Plan { base, moves: schedule.moves.clone() };
+        let plan = Plan { base, moves: schedule.moves[first..].to_vec() };
         self.save(record).map(|_| plan.encode_to_vec())
     }
 
-    /// Starts each move whose groups have no earlier open one.
-    fn dispatch(&self, schedule: &mut Schedule) {
+    /// Whether later moves of its groups must wait for a move.
+    fn is_blocking(&self, order: &Move) -> bool {
+        order.is_open() && !(self.is_extended() && order.state() == MoveState::Cancelling)
+    }
+
+    /// Starts each move whose groups have no earlier one to wait for.
+    pub(super) fn dispatch(&self, schedule: &mut Schedule) {
         if schedule.held_until_ms > self.store.time().0 {
             return;
         }
         schedule.held_until_ms = 0;
         let mut busy = BTreeSet::new();
-        for order in schedule.moves.iter_mut().filter(|order| order.is_open()) {
+        for order in schedule.moves.iter_mut().filter(|order| self.is_blocking(order)) {
             let is_free = busy.insert(order.source) & busy.insert(order.target);
             if is_free && order.state() == MoveState::Waiting {
                 order.set_state(MoveState::Running);
@@ -97,7 +115,9 @@ impl KeyspaceWriter<'_> {
 
     pub(super) fn cancel(&mut self, mut record: Record, number: u64) -> Stepped {
         // The later moves of the plan may depend on these.
-        if record.schedule.moves.first().is_some_and(|first| first.number <= number) {
+        let mut moves = record.schedule.moves.iter();
+        let first = moves.find(|it| !self.is_extended() || self.is_blocking(it));
+        if first.is_some_and(|first| first.number <= number) {
             for order in &mut record.schedule.moves {
                 match order.state() {
                     MoveState::Waiting => fail(order, CANCELLED),
@@ -127,7 +147,7 @@ impl KeyspaceWriter<'_> {
         if is_moving || !record.map.slots_of(group).is_empty() {
             return refused(format!("group {group} has slots or open moves; drain it first"));
         }
-        record.map.merge(&Map { removed: vec![group], ..Map::default() });
+        self.merge_map(&mut record, &Map { removed: vec![group], ..Map::default() });
         self.save(record)
     }
 
@@ -137,9 +157,15 @@ impl KeyspaceWriter<'_> {
         let is_it = |it: &&mut Move| (it.number, it.source) == (verdict.number, source);
         let Some(order) = moves.iter_mut().find(is_it).filter(|it| it.is_open()) else { return };
         if let Some(cause) = verdict.failure {
+            let was_blocking = self.is_blocking(order);
             fail(order, &cause);
-            let waiting = moves.iter_mut().filter(|it| it.state() == MoveState::Waiting);
+            let waiting =
+                moves.iter_mut().filter(|it| was_blocking && it.state() == MoveState::Waiting);
             waiting.for_each(|it| fail(it, "an earlier move of the plan has failed"));
+            return;
+        }
+        if self.is_extended() && order.target == ROOT && self.store.awaits_any(&order.slots) {
+            // The source has set the cancelled move aside. It ends with its `Take`.
             return;
         }
         order.set_state(MoveState::Done);

@@ -54,7 +54,7 @@ pub(crate) fn route(
 #[inline]
 fn route_of(store: &Store, target: Target, writes: bool) -> Route {
     let Target::Slot(slot) = target else {
-        return store.record().map_or(Route::Serve, |record| route_in_group(record, target));
+        return store.record().map_or(Route::Serve, |record| route_in_group(store, record, target));
     };
     match store.slot_state(slot) {
         SlotState::Fenced if writes => Route::Fenced,
@@ -66,13 +66,14 @@ fn route_of(store: &Store, target: Target, writes: bool) -> Route {
 }
 
 #[cold]
-fn route_in_group(record: &Record, target: Target) -> Route {
+fn route_in_group(store: &Store, record: &Record, target: Target) -> Route {
     let Record { map, departure, arrival, .. } = record;
+    let awaits_outcome = store.extension().copies.iter().any(|copy| copy.is_arrival);
     let is_handing_over = departure.as_ref().is_some_and(|it| it.phase() == Phase::Fenced)
         || arrival.as_ref().is_some_and(|it| it.is_ready);
     let has_others = map.groups.iter().any(|group| group.number != map.own);
     match target {
-        Target::Flush if is_handing_over => Route::Fenced,
+        Target::Flush if is_handing_over || awaits_outcome => Route::Fenced,
         Target::Databases if has_others => {
             Route::Refuse("SWAPDB is not allowed in a sharded store")
         }
@@ -83,7 +84,7 @@ fn route_in_group(record: &Record, target: Target) -> Route {
             "only group 1 has leases without a slot; grant the lease with LEASE GRANTFOR",
         ),
         Target::Users if map.own != ROOT => Route::Refuse("only group 1 changes the users"),
-        Target::Import if departure.is_some() || arrival.is_some() => {
+        Target::Import if departure.is_some() || arrival.is_some() || awaits_outcome => {
             Route::Refuse("slots are moving; import again when kvorum shard list shows no move")
         }
         _ => Route::Serve,

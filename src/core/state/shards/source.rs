@@ -1,11 +1,13 @@
 //! The steps of a move at its source. Each is ignored unless the move is in the expected phase.
 
-use kvorum_protocol::LogTimeMs;
+use kvorum_commands::libraries_version;
 use kvorum_protocol::shards::{
     Departure, Handover, Message as _, Move, MoveState, Phase, Purge, Record, StepError, Verdict,
 };
+use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::{Stepped, refused};
+use crate::shards::extension::HeldCopy;
 use crate::state::keyspace::KeyspaceWriter;
 
 /// The failure of a cancelled move.
@@ -34,7 +36,16 @@ impl KeyspaceWriter<'_> {
             if is_cancelled {
                 self.abort(record, Verdict { number, failure: Some(CANCELLED.into()) });
             }
+            // The root must not wait for the target of a move that is already committed.
+            if is_cancelled && self.is_extended() && record.verdict.number < number {
+                self.set_departure_aside(record);
+            }
             return Ok(());
+        }
+        self.make_way(record, number);
+        // The root counts a cancelled move as done once it is committed, which precedes `Take`.
+        if !is_cancelled && self.is_extended() && self.store.awaits_any(&order.slots) {
+            return Err(StepError::Retry("it has yet to take the slots from their source".into()));
         }
         if !is_cancelled && (record.departure.is_some() || record.arrival.is_some()) {
             return Err(StepError::Retry("the target of a failed move has yet to drop it".into()));
@@ -101,9 +112,19 @@ impl KeyspaceWriter<'_> {
         let Some(departure) = record.departure.as_mut().filter(is_due) else {
             return refused(OTHER_PHASE);
         };
+        if self.is_extended() && libraries_version(self) > LogIndex(fence) {
+            // The target may not have the change, because the fence holds only the writes to keys.
+            let number = departure.order.number;
+            return self.lift(record, number);
+        }
         self.enter(departure, Phase::Given);
         let handover = departure.handover();
-        record.map.assign(&handover.order.slots, handover.order.target, handover.order.number);
+        let Move { number, target, ref slots, .. } = handover.order;
+        record.map.assign(slots, target, number);
+        if self.is_extended() {
+            let copy = HeldCopy { number, peer: target, slots: slots.clone(), is_arrival: false };
+            self.amend_extension(|it| it.copies.push(copy));
+        }
         self.save(record).inspect(|_| self.note_handover(&handover))
     }
 

@@ -1,25 +1,26 @@
 //! The steps of a move at its target.
 
-use kvorum_commands::keyspace::Keyspace as _;
-use kvorum_commands::{load_command, run};
+use kvorum_commands::keyspace::{Keyspace as _, KeyspaceMut as _};
+use kvorum_commands::{libraries_version, load_command, receive_library, run};
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::{DATABASES, LEASES};
+use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LEASES};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{
-    Arrival, Attempt, CLOCK_SKEW_MS_MAX, Handover, Offer, Piece, Record, SlotSet, StepError,
-    slot_of_lease,
+    Arrival, Attempt, CLOCK_SKEW_MS_MAX, Claim, Handover, Map, Move, MoveState, Offer, Piece,
+    Record, StepError, slot_of_lease,
 };
 
 use super::{MALFORMED, Stepped, refused};
 use crate::injected_bugs::inject_bug;
+use crate::shards::extension::{BACKUP_SOURCE, HeldCopy};
 use crate::shards::items::MovedItem;
 use crate::state::keyspace::KeyspaceWriter;
 use crate::state::leases::outages;
 use crate::state::store::leases::{Lock, Terms};
 use crate::state::store::{EncodedItem, Fields, Form, slot_of};
 
-fn restart(cause: &str) -> Stepped {
+fn restart<T>(cause: &str) -> Result<T, StepError> {
     Err(StepError::Restart(cause.into()))
 }
 
@@ -45,7 +46,11 @@ impl KeyspaceWriter<'_> {
         }
         let map = &record.map;
         let is_foreign = slots.is_valid() && slots.iter().all(|slot| map.owner(slot) != map.own);
-        if !is_foreign || attempt.number <= map.epoch_of(&slots) || record.departure.is_some() {
+        let is_later = |other: u64| self.is_extended() && other < attempt.number;
+        let is_busy = record.departure.as_ref().is_some_and(|it| !is_later(it.order.number))
+            || self.is_extended()
+                && (record.verdict.number > attempt.number || map.removed.contains(&source));
+        if !is_foreign || attempt.number <= map.epoch_of(&slots) || is_busy {
             return refused("it owns some of the slots, or takes part in another move");
         }
         if cluster_version > self.cluster_version().into() {
@@ -54,16 +59,37 @@ impl KeyspaceWriter<'_> {
         if self.is_importing() {
             return refused("it is following an import; finish the import first");
         }
-        if record.arrival.take().is_some() {
+        self.make_way(&mut record, attempt.number);
+        // A later move of a slot shows that the earlier one has ended.
+        let overlaps = |copy: &HeldCopy| copy.slots.iter().any(|slot| slots.contains(slot));
+        self.amend_extension(|it| it.copies.retain(|copy| !overlaps(copy)));
+        record.arrival = None;
+        if self.store.record() != Some(&record) {
             self.save(record.clone())?;
         }
         if self.store.leftovers() > 0 {
             return Err(StepError::Retry("it is deleting the keys of an earlier attempt".into()));
         }
-        self.check_clock(time_ms)?;
+        if source != BACKUP_SOURCE || !self.is_extended() {
+            self.check_clock(time_ms)?;
+        }
+        if self.takes_libraries(&record.map, source) && libraries_version(self).0 > 0 {
+            self.flush(FUNCTIONS);
+        }
         record.last_attempt = attempt;
         record.arrival = Some(Arrival { source, slots, pieces: 0, is_ready: false });
         self.save(record)
+    }
+
+    /// Whether the source's function libraries replace those of this group. Clients deploy nothing
+    /// to a group without slots, so its own are outdated. Those of a backup are older than any.
+    fn takes_libraries(&self, map: &Map, source: u32) -> bool {
+        let has_later = |it: &Claim| match source {
+            BACKUP_SOURCE => !map.removed.contains(&it.group),
+            _ => it.group == map.own,
+        };
+        let awaits_slots = self.store.extension().copies.iter().any(|copy| copy.is_arrival);
+        self.is_extended() && !map.claims.iter().any(has_later) && !awaits_slots
     }
 
     pub(super) fn piece(
@@ -85,25 +111,42 @@ impl KeyspaceWriter<'_> {
             self.check_clock(time_ms)?;
         }
         let received = match piece.sequence == arrival.pieces {
-            true => self.receive_all(&arrival.slots, items),
-            false => Err("a piece is missing"),
+            true => self.receive_all(&record.map, arrival, items),
+            false => restart("a piece is missing"),
         };
         let is_complete = |totals| totals == self.store.totals(arrival.slots.iter());
         let checked = received.and_then(|()| match piece.totals.is_none_or(is_complete) {
             true => Ok(()),
-            false => Err("its counts of keys differ from those of the source"),
+            false => restart("its counts of keys differ from those of the source"),
         });
         (arrival.pieces, arrival.is_ready) = (arrival.pieces + 1, piece.totals.is_some());
         record.arrival.take_if(|_| checked.is_err());
         self.save(record)?;
-        checked.map_or_else(restart, |()| Ok(Vec::new()))
+        checked.map(|()| Vec::new())
     }
 
-    fn receive_all(&mut self, slots: &SlotSet, mut items: &[u8]) -> Result<(), &'static str> {
+    fn receive_all(
+        &mut self,
+        map: &Map,
+        arrival: &Arrival,
+        mut items: &[u8],
+    ) -> Result<(), StepError> {
+        let (slots, replaces) = (&arrival.slots, self.takes_libraries(map, arrival.source));
         while !items.is_empty() {
             let item;
-            (item, items) = MovedItem::decode(items).or(Err(MALFORMED))?;
+            (item, items) = MovedItem::decode(items).or_else(|_| restart(MALFORMED))?;
             let (database, key) = item.name();
+            if let (FUNCTIONS, MovedItem::Whole(item), true) = (database, &item, self.is_extended())
+            {
+                // Two changes may arrive in the wrong order, which a new attempt avoids.
+                let error = if replaces { StepError::Restart } else { StepError::Refused };
+                match receive_library(self, key, item.value, replaces) {
+                    Err(conflict) if arrival.source != BACKUP_SOURCE => {
+                        return Err(error(conflict));
+                    }
+                    _ => continue,
+                }
+            }
             if let (Some(command), MovedItem::Whole(item)) = (load_command(database, key), &item) {
                 self.load(command, item.value);
                 continue;
@@ -113,12 +156,12 @@ impl KeyspaceWriter<'_> {
             self.store.suspend_expiry();
             let received = slot.and_then(|slot| self.receive(slot, &item));
             self.store.resume_expiry();
-            received.ok_or(MALFORMED)?;
+            received.map_or_else(|| restart(MALFORMED), Ok)?;
         }
         Ok(())
     }
 
-    /// Loads a script or a function library, unless the group has one with the same name.
+    /// Loads a script. Below cluster version 9 it also loads a library whose name is free.
     fn load(&mut self, [command, subcommand]: [&[u8]; 2], source: &[u8]) {
         let mut call = Vec::new();
         Call::encode(0, [command, subcommand, source].into_iter(), &mut call);
@@ -190,35 +233,63 @@ impl KeyspaceWriter<'_> {
 
     pub(super) fn take_slots(&mut self, mut record: Record, handover: &Handover) -> Stepped {
         let number = handover.order.number;
-        if number <= record.last_taken {
-            return Ok(Vec::new());
-        }
-        let is_awaited = |it: &mut Arrival| it.is_ready && record.last_attempt.number == number;
-        let Some(arrival) = record.arrival.take_if(is_awaited) else {
-            return refused("it does not have the keys of the move");
+        let mut copies = self.store.extension().all_copies(&record).into_iter();
+        let Some(copy) = copies.find(|copy| copy.is_arrival && copy.number == number) else {
+            return match number <= record.last_taken {
+                true => Ok(Vec::new()),
+                false => refused("it does not have the keys of the move"),
+            };
         };
+        if self.is_extended() && record.map.removed.contains(&copy.peer) {
+            return refused(format!("group {} has been removed from the store", copy.peer));
+        }
         if self.store.time().0 < handover.time_ms {
             return Err(StepError::Retry("its clock is behind that of the source".into()));
         }
-        record.map.assign(&arrival.slots, record.map.own, number);
-        (record.last_attempt, record.last_taken) = (Attempt::last_of(number), number);
+        self.take_copy(&mut record, &copy);
         self.save(record)?;
         self.note_handover(handover);
         // The holders of the leases need time to find this group.
+        if self.is_extended() && outages(self.store).resumed_at.0 > handover.time_ms {
+            // An outage counts only from the end of the one before it.
+            self.renew_leases(&copy.slots);
+        }
         self.record_outage(LogTimeMs(handover.time_ms));
         self.expire_fields();
         Ok(Vec::new())
     }
 
+    /// Makes this group the owner of the slots of a copy.
+    pub(super) fn take_copy(&mut self, record: &mut Record, copy: &HeldCopy) {
+        let number = copy.number;
+        record.map.assign(&copy.slots, record.map.own, number);
+        if record.last_attempt.number == number {
+            (record.last_attempt, record.arrival) = (Attempt::last_of(number), None);
+        }
+        let is_it = |it: &&mut Move| (it.number, it.state()) == (number, MoveState::Cancelling);
+        if let Some(order) =
+            record.schedule.moves.iter_mut().find(is_it).filter(|_| self.is_extended())
+        {
+            order.set_state(MoveState::Done);
+        }
+        self.release(number);
+        self.amend_extension(|it| it.gains += u64::from(number < record.last_taken));
+        record.last_taken = record.last_taken.max(number);
+    }
+
     pub(super) fn drop_move(&mut self, mut record: Record, number: u64) -> Stepped {
+        // An earlier move may still wait for its outcome here.
+        self.make_way(&mut record, number);
         if record.last_attempt.number <= number {
             (record.last_attempt, record.arrival) = (Attempt::last_of(number), None);
         }
+        self.release(number);
         self.save(record)
     }
 
-    /// Drops the open attempt, because a flush is about to remove some of its keys.
+    /// Drops the open attempt and the copies, because a flush is about to remove some keys.
     pub(in crate::state) fn drop_arrival(&mut self) {
+        self.amend_extension(|it| it.copies.clear());
         if let Some(record) = self.store.record().filter(|record| record.arrival.is_some()) {
             _ = self.save(Record { arrival: None, ..record.clone() });
         }

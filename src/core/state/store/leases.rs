@@ -7,7 +7,7 @@ mod records;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::{KEYS_PER_LEASE_MAX, LEASES};
-use kvorum_protocol::shards::slot_of_lease;
+use kvorum_protocol::shards::{SlotSet, slot_of_lease};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::deadlines::Deadlines;
@@ -201,6 +201,12 @@ impl Store {
     #[must_use]
     pub fn lease(&self, id: LogIndex) -> Option<&Item> {
         self.item(LEASES, &id.0.to_be_bytes())
+    }
+
+    /// Returns the ids of the leases in some slots.
+    pub(crate) fn leases_in(&self, slots: &SlotSet) -> Vec<LogIndex> {
+        let is_in = |id: &LogIndex| slot_of_lease(*id).is_some_and(|slot| slots.contains(slot));
+        self.leases.ids.iter().copied().filter(is_in).collect()
     }
 
     /// Returns the earliest deadline of a key or a lease, unless that is known to be frozen.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use kvorum_collections::{Collection, CollectionRef, Invalid, Kind, Large};
-use kvorum_commands::load_command;
+use kvorum_commands::{lists_deleted_libraries, load_command};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{SlotSet, slot_of_lease};
@@ -42,7 +42,7 @@ impl Tracker {
     fn covers(&self, database: u8, key: &[u8]) -> bool {
         match slot_of(database, key) {
             Some(slot) => self.slots.contains(slot),
-            None => load_command(database, key).is_some(),
+            None => load_command(database, key).is_some() || lists_deleted_libraries(database, key),
         }
     }
 

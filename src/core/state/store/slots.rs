@@ -16,6 +16,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::census::Census;
 use super::leases::id_of;
 use super::{Item, SHARDS, Shard, Store};
+use crate::shards::extension::{Extension, HeldCopy, encode_extended};
 
 /// The most frozen items that one call of [`Store::skip_frozen`] passes in each index.
 const SKIPPED_MAX: usize = 4096;
@@ -29,7 +30,7 @@ pub enum SlotState {
     Fenced,
     /// Another group owns it. Any keys of it are leftovers.
     Foreign,
-    /// Another group owns it, and is copying its keys to this one.
+    /// Another group owns it, and is copying its keys to this one or may still need them from here.
     Arriving,
     /// Its keys have arrived, and requests wait for the outcome of the move.
     Awaited,
@@ -47,6 +48,7 @@ impl SlotState {
 /// The part of a store that only a group of a sharded store has.
 pub(super) struct Sharding {
     record: Record,
+    extension: Extension,
     /// The version of the record's item.
     version: LogIndex,
     pub(super) census: Census,
@@ -65,18 +67,23 @@ pub fn slot_of(database: u8, key: &[u8]) -> Option<u16> {
 /// The parts of a record that decide the states of the slots. Most steps leave them unchanged.
 #[derive(PartialEq)]
 struct Ownership<'r> {
+    copies: &'r [HeldCopy],
     arriving: Option<(&'r SlotSet, SlotState)>,
     owned: Vec<&'r Claim>,
     fenced: Option<&'r SlotSet>,
 }
 
-impl Ownership<'_> {
-    fn of(record: &Record) -> Ownership<'_> {
+fn hidden_state(is_awaited: bool) -> SlotState {
+    if is_awaited { SlotState::Awaited } else { SlotState::Arriving }
+}
+
+impl<'r> Ownership<'r> {
+    fn of(record: &'r Record, extension: &'r Extension) -> Ownership<'r> {
         let Record { map, arrival, departure, .. } = record;
-        let state = |is_ready| if is_ready { SlotState::Awaited } else { SlotState::Arriving };
         let fenced = departure.as_ref().filter(|it| it.phase() == Phase::Fenced);
         Ownership {
-            arriving: arrival.as_ref().map(|it| (&it.slots, state(it.is_ready))),
+            copies: &extension.copies,
+            arriving: arrival.as_ref().map(|it| (&it.slots, hidden_state(it.is_ready))),
             owned: map.claims.iter().filter(|claim| claim.group == map.own).collect(),
             fenced: fenced.map(|it| &it.order.slots),
         }
@@ -87,6 +94,7 @@ impl Ownership<'_> {
         let mut set = |slots: &mut dyn Iterator<Item = u16>, state| {
             slots.for_each(|slot| states[usize::from(slot)] = state);
         };
+        self.copies.iter().for_each(|it| set(&mut it.slots.iter(), hidden_state(it.is_arrival)));
         self.arriving.inspect(|(slots, state)| set(&mut slots.iter(), *state));
         set(&mut self.owned.iter().flat_map(|claim| claim.slots()), SlotState::Served);
         self.fenced.inspect(|slots| set(&mut slots.iter(), SlotState::Fenced));
@@ -107,6 +115,21 @@ impl Store {
     #[must_use]
     pub fn record(&self) -> Option<&Record> {
         self.sharding.as_ref().map(|sharding| &sharding.record)
+    }
+
+    /// Returns the additions to the record, which are empty if there is none.
+    #[must_use]
+    pub fn extension(&self) -> &Extension {
+        static EMPTY: Extension = Extension {
+            departures: Vec::new(),
+            copies: Vec::new(),
+            gains: 0,
+            secret_version: 0,
+            former_secrets: Vec::new(),
+            is_rotation_due: false,
+            upgraded: Vec::new(),
+        };
+        self.sharding.as_ref().map_or(&EMPTY, |sharding| &sharding.extension)
     }
 
     /// Returns the index of the entry that last changed the record.
@@ -133,6 +156,11 @@ impl Store {
     #[must_use]
     pub fn slot_state(&self, slot: u16) -> SlotState {
         self.sharding.as_ref().map_or(SlotState::Served, |it| it.census.state(slot))
+    }
+
+    /// Whether one of some slots waits for the outcome of a move to this group.
+    pub(crate) fn awaits_any(&self, slots: &SlotSet) -> bool {
+        slots.iter().any(|slot| self.slot_state(slot) == SlotState::Awaited)
     }
 
     #[inline]
@@ -179,9 +207,16 @@ impl Store {
     }
 
     /// Stores the record, for the entry at `version`.
-    pub(crate) fn put_record(&mut self, version: LogIndex, record: Record) {
-        self.put(version, SETTINGS, RECORD_KEY, None, &record.encode_to_vec());
-        self.adopt_record(version, record);
+    pub(crate) fn put_record(&mut self, version: LogIndex, record: Record, extension: Extension) {
+        self.put(version, SETTINGS, RECORD_KEY, None, &encode_extended(&record, &extension));
+        self.adopt_record(version, record, extension);
+    }
+
+    /// Detaches the group from its store, if it has one: see [`Record::restored`].
+    pub(crate) fn detach(&mut self, version: LogIndex) {
+        if let Some(record) = self.record() {
+            self.put_record(version, record.clone().restored(), self.extension().restored(record));
+        }
     }
 
     /// Derives the slots from loaded items. Returns false if the record is invalid.
@@ -190,15 +225,18 @@ impl Store {
         let Some(item) = self.item(SETTINGS, RECORD_KEY) else { return true };
         let version = item.version();
         let record = Record::decode(item.value()).ok().filter(|record| record.map.is_valid());
-        record.map(|record| self.adopt_record(version, record)).is_some()
+        let decoded = record.zip(Extension::decode(item.value()).ok());
+        decoded.map(|(record, extension)| self.adopt_record(version, record, extension)).is_some()
     }
 
-    fn adopt_record(&mut self, version: LogIndex, record: Record) {
-        let ownership = Ownership::of(&record);
-        let has_changed = self.record().is_none_or(|before| Ownership::of(before) != ownership);
+    fn adopt_record(&mut self, version: LogIndex, record: Record, extension: Extension) {
+        let ownership = Ownership::of(&record, &extension);
+        let has_changed =
+            self.record().is_none_or(|before| Ownership::of(before, self.extension()) != ownership);
         let states = has_changed.then(|| ownership.states());
         let census = self.sharding.take().map_or_else(Census::default, |before| before.census);
-        let sharding = self.sharding.insert(Box::new(Sharding { record, version, census }));
+        let sharding = Sharding { record, extension, version, census };
+        let sharding = self.sharding.insert(Box::new(sharding));
         let Some(states) = states else { return };
         // Entries depend on the counts of frozen slots, so these must be complete on every node.
         let needs_counts = states.iter().any(|state| *state != SlotState::Served);

@@ -44,11 +44,19 @@ pub enum Reply {
     Failed(Status),
 }
 
+/// A write whose call has ended.
+#[derive(Clone, Debug)]
+struct Cleanup {
+    write: Write,
+    /// The call and its user, if the write undoes one of that call that is still in the core.
+    undoes: Option<(CallId, Rc<Access>)>,
+}
+
 /// The calls that wait for one reply of the core.
 #[derive(Debug)]
 enum Waiting {
-    /// `None` if no call needs the reply.
-    Write(Option<CallId>),
+    Write(CallId),
+    Cleanup(Cleanup),
     Barrier(Vec<CallId>),
     /// Each call with the number of its renewals.
     Renewals(Vec<(CallId, usize)>),
@@ -62,7 +70,9 @@ pub struct Queue {
     readers: Vec<CallId>,
     renewals: VecDeque<(CallId, Rc<Access>, Vec<LeaseKeepAliveRequest>)>,
     /// Writes whose calls have ended.
-    cleanups: VecDeque<(Write, Option<Rc<Access>>)>,
+    cleanups: VecDeque<Cleanup>,
+    /// The calls whose writes these undo, and whether each of those is known to be applied.
+    undone: Vec<(CallId, bool)>,
     /// Since when the core has had no capacity for these, and when they are retried.
     blocked: Option<(Instant, Instant)>,
     replies: Vec<(CallId, Reply)>,
@@ -95,7 +105,7 @@ impl Queue {
         let is_admitted = self.submit_cleanups(turn, false)
             && admit(turn, self.next_address(WRITES), command, access)?;
         if is_admitted {
-            self.waiting.insert(Waiting::Write(Some(call)));
+            self.waiting.insert(Waiting::Write(call));
         }
         Ok(is_admitted)
     }
@@ -124,10 +134,11 @@ impl Queue {
         self.renewals.push_back((call, access, leases));
     }
 
-    /// Submits a write whose outcome no call waits for. With `access`, it is refused if that user
-    /// has changed.
-    pub fn clean_up(&mut self, write: Write, access: Option<Rc<Access>>) {
-        self.cleanups.push_back((write, access));
+    /// Submits a write whose outcome no call waits for. If it `undoes` the write of a call and a
+    /// user, it is not applied after that write has been denied.
+    pub fn clean_up(&mut self, write: Write, undoes: Option<(CallId, Rc<Access>)>) {
+        self.undone.extend(undoes.iter().map(|(call, _)| (*call, false)));
+        self.cleanups.push_back(Cleanup { write, undoes });
     }
 
     /// Returns when [`submit`](Queue::submit) has work.
@@ -189,9 +200,11 @@ impl Queue {
     }
 
     fn submit_cleanups(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
-        while let Some((write, access)) = self.cleanups.pop_front() {
-            if !self.submit_shared(turn, &write, access.as_deref(), Waiting::Write(None), is_late) {
-                self.cleanups.push_front((write, access));
+        while let Some(cleanup) = self.cleanups.pop_front() {
+            let access = cleanup.undoes.as_ref().map(|(_, access)| &**access);
+            let waiting = Waiting::Cleanup(cleanup.clone());
+            if !self.submit_shared(turn, &cleanup.write, access, waiting, is_late) {
+                self.cleanups.push_front(cleanup);
                 return false;
             }
         }
@@ -230,11 +243,22 @@ impl Queue {
 
     fn answer(&mut self, waiting: Waiting, result: Result<&[u8], Refusal>) {
         match waiting {
-            Waiting::Write(None) => {}
-            Waiting::Write(Some(call)) => self.replies.push(match result {
-                Ok(reply) => (call, Reply::Applied(Bytes::copy_from_slice(reply))),
-                Err(refusal) => (call, Reply::Failed(refusal.into())),
-            }),
+            Waiting::Cleanup(Cleanup { write, undoes }) => {
+                let call = undoes.map(|(call, _)| call);
+                let is_applied = self.undone.extract_if(.., |it| Some(it.0) == call).any(|it| it.1);
+                // The user has changed between the two writes.
+                if is_applied && result == Err(Refusal::Denied) {
+                    self.clean_up(write, None);
+                }
+            }
+            Waiting::Write(call) => {
+                let undone = self.undone.iter_mut().filter(|it| it.0 == call);
+                undone.for_each(|it| it.1 = result.is_ok());
+                self.replies.push(match result {
+                    Ok(reply) => (call, Reply::Applied(Bytes::copy_from_slice(reply))),
+                    Err(refusal) => (call, Reply::Failed(refusal.into())),
+                });
+            }
             Waiting::Barrier(calls) => {
                 let reply = || result.map_or_else(|it| Reply::Failed(it.into()), |_| Reply::Passed);
                 self.replies.extend(calls.into_iter().map(|call| (call, reply())));
@@ -244,7 +268,7 @@ impl Queue {
                 let mut leases = result.map_err(Status::from).and_then(decode).map_err(|status| {
                     // Clients reopen a stream only after UNAVAILABLE. The stream itself checks
                     // whether its user has lost the permission.
-                    if status.may_follow_user_change() { Error::Timeout.into() } else { status }
+                    if status.is_denied_or_busy() { Error::Timeout.into() } else { status }
                 });
                 self.replies.extend(calls.into_iter().map(|(call, count)| match &mut leases {
                     Ok(leases) => (call, Reply::Renewed(leases.take(count).collect())),

@@ -44,7 +44,7 @@ impl Status {
 
     /// Whether the core refuses a write with this status if its user has changed. Such a write is
     /// not applied.
-    pub fn may_follow_user_change(&self) -> bool {
+    pub fn is_denied_or_busy(&self) -> bool {
         [Error::PermissionDenied, Error::TooManyRequests].map(Status::from).contains(self)
     }
 }

@@ -253,9 +253,12 @@ impl Submission {
             let principal = context.caller.access().ok().and_then(Access::principal);
             let has_changed = principal != former.principal();
             match context.take_reply() {
-                Ok(Some(Reply::Applied(reply))) => return Ok(Ok(decode_reply(&reply)?)),
+                Ok(Some(Reply::Applied(reply))) => {
+                    context.channel.hold(0);
+                    return Ok(Ok(decode_reply(&reply)?));
+                }
                 Ok(_) => return Ok(Err(Step::Wait)),
-                Err(status) if has_changed && status.may_follow_user_change() => {}
+                Err(status) if has_changed && status.is_denied_or_busy() => {}
                 Err(status) => return Err(status),
             }
             self.admitted_for = None;
@@ -270,7 +273,6 @@ impl Submission {
             return Ok(Err(step));
         }
         (self.admitted_for, self.admission_deadline) = (Some(access), None);
-        context.channel.hold(0);
         Ok(Err(Step::Wait))
     }
 }

@@ -139,7 +139,7 @@ impl RespFrontend {
                 Ok(())
             }
             After::ShardStatus => {
-                encode_bulk(out, &shards::status(turn));
+                encode_bulk(out, &shards::status(turn, &client.access));
                 Ok(())
             }
             After::ShardAware => {

@@ -22,9 +22,20 @@ impl RespFrontend {
         args: Arguments<'_>,
         reply: &mut Vec<u8>,
     ) -> bool {
+        // A client that has this node among its seeds must take the map of another.
+        let is_cluster = self.state.mode() == Mode::Cluster;
+        if let Some(error) = turn.node.suspension().filter(|_| is_cluster && asks_for_slots(args)) {
+            reply.extend_from_slice(format!("-{error}\r\n").as_bytes());
+            return true;
+        }
         let destination = |slot, needs_master: bool| match place(turn.node, slot) {
+            // The core holds the request until the addresses are checked, or refuses it.
+            Place::Elsewhere if turn.node.is_asking() => Destination::Here,
+            Place::Elsewhere if turn.node.is_ready() && turn.node.is_superseded() => {
+                Destination::Here
+            }
             Place::Elsewhere => owner_address(turn.node, slot, Routing::Cluster)
-                .map_or(Destination::Unknown, Destination::At),
+                .map_or_else(Destination::Nowhere, Destination::At),
             Place::Here | Place::Arriving => needs_master
                 .then(|| cluster_master(turn))
                 .flatten()
@@ -37,6 +48,11 @@ impl RespFrontend {
         }
         is_rejected
     }
+}
+
+fn asks_for_slots(args: Arguments<'_>) -> bool {
+    let is = |at, name: &str| args.get(at).eq_ignore_ascii_case(name.as_bytes());
+    args.len() == 2 && is(0, "cluster") && ["slots", "shards", "nodes"].iter().any(|it| is(1, it))
 }
 
 /// Returns `CLUSTERDOWN` in place of the error of a request that has waited for a leader in vain.

@@ -4,6 +4,7 @@ use std::io::{self, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use kvorum_commands::Mode;
 use kvorum_protocol::ErrorCode;
 use mio::Registry;
 use mio::net::TcpStream;
@@ -28,6 +29,8 @@ pub struct Acceptor {
     deadline: Instant,
     /// No connection is accepted before this time.
     opens_at: Instant,
+    /// The same for the cluster port alone.
+    cluster_port_opens_at: Instant,
 }
 
 impl Acceptor {
@@ -39,7 +42,8 @@ impl Acceptor {
         for (_, listener) in &listeners {
             listener.register(registry, CLIENT_LISTENERS)?;
         }
-        Ok(Acceptor { listeners, deadline: Instant::NEVER, opens_at: Instant::default() })
+        let (opens_at, cluster_port_opens_at) = (Instant::default(), Instant::default());
+        Ok(Acceptor { listeners, deadline: Instant::NEVER, opens_at, cluster_port_opens_at })
     }
 
     /// Leaves new connections in the kernel's accept queue until `opens_at`.
@@ -47,7 +51,14 @@ impl Acceptor {
         self.opens_at = opens_at;
     }
 
-    /// Ends the delay.
+    /// Like [`delay_until`](Acceptor::delay_until), for the cluster port, if there is one.
+    pub fn delay_cluster_port(&mut self, opens_at: Instant) {
+        if self.listeners.iter().any(|(port, _)| *port == Port::Resp(Mode::Cluster)) {
+            self.cluster_port_opens_at = opens_at;
+        }
+    }
+
+    /// Ends the delay of all ports.
     pub fn open(&mut self) {
         (self.opens_at, self.deadline) = (Instant::default(), Instant::default());
     }
@@ -78,7 +89,7 @@ impl Acceptor {
     ) -> Option<(TcpStream, SocketAddr, Port)> {
         while self.deadline <= now && *attempts > 0 {
             *attempts -= 1;
-            match self.accept_any() {
+            match self.accept_any(now) {
                 Ok((Accepted::Connection(stream, peer), port)) => {
                     return Some((stream, peer, port));
                 }
@@ -86,6 +97,9 @@ impl Acceptor {
                     counters.rejected_connections += 1;
                     reject(stream, port, "the process is out of file descriptors");
                     self.listeners.iter_mut().for_each(|(_, listener)| listener.restore_spare());
+                }
+                Ok((Accepted::Empty, _)) if now < self.cluster_port_opens_at => {
+                    self.deadline = self.cluster_port_opens_at;
                 }
                 Ok((Accepted::Empty, _)) => self.deadline = Instant::NEVER,
                 Err(error) => {
@@ -98,8 +112,9 @@ impl Acceptor {
     }
 
     /// Accepts from the first port with a pending connection.
-    fn accept_any(&mut self) -> io::Result<(Accepted, Port)> {
-        for (port, listener) in &mut self.listeners {
+    fn accept_any(&mut self, now: Instant) -> io::Result<(Accepted, Port)> {
+        let is_open = |port| port != Port::Resp(Mode::Cluster) || self.cluster_port_opens_at <= now;
+        for (port, listener) in self.listeners.iter_mut().filter(|it| is_open(it.0)) {
             match listener.accept()? {
                 Accepted::Empty => {}
                 accepted => return Ok((accepted, *port)),

@@ -3,13 +3,16 @@
 use super::{Clients, RETRIED_BYTES_MIN};
 use crate::core::{Instant, Node, Now};
 use crate::server::reactor::group::RaftGroup;
+use crate::server::request::blocking::End;
 use crate::server::shards;
 
 impl Clients {
-    /// Returns the next timer deadline of the links and the user changes.
+    /// Returns the next timer deadline of the links, the checks, the logins and the user changes.
     #[inline]
     pub(super) fn store_deadline(&self) -> Instant {
-        self.links.deadline().min(self.server.shards.users.deadline())
+        let shards = &self.server.shards;
+        let groups = self.links.deadline().min(self.verifier.deadline());
+        groups.min(shards.logins.deadline()).min(shards.users.deadline())
     }
 
     /// Passes the replies of other groups to the core, and to the user changes that wait for them.
@@ -18,6 +21,7 @@ impl Clients {
         if !self.server.shards.is_sharded() {
             return;
         }
+        self.verifier.receive(now.monotonic, &mut group.node);
         for (to, result) in self.links.receive(now, &mut group.node) {
             let catch_up = || group.read_barrier(now, to, None).is_none();
             self.server.shards.users.on_relayed(to, result, catch_up);
@@ -41,7 +45,8 @@ impl Clients {
     }
 
     #[cold]
-    fn refresh_shards(&mut self, now: &Now, node: &Node) {
+    fn refresh_shards(&mut self, now: &Now, node: &mut Node) {
+        self.verifier.follow(now.monotonic, node);
         let changes = self.server.shards.refresh(now.monotonic, node);
         node.store().record().into_iter().for_each(|record| self.links.note_map(&record.map));
         if changes.has_split {
@@ -56,17 +61,38 @@ impl Clients {
         }
     }
 
+    /// Closes the connections of the groups that have presented an earlier secret.
+    #[cold]
+    fn close_outdated_groups(&mut self, secret_version: u64) {
+        self.connections.enqueue_if(|connection| {
+            let access = &connection.client().access;
+            let is_outdated = access.is_group && access.secret_version != secret_version;
+            if is_outdated {
+                connection.close();
+                self.server.waiters.end(connection.id(), &End::Closed);
+            }
+            is_outdated
+        });
+    }
+
     /// Describes the group, spreads the leaders, and advances the user changes.
     #[inline]
     pub fn maintain_store(&mut self, now: &Now, group: &mut RaftGroup) {
+        self.server.shards.logins.expire_lost(now.monotonic, &mut group.node);
         if !self.server.shards.is_sharded() {
             return;
         }
         shards::maintain(&mut self.turn(now, group));
         let node = &group.node;
+        if self.server.shards.logins.end_grace(now.monotonic) {
+            self.close_outdated_groups(node.store().extension().secret_version);
+        }
         for (to, outcome) in self.server.shards.users.advance(now.monotonic, node, &mut self.links)
         {
             self.queue_reply(to, &outcome.response(node), node.applied());
+        }
+        for id in self.server.shards.users.take_closing() {
+            self.connections.enqueue(id).into_iter().for_each(|connection| connection.close());
         }
     }
 }

@@ -48,7 +48,9 @@ impl Clients {
             if must_close {
                 let peer = connection.client().peer;
                 log::info!("{peer}: closed: its user was changed, disabled or deleted");
-                connection.close();
+                if !self.server.shards.users.defer_closing(id) {
+                    connection.close();
+                }
                 self.server.waiters.end(id, &End::Closed);
                 changed.insert(id, None);
             } else {

@@ -19,7 +19,7 @@ use kvorum_etcd::{Code, Error, Scan, View, Write};
 use crate::server::auth::EtcdNeed;
 use crate::server::frontends::etcd::status::Status;
 use crate::server::frontends::etcd::task::{
-    Advanced, Context, Shared, Step, Submission, Task, task, view, write,
+    Advanced, CallId, Context, Shared, Step, Submission, Task, task, view, write,
 };
 use crate::server::frontends::etcd::watch::{Inbox, Watcher};
 
@@ -118,16 +118,17 @@ fn compete(
     let all = Candidates::of(&name);
     context.authorize(&[all.need(EtcdUse::Write), all.need(EtcdUse::Read)])?;
     if lease != 0 {
-        return Candidate::enter(name, lease, value);
+        return Candidate::enter(context.id, name, lease, value);
     }
     let grant = Write::Grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 });
-    write(grant, move |_, granted: LeaseGrantResponse| {
-        Candidate::enter(name.clone(), granted.id, value.clone())
+    write(grant, move |context, granted: LeaseGrantResponse| {
+        Candidate::enter(context.id, name.clone(), granted.id, value.clone())
     })
 }
 
 /// A call of Lock or Campaign.
 struct Candidate {
+    call: CallId,
     /// Its `rev` is 0 until the key is written.
     own: LeaderKey,
     is_campaign: bool,
@@ -143,7 +144,7 @@ enum State {
 }
 
 impl Candidate {
-    fn enter(name: Bytes, lease: i64, value: Option<Bytes>) -> Advanced {
+    fn enter(call: CallId, name: Bytes, lease: i64, value: Option<Bytes>) -> Advanced {
         // Go prints a negative number with a sign.
         let (sign, digits) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
         let key = Bytes::from([&name, format!("/{sign}{digits:x}").as_bytes()].concat());
@@ -158,7 +159,7 @@ impl Candidate {
         }
         let state = State::Entering(Submission::new(Write::Txn(txn))?);
         let own = LeaderKey { name, key, rev: 0, lease };
-        Ok(Step::Continue(Box::new(Candidate { own, is_campaign: value.is_some(), state })))
+        Ok(Step::Continue(Box::new(Candidate { call, own, is_campaign: value.is_some(), state })))
     }
 
     /// Returns the `create_revision` of the candidate's key.
@@ -251,7 +252,10 @@ impl Task for Candidate {
             State::Searching(_) => {}
         }
         if !shared.is_draining && !shared.is_leaderless {
-            shared.queue.clean_up(Write::DeleteRange(delete(&self.own.key)), access);
+            shared.queue.clean_up(
+                Write::DeleteRange(delete(&self.own.key)),
+                access.map(|it| (self.call, it)),
+            );
         }
     }
 }

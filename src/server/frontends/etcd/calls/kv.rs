@@ -11,6 +11,7 @@ use kvorum_etcd::messages::{
 
 use super::lease::denied_key;
 use crate::server::auth::EtcdNeed;
+use crate::server::frontends::etcd::methods::Method;
 use crate::server::frontends::etcd::status::Status;
 use crate::server::frontends::etcd::task::{Advanced, Context, task, view, write_and_respond};
 
@@ -86,6 +87,10 @@ pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), S
         Write::Compact(_) | Write::Import(_) | Write::Purge(_) => needs.push(EtcdNeed::All(Change)),
     }
     context.check(needs)?;
+    if matches!(context.method, Some(Method::Lock | Method::Campaign | Method::Proclaim)) {
+        // These do not check the other keys of their lease when they begin.
+        return Ok(());
+    }
     for lease in leases {
         if let Some(key) = denied_key(context, lease, Change)? {
             context.check([EtcdNeed::Range(Change, &key, &[])])?;

@@ -1,0 +1,200 @@
+//! `kvorum shard abandon`: gives up groups that are lost for good.
+//!
+//! The root first removes them, and all other groups learn of it, so that no step of a lost group
+//! is applied any more. Only then do their slots get new owners. Until that, the slots have none,
+//! and running the command again continues it.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::path::PathBuf;
+
+use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
+use serde_json::{Map as Object, json};
+
+use super::format::size;
+use super::moves::{can_ask, confirm};
+use super::refill::Backup;
+use super::repair::{Survey, describe, union};
+use super::store::{Remote, Store, addresses, decode};
+use super::{Flags, secret};
+use crate::cli::Error;
+use crate::cli::restore::VERSION_MARGIN_DEFAULT;
+use crate::cli::servers::ClientError;
+use crate::core::shards::{ExtraStep, Reconciliation, absent_groups};
+
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct AbandonFlags {
+    /// The numbers of the lost groups
+    #[arg(required = true, value_name = "N")]
+    groups: Vec<u32>,
+    /// The group that gets their slots [default: the one with the fewest bytes]
+    #[arg(long, value_name = "N")]
+    to: Option<u32>,
+    /// Fill the slots with their keys from a file of `kvorum backup`
+    #[arg(long, value_name = "FILE")]
+    refill: Option<PathBuf>,
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the slots that lose their keys, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    #[command(flatten)]
+    common: Flags,
+}
+
+pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
+    let store = Store::open(&flags.common.client)?;
+    let (id, lost) = (store.map.store, lost_groups(flags, &store)?);
+    let backup = flags.refill.as_deref().map(|file| Backup::open(file, &store.map)).transpose()?;
+    let mut remotes = BTreeMap::new();
+    for group in store.map.groups.iter().map(|it| it.number).filter(|it| !lost.contains(it)) {
+        remotes.insert(group, Remote::of_group(&flags.common.client, &store.map, group)?);
+    }
+    let survey = || {
+        Survey::take(remotes.iter().map(|(number, remote)| (*number, remote)), id).map_err(
+            |error| {
+                Error::Shard(format!("{error}; all other groups must respond, or be abandoned too"))
+            },
+        )
+    };
+    let (first, is_restored) = (survey()?, absent_groups(&store.map).next().is_some());
+    let lightest = first.statuses().min_by_key(|(_, status)| status.totals.bytes);
+    let target = flags.to.or(lightest.map(|(number, _)| number)).unwrap_or(ROOT);
+    let remote = remotes.get(&target).ok_or_else(|| {
+        Error::Refused(format!("--to {target} is not a remaining group; see `kvorum shard list`"))
+    })?;
+    let preview = first.reconcile(!is_restored);
+    let is_finished = preview.kept.is_empty() && preview.lost.is_empty();
+    if is_finished && lost.iter().all(|group| store.map.removed.contains(group)) {
+        let message = "the group has already left the store, and its slots have other owners";
+        return Err(Error::Refused(message.to_owned()));
+    }
+    let totals = backup.as_ref().map(|it| it.totals(&union(&preview.lost))).transpose()?;
+    print_plan(flags, &preview, target, backup.as_ref().zip(totals))?;
+    let status = first.statuses().find(|it| it.0 == target).expect("it is a remaining group").1;
+    let free = status.memory_max.map_or(u64::MAX, |max| max.saturating_sub(status.memory_bytes));
+    if let Some(Totals { bytes, .. }) = totals.filter(|totals| totals.bytes > free) {
+        return Err(Error::Refused(format!(
+            "group {target} does not have enough memory: the keys need at least {}, and {} is \
+             free; raise its --memory-max, or name another group with --to",
+            size(bytes),
+            size(free)
+        )));
+    }
+    if flags.dry_run {
+        return Ok(());
+    }
+    if !flags.yes && !can_ask() {
+        return Err(Error::Refused(
+            "abandoning a group cannot be undone; confirm with --yes".into(),
+        ));
+    }
+    confirm(flags.yes)?;
+    if is_restored {
+        first.settle(id, &preview)?;
+    }
+    // The lost groups have given out versions and fencing tokens that no other group knows.
+    let index = backup.iter().map(Backup::index).fold(first.index(), u64::max);
+    let index = index + VERSION_MARGIN_DEFAULT;
+    let removal = Map { removed: lost.clone(), ..Map::default() };
+    let reply = store.extra_step(index, ExtraStep::Abandon(removal.clone()))?;
+    let epoch = decode::<Verdict>(&reply).map_err(ClientError::Call)?.number;
+    let assign = |group: u32, index, map| {
+        remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map)).map(drop)
+    };
+    let finish = || {
+        remotes.keys().try_for_each(|group| assign(*group, 0, removal.clone()))?;
+        let second = survey()?;
+        let outcome = second.reconcile(true);
+        let (epoch, empty) = (epoch.max(outcome.epoch + 1), union(&outcome.lost));
+        for (group, slots) in &outcome.kept {
+            assign(*group, index, Reconciliation::claims([(group, slots)], epoch))?;
+        }
+        if empty.is_empty() {
+            return Ok(());
+        }
+        // A group without slots has none of the store's function libraries.
+        let owners = second.statuses().filter(|(number, status)| {
+            outcome.kept.contains_key(number)
+                || status.map.as_ref().is_some_and(|map| !map.slots_of(*number).is_empty())
+        });
+        let owners: Vec<u32> = owners.map(|(number, _)| number).collect();
+        if let Some(donor) = owners.first().filter(|_| !owners.contains(&target)) {
+            remote.copy_libraries_from(&remotes[donor])?;
+        }
+        if let Some(backup) = &backup {
+            backup.send((id, target, remote), (epoch + 1, index), &empty)?;
+        }
+        assign(target, index, Reconciliation::claims([(&target, &empty)], epoch + 1))
+    };
+    finish().map_err(|error: Error| {
+        Error::Shard(format!(
+            "the slots have no owner until this command is repeated, because of {error}"
+        ))
+    })?;
+    secret::await_rotation(&store.root)?;
+    let numbers: Vec<String> = lost.iter().map(u32::to_string).collect();
+    let text = format!("abandoned group {}", numbers.join(", "));
+    let keys = totals.map_or(0, |totals| totals.keys);
+    Ok(flags.common.json.print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))?)
+}
+
+/// Returns the groups to abandon in ascending order, after checking that none of them serves slots.
+fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Error> {
+    let (map, mut lost) = (&store.map, flags.groups.clone());
+    lost.sort_unstable();
+    lost.dedup();
+    for &number in lost.iter().filter(|number| !map.removed.contains(number)) {
+        store.check_group(number)?;
+        if number == ROOT {
+            let message = "group 1 is the root, which cannot be abandoned; restore it instead";
+            return Err(Error::Refused(message.to_owned()));
+        }
+        for address in map.group(number).map(addresses).unwrap_or_default() {
+            let Ok(report) = store.root.report_of(&address) else { continue };
+            let is_it = store.root.check_identity(&report.status, map.store, number).is_ok();
+            if is_it && report.extension.suspension.is_none() {
+                return Err(Error::Refused(format!(
+                    "group {number} responds at {address}; `kvorum shard remove {number}` keeps \
+                     its keys. To give them up, stop all its nodes first"
+                )));
+            }
+        }
+    }
+    Ok(lost)
+}
+
+fn print_plan(
+    flags: &AbandonFlags,
+    outcome: &Reconciliation,
+    target: u32,
+    backup: Option<(&Backup, Totals)>,
+) -> io::Result<()> {
+    let lost = union(&outcome.lost);
+    let covered = backup.map(|(backup, _)| backup.slots()).unwrap_or_default();
+    let keys = backup.map_or(0, |(_, totals)| totals.keys);
+    let refill = format!("from the backup (keys: {keys}); LATER WRITES TO THEM ARE LOST");
+    let [refilled, empty] = [true, false]
+        .map(|is_covered| lost.iter().filter(|it| covered.contains(*it) == is_covered).collect());
+    let (mut lines, mut kept) = (Vec::new(), Object::new());
+    for (group, slots) in &outcome.kept {
+        lines.push(format!(
+            "group {group} gets {} with its keys as of their unfinished move; any later writes \
+             at the lost group are lost",
+            describe(slots)
+        ));
+        kept.insert(group.to_string(), slots.to_string().into());
+    }
+    let fates: [(&SlotSet, &str); 2] = [
+        (&refilled, &refill),
+        (&empty, "empty; ALL THEIR KEYS ARE LOST (--refill takes them from a backup)"),
+    ];
+    for (slots, fate) in fates.into_iter().filter(|(slots, _)| !slots.is_empty()) {
+        lines.push(format!("group {target} gets {} {fate}", describe(slots)));
+    }
+    let text = if lines.is_empty() { "no slot loses its keys".into() } else { lines.join("\n") };
+    let [refilled, empty] = [refilled, empty].map(|slots| slots.to_string());
+    let json = json!({ "target": target, "empty": empty, "refilled": refilled, "kept": kept });
+    flags.common.json.print(text, &json)
+}

@@ -1,0 +1,76 @@
+//! `kvorum shard rotate-secret`, and the secret of a group that joins.
+
+use std::io::{self, Write as _};
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::shards::ROOT;
+use serde_json::json;
+
+use super::Flags;
+use super::store::{Remote, Store, decode};
+use crate::cli::Error;
+use crate::cli::servers::{ClientError, pause};
+use crate::core::shards::{ExtraStep, Secret, StatusExtension};
+
+/// The time for which a removal waits for its rotation, which a group that is down cannot finish.
+const ROTATION_WAIT: Duration = Duration::from_millis(1500);
+
+pub(super) fn rotate(flags: &Flags) -> Result<(), Error> {
+    let store = Store::open(&flags.client)?;
+    let before = store.root.report()?.extension.secret_version;
+    store.extra_step(0, ExtraStep::RequestRotation(()))?;
+    let StatusExtension { secret_version, lacking_secret, .. } =
+        wait(&store.root, flags.client.deadline())?;
+    let groups: Vec<String> = lacking_secret.iter().map(u32::to_string).collect();
+    let groups = groups.join(", ");
+    if secret_version == before {
+        return Err(Error::Shard(format!(
+            "the secret is replaced once the store is complete and all groups run cluster version \
+             9; it waits for group {groups}"
+        )));
+    }
+    if !lacking_secret.is_empty() {
+        return Err(Error::Shard(format!(
+            "the secret is replaced, but group {groups} does not respond, and accepts the old one \
+             until it returns"
+        )));
+    }
+    let json = json!({ "secret_version": secret_version });
+    Ok(flags.json.print("all groups have a new secret", &json)?)
+}
+
+/// Gives the rotation after the removal of a group some time to end that group's access.
+pub(super) fn await_rotation(root: &Remote) -> Result<(), Error> {
+    let lacking = wait(root, Instant::now() + ROTATION_WAIT)?.lacking_secret;
+    if let Some(group) = lacking.first() {
+        writeln!(
+            io::stderr(),
+            "kvorum: warning: group {group} is down or below cluster version 9, so the secret that \
+             the removed group knows is not yet replaced everywhere; `kvorum shard rotate-secret` \
+             shows when it is"
+        )?;
+    }
+    Ok(())
+}
+
+fn wait(root: &Remote, deadline: Instant) -> Result<StatusExtension, Error> {
+    loop {
+        let extension = root.report()?.extension;
+        if !extension.is_rotating || Instant::now() >= deadline {
+            return Ok(extension);
+        }
+        pause();
+    }
+}
+
+/// Returns the root's secret; `None` below cluster version 9, where it never changes.
+pub(super) fn of_root(root: &Remote, store: u64) -> Result<Option<Secret>, Error> {
+    let reply = root.try_extra_step((store, ROOT), 0, ExtraStep::GetSecret(()))?;
+    Ok(reply.map(|reply| decode(&reply)).transpose().map_err(ClientError::Call)?)
+}
+
+/// Copies the root's secret to a group, whose data may be from before or after a rotation.
+pub(super) fn share(root: &Remote, store: u64, group: (u32, &Remote)) -> Result<(), Error> {
+    let Some(secret) = of_root(root, store)? else { return Ok(()) };
+    group.1.try_extra_step((store, group.0), 0, ExtraStep::SetSecret(secret)).map(drop)
+}

@@ -1,0 +1,284 @@
+//! Checks who responds at the addresses of the other groups.
+//!
+//! One thread for each address logs in as a group, asks for the server's map, and holds the
+//! connection, whose end shows that the process has ended. The core learns which addresses it may
+//! name, and what the other groups know about this one.
+
+use std::collections::HashMap;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::shards::{Map, Message as _, Status};
+use kvorum_protocol::{ErrorCode, Read, Request};
+use mio::Waker;
+
+use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
+use super::secret::{Credentials, parse_answer};
+use crate::client::{Connection, ConnectionError, Reason, Reply, Tls};
+use crate::core::shards::{Rejection, Trust};
+use crate::core::{self, Node};
+
+/// The interval between two pings. They find a host that has vanished without closing anything.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The delay before the next check of an address at which nothing listens.
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The longest time for which a node that has started holds requests back for the first answers.
+const ASKING_MAX: Duration = Duration::from_millis(300);
+
+/// A member according to the map.
+#[derive(Clone, PartialEq, Eq, Hash)]
+struct Expected {
+    store: u64,
+    cluster: u64,
+    group: u32,
+    address: String,
+}
+
+/// The result of a check.
+enum Finding {
+    /// A server accepts the secret, and has this cluster id and map.
+    Answer(Option<(u64, Map)>),
+    /// The member denies the secret with this version, for good if there is a rejection.
+    Denial(Option<Rejection>, u64),
+    /// Another server responds.
+    Foreign(String),
+    /// Nothing listens.
+    Down,
+    /// There is no answer in time.
+    Silent,
+}
+
+/// The reactor's side of a thread, which ends once this is dropped.
+struct Check {
+    credentials: Arc<Mutex<Credentials>>,
+    has_answered: bool,
+}
+
+/// The checks of all members of the other groups.
+pub struct Verifier {
+    checks: HashMap<Expected, Check>,
+    tls: Option<Tls>,
+    waker: Arc<Waker>,
+    sender: Sender<(Expected, Finding)>,
+    findings: Receiver<(Expected, Finding)>,
+    /// The end of the wait for the first answers; `None` before it begins.
+    asking_until: Option<core::Instant>,
+}
+
+impl Verifier {
+    /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings.
+    pub fn new(tls: Option<Tls>, waker: Arc<Waker>) -> Verifier {
+        let (sender, findings) = channel();
+        Verifier { checks: HashMap::new(), tls, waker, sender, findings, asking_until: None }
+    }
+
+    /// Returns when [`receive`](Verifier::receive) has work without an event.
+    pub fn deadline(&self) -> core::Instant {
+        self.asking_until.unwrap_or(core::Instant::NEVER)
+    }
+
+    /// Starts and ends the checks as the record requires.
+    pub fn follow(&mut self, now: core::Instant, node: &mut Node) {
+        let Some((credentials, record)) = Credentials::of(node).zip(node.store().record()) else {
+            return;
+        };
+        let map = &record.map;
+        let others = map.groups.iter().filter(|group| group.number != map.own);
+        let members = others.flat_map(|it| it.members.iter().map(move |member| (it, member)));
+        let mut former = std::mem::take(&mut self.checks);
+        for (group, member) in members {
+            let (store, cluster, address) = (map.store, group.cluster, member.client.clone());
+            let expected = Expected { store, cluster, group: group.number, address };
+            let Some(check) =
+                former.remove(&expected).or_else(|| self.start(&expected, &credentials))
+            else {
+                continue;
+            };
+            let mut shared = check.credentials.lock().unwrap_or_else(PoisonError::into_inner);
+            shared.clone_from(&credentials);
+            drop(shared);
+            self.checks.insert(expected, check);
+        }
+        former.keys().for_each(|it| node.set_trust(it.group, &it.address, Trust::Member));
+        if self.asking_until.is_none() {
+            self.asking_until = Some(now.after(ASKING_MAX));
+            node.set_asking(!self.checks.is_empty());
+        }
+    }
+
+    fn start(&self, expected: &Expected, credentials: &Credentials) -> Option<Check> {
+        let credentials = Arc::new(Mutex::new(credentials.clone()));
+        let thread = Thread {
+            expected: expected.clone(),
+            credentials: Arc::downgrade(&credentials),
+            tls: self.tls.clone(),
+            sender: self.sender.clone(),
+            waker: Arc::clone(&self.waker),
+        };
+        let builder = thread::Builder::new().name("kvorum-verifier".into()).stack_size(STACK_BYTES);
+        let started = builder.spawn(move || thread.run());
+        started
+            .inspect_err(|error| log::error!("cannot check {}: {error}", expected.address))
+            .ok()?;
+        Some(Check { credentials, has_answered: false })
+    }
+
+    /// Passes the findings to the core.
+    #[inline]
+    pub fn receive(&mut self, now: core::Instant, node: &mut Node) {
+        while let Ok((expected, finding)) = self.findings.try_recv() {
+            let Some(check) = self.checks.get_mut(&expected) else { continue };
+            check.has_answered = true;
+            note(node, &expected, finding);
+        }
+        let Some(until) = self.asking_until.filter(|it| *it != core::Instant::NEVER) else {
+            return;
+        };
+        if until <= now || self.checks.values().all(|check| check.has_answered) {
+            self.asking_until = Some(core::Instant::NEVER);
+            node.set_asking(false);
+        }
+    }
+}
+
+#[cold]
+fn note(node: &mut Node, Expected { store, group, address, .. }: &Expected, finding: Finding) {
+    let before = node.trust(*group, address);
+    let mut cause = "another group responds there; check its --data".to_owned();
+    let trust = match finding {
+        Finding::Answer(found) => {
+            node.witness(*group, address, found.as_ref().map(|(id, map)| (*id, map)))
+        }
+        Finding::Denial(rejection, version) => {
+            rejection
+                .into_iter()
+                .for_each(|it| node.note_rejection(address, it, (*store, version)));
+            Trust::Member
+        }
+        Finding::Foreign(own) => {
+            cause = own;
+            Trust::Foreign
+        }
+        Finding::Down => Trust::Down,
+        Finding::Silent => before,
+    };
+    match (before, trust) {
+        (Trust::Foreign, Trust::Member) => log::info!("group {group} responds at {address} again"),
+        (Trust::Member | Trust::Down, Trust::Foreign) => {
+            log::warn!("no client is sent to {address}, an address of group {group}: {cause}");
+        }
+        _ => {}
+    }
+    node.set_trust(*group, address, trust);
+}
+
+/// The state of one thread.
+struct Thread {
+    expected: Expected,
+    credentials: Weak<Mutex<Credentials>>,
+    tls: Option<Tls>,
+    sender: Sender<(Expected, Finding)>,
+    waker: Arc<Waker>,
+}
+
+impl Thread {
+    fn credentials(&self) -> Option<Credentials> {
+        Some(self.credentials.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).clone())
+    }
+
+    fn run(self) {
+        let mut delay = Duration::ZERO;
+        while let Some(credentials) = self.credentials() {
+            let began = Instant::now();
+            let (finding, connection) = match self.check(&credentials) {
+                Ok((map, connection)) => (Finding::Answer(map), Some(connection)),
+                Err(finding) => (finding, None),
+            };
+            delay = match finding {
+                // Each failed login is an entry in the other server's ACL LOG.
+                Finding::Foreign(_) | Finding::Denial(..) => 2 * delay,
+                _ => Duration::ZERO,
+            }
+            .clamp(RETRY_INTERVAL, PING_INTERVAL);
+            // The reactor is gone when the process exits.
+            let _ = self.sender.send((self.expected.clone(), finding));
+            let _ = self.waker.wake();
+            connection.into_iter().for_each(|connection| self.hold(connection));
+            thread::sleep(delay.saturating_sub(began.elapsed()));
+        }
+    }
+
+    fn check(
+        &self,
+        credentials: &Credentials,
+    ) -> Result<(Option<(u64, Map)>, Connection), Finding> {
+        let address = &self.expected.address;
+        let deadline = Instant::now() + CONNECT_MAX;
+        let open = |secrets: &[String]| log_in(address, self.tls.as_ref(), secrets, deadline);
+        let mut connection = open(&credentials.secrets).map_err(|error| {
+            let Some(denial) = denial_in(&error) else { return finding_of(&error) };
+            let answer = open(&[credentials.query(self.expected.cluster)]).err();
+            match answer.as_ref().and_then(denial_in).and_then(parse_answer) {
+                Some(rejection) => Finding::Denial(rejection, credentials.version),
+                None => Finding::Foreign(format!(
+                    "the server there does not have the store's secret ({denial}); check its --data"
+                )),
+            }
+        })?;
+        let mut call = Vec::new();
+        Call::encode(0, [&b"SHARD"[..], b"STATUS"].into_iter(), &mut call);
+        let request = Request::Read(Read::Call(Call::trusted(&call)));
+        let reply = connection.call(RequestHead::default(), &request, deadline);
+        let Reply::Value { value, .. } = reply.map_err(|error| finding_of(&error))? else {
+            return Err(Finding::Silent);
+        };
+        let bulk = value.splitn(2, |byte| *byte == b'\n').nth(1);
+        let status = bulk.and_then(|it| Status::decode(it.strip_suffix(b"\r\n")?).ok());
+        Ok((status.and_then(|it| Some((it.group.cluster, it.map?))), connection))
+    }
+
+    /// Returns when the connection or the check has ended.
+    fn hold(&self, mut connection: Connection) {
+        while let Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) =
+            connection.receive(Instant::now() + PING_INTERVAL)
+        {
+            let deadline = Instant::now() + CONNECT_MAX;
+            if self.credentials.strong_count() == 0
+                || connection.call(RequestHead::default(), &Request::Ping, deadline).is_err()
+            {
+                return;
+            }
+        }
+    }
+}
+
+/// Returns the message with which a server has refused a login.
+pub(super) fn denial_in(error: &ConnectionError) -> Option<&str> {
+    match error {
+        ConnectionError::Unreachable { reason: Reason::Refused(message), .. } => {
+            message.strip_prefix("DENIED ")
+        }
+        _ => None,
+    }
+}
+
+fn finding_of(error: &ConnectionError) -> Finding {
+    let (ConnectionError::Unreachable { reason, .. } | ConnectionError::Lost { reason, .. }) =
+        error
+    else {
+        return Finding::Silent;
+    };
+    match reason {
+        Reason::Io(_) | Reason::Closed => Finding::Down,
+        Reason::Preface(_) | Reason::Frame(_) => Finding::Foreign(error.to_string()),
+        Reason::Deadline => Finding::Silent,
+        Reason::Refused(message) if message.starts_with(ErrorCode::Busy.word()) => Finding::Silent,
+        Reason::Refused(_) => Finding::Foreign(error.to_string()),
+    }
+}
