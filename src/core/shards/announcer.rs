@@ -67,8 +67,8 @@ struct Stamp {
     revision: u64,
     /// The last move to this group, and the count of its other gains.
     gains: (u64, u64),
-    /// For the root: the cluster version.
-    cluster_version: u16,
+    /// For and from the root: the cluster version, and whether the root is known to record it.
+    cluster_version: (u16, bool),
     /// For the root: the number of the last finished move.
     verdict: u64,
     /// From the root: the number and the state of the recipient's move.
@@ -150,12 +150,14 @@ impl Node {
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         let roster = (others.clone().count(), map.removed.len());
         let gains = (record.last_taken, self.state.store.extension().gains);
+        let is_root_upgraded = self.state.store.extension().upgraded.contains(&ROOT);
+        let version = (self.state.metadata.version, is_root_upgraded);
         let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
             let is_from_root = map.own == ROOT && to != ROOT;
             let stamp = Stamp {
                 revision: description.revision,
                 gains: if to == map.own { (0, 0) } else { gains },
-                cluster_version: if to == ROOT { self.state.metadata.version } else { 0 },
+                cluster_version: if to == ROOT || is_from_root { version } else { (0, false) },
                 verdict: if to == ROOT { record.verdict.number } else { 0 },
                 order: self.order_for(announcer, record, to).map(|it| (it.number, it.state())),
                 users: is_from_root.then(|| self.state.store.print_of(USERS)),
@@ -197,7 +199,7 @@ impl Node {
             order: self.order_for(announcer, record, to).cloned(),
             users: (stamp.users != known.users).then(users),
         }));
-        step.extra.cluster_version = stamp.cluster_version.into();
+        step.extra.cluster_version = stamp.cluster_version.0.into();
         if stamp.users != known.users {
             step.extra.users_created.clone_from(&description.users_created);
         }

@@ -33,7 +33,8 @@ pub struct Extension {
     /// At the root: the secret must be replaced.
     #[prost(bool, tag = 105)]
     pub is_rotation_due: bool,
-    /// At the root: the groups that have announced themselves at cluster version 9 or later.
+    /// The groups that have announced cluster version 9 or later. They tell only the root, and the
+    /// root tells them.
     #[prost(uint32, repeated, tag = 106)]
     pub upgraded: Vec<u32>,
 }

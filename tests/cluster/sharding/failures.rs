@@ -286,3 +286,15 @@ fn a_group_of_an_earlier_cluster_version_delays_a_rotation() {
     );
     assert!(admits(store.root(), &before));
 }
+
+#[test]
+fn a_cancelled_move_to_a_group_of_an_earlier_cluster_version_is_not_set_aside() {
+    let mut store = start(2);
+    store.push(Group::launch(1, &["--hold-cluster-version", "8"]));
+    store.join(3);
+    store.group_mut(2).kill(1);
+    store.plan("12182", &[[2, 3]]);
+    let fourth = store.push(Group::launch(1, &[]));
+    store.join(fourth);
+    assert_fails(store.try_shard(&["move", "0", "--to", "4"]), 2, "has scheduled moves");
+}

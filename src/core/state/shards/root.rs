@@ -93,9 +93,13 @@ impl KeyspaceWriter<'_> {
         self.save(record).map(|_| plan.encode_to_vec())
     }
 
-    /// Whether later moves of its groups must wait for a move.
+    /// Whether later moves of its groups must wait for a move. A target below cluster version 9
+    /// cannot set a cancelled move aside, and would drop keys that it may have been given.
     fn is_blocking(&self, order: &Move) -> bool {
-        order.is_open() && !(self.is_extended() && order.state() == MoveState::Cancelling)
+        let upgraded = &self.store.extension().upgraded;
+        let can_wait =
+            self.is_extended() && order.target == ROOT || upgraded.contains(&order.target);
+        order.is_open() && !(can_wait && order.state() == MoveState::Cancelling)
     }
 
     /// Starts each move whose groups have no earlier one to wait for.
@@ -116,7 +120,8 @@ impl KeyspaceWriter<'_> {
     pub(super) fn cancel(&mut self, mut record: Record, number: u64) -> Stepped {
         // The later moves of the plan may depend on these.
         let mut moves = record.schedule.moves.iter();
-        let first = moves.find(|it| !self.is_extended() || self.is_blocking(it));
+        let first = moves
+            .find(|it| !self.is_extended() || it.is_open() && it.state() != MoveState::Cancelling);
         if first.is_some_and(|first| first.number <= number) {
             for order in &mut record.schedule.moves {
                 match order.state() {

@@ -31,7 +31,7 @@ impl KeyspaceWriter<'_> {
         self.follow_map(record);
     }
 
-    /// Records that a group can take a new secret.
+    /// Records that a group can take a new secret, and set moves aside.
     pub(super) fn note_upgraded(&mut self, map: &Map, group: u32) {
         self.amend_extension(|it| {
             it.upgraded.extend((!it.upgraded.contains(&group)).then_some(group));
