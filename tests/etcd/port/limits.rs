@@ -140,10 +140,12 @@ fn connections_are_listed_limited_and_drained() {
     let mut frames = Frames::connect(&node.endpoint);
     frames.open(1, WATCH);
     frames.ping();
-    until("the list has the connection", || {
-        node.redis("CLIENT LIST").contains(&format!("laddr={}", node.endpoint)).then_some(())
+    // This connection stays open as the second one. A closed one would count for an unknown time.
+    let _second = until("the list has the connection", || {
+        let mut second = crate::support::resp::Resp::connect(node.server.address());
+        second.send(&["CLIENT", "LIST"]);
+        second.try_next()?.contains(&format!("laddr={}", node.endpoint)).then_some(second)
     });
-    let _second = std::net::TcpStream::connect(&node.endpoint).unwrap();
     let (_, rejection) = Frames::connect(&node.endpoint).next(GOAWAY);
     assert!(String::from_utf8_lossy(&rejection).contains("--connections-max"));
     node.server.terminate();
