@@ -6,6 +6,7 @@ use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use kvorum_migrate::groups::Groups;
+use kvorum_migrate::target::Capacity;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::shards::parse_moved;
 
@@ -76,6 +77,8 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     let pipeline = client.pipeline(PipelineOptions::default()).map_err(ClientError::Call)?;
     let groups = if is_dry_run { Ok(Groups::one(&client)) } else { Groups::of(&client) };
     let groups = groups.map_err(ClientError::Call)?;
+    // A store that cannot report its limits may still take the pairs.
+    let capacity = (!is_dry_run).then(|| Capacity::of(&groups).ok()).flatten();
     let progress = Progress::new("import", "pairs");
     let mut import = Import {
         path,
@@ -92,6 +95,15 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     };
     import.run(input)?;
     import.progress.end();
+    for memory in capacity.iter().flat_map(Capacity::limited) {
+        if let Some(keys @ 1..) = memory.evicted_since(&import.groups) {
+            warn(format_args!(
+                "{keys} keys were evicted{} during the import; raise --memory-max, and import \
+                 again",
+                memory.place
+            ));
+        }
+    }
     if import.stored == 0 {
         warn("the input contains no pairs");
     }

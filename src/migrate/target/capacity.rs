@@ -105,7 +105,8 @@ impl Memory {
 
     /// Returns the number of keys evicted since this report, or `None` if its server is unreachable
     /// or was restarted.
-    pub(super) fn evicted_since(&self, groups: &Groups) -> Option<u64> {
+    #[must_use]
+    pub fn evicted_since(&self, groups: &Groups) -> Option<u64> {
         let info = info(&groups.clients()[self.position], &self.server).ok()?;
         number::<u64>(info.lines(), "evicted_keys:")?.checked_sub(self.evicted)
     }

@@ -344,3 +344,14 @@ fn waiters_keep_their_order_when_lease_ids_wrap_around() {
         client.command(&["LEASE", "REVOKE", &id.to_string()]).unwrap();
     }
 }
+
+#[test]
+fn an_import_of_json_warns_of_evictions() {
+    let store = Store::start_with(&[1], &["--memory-max", "2MiB", "--evict", "lru"]);
+    let (file, value) = (tempfile::NamedTempFile::new().unwrap(), "v".repeat(10_000));
+    let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{value}\"}}\n");
+    fs::write(&file, (0..600).map(line).collect::<String>()).unwrap();
+    let output = store.command(&["import"]).arg(file.path()).output_in_time().unwrap();
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && errors.contains("keys were evicted during"), "{errors}");
+}
