@@ -13,7 +13,9 @@ use super::lease::denied_key;
 use crate::server::auth::EtcdNeed;
 use crate::server::frontends::etcd::methods::Method;
 use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, task, view, write_and_respond};
+use crate::server::frontends::etcd::task::{
+    Advanced, Context, Response, task, view, write_and_respond,
+};
 
 /// Appends the permissions for changing a range, and for reading it if the caller gets `prev_kv`.
 fn add_write<'a>(key: &'a [u8], range_end: &'a [u8], prev_kv: bool, needs: &mut Vec<EtcdNeed<'a>>) {
@@ -45,29 +47,8 @@ fn add_leases(txn: &TxnRequest, leases: &mut BTreeSet<i64>) {
     }
 }
 
-/// Starts `write` if the caller may change all keys of `leases`. A key of another user would keep
-/// the owner of a lease from revoking it.
-fn write_with_leases(
-    context: &mut Context<'_, '_>,
-    leases: BTreeSet<i64>,
-    write: impl FnOnce() -> Advanced + 'static,
-) -> Advanced {
-    if leases.is_empty() || context.caller.access()?.permits_etcd(EtcdNeed::All(Change)) {
-        return write();
-    }
-    let mut write = Some(write);
-    context.after_barrier(task(move |context| {
-        for lease in &leases {
-            if let Some(key) = denied_key(context, *lease, Change)? {
-                context.authorize(&[EtcdNeed::Range(Change, &key, &[])])?;
-            }
-        }
-        write.take().expect("the task runs once")()
-    }))
-}
-
-/// Checks all permissions of a write again, after the users have changed.
-pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), Status> {
+/// Returns the permissions that a write needs, and the leases whose keys it must be able to change.
+fn needs_of(write: &Write) -> (Vec<EtcdNeed<'_>>, BTreeSet<i64>) {
     let (mut needs, mut leases) = (Vec::new(), BTreeSet::new());
     match write {
         Write::Put(put) => {
@@ -86,6 +67,31 @@ pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), S
         }
         Write::Compact(_) | Write::Import(_) | Write::Purge(_) => needs.push(EtcdNeed::All(Change)),
     }
+    (needs, leases)
+}
+
+/// Starts `write` if the caller may make it, and may change all keys of its leases. A key of
+/// another user would keep the owner of a lease from revoking it.
+fn authorize_and_write<R: Response>(context: &mut Context<'_, '_>, write: Write) -> Advanced {
+    let (needs, leases) = needs_of(&write);
+    context.authorize(&needs)?;
+    if leases.is_empty() || context.caller.access()?.permits_etcd(EtcdNeed::All(Change)) {
+        return write_and_respond::<R>(write);
+    }
+    let mut write = Some(write);
+    context.after_barrier(task(move |context| {
+        for lease in &leases {
+            if let Some(key) = denied_key(context, *lease, Change)? {
+                context.authorize(&[EtcdNeed::Range(Change, &key, &[])])?;
+            }
+        }
+        write_and_respond::<R>(write.take().expect("the task runs once"))
+    }))
+}
+
+/// Checks all permissions of a write again, after the users have changed.
+pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), Status> {
+    let (needs, leases) = needs_of(write);
     context.check(needs)?;
     if matches!(context.method, Some(Method::Lock | Method::Campaign | Method::Proclaim)) {
         // These do not check the other keys of their lease when they begin.
@@ -100,32 +106,20 @@ pub fn check_write(context: &mut Context<'_, '_>, write: &Write) -> Result<(), S
 }
 
 pub fn put(context: &mut Context<'_, '_>, request: PutRequest) -> Advanced {
-    let mut needs = Vec::new();
-    add_write(&request.key, &[], request.prev_kv, &mut needs);
-    context.authorize(&needs)?;
-    let leases = BTreeSet::from_iter((request.lease != 0).then_some(request.lease));
-    write_with_leases(context, leases, move || {
-        write_and_respond::<PutResponse>(Write::Put(request))
-    })
+    authorize_and_write::<PutResponse>(context, Write::Put(request))
 }
 
 pub fn delete_range(context: &mut Context<'_, '_>, request: DeleteRangeRequest) -> Advanced {
-    let mut needs = Vec::new();
-    add_write(&request.key, &request.range_end, request.prev_kv, &mut needs);
-    context.authorize(&needs)?;
-    write_and_respond::<DeleteRangeResponse>(Write::DeleteRange(request))
+    authorize_and_write::<DeleteRangeResponse>(context, Write::DeleteRange(request))
 }
 
 pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
+    if !request.is_read_only() {
+        return authorize_and_write::<TxnResponse>(context, Write::Txn(request));
+    }
     let mut needs = Vec::new();
     add_txn(&request, &mut needs);
     context.authorize(&needs)?;
-    if !request.is_read_only() {
-        let mut leases = BTreeSet::new();
-        add_leases(&request, &mut leases);
-        let write = move || write_and_respond::<TxnResponse>(Write::Txn(request));
-        return write_with_leases(context, leases, write);
-    }
     let is_serializable = request.is_serializable();
     let read = task(move |context| {
         if context.caller.has_changed() {
