@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
 use crate::support::{PATIENCE, until};
 
 /// A timeout that even a loaded machine does not reach.
@@ -19,11 +19,6 @@ const OTHER: &str = "#2d711642b726b04401627ca9fbac32f5c8530fb1903cc4db0225871792
 
 fn send(client: &mut Resp, lines: &[&str]) {
     lines.iter().for_each(|line| client.send(&line.split(' ').collect::<Vec<_>>()));
-}
-
-fn ask(client: &mut Resp, line: &str) -> String {
-    send(client, &[line]);
-    client.next().trim_end().to_owned()
 }
 
 /// Returns the first word of each of the next replies.

@@ -61,6 +61,20 @@ impl Ends for Child {
     }
 }
 
+/// Returns the standard output of a command that must succeed.
+#[track_caller]
+pub fn succeeds(command: &mut Command) -> String {
+    let output = command.output_in_time().unwrap_or_else(|error| panic!("{command:?}: {error}"));
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+    String::from_utf8_lossy(&output.stdout).into_owned()
+}
+
+/// Like [`succeeds`], without the white space around the output.
+#[track_caller]
+pub fn output_of(command: &mut Command) -> String {
+    succeeds(command).trim().to_owned()
+}
+
 /// Waits for the end of a program that has been told to end, or has said so.
 ///
 /// # Panics

@@ -2,9 +2,11 @@
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use kvorum_protocol::{Member, MemberList, Role};
 
+use super::child::succeeds;
 use super::client::Text;
 use super::ports::free_address;
 use super::server::{Exit, Server, kvorum_at};
@@ -106,6 +108,15 @@ impl Cluster {
     /// Starts a node, for the first time or again.
     pub fn start_node(&mut self, id: usize) {
         self.start_node_with(id, &[]);
+    }
+
+    /// Restores the data of a cluster of one node with `program`, and starts the node.
+    #[track_caller]
+    pub fn restore(&mut self, mut program: Command, source: &Path, flags: &[&str]) {
+        let member = format!("--member=1={}/{}", self.address(1), self.peer_address(1));
+        program.arg("restore").arg(source).args(flags).args([&member, "--data"]);
+        succeeds(program.arg(self.data(1)));
+        self.start_node(1);
     }
 
     /// The same with further flags.

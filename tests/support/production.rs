@@ -2,11 +2,10 @@
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
 use std::process::Command;
 
 use super::certificates::Certificates;
-use super::child::Ends as _;
+use super::child::output_of;
 use super::server::kvorum;
 
 /// The certificates and the passwords of an installation.
@@ -87,13 +86,4 @@ impl Production {
         command.args(["--user", user]).env("REDISCLI_AUTH", Production::password(user));
         output_of(command.args(line.split(' ')))
     }
-}
-
-/// Returns the trimmed standard output of a command that must succeed.
-#[track_caller]
-pub fn output_of(command: &mut Command) -> String {
-    let program = Path::new(command.get_program()).display().to_string();
-    let output = command.output_in_time().unwrap_or_else(|error| panic!("{program}: {error}"));
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).trim().to_owned()
 }

@@ -97,3 +97,9 @@ impl Resp {
         self.heard()
     }
 }
+
+/// Sends a command whose arguments are separated by spaces, and returns its reply.
+pub fn ask(client: &mut Resp, line: &str) -> String {
+    client.send(&line.split(' ').collect::<Vec<_>>());
+    client.next().trim_end().to_owned()
+}

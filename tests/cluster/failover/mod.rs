@@ -7,7 +7,7 @@ mod shutdown;
 
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
 use crate::support::until;
 
 /// Three voters, each with a cluster port and a Sentinel port.
@@ -55,12 +55,6 @@ impl Nodes {
     fn sentinel_client(&self, id: usize) -> Resp {
         Resp::connect(&self.sentinel_ports[id - 1])
     }
-}
-
-/// Sends a command whose arguments are separated by spaces, and returns its reply.
-fn ask(client: &mut Resp, line: &str) -> String {
-    client.send(&line.split(' ').collect::<Vec<_>>());
-    client.next().trim_end().to_owned()
 }
 
 fn port(address: &str) -> &str {

@@ -10,7 +10,7 @@ use std::thread;
 use kvorum::client::{Client, Options, Value};
 use kvorum_protocol::shards::{Map, ROOT};
 
-use crate::support::child::Ends as _;
+use crate::support::child::{Ends as _, succeeds};
 use crate::support::redis::Redis;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::{Server, kvorum};
@@ -21,14 +21,6 @@ const LOWER_HALF: &str = "0-8191";
 const UPPER_HALF: &str = "8192-16383";
 
 const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function() return 1 end)";
-
-/// Returns the standard output of a command that must succeed.
-#[track_caller]
-fn succeeds(command: &mut Command) -> String {
-    let output = command.output_in_time().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-    String::from_utf8_lossy(&output.stdout).into_owned()
-}
 
 #[track_caller]
 fn fails(command: &mut Command, expected: &str) {
@@ -73,16 +65,7 @@ fn fill(store: &Store, directory: &Path) -> Vec<String> {
 /// Restores and starts a group of one node.
 fn restore(source: &Path, flags: &[&str]) -> Group {
     let mut group = Group::prepare(1, &[]);
-    let member = format!("--member=1={}/{}", group.address(1), group.peer_address(1));
-    succeeds(
-        kvorum()
-            .arg("restore")
-            .arg(source)
-            .args(flags)
-            .args([&member, "--data"])
-            .arg(group.data(1)),
-    );
-    group.start_node(1);
+    group.restore(kvorum(), source, flags);
     group
 }
 

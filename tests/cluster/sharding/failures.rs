@@ -8,9 +8,9 @@ use kvorum::core::shards::{ExtraStep, Secret};
 use kvorum_protocol::shards::{Envelope, GROUP_USER, Message as _, MoveState, ROOT};
 
 use super::operator::assert_fails;
-use super::ports::{ask, expect};
-use crate::support::production::output_of;
-use crate::support::resp::Resp;
+use super::ports::expect;
+use crate::support::child::output_of;
+use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store};
 use crate::support::{deadline, until};
@@ -46,11 +46,7 @@ fn readdress(old: &Group) -> Group {
 }
 
 fn restore(backup: &Path, number: u32, group: &mut Group) {
-    let member = format!("--member=1={}/{}", group.address(1), group.peer_address(1));
-    let mut restore = kvorum();
-    restore.arg("restore").arg(backup).args(["--group", &number.to_string(), &member, "--data"]);
-    output_of(restore.arg(group.data(1)));
-    group.start_node(1);
+    group.restore(kvorum(), backup, &["--group", &number.to_string()]);
 }
 
 #[test]

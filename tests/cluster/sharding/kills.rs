@@ -6,8 +6,7 @@ use kvorum::client::{Client, Options};
 use kvorum_protocol::shards::Step;
 
 use super::tap::{Tapped, Trigger};
-use crate::support::child::Ends as _;
-use crate::support::production::output_of;
+use crate::support::child::{Ends as _, output_of};
 use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, until};
 

@@ -3,13 +3,13 @@
 use kvorum_protocol::shards::{GROUP_USER, Step};
 
 use super::STABLE;
-use super::ports::{ask, expect, status};
+use super::ports::{expect, status};
 use super::tap::Tapped;
 use crate::support::certificates::Certificates;
 use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store};
 use crate::support::until;

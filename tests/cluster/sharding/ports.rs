@@ -12,17 +12,12 @@ use super::STABLE;
 use crate::support::client::Raw;
 use crate::support::ports::free_address;
 use crate::support::redis::Redis;
-use crate::support::resp::Resp;
+use crate::support::resp::{Resp, ask};
 use crate::support::store::{Group, Store};
 use crate::support::{deadline, http, tool, until};
 
 /// The slot of `foo`. That of `bar` is 5061, which no test moves.
 const FOO: &str = "12182";
-
-pub fn ask(client: &mut Resp, line: &str) -> String {
-    client.send(&line.split(' ').collect::<Vec<_>>());
-    client.next().trim_end().to_owned()
-}
 
 #[track_caller]
 pub fn expect(client: &mut Resp, steps: &[(&str, &str)]) {

@@ -3,9 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use crate::support::child::output_of;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
-use crate::support::production::{Production, output_of};
+use crate::support::production::Production;
 use crate::support::server::Server;
 use crate::support::until;
 
@@ -93,13 +94,9 @@ fn a_backup_is_restored_refilled_from_and_imported() {
     production.run("backup", original[1].0.address(1), &format!("backup {backup}"));
     drop(original);
 
-    let mut groups = [1, 2].map(|number| {
+    let mut groups = ["1", "2"].map(|number| {
         let (mut group, _) = prepare(&production);
-        let member = format!("--member=1={}/{}", group.address(1), group.peer_address(1));
-        let mut restore = production.command("admin");
-        restore.args(["restore", backup, "--group", &number.to_string(), &member, "--data"]);
-        output_of(restore.arg(group.data(1)));
-        group.start_node(1);
+        group.restore(production.command("admin"), backup.as_ref(), &["--group", number]);
         group
     });
     let root = groups[0].address(1).to_owned();
