@@ -268,7 +268,14 @@ impl Envelope {
     /// Returns the encoded [`Call`] of the step. Only a piece has `items`.
     #[must_use]
     pub fn encode_call(&self, items: &[u8]) -> Vec<u8> {
-        let (envelope, mut call) = (self.encode_to_vec(), Vec::new());
+        self.encode_extended_call(&(), items)
+    }
+
+    /// Like [`encode_call`](Envelope::encode_call), with the fields of `extension` after its own.
+    #[must_use]
+    pub fn encode_extended_call(&self, extension: &impl prost::Message, items: &[u8]) -> Vec<u8> {
+        let (mut envelope, mut call) = (self.encode_to_vec(), Vec::new());
+        envelope.extend(extension.encode_to_vec());
         match self.step {
             Some(Step::Piece(_)) => {
                 Call::encode(0, [b"SHARD", b"PIECE", &envelope[..], items].into_iter(), &mut call)

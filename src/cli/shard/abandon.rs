@@ -20,7 +20,7 @@ use super::{Flags, secret};
 use crate::cli::Error;
 use crate::cli::restore::VERSION_MARGIN_DEFAULT;
 use crate::cli::servers::ClientError;
-use crate::core::shards::{ExtraStep, Reconciliation, absent_groups};
+use crate::core::shards::{ExtraStep, Reconciliation, is_complete};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct AbandonFlags {
@@ -58,7 +58,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
             },
         )
     };
-    let (first, is_restored) = (survey()?, absent_groups(&store.map).next().is_some());
+    let (first, is_restored) = (survey()?, !is_complete(&store.map));
     let lightest = first.statuses().min_by_key(|(_, status)| status.totals.bytes);
     let target = flags.to.or(lightest.map(|(number, _)| number)).unwrap_or(ROOT);
     let remote = remotes.get(&target).ok_or_else(|| {

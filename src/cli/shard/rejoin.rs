@@ -14,7 +14,7 @@ use super::secret;
 use super::store::{Remote, Report, addresses};
 use crate::cli::Error;
 use crate::cli::servers::ClientFlags;
-use crate::core::shards::{ExtraStep, absent_groups};
+use crate::core::shards::{ExtraStep, absent_groups, is_complete};
 
 /// Returns the id that a store has after a restore.
 pub(super) fn restored_id(store: u64) -> u64 {
@@ -58,12 +58,11 @@ pub(super) fn obstacle(
         });
     };
     let known = map.group(group).filter(|known| !known.members.is_empty());
-    let is_complete = absent_groups(map).next().is_none();
     if map.removed.contains(&group) {
         Some(format!("it is the removed group {group}; start it with empty data directories"))
     } else if let Some(address) = running(map, group) {
         Some(format!("group {group} still responds at {address}; see `kvorum shard list`"))
-    } else if map.store == own.store && (is_complete || known.is_some()) {
+    } else if map.store == own.store && (is_complete(map) || known.is_some()) {
         let is_other =
             |it: &Group| it.cluster != status.group.cluster || it.term > status.group.term;
         known.is_some_and(is_other).then(|| {
@@ -74,7 +73,7 @@ pub(super) fn obstacle(
         })
     } else if map.store == own.store {
         None
-    } else if is_complete || known.is_some() {
+    } else if is_complete(map) || known.is_some() {
         Some(format!("it is group {group} of the original store, which this one has replaced"))
     } else if let Some(address) = running(own, ROOT) {
         Some(format!("it is group {group} of the original store, whose root responds at {address}"))
@@ -100,7 +99,7 @@ pub(super) fn run(
         remote.extra_step((own.store, number), 0, ExtraStep::Leave(()))?;
     }
     describe_anew(remote)?;
-    if absent_groups(&map).next().is_some() {
+    if !is_complete(&map) {
         // The group may know of groups that were added or removed after the root's backup.
         let mut news = remote.status()?.map.unwrap_or_default();
         news.claims.clear();

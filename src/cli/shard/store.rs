@@ -11,7 +11,7 @@ use crate::cli::servers::{ClientError, ClientFlags, ask_all, pause};
 use crate::cli::status::pairs;
 use crate::cli::status::versions::member_versions;
 use crate::client::{self, Cause, Client, ErrorKind, Options, Value};
-use crate::core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension};
+use crate::core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
 
 /// A connection to one group, or to a cluster that may become one.
 pub(super) struct Remote {
@@ -113,7 +113,7 @@ impl Remote {
     pub(super) fn check_current(&self, report: &Report) -> Result<(), Error> {
         let cause = report.extension.suspension.as_deref().filter(|cause| *cause != RESTORED);
         cause.map_or(Ok(()), |cause| {
-            let cause = printable(cause.trim_start_matches("CLUSTERDOWN "));
+            let cause = printable(without_code(cause));
             Err(Error::Shard(format!("{}: {cause}", self.name)))
         })
     }
@@ -192,8 +192,7 @@ impl Remote {
         self.try_extra_step(to, index, step)?.ok_or_else(|| {
             Error::Refused(format!(
                 "{}: the group is below cluster version {RELEASE_0_1_3}, which this command needs; \
-                 upgrade all its members, and \
-                 remove their --hold-cluster-version",
+                 upgrade all its members, and remove their --hold-cluster-version",
                 self.name
             ))
         })

@@ -4,8 +4,7 @@
 //! Each message here is encoded right after the one that it extends, and its tags start at 100. So
 //! both decode from the same bytes, and an older release ignores the additions.
 
-use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Departure, Envelope, Map, Message, Record, SlotSet, Step};
+use kvorum_protocol::shards::{Departure, Envelope, Map, Message, Record, SlotSet};
 
 /// Returns the encoding of a message with its extension.
 pub fn encode_extended(message: &impl Message, extension: &impl Message) -> Vec<u8> {
@@ -33,8 +32,8 @@ pub struct Extension {
     /// At the root: the secret must be replaced.
     #[prost(bool, tag = 105)]
     pub is_rotation_due: bool,
-    /// The groups that have announced cluster version 9 or later. They tell only the root, and the
-    /// root tells them.
+    /// The groups that have announced cluster version 9 or later. They announce it only to the
+    /// root, and the root to them.
     #[prost(uint32, repeated, tag = 106)]
     pub upgraded: Vec<u32>,
 }
@@ -152,19 +151,6 @@ pub struct StatusExtension {
     pub join_token: Option<String>,
 }
 
-impl ExtraEnvelope {
-    /// Returns the encoded [`Call`] of the step. Only a piece has `items`.
-    pub(crate) fn encode_call(&self, envelope: &Envelope, items: &[u8]) -> Vec<u8> {
-        let (bytes, mut call) = (encode_extended(envelope, self), Vec::new());
-        let words: &[&[u8]] = match envelope.step {
-            Some(Step::Piece(_)) => &[b"SHARD", b"PIECE", &bytes, items],
-            _ => &[b"SHARD", b"STEP", &bytes],
-        };
-        Call::encode(0, words.iter().copied(), &mut call);
-        call
-    }
-}
-
 impl ExtraStep {
     /// Returns the argument of `SHARD STEP`.
     #[must_use]
@@ -188,6 +174,11 @@ impl Extension {
         self.is_rotation_due || !self.former_secrets.is_empty()
     }
 
+    /// Whether the group has the keys of a move that it has set aside, and awaits its outcome.
+    pub(crate) fn awaits_outcome(&self) -> bool {
+        self.copies.iter().any(|copy| copy.is_arrival)
+    }
+
     /// Returns the copies, including that of the move that is arriving.
     pub(crate) fn all_copies(&self, record: &Record) -> Vec<HeldCopy> {
         self.copies.iter().cloned().chain(HeldCopy::of_arrival(record)).collect()
@@ -205,4 +196,10 @@ impl Extension {
 pub fn absent_groups(map: &Map) -> impl Iterator<Item = u32> {
     let absent = map.groups.iter().filter(|it| it.members.is_empty() && it.cluster != 0);
     absent.map(|group| group.number).filter(|number| *number != map.own)
+}
+
+/// Whether a store has all its groups. A restored one has them once they are added or abandoned.
+#[must_use]
+pub fn is_complete(map: &Map) -> bool {
+    absent_groups(map).next().is_none()
 }

@@ -43,7 +43,7 @@ use announcer::{Announcer, Description};
 use extension::ExtraEnvelope;
 pub use extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
-    absent_groups, encode_extended,
+    absent_groups, encode_extended, is_complete,
 };
 pub use items::encode_backup_item;
 use mover::Mover;
@@ -52,7 +52,7 @@ pub use reconcile::{Holdings, Reconciliation, reconcile};
 pub(crate) use relay::Published;
 use relay::Relay;
 use suspension::Findings;
-pub use suspension::{LOST, RESTORED, Rejection, Trust};
+pub use suspension::{LOST, RESTORED, Rejection, Trust, without_code};
 pub(crate) use suspension::{OUTDATED, REMOVED};
 use upkeep::Upkeep;
 
@@ -110,7 +110,7 @@ impl From<ExtraStep> for Outgoing {
     }
 }
 
-/// Returns the step that tells the target the outcome of a move that is given or aborted.
+/// Returns the step that sends the target the outcome of a move that is given or aborted.
 fn outcome_of(departure: &Departure) -> Step {
     match departure.phase() {
         Phase::Given => Step::Take(departure.handover()),
@@ -273,7 +273,7 @@ impl Node {
             (envelope.store, envelope.to) = (map.store, to);
             extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
         }
-        extra.encode_call(&envelope, items)
+        envelope.encode_extended_call(&extra, items)
     }
 
     fn is_lane_free(&self, group: u32, lane: Lane) -> bool {

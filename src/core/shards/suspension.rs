@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::shards::{Map, Record, SLOTS};
 
-use super::extension::absent_groups;
+use super::extension::is_complete;
 use super::reconcile::owners;
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
@@ -32,6 +32,12 @@ pub(crate) const OUTDATED: &str = "CLUSTERDOWN this group runs on older data tha
 pub const LOST: &str = "CLUSTERDOWN this node is empty, but a sharded store expects one of its \
     groups here; start it on that group's data. If that is lost, restore group 1, or run `kvorum \
     shard abandon` for another group";
+
+/// Returns the error of a suspension without its code, for logs and messages.
+#[must_use]
+pub fn without_code(error: &str) -> &str {
+    error.trim_start_matches("CLUSTERDOWN ")
+}
 
 /// The reason why another group will never accept a secret again.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,8 +79,8 @@ pub(super) struct Findings {
 impl Findings {
     fn suspension(&self, store: &Store) -> Option<&'static str> {
         let Some(Record { map, .. }) = store.record() else { return self.is_lost.then_some(LOST) };
-        inject_bug!(store, RestoredGroupServes && absent_groups(map).count() > 0, return None);
-        if absent_groups(map).next().is_some() {
+        inject_bug!(store, RestoredGroupServes && !is_complete(map), return None);
+        if !is_complete(map) {
             return Some(RESTORED);
         }
         let witnessed = Some(&self.witnessed).filter(|it| it.store == map.store);
@@ -168,7 +174,7 @@ impl Node {
         self.shards.findings.is_asking
     }
 
-    /// Records who responds at the client address of a group's member.
+    /// Records which server responds at the client address of a group's member.
     pub fn set_trust(&mut self, group: u32, address: &str, trust: Trust) {
         let members = self.shards.findings.distrusted.entry(group).or_default();
         _ = match trust {
@@ -177,7 +183,7 @@ impl Node {
         };
     }
 
-    /// Returns who responds at the client address of a group's member.
+    /// Returns which server responds at the client address of a group's member.
     #[must_use]
     pub fn trust(&self, group: u32, address: &str) -> Trust {
         let members = self.shards.findings.distrusted.get(&group);
@@ -216,7 +222,7 @@ impl Node {
     pub(super) fn check_suspension(&mut self) -> Result<bool, Refusal> {
         match self.update_suspension() {
             None => Ok(!self.shards.findings.is_asking),
-            // Only a leader can tell that it is not merely catching up with its own group.
+            // Any node but a ready leader may merely be catching up with its own group.
             Some(OUTDATED) if !self.is_ready() => Ok(false),
             Some(cause) => Err(Refusal::Sharded(cause)),
         }

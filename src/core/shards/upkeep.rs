@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
 
-use super::extension::{ExtraStep, MALFORMED, Secret, absent_groups};
+use super::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 use super::{Backoff, Lane, Leader, Outgoing, outcome_of};
 use crate::node::Node;
 use crate::time::Instant;
@@ -121,8 +121,7 @@ impl Node {
     /// Takes the steps that are due.
     pub(super) fn keep_up(&mut self, leader: &mut Leader) {
         let Some(record) = self.state.store.record() else { return };
-        let is_restored = absent_groups(&record.map).next().is_some();
-        if self.state.metadata.version < RELEASE_0_1_3 || is_restored {
+        if self.state.metadata.version < RELEASE_0_1_3 || !is_complete(&record.map) {
             return;
         }
         let (extension, upkeep) = (self.state.store.extension(), &mut leader.upkeep);

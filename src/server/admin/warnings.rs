@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::pages::View;
+use crate::core::shards::without_code;
 use crate::server::admin::query::ReactorStatus;
 use crate::server::workers::archive::ArchiveStatus;
 
@@ -88,7 +89,7 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         );
     }
     if let Some((cause, remedy)) = report.suspension.and_then(|error| error.split_once("; ")) {
-        let cause = cause.trim_start_matches("CLUSTERDOWN ");
+        let cause = without_code(cause);
         warn(format!("No slot is served: {cause}"), &format!("To repair it, {remedy}."));
     }
     if report.is_open {

@@ -4,6 +4,7 @@
 use kvorum_protocol::shards::{Move, Record, Verdict};
 
 use crate::core::Node;
+use crate::core::shards::without_code;
 
 /// The numbers of the last moves whose start, end and arrival this node has recorded.
 #[derive(Debug, Default)]
@@ -22,7 +23,7 @@ impl Journal {
         if !node.is_ready() || std::mem::replace(&mut self.suspension, cause) == cause {
             return;
         }
-        match cause.map(|cause| cause.trim_start_matches("CLUSTERDOWN ")) {
+        match cause.map(without_code) {
             Some(cause) => log::error!("no slot is served: {cause}"),
             None => log::info!("this group serves its slots again"),
         }

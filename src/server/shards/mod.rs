@@ -3,7 +3,7 @@
 //!
 //! - `routing`: the errors that send a client to the owner of a slot;
 //! - `links` and `delivery`: the threads that carry steps to other groups;
-//! - `verifier`: checks who responds at the addresses of the other groups;
+//! - `verifier`: checks which server responds at the addresses of the other groups;
 //! - `secret`: the logins of other groups;
 //! - `description`: this group's members and addresses, for the map;
 //! - `users`: user changes, which only the root applies;

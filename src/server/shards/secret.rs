@@ -1,15 +1,15 @@
 //! The logins of other groups, during and after a rotation of the secret.
 //!
-//! A group whose login is denied cannot tell another cluster from a store that has shut it out. So
-//! it logs in once more, with a *query* as the password: the store's id, the expected cluster id,
-//! its own number, and the version of its secret. The text of the denial is the answer.
+//! A denied login may come from another cluster, or from a store that has removed the group. So the
+//! group logs in once more, with a *query* as the password: the store's id, the expected cluster
+//! id, its own number, and the version of its secret. The text of the denial is the answer.
 
 use std::time::Duration;
 
 use kvorum_protocol::shards::{GROUP_USER, ROOT};
 
 use super::verifier::RETRY_INTERVAL;
-use crate::core::shards::{LOST, Rejection};
+use crate::core::shards::{LOST, Rejection, without_code};
 use crate::core::{Instant, Node};
 use crate::server::auth::{DELEGATION, is_same_secret};
 use crate::server::request::Turn;
@@ -176,7 +176,7 @@ pub fn note_denied(turn: &mut Turn<'_>, user: &[u8], password: &[u8]) -> Option<
     let was_blank = logins.lost_until.is_some() || now < logins.blank_until;
     if turn.node.is_blank() || was_blank && !turn.node.store().is_sharded() {
         if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() {
-            log::error!("{}", LOST.trim_start_matches("CLUSTERDOWN "));
+            log::error!("{}", without_code(LOST));
         }
         turn.node.set_lost(true);
     }

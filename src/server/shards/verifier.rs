@@ -1,4 +1,4 @@
-//! Checks who responds at the addresses of the other groups.
+//! Checks which server responds at the addresses of the other groups.
 //!
 //! One thread for each address logs in as a group, asks for the server's map, and holds the
 //! connection, whose end shows that the process has ended. The core learns which addresses it may
@@ -18,7 +18,7 @@ use mio::Waker;
 
 use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
 use super::secret::{Credentials, parse_answer};
-use crate::client::{Connection, ConnectionError, Reason, Reply, Tls};
+use crate::client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
 use crate::core::shards::{Rejection, Trust};
 use crate::core::{self, Node};
 
@@ -238,8 +238,7 @@ impl Thread {
         let Reply::Value { value, .. } = reply.map_err(|error| finding_of(&error))? else {
             return Err(Finding::Silent);
         };
-        let bulk = value.splitn(2, |byte| *byte == b'\n').nth(1);
-        let status = bulk.and_then(|it| Status::decode(it.strip_suffix(b"\r\n")?).ok());
+        let status = Value::decode(&value).and_then(|it| Status::decode(it.as_bytes()?).ok());
         Ok((status.and_then(|it| Some((it.group.cluster, it.map?))), connection))
     }
 

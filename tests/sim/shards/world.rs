@@ -48,7 +48,7 @@ pub enum Event {
     /// A client sends its operation, or begins a new one.
     Client(usize),
     Fault,
-    /// A node checks who responds at the addresses of the other groups.
+    /// A node checks which server responds at the addresses of the other groups.
     Verify(Life),
     /// Only advances the time.
     Timer,

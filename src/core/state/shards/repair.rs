@@ -14,7 +14,7 @@ use super::root::fail;
 use super::source::CANCELLED;
 use super::{MALFORMED, Stepped, refused};
 use crate::injected_bugs::inject_bug;
-use crate::shards::extension::{BACKUP_SOURCE, HeldCopy, absent_groups};
+use crate::shards::extension::{BACKUP_SOURCE, HeldCopy, is_complete};
 use crate::state::keyspace::KeyspaceWriter;
 use crate::state::store::SlotState;
 
@@ -65,7 +65,7 @@ impl KeyspaceWriter<'_> {
     /// Ends the moves of removed groups, and releases the copies that later moves have outdated.
     pub(super) fn follow_map(&mut self, record: &mut Record) {
         // The groups of a restored store may be of different ages, so a claim proves nothing.
-        if !self.is_extended() || absent_groups(&record.map).next().is_some() {
+        if !self.is_extended() || !is_complete(&record.map) {
             return;
         }
         if record.departure.as_ref().is_some_and(|it| record.map.removed.contains(&it.order.target))
@@ -83,9 +83,8 @@ impl KeyspaceWriter<'_> {
         let own = record.map.own;
         for copy in self.store.extension().copies.clone() {
             let is_given = other.claims.iter().any(|it| (it.group, it.epoch) == (own, copy.number));
-            let is_settled = absent_groups(&record.map).next().is_none();
-            if copy.is_arrival && is_given && is_settled && record.map.removed.contains(&copy.peer)
-            {
+            let is_orphaned = is_complete(&record.map) && record.map.removed.contains(&copy.peer);
+            if copy.is_arrival && is_given && is_orphaned {
                 self.take_copy(record, &copy);
                 self.renew_leases(&copy.slots);
             }

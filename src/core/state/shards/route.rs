@@ -68,7 +68,7 @@ fn route_of(store: &Store, target: Target, writes: bool) -> Route {
 #[cold]
 fn route_in_group(store: &Store, record: &Record, target: Target) -> Route {
     let Record { map, departure, arrival, .. } = record;
-    let awaits_outcome = store.extension().copies.iter().any(|copy| copy.is_arrival);
+    let awaits_outcome = store.extension().awaits_outcome();
     let is_handing_over = departure.as_ref().is_some_and(|it| it.phase() == Phase::Fenced)
         || arrival.as_ref().is_some_and(|it| it.is_ready);
     let has_others = map.groups.iter().any(|group| group.number != map.own);

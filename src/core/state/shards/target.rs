@@ -88,7 +88,7 @@ impl KeyspaceWriter<'_> {
             BACKUP_SOURCE => !map.removed.contains(&it.group),
             _ => it.group == map.own,
         };
-        let awaits_slots = self.store.extension().copies.iter().any(|copy| copy.is_arrival);
+        let awaits_slots = self.store.extension().awaits_outcome();
         self.is_extended() && !map.claims.iter().any(has_later) && !awaits_slots
     }
 

@@ -29,7 +29,7 @@ pub struct Acceptor {
     deadline: Instant,
     /// No connection is accepted before this time.
     opens_at: Instant,
-    /// The same for the cluster port alone.
+    /// The cluster port accepts no connection before this time.
     cluster_port_opens_at: Instant,
 }
 
