@@ -95,14 +95,8 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     };
     import.run(input)?;
     import.progress.end();
-    for memory in capacity.iter().flat_map(Capacity::limited) {
-        if let Some(keys @ 1..) = memory.evicted_since(&import.groups) {
-            warn(format_args!(
-                "{keys} keys were evicted{} during the import; raise --memory-max, and import \
-                 again",
-                memory.place
-            ));
-        }
+    if let Some(capacity) = capacity {
+        capacity.check_evictions(&import.groups, true, warn).expect("evictions are allowed");
     }
     if import.stored == 0 {
         warn("the input contains no pairs");

@@ -4,6 +4,7 @@ use kvorum_client::{Cause, Client, Error};
 use kvorum_protocol::Limits;
 use kvorum_protocol::shards::SLOTS;
 
+use super::TargetError;
 use crate::groups::{Groups, if_permitted};
 
 /// The limits of the groups that own slots.
@@ -94,6 +95,28 @@ impl Capacity {
     pub fn limited(&self) -> &[Memory] {
         self.memory.as_deref().unwrap_or_default()
     }
+
+    /// Checks that no group has evicted keys since this report.
+    ///
+    /// # Errors
+    /// A group has. If that `is_allowed`, it causes only a warning.
+    pub fn check_evictions(
+        &self,
+        groups: &Groups,
+        is_allowed: bool,
+        mut warn: impl FnMut(String),
+    ) -> Result<(), TargetError> {
+        for memory in self.limited().iter().filter(|memory| memory.evicts) {
+            let place = memory.place.clone();
+            warn(match memory.evicted_since(groups) {
+                Some(0) => continue,
+                Some(keys) if is_allowed => TargetError::Evicted { place, keys }.to_string(),
+                Some(keys) => return Err(TargetError::Evicted { place, keys }),
+                None => format!("cannot check whether keys were evicted{place} during the import"),
+            });
+        }
+        Ok(())
+    }
 }
 
 impl Memory {
@@ -105,8 +128,7 @@ impl Memory {
 
     /// Returns the number of keys evicted since this report, or `None` if its server is unreachable
     /// or was restarted.
-    #[must_use]
-    pub fn evicted_since(&self, groups: &Groups) -> Option<u64> {
+    fn evicted_since(&self, groups: &Groups) -> Option<u64> {
         let info = info(&groups.clients()[self.position], &self.server).ok()?;
         number::<u64>(info.lines(), "evicted_keys:")?.checked_sub(self.evicted)
     }

@@ -208,16 +208,7 @@ impl Target {
     /// # Errors
     /// A group has. If that `is_allowed`, it causes only a warning.
     pub fn check_evictions(&mut self, is_allowed: bool) -> Result<(), TargetError> {
-        for memory in self.capacity.limited().iter().filter(|memory| memory.evicts) {
-            let place = memory.place.clone();
-            self.warnings.push(match memory.evicted_since(&self.groups) {
-                Some(0) => continue,
-                Some(keys) if is_allowed => TargetError::Evicted { place, keys }.to_string(),
-                Some(keys) => return Err(TargetError::Evicted { place, keys }),
-                None => format!("cannot check whether keys were evicted{place} during the import"),
-            });
-        }
-        Ok(())
+        self.capacity.check_evictions(&self.groups, is_allowed, |it| self.warnings.push(it))
     }
 
     /// Returns the warnings since the last call.
