@@ -15,7 +15,7 @@ use serde_json::{Map, Value};
 use super::Error;
 use super::json::number_or_string;
 use super::servers::{ClientError, ClientFlags, ask_all};
-use super::shard::{addresses, running_move, status_of};
+use super::shard::{addresses, running_move, status_of, suspension_of};
 use super::table::{GAP, align};
 use crate::client::{Client, Connection, Options, Reply};
 
@@ -36,10 +36,11 @@ pub(super) const RESTORE_ADVICE: &str = "if the other voters are permanently los
      remaining node, and kvorum restore makes a new cluster from its data directory";
 
 /// The columns shown as far as they fit, most important first.
-const SHOWN: [&str; 14] = [
+const SHOWN: [&str; 15] = [
     "group",
     "id",
     "role",
+    "suspended",
     "term",
     "leader",
     "keys",
@@ -235,6 +236,13 @@ fn leader_problem(rows: &[Row], client: &Client) -> Option<String> {
     })
 }
 
+/// Explains why a group serves no slot; `None` if it does. A follower may merely be catching up.
+fn suspension(rows: &[Row], client: &Client) -> Option<String> {
+    let mut leaders = rows.iter().filter(|row| row.field("role") == Some("leader"));
+    let row = leaders.find(|row| row.field("suspended").is_some())?;
+    Some(format!("no slot is served: {}", suspension_of(client, &row.server)?))
+}
+
 pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let client = flags.client.client_of_any()?;
     let options = flags.client.options()?;
@@ -244,9 +252,10 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
     let is_held = versions::is_held(&rows) || groups.iter().any(|it| versions::is_held(&it.1));
     let own = rows.iter().find_map(|row| row.field("group"));
     let prefix = own.map(|number| format!("group {number}: ")).unwrap_or_default();
-    problems.extend(versions::notes(&rows, is_held).iter().map(|it| format!("{prefix}{it}")));
+    let notes = suspension(&rows, &client).into_iter().chain(versions::notes(&rows, is_held));
+    problems.extend(notes.map(|it| format!("{prefix}{it}")));
     for (number, group) in groups {
-        let notes = leader_problem(&group, &client).into_iter();
+        let notes = leader_problem(&group, &client).into_iter().chain(suspension(&group, &client));
         let notes = notes.chain(versions::notes(&group, is_held));
         problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);

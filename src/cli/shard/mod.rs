@@ -29,7 +29,7 @@ use super::json::JsonFlag;
 use super::servers::ClientFlags;
 pub(super) use format::running_move;
 use moves::Goal;
-pub(super) use store::{addresses, status_of};
+pub(super) use store::{addresses, status_of, suspension_of};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {

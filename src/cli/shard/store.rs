@@ -46,6 +46,12 @@ pub(in crate::cli) fn status_of(client: &Client, server: &str) -> Result<Status,
     decode(&client.ask_server(server, &["SHARD", "STATUS"])?)
 }
 
+/// Requests the reason why one server serves no slot, if there is one.
+pub(in crate::cli) fn suspension_of(client: &Client, server: &str) -> Option<String> {
+    let reply = client.ask_server(server, &["SHARD", "STATUS"]).ok()?;
+    Some(printable(without_code(&decode::<StatusExtension>(&reply).ok()?.suspension?)))
+}
+
 pub(super) fn decode<M: Message + Default>(reply: &Value) -> Result<M, client::Error> {
     let message = match reply {
         Value::Error(message) => return Err(client::Error::failed(message)),
@@ -245,6 +251,8 @@ impl Remote {
         }
         let is_refusal = matches!(error.cause(), Cause::CommandFailed | Cause::BadRequest);
         let cause = ClientError::Call(error).to_string();
+        // The request may be a read, or follow steps of the same command that were applied.
+        let cause = cause.trim_end_matches("; nothing was applied");
         let message = format!("{name}: {}", cause.trim_start_matches(&format!("{name}: ")));
         if is_refusal { Error::Refused(message) } else { Error::Shard(message) }
     }

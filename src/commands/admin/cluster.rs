@@ -286,12 +286,13 @@ fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let (view, slots) = (ClusterView::new(context.facts), u64::from(SLOTS));
     let owners: BTreeSet<usize> = view.ranges.iter().map(|(_, shard)| *shard).collect();
-    let mut text = "cluster_state:ok\r\n".to_owned();
+    let (state, failed) = if view.is_suspended { ("fail", slots) } else { ("ok", 0) };
+    let mut text = format!("cluster_state:{state}\r\n");
     for (name, value) in [
         ("slots_assigned", slots),
-        ("slots_ok", slots),
+        ("slots_ok", slots - failed),
         ("slots_pfail", 0),
-        ("slots_fail", 0),
+        ("slots_fail", failed),
         ("known_nodes", view.shards.iter().map(|shard| shard.nodes.len() as u64).sum()),
         ("size", owners.len() as u64),
         ("current_epoch", view.shards.iter().map(|shard| shard.epoch).max().unwrap_or(0)),

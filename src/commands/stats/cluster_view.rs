@@ -34,6 +34,8 @@ pub(crate) struct ClusterView {
     pub(crate) shards: Vec<Shard>,
     /// All slots in ascending order, each range with the position of its shard.
     pub(crate) ranges: Vec<(RangeInclusive<u16>, usize)>,
+    /// Whether this node serves no slot.
+    pub(crate) is_suspended: bool,
 }
 
 impl ClusterView {
@@ -70,7 +72,12 @@ impl ClusterView {
             ranges.push((0..=SLOTS - 1, own_position));
         }
         let shards = shards.into_iter().map(|(_, shard)| shard).collect();
-        ClusterView { my_id: id(cluster.node_id.0), shards, ranges }
+        ClusterView {
+            my_id: id(cluster.node_id.0),
+            shards,
+            ranges,
+            is_suspended: topology.is_suspended,
+        }
     }
 
     /// Returns the slots of the shard at a position.

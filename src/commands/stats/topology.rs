@@ -18,6 +18,8 @@ pub struct Topology {
     pub election_timeout_ms: u64,
     /// The other groups and the owners of the slots, for a cluster port of a sharded store.
     pub map: Option<Map>,
+    /// Whether this node serves no slot, because its group is empty, restored or outdated.
+    pub is_suspended: bool,
 }
 
 /// One member.

@@ -35,6 +35,7 @@ pub fn topology(turn: &Turn<'_>, mode: Mode) -> Topology {
         master,
         election_timeout_ms: turn.server.config.election_timeout_ms,
         map: (mode == Mode::Cluster).then(|| trusted_map(turn.node)).flatten(),
+        is_suspended: turn.node.suspension().is_some(),
     }
 }
 

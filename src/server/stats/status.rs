@@ -125,6 +125,9 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.node.state().store.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());
     }
+    if turn.node.suspension().is_some() {
+        line += " suspended=yes";
+    }
     line += concat!(" release=", env!("CARGO_PKG_VERSION"));
     for (name, value) in turn.node.version_facts().fields() {
         line += &format!(" {name}={value}");

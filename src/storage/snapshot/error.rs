@@ -112,8 +112,9 @@ impl fmt::Display for SnapshotError {
             }
             SnapshotError::Corrupt { path, chunk, offset, fault } => write!(
                 f,
-                "{} is corrupt at offset {offset} (chunk {chunk}): {fault}; use an older snapshot \
-                 or a backup, or let the node copy the data from its peers",
+                "{} is corrupt at offset {offset} (chunk {chunk}): {fault}; use another backup \
+                 or snapshot. If it is in a node's data directory, the node can copy the data \
+                 from its peers",
                 path.display()
             ),
             SnapshotError::Table { path, fault } => {

@@ -1,5 +1,6 @@
 //! Groups that are down, empty, outdated, lost, restored or at new addresses.
 
+use std::fs;
 use std::path::Path;
 use std::process::Command;
 
@@ -62,8 +63,10 @@ fn no_client_is_sent_to_an_empty_group_or_served_by_it() {
         &[("CLUSTER SLOTS", "-CLUSTERDOWN"), ("SET bar 1", "-CLUSTERDOWN")],
     );
     expect(&mut Resp::connect(store.group(2).address(1)), &[("SET bar 1", "-CLUSTERDOWN")]);
+    assert!(ask(&mut Resp::connect(&empty), "CLUSTER INFO").contains("cluster_state:fail"));
     let mut client = Resp::connect(&root);
     expect(&mut client, &[("GET bar", "$4 kept")]);
+    assert!(ask(&mut client, "CLUSTER INFO").contains("cluster_state:ok"));
     assert!(!ask(&mut client, "CLUSTER NODES").contains(&empty));
 
     restart_on(store.group_mut(2), &data);
@@ -82,6 +85,9 @@ fn an_old_copy_of_a_group_serves_no_slot() {
     await_reply(store.group(2).cluster_port(1), "GET foo", "runs on older data");
     await_reply(store.group(2).cluster_port(1), "GET bar", "runs on older data");
     assert_fails(store.try_shard(&["list"]), 1, "group 2: this group runs on older data");
+    let status = store.command(&["status"]).output().unwrap();
+    let notes = String::from_utf8_lossy(&status.stderr);
+    assert!(notes.contains("group 2: no slot is served: this group runs on older data"), "{notes}");
     assert_fails(store.try_shard(&["move", "0", "--to", "2"]), 1, "runs on older data");
     store.plan("5061", &[[ROOT, 2]]);
     until("the group refuses the move", || {
@@ -116,6 +122,13 @@ fn a_lost_group_is_refilled_from_a_backup_and_stays_out() {
     assert_fails(store.try_shard(&abandon), 2, "group 2 responds at");
     assert_fails(store.try_shard(&["abandon", "1"]), 2, "the root");
     store.group_mut(2).kill(1);
+    let list = store.try_shard(&["list", "--timeout-ms", "1000"]);
+    assert!(list.stderr.ends_with(b"connection refused\n"), "{list:?}");
+    let (damaged, mut bytes) = (directory.path().join("damaged"), fs::read(&backup).unwrap());
+    bytes[300_000] ^= 1;
+    fs::write(&damaged, bytes).unwrap();
+    let wrong = store.try_shard(&["abandon", "2", "--yes", "--refill", damaged.to_str().unwrap()]);
+    assert_fails(wrong, 1, "use another backup or snapshot");
     let plan = store.shard(&["abandon", "2", "--dry-run"]);
     assert!(plan.contains("8192 slots (8192-16383) empty; ALL THEIR KEYS ARE LOST"), "{plan}");
     let other = directory.path().join("other");

@@ -62,7 +62,14 @@ pub fn facts() -> Facts<'static> {
             let (id, address) = (NodeId(1), "10.0.0.1:6379".to_owned());
             let master = MemberFacts { id, address, sentinel_address: None, is_reachable: true };
             let name = "mymaster".into();
-            Topology { name, master, replicas: vec![], election_timeout_ms: 300, map: None }
+            Topology {
+                name,
+                master,
+                replicas: vec![],
+                election_timeout_ms: 300,
+                map: None,
+                is_suspended: false,
+            }
         },
         each_key: &|_, _| {},
         server: ServerFacts {
