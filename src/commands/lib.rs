@@ -61,7 +61,9 @@ pub use connection::routing::{Destination, Mode, SLOT_NOT_SERVED, reject_by_mode
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
 pub use data::export::{ExportCommand, ExportOptions};
-pub use data::functions::moves::{libraries_version, lists_deleted_libraries, receive_library};
+pub use data::functions::moves::{
+    deleted_libraries, libraries_version, lists_deleted_libraries, receive_library,
+};
 pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
 pub use data::pop::{Blocking, Pop, blocking_of};

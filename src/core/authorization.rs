@@ -6,8 +6,8 @@
 //!   applied users are those that precede the write in the log.
 //! - A write carries its [`Principal`] to the leader, which authorizes it again if the user has
 //!   changed.
-//! - After a user change, no pending read is executed before the next poll. Meanwhile the shell
-//!   [refuses](Node::refuse_reads) the reads that are no longer permitted.
+//! - After a user change or the end of a secret, no pending read is executed before the next poll.
+//!   Meanwhile the shell [refuses](Node::refuse_reads) the reads that are no longer permitted.
 
 use kvorum_commands::acl::{DEFAULT, User};
 use kvorum_protocol::limits::USERS;
@@ -19,6 +19,7 @@ use crate::node::Node;
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::pending::read_queue::OwnedRead;
 use crate::shards::envelope_of;
+use crate::state::store::Store;
 
 /// The first byte of an encoded principal. No command has this opcode.
 const MARKER: u8 = 0xff;
@@ -91,8 +92,14 @@ impl<'a> Principal<'a> {
 pub(crate) struct UserChanges {
     /// The last entry in this leader's log that may change users.
     pub(crate) last: LogIndex,
-    /// The fingerprint of the users at the end of the last poll.
-    pub(crate) reported: u64,
+    /// The [credentials](credentials_of) at the end of the last poll.
+    pub(crate) reported: (u64, u64),
+}
+
+/// Returns the fingerprint of the users, and the version before which all secrets have ended.
+#[inline]
+pub(crate) fn credentials_of(store: &Store) -> (u64, u64) {
+    (store.print_of(USERS), store.extension().confirmed_secret_version)
 }
 
 /// Whether a command is an `ACL` write other than `ACL RUN`, or brings the root's users to a group
@@ -184,14 +191,14 @@ impl Node {
     /// Whether the users have changed since the last poll, so that pending reads must wait.
     #[inline]
     pub(crate) fn has_unreported_users(&self) -> bool {
-        self.user_changes.reported != self.users_print()
+        self.user_changes.reported != credentials_of(&self.state.store)
     }
 
     /// Ends a poll, after which the shell looks at the users.
     #[inline]
     pub(crate) fn report_users(&mut self) {
         if !self.is_loading() {
-            self.user_changes.reported = self.users_print();
+            self.user_changes.reported = credentials_of(&self.state.store);
         }
     }
 

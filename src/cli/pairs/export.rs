@@ -125,10 +125,10 @@ fn export_groups(
         let (store, slots) = (expected.store, expected.slots_of(group.number));
         // Every move raises an epoch, so equal claims before and after are those of the snapshot.
         let source = groups::first_of_group(&flags.client, store, group, |connection, before| {
+            let mut source = begin(connection, options)?;
             if before.slots_of(group.number) != slots {
                 return Ok(None);
             }
-            let mut source = begin(connection, options)?;
             if let Source::Server(connection) = &mut source {
                 let after = groups::map_of_groups(connection, &flags.client)?;
                 return Ok(after.filter(|after| after.claims == before.claims).map(|_| source));

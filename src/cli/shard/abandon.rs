@@ -5,8 +5,10 @@
 //! and running the command again continues it.
 
 use std::collections::BTreeMap;
-use std::io;
+use std::io::{self, Write as _};
+use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
+use std::time::Duration;
 
 use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
 use serde_json::{Map as Object, json};
@@ -21,6 +23,9 @@ use crate::cli::Error;
 use crate::cli::restore::VERSION_MARGIN_DEFAULT;
 use crate::cli::servers::ClientError;
 use crate::core::shards::{ExtraStep, Reconciliation, is_complete};
+
+/// A host that accepts no connection in this time counts as down.
+const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct AbandonFlags {
@@ -64,7 +69,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let remote = remotes.get(&target).ok_or_else(|| {
         Error::Refused(format!("--to {target} is not a remaining group; see `kvorum shard list`"))
     })?;
-    let preview = first.reconcile(!is_restored);
+    let mut preview = first.reconcile(!is_restored);
     let is_finished = preview.kept.is_empty() && preview.lost.is_empty();
     if is_finished && lost.iter().all(|group| store.map.removed.contains(group)) {
         let message = "the group has already left the store, and its slots have other owners";
@@ -92,24 +97,27 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     }
     confirm(flags.yes)?;
     if is_restored {
+        // The slots whose keys no group has go to a lost group, so that they are refilled below.
+        preview.lost = BTreeMap::from([(lost[0], union(&preview.lost))]);
         first.settle(id, &preview)?;
     }
-    // The lost groups have given out versions and fencing tokens that no other group knows.
+    // The lost groups have given out versions and fencing tokens that no other group has seen.
+    // All groups skip them, so that a restored root can learn this index from any of them.
     let index = backup.iter().map(Backup::index).fold(first.index(), u64::max);
     let index = index + VERSION_MARGIN_DEFAULT;
     let removal = Map { removed: lost.clone(), ..Map::default() };
     let reply = store.extra_step(index, ExtraStep::Abandon(removal.clone()))?;
     let epoch = decode::<Verdict>(&reply).map_err(ClientError::Call)?.number;
-    let assign = |group: u32, index, map| {
+    let assign = |group: u32, map| {
         remotes[&group].extra_step((id, group), index, ExtraStep::Assign(map)).map(drop)
     };
     let finish = || {
-        remotes.keys().try_for_each(|group| assign(*group, 0, removal.clone()))?;
+        remotes.keys().try_for_each(|group| assign(*group, removal.clone()))?;
         let second = survey()?;
         let outcome = second.reconcile(true);
         let (epoch, empty) = (epoch.max(outcome.epoch + 1), union(&outcome.lost));
         for (group, slots) in &outcome.kept {
-            assign(*group, index, Reconciliation::claims([(group, slots)], epoch))?;
+            assign(*group, Reconciliation::claims([(group, slots)], epoch))?;
         }
         if empty.is_empty() {
             return Ok(());
@@ -120,13 +128,17 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
                 || status.map.as_ref().is_some_and(|map| !map.slots_of(*number).is_empty())
         });
         let owners: Vec<u32> = owners.map(|(number, _)| number).collect();
-        if let Some(donor) = owners.first().filter(|_| !owners.contains(&target)) {
+        let donor = owners.first().filter(|_| !owners.contains(&target));
+        if let Some(donor) = donor {
             remote.copy_libraries_from(&remotes[donor])?;
         }
         if let Some(backup) = &backup {
             backup.send((id, target, remote), (epoch + 1, index), &empty)?;
+            if let Some(donor) = donor {
+                remote.delete_libraries_of(&remotes[donor], (id, *donor))?;
+            }
         }
-        assign(target, index, Reconciliation::claims([(&target, &empty)], epoch + 1))
+        assign(target, Reconciliation::claims([(&target, &empty)], epoch + 1))
     };
     finish().map_err(|error: Error| {
         Error::Shard(format!(
@@ -152,7 +164,10 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
             return Err(Error::Refused(message.to_owned()));
         }
         for address in map.group(number).map(addresses).unwrap_or_default() {
-            let Ok(report) = store.root.report_of(&address) else { continue };
+            let Ok(report) = store.root.report_of(&address) else {
+                warn_if_listening(number, &address)?;
+                continue;
+            };
             let is_it = store.root.check_identity(&report.status, map.store, number).is_ok();
             if is_it && report.extension.suspension.is_none() {
                 return Err(Error::Refused(format!(
@@ -163,6 +178,19 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
         }
     }
     Ok(lost)
+}
+
+/// Warns of a node that may be frozen, and would serve its slots for a moment when it resumes.
+fn warn_if_listening(group: u32, address: &str) -> io::Result<()> {
+    let mut sockets = address.to_socket_addrs().into_iter().flatten();
+    if sockets.any(|socket| TcpStream::connect_timeout(&socket, CONNECT_MAX).is_ok()) {
+        writeln!(
+            io::stderr(),
+            "kvorum: warning: {address} accepts connections, but sends no status; if it is a node \
+             of group {group}, stop it first"
+        )?;
+    }
+    Ok(())
 }
 
 fn print_plan(

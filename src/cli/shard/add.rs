@@ -52,6 +52,9 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
     if status.map.is_none() {
         warn_of_missing_ports(root.name(), &status.group)?;
     }
+    for own in candidates.iter().filter_map(|candidate| candidate.status.map.as_ref()) {
+        rejoin::prepare_root(&root, own)?;
+    }
     for candidate in &candidates {
         warn_of_missing_ports(candidate.remote.name(), &candidate.status.group)?;
         let (number, map) = match &candidate.status.map {

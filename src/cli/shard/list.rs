@@ -66,5 +66,6 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
         writeln!(io::stderr(), "kvorum: {error}")?;
         result = Err(Error::Exited(1));
     }
-    check_owners(&map).and(result)
+    // The map of an abandoned group has not followed the repair.
+    if seed.check_current(&report).is_err() { result } else { check_owners(&map).and(result) }
 }

@@ -41,7 +41,7 @@ pub(super) enum ShardCommand {
     Add {
         #[command(flatten)]
         flags: Flags,
-        /// With a restored root: take over running groups, and accept slots that no group has
+        /// With a new root: take over running groups, and accept slots that no group has
         #[arg(long)]
         force: bool,
         /// One client address for each new group, or a comma-separated list of its members

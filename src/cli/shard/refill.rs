@@ -1,6 +1,5 @@
 //! Sends the keys of some slots from a backup to a group, as the pieces of a move.
 
-use std::iter::successors;
 use std::path::Path;
 
 use kvorum_protocol::limits::DATABASES;
@@ -8,7 +7,7 @@ use kvorum_protocol::shards::{
     Attempt, Envelope, Map, Offer, Piece, ROOT, SlotSet, Step, Totals, hash_slot, slot_of_lease,
 };
 
-use super::rejoin::restored_id;
+use super::rejoin::restores_between;
 use super::store::Remote;
 use crate::cli::Error;
 use crate::cli::snapshot::FileOfDisk;
@@ -17,9 +16,6 @@ use crate::snapshot::{Reader, Verified, items, verify_backup};
 
 /// A piece is sent once it has this size.
 const PIECE_BYTES: usize = 256 << 10;
-
-/// The most restores between a backup and the store that it refills.
-const RESTORES_MAX: usize = 1000;
 
 /// A verified backup.
 pub(super) struct Backup {
@@ -36,9 +32,8 @@ impl Backup {
     pub(super) fn open(path: &Path, store: &Map) -> Result<Backup, Error> {
         let file = FileOfDisk::find(path)?;
         let snapshots = verify_backup(&file.disk, &file.name)?;
-        let later_ids = |id| successors(Some(id), |id| Some(restored_id(*id))).take(RESTORES_MAX);
         let is_own = |snapshot: &Verified| match &snapshot.map {
-            Some(map) => later_ids(map.store).any(|id| id == store.store),
+            Some(map) => restores_between(map.store, store.store).is_some(),
             None => store.group(ROOT).is_some_and(|it| it.cluster == snapshot.summary.cluster.0),
         };
         if !snapshots.iter().all(is_own) {

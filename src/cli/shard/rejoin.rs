@@ -1,24 +1,51 @@
 //! `kvorum shard add` for a cluster that already is a group: one that was restored, one whose
-//! addresses have changed, or a running one whose root was restored.
+//! addresses have changed, or a running one whose root was lost.
 //!
 //! A restored group serves no slot until its map has the addresses of all groups. So the slots are
 //! reconciled just before the last group learns the root's address.
 
 use std::io::{self, Write as _};
+use std::iter::successors;
 
-use kvorum_protocol::shards::{Announcement, Group, Map, ROOT, Record, Status, Step};
+use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Record, Status, Step};
 
 use super::add::wait_until_known;
 use super::repair::{Survey, describe, union};
 use super::secret;
 use super::store::{Remote, Report, addresses};
 use crate::cli::Error;
+use crate::cli::restore::VERSION_MARGIN_DEFAULT;
 use crate::cli::servers::ClientFlags;
 use crate::core::shards::{ExtraStep, absent_groups, is_complete};
+use crate::server::new_secret;
+
+/// The most restores between two ids of one store.
+const RESTORES_MAX: usize = 1000;
 
 /// Returns the id that a store has after a restore.
-pub(super) fn restored_id(store: u64) -> u64 {
+fn restored_id(store: u64) -> u64 {
     Record { map: Map { store, ..Map::default() }, ..Record::default() }.restored().map.store
+}
+
+/// Returns the number of restores that lead from one id of a store to another, if any do.
+pub(super) fn restores_between(earlier: u64, later: u64) -> Option<usize> {
+    successors(Some(earlier), |id| Some(restored_id(*id)))
+        .take(RESTORES_MAX)
+        .position(|id| id == later)
+}
+
+/// Whether a root takes groups over: it is restored and lacks some, or it has never had any.
+fn takes_over(root: &Map) -> bool {
+    !is_complete(root) || root.groups.len() == 1 && root.removed.is_empty()
+}
+
+/// Whether the group with the map `own` has joined another restore of a root.
+fn has_other_root(own: &Map, root: &Map) -> bool {
+    let cluster =
+        |map: &Map| map.group(ROOT).filter(|it| !it.members.is_empty()).map(|it| it.cluster);
+    takes_over(root)
+        && restores_between(root.store, own.store).is_some()
+        && cluster(own).is_some_and(|it| Some(it) != cluster(root))
 }
 
 /// Whether the root's map has a group at its present addresses.
@@ -38,30 +65,52 @@ pub(super) fn obstacle(
     // Returns an address of a group at which it responds, other than those of the candidate.
     let running = |map: &Map, number: u32| {
         let mut old = map.group(number).map(addresses).unwrap_or_default().into_iter();
-        let is_it =
-            |it: Report| it.status.map.is_some_and(|it| (it.store, it.own) == (map.store, number));
+        let is_it = |Report { status, .. }| {
+            map.group(number).is_some_and(|it| it.cluster == status.group.cluster)
+                && status.map.is_some_and(|it| (it.store, it.own) == (map.store, number))
+        };
         old.find(|it| {
             !addresses(&status.group).contains(it) && remote.report_of(it).is_ok_and(is_it)
         })
     };
-    let is_related = |map: &&Map| [own.store, restored_id(own.store)].contains(&map.store);
+    let take_over = |consequence: &str| match running(own, ROOT) {
+        Some(address) => {
+            Some(format!("it is group {group} of another store, whose root responds at {address}"))
+        }
+        None => (!force).then(|| {
+            format!(
+                "it is a running group of another store, and would leave that store for \
+                 good{consequence}; if its root is lost, add --force"
+            )
+        }),
+    };
+    let is_related =
+        |map: &&Map| restores_between(own.store, map.store).is_some() || has_other_root(own, map);
     let Some(map) = root.filter(is_related).filter(|_| group != ROOT) else {
-        return Some(match root.is_some_and(|map| restored_id(map.store) == own.store) {
-            true => format!(
+        return match root {
+            Some(map) if restored_id(map.store) == own.store => Some(format!(
                 "it is a restored copy of group {group}, but the root is not restored; to refill \
                  the slots of a lost group, run `kvorum shard abandon {group} --refill BACKUP`"
-            ),
-            false => format!(
+            )),
+            None if group != ROOT && is_complete(own) && !own.removed.contains(&group) => {
+                take_over(
+                    ". The cluster of --servers would become its root, and delete its own keys in \
+                     the slots of the other groups",
+                )
+            }
+            _ => Some(format!(
                 "it is group {group} of another store; check that --servers names that store's \
                  root, and that the root runs on its data. A new group must be empty"
-            ),
-        });
+            )),
+        };
     };
     let known = map.group(group).filter(|known| !known.members.is_empty());
     if map.removed.contains(&group) {
         Some(format!("it is the removed group {group}; start it with empty data directories"))
     } else if let Some(address) = running(map, group) {
         Some(format!("group {group} still responds at {address}; see `kvorum shard list`"))
+    } else if has_other_root(own, map) {
+        take_over("")
     } else if map.store == own.store && (is_complete(map) || known.is_some()) {
         let is_other =
             |it: &Group| it.cluster != status.group.cluster || it.term > status.group.term;
@@ -73,14 +122,28 @@ pub(super) fn obstacle(
         })
     } else if map.store == own.store {
         None
-    } else if is_complete(map) || known.is_some() {
+    } else if !takes_over(map) || known.is_some() {
         Some(format!("it is group {group} of the original store, which this one has replaced"))
-    } else if let Some(address) = running(own, ROOT) {
-        Some(format!("it is group {group} of the original store, whose root responds at {address}"))
     } else {
-        let cause = "it is a running group of the original store, and would leave that store for \
-                     good; if its root is lost, add --force";
-        (!force).then(|| cause.to_owned())
+        take_over("")
+    }
+}
+
+/// Gives the root a later id than the store that a running group leaves, which stays shut out.
+/// The root may be a cluster that is not sharded yet.
+pub(super) fn prepare_root(root: &Remote, own: &Map) -> Result<(), Error> {
+    loop {
+        let Status { map, group, .. } = root.status()?;
+        match map {
+            None => {
+                let map = Map::new(restored_id(own.store), group);
+                root.step(0, ROOT, Step::Reserve(Invitation { map, secret: new_secret() }))?
+            }
+            Some(map) if has_other_root(own, &map) => {
+                root.extra_step((map.store, ROOT), 0, ExtraStep::Leave(()))?
+            }
+            Some(_) => return Ok(()),
+        };
     }
 }
 
@@ -93,22 +156,32 @@ pub(super) fn run(
 ) -> Result<u32, Error> {
     let number = own.own;
     describe_anew(root)?;
-    let mut map = wait_until_known(flags, root, ROOT, || Ok(()))?;
+    let map = wait_until_known(flags, root, ROOT, || Ok(()))?;
     let store = map.store;
-    if own.store != store {
-        remote.extra_step((own.store, number), 0, ExtraStep::Leave(()))?;
+    let restores = restores_between(own.store, store).ok_or_else(|| {
+        let name = remote.name();
+        Error::Refused(format!(
+            "cannot add {name}: it is of another store than the groups before it"
+        ))
+    })?;
+    if restores > 0 || !is_complete(&map) {
+        // The group may know of groups that were added or removed after the root's backup.
+        let groups = own.groups.iter().map(placeholder).collect();
+        announce(root, ROOT, Map { store, groups, claims: Vec::new(), ..own.clone() })?;
+    }
+    if restores > 0 {
+        // The lost root has given out versions and fencing tokens beyond the index of any group.
+        let index = remote.report()?.extension.index + VERSION_MARGIN_DEFAULT;
+        let index = index.max(root.report()?.extension.index);
+        root.extra_step((store, ROOT), index, ExtraStep::Probe(()))?;
+        for id in successors(Some(own.store), |id| Some(restored_id(*id))).take(restores) {
+            remote.extra_step((id, number), index, ExtraStep::Leave(()))?;
+        }
     }
     describe_anew(remote)?;
-    if !is_complete(&map) {
-        // The group may know of groups that were added or removed after the root's backup.
-        let mut news = remote.status()?.map.unwrap_or_default();
-        news.claims.clear();
-        news.groups = news.groups.iter().map(placeholder).collect();
-        announce(root, ROOT, news)?;
-        map = wait_until_known(flags, root, ROOT, || Ok(()))?;
-        if absent_groups(&map).eq([number]) {
-            reconcile(flags, &map, (number, remote), force)?;
-        }
+    let map = wait_until_known(flags, root, ROOT, || Ok(()))?;
+    if absent_groups(&map).eq([number]) {
+        reconcile(flags, &map, (number, remote), force)?;
     }
     secret::share(root, store, (number, remote))?;
     announce(remote, number, map)?;

@@ -225,6 +225,23 @@ impl Remote {
         self.command(&[b"FUNCTION", b"RESTORE", dump, b"FLUSH"]).map(drop)
     }
 
+    /// Deletes the function libraries that a store's group has deleted.
+    pub(super) fn delete_libraries_of(
+        &self,
+        donor: &Remote,
+        group: (u64, u32),
+    ) -> Result<(), Error> {
+        let names = donor.extra_step(group, 0, ExtraStep::GetDeletedLibraries(()))?;
+        let names = names.as_bytes().unwrap_or_default().split(|byte| *byte == b'\n');
+        for name in names.filter(|name| !name.is_empty()) {
+            match self.command(&[b"FUNCTION", b"DELETE", name]) {
+                Err(Error::Refused(message)) if message.contains("Library not found") => {}
+                reply => _ = reply?,
+            }
+        }
+        Ok(())
+    }
+
     fn command(&self, words: &[&[u8]]) -> Result<Value, Error> {
         self.retry(|| self.client.command(words)).map_err(|error| self.error(error))
     }

@@ -12,11 +12,11 @@ use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
 use crate::raft::RaftRole;
-use crate::shards::{OUTDATED, REMOVED, RESTORED};
+use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
-const REFUSALS: [Refusal; 8] = [
+const REFUSALS: [Refusal; 9] = [
     Refusal::Busy,
     Refusal::MemoryLimit,
     Refusal::DiskFull,
@@ -25,6 +25,7 @@ const REFUSALS: [Refusal; 8] = [
     Refusal::Sharded(RESTORED),
     Refusal::Sharded(REMOVED),
     Refusal::Sharded(OUTDATED),
+    Refusal::Sharded(LOST),
 ];
 
 /// Returns the refusal that a report's code stands for.

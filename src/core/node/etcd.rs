@@ -41,6 +41,9 @@ impl Node {
         now: &Now,
         to: ReplyTo,
     ) -> Result<ReadOutcome<'static>, Refusal> {
+        if self.checks_slots() && !self.check_superseded()? {
+            return Ok(ReadOutcome::Later);
+        }
         let quorum = self.barrier_quorum();
         inject_bug!(self, EtcdReadIsLocal, quorum = kvorum_protocol::Quorum::Count(1));
         let options = Options { quorum: Some(quorum), timeout: None };

@@ -8,13 +8,12 @@ mod requests;
 mod status;
 mod watching;
 
-use kvorum_protocol::limits::USERS;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
-use crate::authorization::UserChanges;
+use crate::authorization::{UserChanges, credentials_of};
 use crate::injected_bugs::inject_bug;
 use crate::output::{Output, Record, Refusal};
 use crate::pending::compaction::Compactor;
@@ -131,7 +130,7 @@ impl Node {
         let mut rng = SmallRng::seed_from_u64(config.seed);
         let first_query_id = rand::RngExt::random::<u64>(&mut rng) >> 1;
         let kept_bytes_max = if is_alone { 0 } else { config.log_cache_bytes };
-        let reported = recovery.state.store.print_of(USERS);
+        let reported = credentials_of(&recovery.state.store);
         let mut node = Node {
             now: Instant::default(),
             pending: PendingRequests::new(majority(voters.len()), first_query_id),

@@ -277,8 +277,10 @@ impl Node {
         others.map(|(_, durable)| durable).collect()
     }
 
+    /// Returns the refusal of a write at a node that is not the leader.
     #[cold]
-    pub(crate) fn not_leader(&self) -> Refusal {
+    #[must_use]
+    pub fn not_leader(&self) -> Refusal {
         match self.raft.redirect_target() {
             Some(leader) => Refusal::NotLeader { leader },
             None => Refusal::NoLeader,

@@ -7,7 +7,6 @@ use kvorum_protocol::shards::{Envelope, Message, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
 
 use super::extension::{ExtraEnvelope, ExtraStep};
-use super::suspension::RESTORED;
 use super::throttle::Gate;
 use crate::injected_bugs::inject_bug;
 use crate::node::Node;
@@ -61,9 +60,9 @@ impl Node {
                 other => other == Target::Flush,
             });
         });
-        // The users and the etcd keyspace of a restored root do not depend on the other groups.
-        let is_checked = has_keys || (has_users || is_etcd) && self.suspension() != Some(RESTORED);
-        if is_checked && !self.check_suspension()? {
+        if has_keys && !self.check_suspension()?
+            || (has_users || is_etcd) && !self.check_superseded()?
+        {
             return Ok(false);
         }
         let has_session = command.session.is_some();
@@ -100,7 +99,7 @@ impl Node {
         let is_new_work =
             matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
                 || matches!(extra.step, Some(ExtraStep::Abandon(_)));
-        if is_new_work && self.suspension() != Some(RESTORED) && !self.check_suspension()? {
+        if is_new_work && !self.check_superseded()? {
             return Ok(false);
         }
         let record = self.state.store.record();

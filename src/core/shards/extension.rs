@@ -4,7 +4,7 @@
 //! Each message here is encoded right after the one that it extends, and its tags start at 100. So
 //! both decode from the same bytes, and an older release ignores the additions.
 
-use kvorum_protocol::shards::{Departure, Envelope, Map, Message, Record, SlotSet};
+use kvorum_protocol::shards::{Departure, Envelope, Map, Message, ROOT, Record, SlotSet};
 
 /// Returns the encoding of a message with its extension.
 pub fn encode_extended(message: &impl Message, extension: &impl Message) -> Vec<u8> {
@@ -36,6 +36,9 @@ pub struct Extension {
     /// root, and the root to them.
     #[prost(uint32, repeated, tag = 106)]
     pub upgraded: Vec<u32>,
+    /// The latest version of the secret that all groups have confirmed.
+    #[prost(uint64, tag = 107)]
+    pub confirmed_secret_version: u64,
 }
 
 /// All keys of a move, at an end that does not own them, while the other end may lack them.
@@ -70,7 +73,7 @@ pub struct Secret {
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub(crate) struct ExtraEnvelope {
     /// The step, if the envelope has none.
-    #[prost(oneof = "ExtraStep", tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109")]
+    #[prost(oneof = "ExtraStep", tags = "100, 101, 102, 103, 104, 105, 106, 107, 108, 109, 110")]
     pub(crate) step: Option<ExtraStep>,
     /// The cluster id of the receiving group in the sender's map; 0 if the sender is no group.
     #[prost(uint64, tag = 120)]
@@ -117,6 +120,9 @@ pub enum ExtraStep {
     /// Makes a group forget the earlier secrets, because all groups have this version.
     #[prost(uint64, tag = 109)]
     ForgetSecrets(u64),
+    /// Replies with the names of the deleted function libraries, separated by newlines.
+    #[prost(message, tag = 110)]
+    GetDeletedLibraries(()),
 }
 
 /// The refusal of a step that a group cannot decode.
@@ -149,6 +155,9 @@ pub struct StatusExtension {
     /// For an administrator: a password for the empty nodes that have this node's password file.
     #[prost(string, optional, tag = 106)]
     pub join_token: Option<String>,
+    /// The root's index when it sent the users that this group has.
+    #[prost(uint64, tag = 107)]
+    pub users_version: u64,
 }
 
 impl ExtraStep {
@@ -185,10 +194,12 @@ impl Extension {
     }
 
     /// Returns the extension that goes with [`Record::restored`]. It keeps the keys of a handover,
-    /// because the restored group at its other end may lack them.
+    /// because the restored group at its other end may lack them. The root replaces the secret,
+    /// which any reader of the backup can derive.
     #[must_use]
     pub fn restored(&self, record: &Record) -> Extension {
-        Extension { copies: self.all_copies(record), ..Extension::default() }
+        let is_rotation_due = record.map.own == ROOT;
+        Extension { copies: self.all_copies(record), is_rotation_due, ..Extension::default() }
     }
 }
 

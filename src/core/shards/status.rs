@@ -21,6 +21,7 @@ impl Node {
             is_rotating: extension.is_rotating(),
             lacking_secret: leader.map(|it| self.lacking_secret(&it.upkeep)).unwrap_or_default(),
             join_token: None,
+            users_version: record.map_or(0, |record| record.users_version),
         }
     }
 

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeMap;
 
-use kvorum_protocol::LogIndex;
-use kvorum_protocol::shards::{Map, Record, SLOTS};
+use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
+use kvorum_protocol::{LogIndex, Term};
 
 use super::extension::is_complete;
 use super::reconcile::owners;
@@ -64,6 +64,10 @@ pub enum Trust {
 pub(super) struct Findings {
     /// The latest claims and the removed groups in their maps.
     witnessed: Map,
+    /// At the root: the store, and the highest index at which another group has its users.
+    users_version: (u64, LogIndex),
+    /// The term in which this node was the leader without that index. Its log may pass it later.
+    short_in: Option<Term>,
     /// The last rejection from each address, with the store and the version of the secret.
     rejections: BTreeMap<String, (Rejection, (u64, u64))>,
     /// This node is not sharded, but a store expects one of its groups here.
@@ -127,6 +131,23 @@ impl Node {
         witnessed.merge(&Map { groups: Vec::new(), ..map.clone() });
         self.note_new_findings();
         Trust::Member
+    }
+
+    /// Reports the root's index at which a member of another group has received the users.
+    pub fn witness_users(&mut self, version: LogIndex) {
+        if let Some(record) = self.state.store.record().filter(|it| it.map.own == ROOT) {
+            let (store, known) = (record.map.store, &mut self.shards.findings.users_version);
+            *known = (store, if known.0 == store { version.max(known.1) } else { version });
+            self.note_new_findings();
+        }
+    }
+
+    /// Whether this node of the root lacks entries whose users another group has.
+    #[inline]
+    fn lacks_users(&self) -> bool {
+        let Findings { users_version: (store, version), short_in, .. } = self.shards.findings;
+        (self.applied() < version || short_in == Some(self.raft.term()))
+            && self.state.store.record().is_some_and(|record| record.map.store == store)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
@@ -199,6 +220,10 @@ impl Node {
     /// Returns the error with which this node refuses all slots, if it does.
     #[must_use]
     pub fn suspension(&self) -> Option<&'static str> {
+        self.suspension_by_record().or_else(|| self.lacks_users().then_some(OUTDATED))
+    }
+
+    fn suspension_by_record(&self) -> Option<&'static str> {
         let (findings, store) = (&self.shards.findings, &self.state.store);
         match findings.cached {
             Some((version, cause)) if version == store.record_version() => cause,
@@ -209,9 +234,18 @@ impl Node {
     /// Keeps the [suspension](Node::suspension) for later calls, and returns it.
     #[inline]
     pub(super) fn update_suspension(&mut self) -> Option<&'static str> {
-        let (cause, version) = (self.suspension(), self.state.store.record_version());
+        let (cause, version) = (self.suspension_by_record(), self.state.store.record_version());
         self.shards.findings.cached = Some((version, cause));
-        cause
+        if self.lacks_users() && self.is_ready() {
+            self.shards.findings.short_in = Some(self.raft.term());
+        }
+        self.suspension()
+    }
+
+    /// Like [`check_suspension`](Node::check_suspension), for the users and the etcd keyspace. At a
+    /// restored root, these do not depend on the other groups.
+    pub(crate) fn check_superseded(&mut self) -> Result<bool, Refusal> {
+        if self.suspension() == Some(RESTORED) { Ok(true) } else { self.check_suspension() }
     }
 
     /// Returns whether a request for slots may go on now. If not, it must be retried.

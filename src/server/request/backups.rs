@@ -8,6 +8,7 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
 
 use super::execute::ClientState;
 use super::turn::Turn;
+use crate::server::shards::refuse_if_superseded;
 use crate::server::stats::latencies::Group;
 use crate::server::workers::snapshots::{Format, SnapshotRequest};
 
@@ -65,7 +66,16 @@ impl ClientState {
     }
 
     /// Starts `SNAPSHOT_READ`.
-    pub(super) fn read_snapshot(&mut self, turn: &mut Turn<'_>, tag: u32, read: SnapshotRead) {
+    ///
+    /// # Errors
+    /// The node's data is outdated.
+    pub(super) fn read_snapshot(
+        &mut self,
+        turn: &mut Turn<'_>,
+        tag: u32,
+        read: SnapshotRead,
+    ) -> Result<(), Response<'static>> {
+        refuse_if_superseded(turn.node, self.routing)?;
         let bytes_max = usize::try_from(read.bytes_max).unwrap_or(usize::MAX);
         self.waiting_bytes += bytes_max.min(SNAPSHOT_CHUNK_BYTES_MAX);
         let to = self.reply_to(turn, tag, Group::Other);
@@ -73,12 +83,13 @@ impl ClientState {
             SnapshotForm::Downgraded(_) => SnapshotRequest::ReadStream(to, Some(read)),
             SnapshotForm::Stored | SnapshotForm::Old(_) => SnapshotRequest::Read(to, read),
         });
+        Ok(())
     }
 
     /// Starts `EXPORT`.
     ///
     /// # Errors
-    /// The response to a syntax error.
+    /// The response to a syntax error, or to a request for outdated data.
     #[cold]
     pub(super) fn export(
         &mut self,
@@ -89,6 +100,7 @@ impl ClientState {
         let message = "expected EXPORT BEGIN [LEASED] [NOEXPIRY] [TOTALS] or EXPORT NEXT";
         let refusal = Response::Error { code: ErrorCode::BadRequest, message };
         let command = ExportCommand::parse(call).ok_or(refusal)?;
+        refuse_if_superseded(turn.node, self.routing)?;
         let to = self.reply_to(turn, tag, Group::Other);
         turn.group.request_snapshot(match command {
             ExportCommand::Begin(options) => {

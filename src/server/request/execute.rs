@@ -268,10 +268,10 @@ impl ClientState {
             Request::SnapshotRead(_) if !self.may_read_snapshots(turn) => {
                 Response::Error { code: ErrorCode::Denied, message: BACKUP_NEEDS_ETCD }
             }
-            Request::SnapshotRead(read) => {
-                self.read_snapshot(turn, tag, *read);
-                return waits(turn);
-            }
+            Request::SnapshotRead(read) => match self.read_snapshot(turn, tag, *read) {
+                Ok(()) => return waits(turn),
+                Err(response) => response,
+            },
             Request::Watch(watch) => match self.admit_watch(turn, watch, options.timeout) {
                 Ok(true) => self.watch(turn, tag, watch, options.with_collections),
                 Ok(false) => return Outcome::Later,
@@ -347,8 +347,14 @@ impl ClientState {
     /// Returns the reply address for a new request.
     #[inline]
     pub(super) fn reply_to(&self, turn: &Turn<'_>, tag: u32, group: Group) -> ReplyTo {
-        let (stamp, forwards) = (turn.server.latencies.stamp(group), self.forwards);
+        let (stamp, forwards) = (turn.server.latencies.stamp(group), self.may_forward());
         ReplyTo { connection: self.id, tag, stamp, forwards }
+    }
+
+    /// Whether its writes may be forwarded. Only the leader has the current secret of the groups.
+    #[inline]
+    pub(super) fn may_forward(&self) -> bool {
+        self.forwards && !self.access.is_group
     }
 
     /// Admits a write, whose reply comes under `tag`, unless it must be retried later.
@@ -370,6 +376,10 @@ impl ClientState {
         {
             // Its entry could follow the one that splits the store, and then miss keys.
             true => WriteOutcome::Later,
+            // The core forwards some commands for any client.
+            false if self.access.is_group && !turn.node.leads() => {
+                WriteOutcome::Refused(turn.node.not_leader())
+            }
             false => turn.node.write_as(turn.now, to, command, &options, self.access.principal()),
         };
         let refusal = match outcome {

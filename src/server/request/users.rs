@@ -7,6 +7,7 @@ use super::execute::{ClientState, Outcome, RequestOptions, waits};
 use super::turn::Turn;
 use crate::core::{Node, Refusal};
 use crate::server::auth::Unhashed;
+use crate::server::shards::refuse_if_superseded;
 use crate::server::stats::latencies::Group;
 
 impl ClientState {
@@ -20,6 +21,9 @@ impl ClientState {
         command: &Command<'_>,
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
+        if turn.node.is_ready() && !ClientState::runs_as_user(command) {
+            refuse_if_superseded(turn.node, self.routing)?;
+        }
         let mut scratch = Vec::new();
         let mut command = *command;
         if let Op::Call(call) = command.op {
@@ -77,7 +81,7 @@ impl ClientState {
     fn relays(&self, node: &Node) -> bool {
         let Some(map) = node.store().record().map(|record| &record.map) else { return false };
         match map.own {
-            ROOT => self.forwards && !node.leads() && map.groups.len() > 1,
+            ROOT => self.may_forward() && !node.leads() && map.groups.len() > 1,
             own => !self.access.is_group && !map.removed.contains(&own),
         }
     }

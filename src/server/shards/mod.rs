@@ -32,7 +32,10 @@ use crate::server::request::Turn;
 pub use delivery::tls_of;
 pub use description::status;
 pub use links::Links;
-pub use routing::{Place, Routing, is_fenced, owner_address, place, refusal_response, trusted_map};
+pub use routing::{
+    Place, Routing, is_fenced, owner_address, place, refusal_response, refuse_if_superseded,
+    trusted_map,
+};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
 pub use verifier::Verifier;
 

@@ -129,6 +129,10 @@ pub fn refusal_response<'a>(
         Refusal::Sharded(message) if message.starts_with("CLUSTERDOWN ") => {
             return unavailable(message, routing);
         }
+        // A follower of such a group waits in vain to catch up with it.
+        Refusal::Busy if node.is_superseded() => {
+            return unavailable(node.suspension().expect("it is superseded"), routing);
+        }
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
         Refusal::Busy if routing == Routing::Cluster && node.store().record().is_some() => {
             TIMED_OUT.to_owned()
@@ -148,4 +152,10 @@ pub fn refusal_response<'a>(
 fn unavailable(message: &str, routing: Routing) -> Response<'_> {
     let is_own = matches!(routing, Routing::Binary | Routing::Aware);
     Response::Error { code: if is_own { ErrorCode::Busy } else { ErrorCode::BadRequest }, message }
+}
+
+/// Returns the error for an operator's request at a node whose store has gone on without it.
+pub fn refuse_if_superseded(node: &Node, routing: Routing) -> Result<(), Response<'static>> {
+    let cause = node.suspension().filter(|_| node.is_superseded());
+    cause.map_or(Ok(()), |message| Err(unavailable(message, routing)))
 }

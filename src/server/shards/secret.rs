@@ -20,8 +20,9 @@ const GRACE: Duration = Duration::from_secs(1);
 /// An empty node counts as a group that has lost its data for this long after a group's login.
 const EXPECTED_FOR: Duration = Duration::from_secs(5);
 
-/// The time after a node's start by which a store that expects a group there has sent a query.
-const FIRST_QUERY_MAX: Duration = Duration::from_millis(500);
+/// The time after a node's start by which a store that expects a group there has sent a query,
+/// even if it was waiting for a silent host.
+const FIRST_QUERY_MAX: Duration = Duration::from_secs(3);
 
 /// An empty node opens its cluster port this long after its start, by when a store that expects a
 /// group at its address has tried to log in.
@@ -78,11 +79,12 @@ fn answer(turn: &Turn<'_>, [store, cluster, group, version]: [u64; 4]) -> Option
     if (store, cluster) != (map.store, turn.group.cluster_id.0) {
         return None;
     }
-    // The root has each secret first, and remembers it until all groups have a later one.
-    let had_later = group == ROOT || map.own == ROOT && extension.former_secrets.is_empty();
+    // The root has each secret first.
+    let oldest =
+        if group == ROOT { extension.secret_version } else { extension.confirmed_secret_version };
     let rejection = match map.removed.contains(&group) {
         true => Some(Rejection::Removed),
-        false => (had_later && version < extension.secret_version).then_some(Rejection::Outdated),
+        false => (version < oldest).then_some(Rejection::Outdated),
     };
     ANSWERS.iter().find(|(answer, _)| *answer == rejection).map(|(_, text)| *text)
 }

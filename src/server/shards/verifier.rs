@@ -13,19 +13,19 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Map, Message as _, Status};
-use kvorum_protocol::{ErrorCode, Read, Request};
+use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
 use mio::Waker;
 
 use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
 use super::secret::{Credentials, parse_answer};
 use crate::client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
-use crate::core::shards::{Rejection, Trust};
+use crate::core::shards::{Rejection, StatusExtension, Trust};
 use crate::core::{self, Node};
 
 /// The interval between two pings. They find a host that has vanished without closing anything.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The delay before the next check of an address at which nothing listens.
+/// The delay before the next check of an address at which the member does not respond.
 pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest time for which a node that has started holds requests back for the first answers.
@@ -40,10 +40,17 @@ struct Expected {
     address: String,
 }
 
+/// The report of a server in a sharded store.
+struct Sharded {
+    cluster: u64,
+    map: Map,
+    users_version: LogIndex,
+}
+
 /// The result of a check.
 enum Finding {
-    /// A server accepts the secret, and has this cluster id and map.
-    Answer(Option<(u64, Map)>),
+    /// A server accepts the secret, and may be sharded.
+    Answer(Option<Sharded>),
     /// The member denies the secret with this version, for good if there is a rejection.
     Denial(Option<Rejection>, u64),
     /// Another server responds.
@@ -153,7 +160,12 @@ fn note(node: &mut Node, Expected { store, group, address, .. }: &Expected, find
     let mut cause = "another group responds there; check its --data".to_owned();
     let trust = match finding {
         Finding::Answer(found) => {
-            node.witness(*group, address, found.as_ref().map(|(id, map)| (*id, map)))
+            let trust =
+                node.witness(*group, address, found.as_ref().map(|it| (it.cluster, &it.map)));
+            if let Some(member) = found.filter(|_| trust == Trust::Member) {
+                node.witness_users(member.users_version);
+            }
+            trust
         }
         Finding::Denial(rejection, version) => {
             rejection
@@ -201,8 +213,9 @@ impl Thread {
                 Err(finding) => (finding, None),
             };
             delay = match finding {
-                // Each failed login is an entry in the other server's ACL LOG.
-                Finding::Foreign(_) | Finding::Denial(..) => 2 * delay,
+                // Each failed login is an entry in the member's ACL LOG. Any other server may
+                // restart as an empty node, which must be found before it opens its cluster port.
+                Finding::Denial(..) => 2 * delay,
                 _ => Duration::ZERO,
             }
             .clamp(RETRY_INTERVAL, PING_INTERVAL);
@@ -214,10 +227,7 @@ impl Thread {
         }
     }
 
-    fn check(
-        &self,
-        credentials: &Credentials,
-    ) -> Result<(Option<(u64, Map)>, Connection), Finding> {
+    fn check(&self, credentials: &Credentials) -> Result<(Option<Sharded>, Connection), Finding> {
         let address = &self.expected.address;
         let deadline = Instant::now() + CONNECT_MAX;
         let open = |secrets: &[String]| log_in(address, self.tls.as_ref(), secrets, deadline);
@@ -238,8 +248,13 @@ impl Thread {
         let Reply::Value { value, .. } = reply.map_err(|error| finding_of(&error))? else {
             return Err(Finding::Silent);
         };
-        let status = Value::decode(&value).and_then(|it| Status::decode(it.as_bytes()?).ok());
-        Ok((status.and_then(|it| Some((it.group.cluster, it.map?))), connection))
+        let sharded = Value::decode(&value).and_then(|reply| {
+            let Status { group, map, .. } = Status::decode(reply.as_bytes()?).ok()?;
+            let users_version =
+                LogIndex(StatusExtension::decode(reply.as_bytes()?).ok()?.users_version);
+            Some(Sharded { cluster: group.cluster, map: map?, users_version })
+        });
+        Ok((sharded, connection))
     }
 
     /// Returns when the connection or the check has ended.

@@ -1,13 +1,14 @@
 //! Groups that are down, empty, outdated, lost, restored or at new addresses.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kvorum::client::{Client, Connection, Login, Options, Value};
 use kvorum::core::shards::{ExtraStep, Secret};
-use kvorum_protocol::shards::{Envelope, GROUP_USER, Message as _, MoveState, ROOT};
+use kvorum_protocol::shards::{Claim, Envelope, GROUP_USER, Map, Message as _, MoveState, ROOT};
 
+use super::functions::load;
 use super::operator::assert_fails;
 use super::ports::expect;
 use crate::support::child::output_of;
@@ -17,7 +18,7 @@ use crate::support::store::{Group, Store};
 use crate::support::{deadline, until};
 
 /// Starts groups of one node, with `bar` in the root and `foo` in group 2.
-fn start(groups: usize) -> Store {
+pub fn start(groups: usize) -> Store {
     let store = Store::start(&vec![1; groups]);
     store.move_slots("8192-16383", 2);
     for key in ["foo", "bar"] {
@@ -27,15 +28,24 @@ fn start(groups: usize) -> Store {
 }
 
 #[track_caller]
-fn await_reply(address: &str, command: &str, part: &str) {
+pub fn await_reply(address: &str, command: &str, part: &str) {
     let mut client = Resp::connect(address);
     until(part, || ask(&mut client, command).contains(part).then_some(()));
 }
 
-fn restart_on(group: &mut Group, data: &Path) {
+pub fn restart_on(group: &mut Group, data: &Path) {
     group.kill(1);
     group.keep_data_in(1, data.to_owned());
     group.start_node(1);
+}
+
+/// Copies the data of a group into a directory, during a restart, and returns the copy.
+pub fn copy_of(group: &mut Group, directory: &Path) -> PathBuf {
+    let copy = directory.join("copy");
+    group.kill(1);
+    output_of(Command::new("cp").arg("-r").arg(group.data(1)).arg(&copy));
+    group.start_node(1);
+    copy
 }
 
 /// Returns a group at new addresses, on the directory of one that is stopped.
@@ -46,7 +56,7 @@ fn readdress(old: &Group) -> Group {
     group
 }
 
-fn restore(backup: &Path, number: u32, group: &mut Group) {
+pub fn restore(backup: &Path, number: u32, group: &mut Group) {
     group.restore(kvorum(), backup, &["--group", &number.to_string()]);
 }
 
@@ -76,10 +86,7 @@ fn no_client_is_sent_to_an_empty_group_or_served_by_it() {
 #[test]
 fn an_old_copy_of_a_group_serves_no_slot() {
     let (mut store, directory) = (start(2), tempfile::tempdir().unwrap());
-    let copy = directory.path().join("copy");
-    store.group_mut(2).kill(1);
-    output_of(Command::new("cp").arg("-r").arg(store.group(2).data(1)).arg(&copy));
-    store.group_mut(2).start_node(1);
+    let copy = copy_of(store.group_mut(2), directory.path());
     store.move_key("foo", ROOT);
     restart_on(store.group_mut(2), &copy);
     await_reply(store.group(2).cluster_port(1), "GET foo", "runs on older data");
@@ -88,6 +95,9 @@ fn an_old_copy_of_a_group_serves_no_slot() {
     let status = store.command(&["status"]).output().unwrap();
     let notes = String::from_utf8_lossy(&status.stderr);
     assert!(notes.contains("group 2: no slot is served: this group runs on older data"), "{notes}");
+    let backup = store.command(&["backup"]).arg(directory.path().join("backup")).output().unwrap();
+    assert_fails(backup, 1, "runs on older data");
+    assert_fails(store.command(&["export", "-"]).output().unwrap(), 1, "runs on older data");
     assert_fails(store.try_shard(&["move", "0", "--to", "2"]), 1, "runs on older data");
     store.plan("5061", &[[ROOT, 2]]);
     until("the group refuses the move", || {
@@ -146,7 +156,84 @@ fn a_lost_group_is_refilled_from_a_backup_and_stays_out() {
 
     store.group_mut(2).start_node(1);
     await_reply(store.group(2).cluster_port(1), "GET foo", "has abandoned this group");
+    let list = kvorum().args(["shard", "list", "--servers", store.group(2).address(1)]).output();
+    assert_fails(list.unwrap(), 1, "has abandoned this group");
     store.move_key("foo", ROOT);
+}
+
+#[test]
+fn a_refill_brings_no_deleted_library_back() {
+    let (mut store, directory) = (start(3), tempfile::tempdir().unwrap());
+    let backup = directory.path().join("backup");
+    for (group, name) in [(ROOT, "old"), (2, "old"), (2, "own")] {
+        load(&mut store.group(group).cluster_client(), name, 1);
+    }
+    output_of(store.command(&["backup"]).arg(&backup));
+    expect(&mut store.root().cluster_client(), &[("FUNCTION DELETE old", "+OK")]);
+    store.group_mut(2).kill(1);
+    store.shard(&["abandon", "2", "--to", "3", "--yes", "--refill", backup.to_str().unwrap()]);
+    let calls = [("FCALL own 1 foo", ":1"), ("FCALL old 1 foo", "-ERR Function not found")];
+    expect(&mut store.group(3).cluster_client(), &calls);
+}
+
+#[test]
+fn abandon_warns_of_a_node_that_is_only_frozen() {
+    let store = start(2);
+    store.group(2).pause(1);
+    let plan = store.try_shard(&["abandon", "2", "--dry-run", "--timeout-ms", "2000"]);
+    assert_fails(plan, 0, "accepts connections");
+}
+
+#[test]
+fn every_group_remembers_that_a_secret_has_ended() {
+    let (mut store, directory) = (start(3), tempfile::tempdir().unwrap());
+    let copy = copy_of(store.group_mut(2), directory.path());
+    store.shard(&["rotate-secret"]);
+    store.group_mut(ROOT).kill(1);
+    restart_on(store.group_mut(2), &copy);
+    await_reply(store.group(2).cluster_port(1), "GET foo", "runs on older data");
+}
+
+#[test]
+fn a_replaced_secret_neither_writes_nor_reads_at_a_lagging_follower() {
+    let store = Store::start_with(&[3, 1], &["--quorum-timeout-ms", "60000"]);
+    let (root, follower) = (store.root(), store.root().followers()[0]);
+    let (mut admin, leader) = (root.cluster_client(), root.address(root.leader()));
+    let mut links = [(); 3].map(|()| Resp::connect(root.address(follower)));
+    let secret = secret(&store);
+    for link in &mut links {
+        until("it has the secret", || {
+            (link.ask(&["AUTH", GROUP_USER, &secret]) == ["+OK "]).then_some(())
+        });
+    }
+    root.pause(follower);
+    let padding = format!("SET padding {}", "x".repeat(1 << 20));
+    expect(&mut admin, &[(padding.as_str(), "+OK"); 8]);
+    output_of(kvorum().args(["shard", "rotate-secret", "--servers", leader]));
+    expect(&mut admin, &[("SET k hidden", "+OK")]);
+    let requests = [&["GET", "k"][..], &["DEL", "k"], &["PUBLISH", "news", "forged"]];
+    links.iter_mut().zip(requests).for_each(|(link, words)| link.send(words));
+    root.resume(follower);
+    for reply in links.iter_mut().filter_map(Resp::try_next) {
+        assert!(reply.starts_with('-'), "{reply}");
+    }
+    expect(&mut admin, &[("EXISTS k", ":1")]);
+}
+
+#[test]
+fn the_highest_epoch_crashes_no_root() {
+    let store = start(2);
+    let root = Client::unrouted([store.root().address(1)], Options::default()).unwrap();
+    let claims = vec![Claim { first: 0, last: 0, group: ROOT, epoch: u64::MAX }];
+    let to = Envelope {
+        store: root.shard_map().unwrap().unwrap().store,
+        to: ROOT,
+        ..Envelope::default()
+    };
+    let step = ExtraStep::Assign(Map { claims, ..Map::default() }).encode_in(&to);
+    let error = root.command(&[&b"SHARD"[..], b"STEP", &step]).unwrap_err();
+    assert!(error.to_string().contains("malformed"), "{error}");
+    store.move_key("bar", 2);
 }
 
 #[test]
@@ -241,7 +328,7 @@ fn a_second_restore_of_a_group_does_not_replace_the_first() {
     await_reply(store.group(2).cluster_port(1), "GET foo", "this group was restored");
 }
 
-fn secret(store: &Store) -> String {
+pub fn secret(store: &Store) -> String {
     let root = Client::unrouted([store.root().address(1)], Options::default()).unwrap();
     let store = root.shard_map().unwrap().unwrap().store;
     let step =
@@ -250,7 +337,7 @@ fn secret(store: &Store) -> String {
     Secret::decode(reply.as_bytes().unwrap()).unwrap().text
 }
 
-fn admits(group: &Group, secret: &str) -> bool {
+pub fn admits(group: &Group, secret: &str) -> bool {
     let options = Options { login: Some(Login::new(GROUP_USER, secret)), ..Options::default() };
     Connection::open_with(group.address(1), &options, deadline()).is_ok()
 }

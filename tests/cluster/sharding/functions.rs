@@ -5,7 +5,7 @@ use super::ports::expect;
 use crate::support::resp::Resp;
 use crate::support::store::Store;
 
-fn load(client: &mut Resp, name: &str, result: u32) {
+pub fn load(client: &mut Resp, name: &str, result: u32) {
     let code = format!(
         "#!lua name={name}\nredis.register_function('{name}', function() return {result} end)"
     );

@@ -12,6 +12,7 @@ mod moves;
 mod operator;
 mod ports;
 mod production;
+mod root;
 mod tap;
 
 /// The flags of a group that must have no unplanned election, even on a loaded machine.

@@ -143,14 +143,19 @@ impl World {
         for group in self.numbers().filter(|group| *group != own) {
             let Group { cluster, members, .. } = self.description(group);
             for (place, member) in self.places(group).zip(members) {
-                let map = |node: &Node| node.store().record().map(|record| record.map.clone());
-                answers.push((group, cluster, member.client, self.node(place).map(map)));
+                let record = |node: &Node| node.store().record().cloned();
+                answers.push((group, cluster, member.client, self.node(place).map(record)));
             }
         }
         let Some(Process { core, .. }) = self.process(life) else { return };
         for (group, cluster, address, answer) in answers {
-            let trust = answer.map_or(Trust::Down, |map| {
-                core.witness(group, &address, map.as_ref().map(|map| (cluster, map)))
+            let trust = answer.map_or(Trust::Down, |record| {
+                let trust =
+                    core.witness(group, &address, record.as_ref().map(|it| (cluster, &it.map)));
+                if let Some(record) = record.filter(|_| trust == Trust::Member) {
+                    core.witness_users(LogIndex(record.users_version));
+                }
+                trust
             });
             core.set_trust(group, &address, trust);
         }

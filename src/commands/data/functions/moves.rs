@@ -39,6 +39,11 @@ fn put_deleted(keys: &mut dyn KeyspaceMut, mut known: Vec<Vec<u8>>) {
     }
 }
 
+/// Returns the names of the deleted libraries.
+pub fn deleted_libraries(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
+    names_in(keys, DELETED)
+}
+
 /// Whether a move copies an item because it lists the deleted libraries.
 #[must_use]
 pub fn lists_deleted_libraries(database: u8, key: &[u8]) -> bool {

@@ -13,6 +13,7 @@ mod target;
 
 use std::collections::BTreeSet;
 
+use kvorum_commands::deleted_libraries;
 use kvorum_commands::keyspace::Keyspace as _;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, USER_BYTES_MAX, USERS, USERS_MAX};
@@ -38,6 +39,9 @@ type Stepped = Result<Vec<u8>, StepError>;
 fn refused<T>(cause: impl Into<String>) -> Result<T, StepError> {
     Err(StepError::Refused(cause.into()))
 }
+
+/// Epochs stay below this, so that the numbers of later moves cannot overflow.
+const EPOCH_END: u64 = 1 << 63;
 
 const ONLY_ROOT: &str = "only group 1 schedules moves and removes groups";
 
@@ -114,6 +118,7 @@ impl KeyspaceWriter<'_> {
             ExtraStep::Assign(changes) => return self.assign(record, &changes),
             ExtraStep::GetSecret(()) => return Ok(self.get_secret(record)),
             ExtraStep::SetSecret(secret) => return self.set_secret(record, secret),
+            ExtraStep::GetDeletedLibraries(()) => return Ok(deleted_libraries(self).join(&b'\n')),
             ExtraStep::Probe(()) => {}
             ExtraStep::Leave(()) => self.store.detach(self.version),
             ExtraStep::Confirm(number) => self.release(number),

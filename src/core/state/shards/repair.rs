@@ -12,7 +12,7 @@ use kvorum_protocol::shards::{
 
 use super::root::fail;
 use super::source::CANCELLED;
-use super::{MALFORMED, Stepped, refused};
+use super::{EPOCH_END, MALFORMED, Stepped, refused};
 use crate::injected_bugs::inject_bug;
 use crate::shards::extension::{BACKUP_SOURCE, HeldCopy, is_complete};
 use crate::state::keyspace::KeyspaceWriter;
@@ -145,14 +145,14 @@ impl KeyspaceWriter<'_> {
                 None => return refused("other groups are moving slots; wait, or cancel the moves"),
             }
         }
-        schedule.last_move = schedule.last_move.max(record.map.epoch()) + 1;
+        schedule.last_move = schedule.last_move.max(record.map.epoch()).saturating_add(1);
         let epoch = Verdict { number: schedule.last_move, failure: None };
         self.merge_map(&mut record, &Map { removed: lost, ..Map::default() });
         self.save(record).map(|_| epoch.encode_to_vec())
     }
 
     pub(super) fn assign(&mut self, mut record: Record, changes: &Map) -> Stepped {
-        if !changes.is_valid() {
+        if !changes.is_valid() || changes.epoch() >= EPOCH_END {
             return refused(MALFORMED);
         }
         let (own, before) = (record.map.own, record.map.slots_of(record.map.own));

@@ -9,7 +9,7 @@ use kvorum_protocol::shards::{
 };
 
 use super::source::CANCELLED;
-use super::{MALFORMED, Stepped, refused};
+use super::{EPOCH_END, MALFORMED, Stepped, refused};
 use crate::shards::extension::absent_groups;
 use crate::state::keyspace::KeyspaceWriter;
 
@@ -70,6 +70,9 @@ impl KeyspaceWriter<'_> {
                 return refused(format!("the restored group {group} has not been added yet"));
             }
             schedule.last_move = schedule.last_move.max(record.map.epoch());
+        }
+        if schedule.last_move >= EPOCH_END {
+            return refused(MALFORMED);
         }
         if moves.len() > MOVES_MAX {
             return refused(format!("the plan is over the limit of {MOVES_MAX} moves"));

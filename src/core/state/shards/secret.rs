@@ -67,7 +67,10 @@ impl KeyspaceWriter<'_> {
 
     pub(super) fn forget_secrets(&mut self, version: u64) {
         if version == self.store.extension().secret_version {
-            self.amend_extension(|it| it.former_secrets.clear());
+            self.amend_extension(|it| {
+                it.former_secrets.clear();
+                it.confirmed_secret_version = version;
+            });
         }
     }
 }

@@ -128,6 +128,7 @@ impl Store {
             former_secrets: Vec::new(),
             is_rotation_due: false,
             upgraded: Vec::new(),
+            confirmed_secret_version: 0,
         };
         self.sharding.as_ref().map_or(&EMPTY, |sharding| &sharding.extension)
     }

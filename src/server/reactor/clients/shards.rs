@@ -1,7 +1,7 @@
 //! Runs the server's part of [sharding](crate::server::shards) in the turn.
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::core::{Instant, Node, Now};
+use crate::core::{Instant, Node, Now, Output};
 use crate::server::reactor::group::RaftGroup;
 use crate::server::request::blocking::End;
 use crate::server::shards;
@@ -36,6 +36,9 @@ impl Clients {
         if self.server.shards.is_outdated(node) {
             self.refresh_shards(now, node);
         }
+        if self.server.shards.logins.end_grace(now.monotonic) {
+            self.close_outdated_groups(node, out);
+        }
         if !out.steps.is_empty() {
             out.steps.drain(..).for_each(|step| self.links.send_step(now.monotonic, node, step));
         }
@@ -63,16 +66,19 @@ impl Clients {
 
     /// Closes the connections of the groups that have presented an earlier secret.
     #[cold]
-    fn close_outdated_groups(&mut self, secret_version: u64) {
+    fn close_outdated_groups(&mut self, node: &mut Node, out: &mut Output) {
+        let (secret_version, mut closed) = (node.store().extension().secret_version, Vec::new());
         self.connections.enqueue_if(|connection| {
             let access = &connection.client().access;
             let is_outdated = access.is_group && access.secret_version != secret_version;
             if is_outdated {
                 connection.close();
                 self.server.waiters.end(connection.id(), &End::Closed);
+                closed.push(connection.id());
             }
             is_outdated
         });
+        node.refuse_reads(out, |to, _| closed.contains(&to.connection));
     }
 
     /// Describes the group, spreads the leaders, and advances the user changes.
@@ -84,9 +90,6 @@ impl Clients {
         }
         shards::maintain(&mut self.turn(now, group));
         let node = &group.node;
-        if self.server.shards.logins.end_grace(now.monotonic) {
-            self.close_outdated_groups(node.store().extension().secret_version);
-        }
         for (to, outcome) in self.server.shards.users.advance(now.monotonic, node, &mut self.links)
         {
             self.queue_reply(to, &outcome.response(node), node.applied());

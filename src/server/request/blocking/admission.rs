@@ -60,7 +60,7 @@ impl ClientState {
         options: &RequestOptions,
     ) -> Result<Outcome, Response<'t>> {
         let (mut args, is_read) = (Args::new(), is_read(call));
-        let forwards = self.forwards && (is_read || turn.node.forwards_writes());
+        let forwards = self.may_forward() && (is_read || turn.node.forwards_writes());
         let can_wait = is_read || forwards || turn.node.leads() && turn.node.supports(COLLECTIONS);
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
             // The command does not wait, or fails with the error of any other write.
