@@ -60,6 +60,9 @@ pub struct Header {
     /// Whether the rules of cluster version 4 apply: libraries are read-only, and strings are
     /// hashed over all their bytes.
     pub is_hardened: bool,
+    /// Whether the rules of cluster version 9 apply: scripts have Valkey's names, and libraries can
+    /// read the versions while they load.
+    pub has_valkey_names: bool,
     /// The state of `math.random`.
     pub random: u64,
     /// Hashes of the last key that `next` returned, for a few tables. See
@@ -152,6 +155,7 @@ impl Arena {
             steps: i64::MAX,
             is_over: false,
             counts_loops: false,
+            has_valkey_names: false,
             is_hardened: false,
             random: 0,
             next_keys: [0; 16],

@@ -12,22 +12,31 @@ use super::{FUNCTIONS_PLACE, GLOBALS_PLACE, LOADING_PLACE};
 const FLAGS: [&str; 5] =
     ["no-writes", "allow-oom", "allow-stale", "no-cluster", "allow-cross-slot-keys"];
 
+/// The fields of `redis` that a library can read while it loads.
+const LOADING_NAMES: [&str; 6] =
+    ["log", "LOG_DEBUG", "LOG_VERBOSE", "LOG_NOTICE", "LOG_WARNING", "setresp"];
+const VERSION_NAMES: [&str; 5] =
+    ["REDIS_VERSION", "REDIS_VERSION_NUM", "VALKEY_VERSION", "VALKEY_VERSION_NUM", "SERVER_NAME"];
+
 /// Stores the globals that a library sees while it loads in the registry. They have little more
 /// than `redis.register_function`.
-pub fn open(lua: Lua) {
+pub fn open(mut lua: Lua) {
+    let has_valkey_names = lua.header().has_valkey_names;
     lua.push_table(0, 1);
     lua.push_table(0, 8);
     lua.push_function(register, 0);
     lua.set_name(-2, b"register_function");
     lua.get_name(GLOBALS, b"redis");
-    for name in
-        [&b"log"[..], b"LOG_DEBUG", b"LOG_VERBOSE", b"LOG_NOTICE", b"LOG_WARNING", b"setresp"]
-    {
-        lua.get_name(-1, name);
-        lua.set_name(-3, name);
+    for name in LOADING_NAMES.iter().chain(VERSION_NAMES.iter().filter(|_| has_valkey_names)) {
+        lua.get_name(-1, name.as_bytes());
+        lua.set_name(-3, name.as_bytes());
     }
     lua.pop(1);
     refuse_others(lua);
+    if has_valkey_names {
+        lua.push(-1);
+        lua.set_name(-3, b"server");
+    }
     lua.set_name(-2, b"redis");
     refuse_others(lua);
     lua.set_at(REGISTRY, LOADING_PLACE);

@@ -30,7 +30,7 @@ use std::ffi::c_int;
 
 use kvorum_commands::keyspace::{Function, Script};
 use kvorum_commands::{ScriptKeys, ScriptTrace};
-use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST, RELEASE_0_1_3};
 use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
@@ -249,6 +249,7 @@ fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
     let is_hardened = cluster_version >= HARDENED;
     let header = arena.header();
     (header.counts_loops, header.is_hardened) = (cluster_version >= COUNTED_LOOPS, is_hardened);
+    header.has_valkey_names = cluster_version >= RELEASE_0_1_3;
     let lua = Lua::begin(arena.as_ptr(), is_hardened);
     assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
     lua

@@ -42,26 +42,41 @@ const NUMBERS: &[(&[u8], i64)] = &[
 
 const REPL_ALL: i64 = 3;
 
+/// The release of Valkey whose names scripts see.
+const VALKEY_VERSION: &str = "9.1.0";
+
 /// The fixed cost of a command, in addition to its bytes.
 const CALL_STEPS: usize = 40;
 
 /// Registers the library as a global, and replaces the random functions of `math`.
-pub fn open(lua: Lua) {
+pub fn open(mut lua: Lua) {
     lua.push_table(0, FUNCTIONS.len() + NUMBERS.len() + 2);
     put_functions(lua, FUNCTIONS);
     for (name, number) in NUMBERS {
         lua.push_integer(*number);
         lua.set_name(-2, name);
     }
-    lua.push_text(REDIS_VERSION.as_bytes());
-    lua.set_name(-2, b"REDIS_VERSION");
-    let parts = REDIS_VERSION.split('.').map(|part| part.parse::<i64>().expect("a number"));
-    lua.push_integer(parts.fold(0, |number, part| number << 8 | part));
-    lua.set_name(-2, b"REDIS_VERSION_NUM");
+    put_version(lua, REDIS_VERSION, b"REDIS_VERSION", b"REDIS_VERSION_NUM");
+    if lua.header().has_valkey_names {
+        put_version(lua, VALKEY_VERSION, b"VALKEY_VERSION", b"VALKEY_VERSION_NUM");
+        lua.push_text(b"valkey");
+        lua.set_name(-2, b"SERVER_NAME");
+        lua.push(-1);
+        lua.set_name(GLOBALS, b"server");
+    }
     lua.set_name(GLOBALS, b"redis");
     lua.get_name(GLOBALS, b"math");
     put_functions(lua, &[(b"random", random), (b"randomseed", randomseed)]);
     lua.pop(1);
+}
+
+/// Adds a version to the table on top of the stack, as text and as a number.
+fn put_version(lua: Lua, version: &str, text_name: &[u8], number_name: &[u8]) {
+    lua.push_text(version.as_bytes());
+    lua.set_name(-2, text_name);
+    let parts = version.split('.').map(|part| part.parse::<i64>().expect("a number"));
+    lua.push_integer(parts.fold(0, |number, part| number << 8 | part));
+    lua.set_name(-2, number_name);
 }
 
 extern "C-unwind" fn call(lua: Lua) -> c_int {

@@ -1,5 +1,6 @@
 //! Function libraries, compared command by command with a real Redis.
 
+use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::resp::Version;
 
 use super::beside::Both;
@@ -168,4 +169,20 @@ fn duplicates_within_a_payload_change_nothing() {
         assert!(released.ask(&[b"FUNCTION", b"RESTORE", &payload]).ends_with(b"exists\r\n"));
         assert_ne!(released.say(&["FUNCTION", "LIST"]), r"*0\r\n");
     }
+}
+
+#[test]
+fn the_versions_and_the_names_of_valkey_exist_from_cluster_version_9() {
+    let library = "#!lua name=v\nlocal name = server.SERVER_NAME .. server.VALKEY_VERSION\n\
+        local is_new = redis.REDIS_VERSION_NUM >= 0x070000 and server.VALKEY_VERSION_NUM > 0\n\
+        server.register_function('f', function() return is_new and server.call('ECHO', name) end)";
+    let mut node = Node::new(1);
+    assert_eq!(node.say(&["FUNCTION", "LOAD", library]), r"$1\r\nv\r\n");
+    assert_eq!(node.say(&["FCALL", "f", "0"]), r"$11\r\nvalkey9.1.0\r\n");
+    assert_eq!(node.say(&["EVAL", "return server == redis", "0"]), r":1\r\n");
+    assert!(node.say(&["EVAL", "server.call = 1", "0"]).contains("readonly"));
+
+    let mut node = Node::of_version(SHARDS, 1);
+    assert!(node.say(&["FUNCTION", "LOAD", library]).contains("nonexistent global"));
+    assert!(node.say(&["EVAL", "return server", "0"]).contains("nonexistent global"));
 }
