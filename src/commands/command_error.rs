@@ -38,6 +38,8 @@ pub(crate) enum CommandError<'a> {
     MeaninglessId(char),
     /// An unknown or incomplete `XCLAIM` option.
     ClaimOption(&'a [u8]),
+    /// An unknown or incomplete `XNACK` option.
+    ReleaseOption(&'a [u8]),
     /// A key, value or request is over its limit.
     OverLimit(DecodeError),
     /// An argument is not an integer.
@@ -180,6 +182,9 @@ impl CommandError<'_> {
             )
             .into(),
             CommandError::ClaimOption(word) => quote("ERR Unrecognized XCLAIM option '", word, "'"),
+            CommandError::ReleaseOption(word) => {
+                quote("ERR Unrecognized XNACK option '", word, "'")
+            }
             CommandError::OverLimit(error) => format!("ERR {error}").into(),
             CommandError::NotAnInteger => b"ERR value is not an integer or out of range".into(),
             CommandError::NotZeroOrOne => {

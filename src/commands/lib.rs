@@ -64,6 +64,7 @@ pub use data::export::{ExportCommand, ExportOptions};
 pub use data::functions::moves::{
     deleted_libraries, libraries_version, lists_deleted_libraries, receive_library,
 };
+pub use data::hyperloglog::hyperloglog_registers;
 pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
 pub use data::pop::{Blocking, Pop, blocking_of};

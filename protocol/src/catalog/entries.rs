@@ -420,6 +420,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("stream", -3, Read, false, 6, &[keys(2, 2, 1)]),
     ]),
     entry("xlen", 2, Read, false, 6, &[keys(1, 1, 1)]),
+    entry("xnack", -7, Write, false, 9, &[keys(1, 1, 1)]),
     entry("xpending", -3, Read, false, 6, &[keys(1, 1, 1)]),
     entry("xrange", -4, Read, false, 6, &[keys(1, 1, 1)]),
     entry("xread", -4, Read, false, 6, &[]),

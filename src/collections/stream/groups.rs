@@ -36,6 +36,13 @@ pub struct ConsumerKey {
     serial: u64,
 }
 
+impl GroupKey {
+    /// Returns the owner of the pending entries that no consumer has. Its name is empty.
+    pub fn nobody(self) -> ConsumerKey {
+        ConsumerKey { group: self, serial: self.0 }
+    }
+}
+
 /// How far a group has read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Progress {
@@ -111,6 +118,11 @@ impl<'a> Consumer<'a> {
 }
 
 impl Pending {
+    /// Returns whether the entry was released, so that no consumer owns it.
+    pub fn is_released(self) -> bool {
+        self.consumer == self.consumer.group.nobody()
+    }
+
     pub(super) fn decode(record: &[u8]) -> Self {
         Self {
             id: id_at(record, 1),
@@ -149,7 +161,10 @@ impl Stream {
 
     /// Returns the name of a consumer.
     pub fn consumer_name(&self, consumer: ConsumerKey) -> &[u8] {
-        self.find_serial(consumer.serial).1.map_or(&[], |record| &record[STATE_AT..])
+        let record = self.find_serial(consumer.serial).1;
+        record
+            .filter(|_| consumer != consumer.group.nobody())
+            .map_or(&[], |record| &record[STATE_AT..])
     }
 
     /// Returns the pending entries of a group whose ids are in a range, in ascending order.
@@ -195,8 +210,8 @@ impl Stream {
         ConsumerKey { group, serial: self.put_member(group.0, name, state) }
     }
 
-    /// Adds a pending entry for an existing consumer. Returns the one with the same id in the
-    /// group, which it replaces.
+    /// Adds a pending entry for an existing consumer or for [nobody](GroupKey::nobody). Returns the
+    /// one with the same id in the group, which it replaces.
     pub fn put_pending(&mut self, pending: Pending) -> Option<Pending> {
         let (Pending { id, consumer, .. }, record) = (pending, pending.encode());
         let (rank, old) = find_id(&self.pending, consumer.group.0, id);
@@ -280,7 +295,8 @@ impl Stream {
     /// Adds a pending entry from an untrusted source.
     pub(super) fn load_pending(&mut self, pending: Pending) -> Result<(), Invalid> {
         let ConsumerKey { group, serial } = pending.consumer;
-        if group.0 == NO_PARENT || self.parent_of(serial) != Some(group.0) {
+        let parent = if pending.is_released() { NO_PARENT } else { group.0 };
+        if group.0 == NO_PARENT || self.parent_of(serial) != Some(parent) {
             return Err(Invalid::REFERENCE);
         }
         self.put_pending(pending).map_or(Ok(()), |_| Err(Invalid::DUPLICATE))

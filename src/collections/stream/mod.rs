@@ -19,7 +19,8 @@
 //! | 2 | consumer | its group's serial number, its own, seen time, active time, 0, name |
 //! | 3 | pending entry | group's serial number, id, consumer's, delivery time, deliveries |
 //!
-//! Each new group or consumer gets the next serial number, starting from 1.
+//! Each new group or consumer gets the next serial number, starting from 1. From cluster version 9
+//! on, a pending entry without a consumer has its group's serial number in that place.
 //!
 //! *Names* are their number and their total size as varints, and each name after its length as a
 //! varint. An *entry* is three varints and a body. The varints are its milliseconds minus those of

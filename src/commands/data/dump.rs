@@ -130,7 +130,7 @@ fn deadline(ttl: &[u8], unit: Unit, now: LogTimeMs) -> Checked<Option<LogTimeMs>
 fn decode(payload: &[u8], reply: &mut Reply<'_>) -> Checked<OwnedValue> {
     charge(reply, 0, payload.len() * BYTE_WORK)?;
     let mut budget = Budget::new(COMBINED_ELEMENTS_MAX, RESTORED_BYTES_MAX);
-    let value = rdb::decode(payload, &mut budget);
+    let value = rdb::decode(payload, &mut budget, reply.cluster_version);
     charge(reply, budget.elements * SEARCH_VISITS, budget.inflated_bytes * BYTE_WORK)?;
     Ok(value?)
 }

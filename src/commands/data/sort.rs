@@ -1,10 +1,11 @@
 //! `SORT` and `SORT_RO`.
 //!
-//! The order is the same on every node: `ALPHA` compares bytes and not by a locale, and elements
-//! with equal weights are ordered by their own bytes.
+//! The order is the same on every node: `ALPHA` compares bytes and not by a locale, and equal
+//! numeric weights are ordered by the elements' bytes. With `ALPHA`, Redis leaves equal weights to
+//! the C library, whose sort is stable in glibc, so they keep the order of the source.
 
 use kvorum_collections::{Collection, CollectionRef, Element};
-use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_3};
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, Limits};
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -221,7 +222,8 @@ impl<'k> Sorter<'k> {
         let is_alphabetical = options.is_alphabetical || !is_sorted;
         self.budget.spend(reply, source.len(), 0)?;
         let mut weighted = Vec::with_capacity(source.len());
-        for element in source.elements() {
+        let is_stable = is_alphabetical && self.keys.cluster_version() >= RELEASE_0_1_3;
+        for (at, element) in source.elements().enumerate() {
             let (Element::Item(element) | Element::Member(element) | Element::Scored(element, _)) =
                 element
             else {
@@ -231,7 +233,9 @@ impl<'k> Sorter<'k> {
                 Some(text) if !is_alphabetical => (weight(text)?, None),
                 text => (0.0, text),
             };
-            weighted.push((number, text, element));
+            // `DESC` reads the result backwards.
+            let place = if is_stable { from.pick(at, source.len() - at) } else { 0 };
+            weighted.push((number, (text, place), element));
         }
         weighted.sort_unstable_by(|one, other| {
             one.0.total_cmp(&other.0).then_with(|| (one.1, one.2).cmp(&(other.1, other.2)))

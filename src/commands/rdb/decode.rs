@@ -12,9 +12,14 @@ use super::{Result, check_limit, elements, ensure, payload, stream};
 use crate::keyspace::OwnedValue;
 
 /// Returns the value in a payload. A hash still has the fields that have expired.
-pub(crate) fn decode(payload: &[u8], budget: &mut Budget) -> Result<OwnedValue> {
+pub(crate) fn decode(
+    payload: &[u8],
+    budget: &mut Budget,
+    cluster_version: u16,
+) -> Result<OwnedValue> {
     let (content, version) = payload::open(payload)?;
     let mut reader = Reader::new(content, budget);
+    reader.cluster_version = cluster_version;
     let value = match Type::of(reader.byte()?, version)? {
         Type::String => {
             let string = reader.string()?;
@@ -56,6 +61,8 @@ fn insert(collection: &mut Collection, element: Element<'_>) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::cluster_version::NEWEST;
+
     use super::*;
     use crate::rdb::Error;
     use crate::rdb::payload::Version;
@@ -63,8 +70,8 @@ mod tests {
     #[test]
     fn the_budget_bounds_the_number_of_elements() {
         let list = payload::seal(b"\x01\x03\x01a\x01b\x01c".to_vec(), Version::REDIS_5);
-        assert!(decode(&list, &mut Budget::new(3, 0)).is_ok());
-        let over = decode(&list, &mut Budget::new(2, 0));
+        assert!(decode(&list, &mut Budget::new(3, 0), NEWEST).is_ok());
+        let over = decode(&list, &mut Budget::new(2, 0), NEWEST);
         assert!(matches!(over, Err(Error::TooLarge { limit: 2, .. })));
     }
 }

@@ -17,6 +17,7 @@
 
 use std::borrow::Cow;
 
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::cursor::Cursor;
@@ -66,17 +67,24 @@ pub struct Reader<'a> {
     input: Input<'a>,
     pub(super) budget: &'a mut Budget,
     deferred: Option<Error>,
+    /// The cluster version that decides what can be stored.
+    pub(super) cluster_version: u16,
 }
 
 impl<'a> Reader<'a> {
     /// Returns a reader of a slice, whose strings it borrows.
     pub fn new(input: &'a [u8], budget: &'a mut Budget) -> Reader<'a> {
-        Reader { input: Input::Slice(Cursor(input)), budget, deferred: None }
+        Reader {
+            input: Input::Slice(Cursor(input)),
+            budget,
+            deferred: None,
+            cluster_version: NEWEST,
+        }
     }
 
     /// Returns a reader of a source. It skips strings longer than [`VALUE_BYTES_MAX`].
     pub fn streaming(source: &'a mut dyn Source, budget: &'a mut Budget) -> Reader<'a> {
-        Reader { input: Input::Source(source), budget, deferred: None }
+        Reader { input: Input::Source(source), budget, deferred: None, cluster_version: NEWEST }
     }
 
     /// Returns the reason why something was skipped. Whatever was read since is meaningless.

@@ -13,6 +13,7 @@ pub(super) const SET: u8 = 2;
 pub(super) const HASH: u8 = 4;
 pub(super) const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 19;
+pub(super) const STREAM_WITH_RELEASED: u8 = 27;
 pub(super) const HASH_WITH_TTLS: u8 = 24;
 
 const MODULE: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
@@ -83,7 +84,7 @@ impl Type {
             HASH_WITH_TTLS => (Kind::Hash, Encoding::RelativeTtls),
             25 => (Kind::Hash, Encoding::ListpackTtls),
             26 => return Ok(Type::Stream(Layout::Redis8_6)),
-            27 => return Ok(Type::Stream(Layout::Redis8_8)),
+            STREAM_WITH_RELEASED => return Ok(Type::Stream(Layout::Redis8_8)),
             28 => return Err(Error::Unsupported(ARRAY)),
             243 => return Err(Error::Unsupported(KEY_METADATA)),
             _ => return Err(Error::Malformed),

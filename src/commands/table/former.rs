@@ -1,11 +1,14 @@
 //! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD, HARDENED, STREAMS};
+use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD, HARDENED, RELEASE_0_1_3, STREAMS};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
 use super::spec::{Argument, CommandSpec};
+use crate::data::geo::{FORMER_SEARCH, FORMER_SEARCH_STORE};
+use crate::data::hash::expiry::FORMER_HSETEX;
+use crate::data::string::bits::FORMER_BITOP;
 
 impl CommandSpec {
     /// Returns the key specifications that `COMMAND` reports under a cluster version.
@@ -32,6 +35,10 @@ impl CommandSpec {
         match (self.name, self.about.arguments) {
             ("list", [earlier @ .., _types, _sizes]) if cluster_version < STREAMS => earlier,
             ("list", [earlier @ .., _sizes]) if cluster_version < ETCD => earlier,
+            ("bitop", _) if cluster_version < RELEASE_0_1_3 => FORMER_BITOP,
+            ("geosearch", _) if cluster_version < RELEASE_0_1_3 => FORMER_SEARCH,
+            ("geosearchstore", _) if cluster_version < RELEASE_0_1_3 => FORMER_SEARCH_STORE,
+            ("hsetex", _) if cluster_version < RELEASE_0_1_3 => FORMER_HSETEX,
             (_, arguments) => arguments,
         }
     }
@@ -39,7 +46,8 @@ impl CommandSpec {
     /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
     pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
         match self.name {
-            _ if cluster_version >= STREAMS => self.summary,
+            _ if cluster_version >= RELEASE_0_1_3 => self.summary,
+            _ if cluster_version >= STREAMS => self.summary_in_version_8(),
             _ if cluster_version >= COLLECTIONS => self.summary_in_version_5(),
             _ if cluster_version >= HARDENED => self.summary_in_version_4(),
             "client|no-touch" => "Does nothing: reads leave no trace at a key.",
@@ -62,7 +70,11 @@ impl CommandSpec {
     }
 
     fn summary_in_version_5(&self) -> &'static str {
-        self.summary_in(include_str!("summaries_5.txt")).unwrap_or(self.summary)
+        self.summary_in(include_str!("summaries_5.txt")).unwrap_or(self.summary_in_version_8())
+    }
+
+    fn summary_in_version_8(&self) -> &'static str {
+        self.summary_in(include_str!("summaries_8.txt")).unwrap_or(self.summary)
     }
 
     /// Each line has the name and the former summary of a command whose summary has changed.

@@ -155,6 +155,7 @@ const SCRIPTS: &[&str] = &[
     "redis.pcall('XGROUP', 'CREATE', 'stream', 'g', 0, 'MKSTREAM')
      for i = 1, 130 do redis.call('XADD', 'stream', '*', 'f', ARGV[1]) end
      local read = redis.call('XREADGROUP', 'GROUP', 'g', 'c', 'COUNT', 9, 'STREAMS', 'stream', '>')
+     redis.pcall('XNACK', 'stream', 'g', 'SILENT', 'IDS', 1, read[1][2][2][1])
      return redis.call('XACKDEL', 'stream', 'g', 'IDS', 1, read[1][2][5][1])",
     "return redis.call('RESTORE', KEYS[2], 500, redis.call('DUMP', KEYS[1]) or '', 'REPLACE')",
     "this is no Lua",

@@ -86,31 +86,37 @@ impl Area {
             Shape::Circle { radius } => (radius, radius, radius),
             Shape::Box { half_width: x, half_height: y } => (x, y, (x * x + y * y).sqrt()),
         };
-        let [west, east, south, north] =
-            bounding_box(center, half_width * self.unit, half_height * self.unit);
-        let mut precision = estimate_precision(radius * self.unit, center.latitude);
-        let estimated = center.cell(precision);
-        let is_too_fine = estimated.neighbor(-1, 0).longitudes().start > west
-            || estimated.neighbor(1, 0).longitudes().end < east
-            || estimated.neighbor(0, -1).latitudes().start > south
-            || estimated.neighbor(0, 1).latitudes().end < north;
-        if is_too_fine && precision > 1 {
-            precision -= 1;
-        }
-        let cell = center.cell(precision);
-        let (longitudes, latitudes) = (cell.longitudes(), cell.latitudes());
-        let is_outside = |(to_east, to_north): (i32, i32)| {
-            to_east < 0 && longitudes.start < west
-                || to_east > 0 && longitudes.end > east
-                || to_north < 0 && latitudes.start < south
-                || to_north > 0 && latitudes.end > north
-        };
-        let steps = SCAN_ORDER.into_iter().filter(|step| precision == 1 || !is_outside(*step));
-        let mut cells: Vec<Cell> = steps.map(|(east, north)| cell.neighbor(east, north)).collect();
-        // In a grid of four cells, the neighbors on opposite sides are the same.
-        cells.dedup();
-        cells
+        let bounds = bounding_box(center, half_width * self.unit, half_height * self.unit);
+        cover(center, radius * self.unit, bounds)
     }
+}
+
+/// Returns the distinct cells, in order, that cover an area with these bounds, which reaches
+/// `radius` meters from its center.
+pub(super) fn cover(center: Position, radius: f64, bounds: [f64; 4]) -> Vec<Cell> {
+    let [west, east, south, north] = bounds;
+    let mut precision = estimate_precision(radius, center.latitude);
+    let estimated = center.cell(precision);
+    let is_too_fine = estimated.neighbor(-1, 0).longitudes().start > west
+        || estimated.neighbor(1, 0).longitudes().end < east
+        || estimated.neighbor(0, -1).latitudes().start > south
+        || estimated.neighbor(0, 1).latitudes().end < north;
+    if is_too_fine && precision > 1 {
+        precision -= 1;
+    }
+    let cell = center.cell(precision);
+    let (longitudes, latitudes) = (cell.longitudes(), cell.latitudes());
+    let is_outside = |(to_east, to_north): (i32, i32)| {
+        to_east < 0 && longitudes.start < west
+            || to_east > 0 && longitudes.end > east
+            || to_north < 0 && latitudes.start < south
+            || to_north > 0 && latitudes.end > north
+    };
+    let steps = SCAN_ORDER.into_iter().filter(|step| precision == 1 || !is_outside(*step));
+    let mut cells: Vec<Cell> = steps.map(|(east, north)| cell.neighbor(east, north)).collect();
+    // In a grid of four cells, the neighbors on opposite sides are the same.
+    cells.dedup();
+    cells
 }
 
 /// Returns the western, eastern, southern and northern bound in degrees, for lengths in meters. The

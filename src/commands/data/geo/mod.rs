@@ -1,6 +1,7 @@
 //! Geospatial commands. A geospatial index is a sorted set whose scores encode positions.
 
 mod area;
+mod polygon;
 mod position;
 mod rows;
 mod search;
@@ -15,7 +16,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::spec::Answered;
 use crate::words::is;
 use position::Position;
-pub(crate) use rows::ROWS;
+pub(crate) use rows::{FORMER_SEARCH, FORMER_SEARCH_STORE, ROWS};
 
 fn geoadd<'a>(
     args: Arguments<'a>,

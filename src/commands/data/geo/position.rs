@@ -76,6 +76,11 @@ impl Position {
         }
     }
 
+    /// Returns the nearest position to a point that may be too close to a pole.
+    pub(super) fn clamped(longitude: f64, latitude: f64) -> Position {
+        Position { longitude, latitude: latitude.clamp(-LATITUDE.limit, LATITUDE.limit) }
+    }
+
     pub(super) fn score(self) -> f64 {
         self.cell(SCORE_PRECISION).scores().start
     }

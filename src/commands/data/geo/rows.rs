@@ -1,6 +1,6 @@
 //! The table rows of the geospatial commands.
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
 
 use super::search::Form::{Radius, RadiusByMember, Search, SearchStore};
 use super::search::{read, write};
@@ -13,6 +13,7 @@ use crate::table::key_spec::KeyUse::{Overwrite, Read, Update};
 use crate::table::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
 };
+use crate::words::is;
 
 const LONGITUDE: Argument = argument("longitude", Kind::Double);
 const LATITUDE: Argument = argument("latitude", Kind::Double);
@@ -31,10 +32,16 @@ const FROM: Argument = argument(
 const CIRCLE: &[Argument] = &[token("BYRADIUS", "radius", Kind::Double), UNIT];
 const BOX: &[Argument] =
     &[token("BYBOX", "width", Kind::Double), argument("height", Kind::Double), UNIT];
-const BY: Argument = argument(
-    "by",
-    Kind::OneOf(&[argument("circle", Kind::Block(CIRCLE)), argument("box", Kind::Block(BOX))]),
-);
+const POLYGON: &[Argument] = &[
+    token("BYPOLYGON", "num-vertices", Kind::Integer),
+    many(argument("vertex", Kind::Block(&[LONGITUDE, LATITUDE]))),
+];
+const SHAPES: &[Argument] = &[
+    argument("circle", Kind::Block(CIRCLE)),
+    argument("box", Kind::Block(BOX)),
+    argument("polygon", Kind::Block(POLYGON)),
+];
+const BY: Argument = argument("by", Kind::OneOf(SHAPES));
 const ORDER: Argument =
     optional(argument("order", Kind::OneOf(&[word("asc", "ASC"), word("desc", "DESC")])));
 const COUNT: Argument = optional(argument(
@@ -54,6 +61,23 @@ const RADIUS_ARGUMENTS: &[Argument] = &[
 ];
 const BY_MEMBER_ARGUMENTS: &[Argument] =
     &[KEY, MEMBER, RADIUS, UNIT, WITHCOORD, WITHDIST, WITHHASH, COUNT, ORDER, STORE, STOREDIST];
+
+const fn search_arguments(from: Argument, by: Argument) -> [Argument; 8] {
+    [KEY, from, by, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH]
+}
+
+const fn search_store_arguments(from: Argument, by: Argument) -> [Argument; 7] {
+    let (destination, source) = (argument("destination", Kind::Key), argument("source", Kind::Key));
+    [destination, source, from, by, ORDER, COUNT, optional(word("storedist", "STOREDIST"))]
+}
+
+const FORMER_BY: Argument = argument("by", Kind::OneOf(SHAPES.split_at(2).0));
+
+/// The arguments of `GEOSEARCH` before cluster version 9.
+pub(crate) const FORMER_SEARCH: &[Argument] = &search_arguments(FROM, FORMER_BY);
+
+/// The arguments of `GEOSEARCHSTORE` before cluster version 9.
+pub(crate) const FORMER_SEARCH_STORE: &[Argument] = &search_store_arguments(FROM, FORMER_BY);
 
 const fn without_store(arguments: &[Argument]) -> &[Argument] {
     arguments.split_at(arguments.len() - 2).0
@@ -142,30 +166,22 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "geosearch",
         arity: -7,
         run: Handler::Read(|args, keys, reply| read(args, keys, reply, Search)),
-        summary: "Returns the members within a circle or a box.",
-        about: About {
-            since: "6.2.0",
-            arguments: &[KEY, FROM, BY, ORDER, COUNT, WITHCOORD, WITHDIST, WITHHASH],
-            ..SEARCH
-        },
+        summary: "Returns the members within a circle, a box or a polygon.",
+        about: About { since: "6.2.0", arguments: &search_arguments(optional(FROM), BY), ..SEARCH },
     },
     CommandSpec {
         name: "geosearchstore",
         arity: -8,
         run: Handler::Write(|args, keys, reply| write(args, keys, reply, SearchStore)),
-        summary: "Stores the members within a circle or a box under another key.",
+        summary: "Stores the members within a circle, a box or a polygon under another key.",
         about: About {
             keys: &[KeySpec::one(1, Overwrite), KeySpec::one(2, Read)],
             since: "6.2.0",
-            arguments: &[
-                argument("destination", Kind::Key),
-                argument("source", Kind::Key),
-                FROM,
-                BY,
-                ORDER,
-                COUNT,
-                optional(word("storedist", "STOREDIST")),
-            ],
+            arguments: &search_store_arguments(optional(FROM), BY),
+            options_version: Some(|args| {
+                let is_new = args.from(3).any(|word| is(word, "BYPOLYGON"));
+                if is_new { RELEASE_0_1_3 } else { STREAMS }
+            }),
             ..WRITE
         },
     },

@@ -1,15 +1,17 @@
 //! `GEOSEARCH`, `GEORADIUS` and their variants.
 
 use kvorum_collections::SortedSet;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::area::{Area, Shape};
+use super::polygon::Polygon;
 use super::position::Position;
 use super::{put_distance, put_position};
 use crate::command_error::CommandError;
-use crate::data::budget::SEARCH_VISITS;
+use crate::data::budget::{Budget, SEARCH_VISITS};
 use crate::data::collection::{Checked, charge, put_element, sorted_set, store};
 use crate::data::list::ranks::End;
 use crate::data::sorted_set::collect;
@@ -87,6 +89,8 @@ impl Center {
 struct Options<'a> {
     center: Option<Center>,
     area: Option<Area>,
+    /// Excludes a center and an area.
+    polygon: Option<Polygon>,
     /// `Front` puts the nearest member first.
     order: Option<End>,
     count: Option<usize>,
@@ -104,6 +108,7 @@ impl<'a> Options<'a> {
         form: Form,
         may_store: bool,
         set: SortedSet<'_>,
+        cluster_version: u16,
     ) -> Checked<Options<'a>> {
         let mut options = Options::default();
         let mut at = usize::from(form.first_option().unsigned_abs());
@@ -125,7 +130,14 @@ impl<'a> Options<'a> {
             Form::SearchStore => options.destination = Some(args.get(1)),
         }
         while at < args.len() {
-            at += 1 + options.parse_option(args.rest(at), form, may_store, set)?;
+            let is_polygon = is(args.get(at), "BYPOLYGON") && at + 2 < args.len();
+            let is_placed = options.center.is_some() || options.area.is_some();
+            if is_polygon && !is_placed && cluster_version >= RELEASE_0_1_3 {
+                let polygon = options.polygon.insert(Polygon::parse(args.rest(at + 1))?);
+                at += 2 + 2 * polygon.vertex_count();
+            } else {
+                at += 1 + options.parse_option(args.rest(at), form, may_store, set)?;
+            }
         }
         Ok(options)
     }
@@ -140,6 +152,8 @@ impl<'a> Options<'a> {
     ) -> Checked<usize> {
         let is_option = |name, operands| is(args.get(0), name) && operands < args.len();
         let is_search_option = |name, operands| !form.is_radius() && is_option(name, operands);
+        let may_place = self.polygon.is_none();
+        let is_place_option = |name, operands| may_place && is_search_option(name, operands);
         let shape = self.area.map(|area| area.shape);
         if let Ok(order) = End::parse(args.get(0), ["ASC", "DESC"]) {
             self.order = Some(order);
@@ -161,20 +175,20 @@ impl<'a> Options<'a> {
             self.destination = Some(args.get(1));
             self.stores_distance = is(args.get(0), "STOREDIST");
             return Ok(1);
-        } else if is_search_option("FROMMEMBER", 1)
+        } else if is_place_option("FROMMEMBER", 1)
             && !matches!(self.center, Some(Center::Coordinates(_)))
         {
             self.center = Some(Center::of_member(set, args.get(1))?);
             return Ok(1);
-        } else if is_search_option("FROMLONLAT", 2)
+        } else if is_place_option("FROMLONLAT", 2)
             && !matches!(self.center, Some(Center::Member(_)))
         {
             self.center = Some(Center::Coordinates(Position::parse(args.get(1), args.get(2))?));
             return Ok(2);
-        } else if is_search_option("BYRADIUS", 2) && !matches!(shape, Some(Shape::Box { .. })) {
+        } else if is_place_option("BYRADIUS", 2) && !matches!(shape, Some(Shape::Box { .. })) {
             self.area = Some(Area::parse_circle(args.get(1), args.get(2))?);
             return Ok(2);
-        } else if is_search_option("BYBOX", 3) && !matches!(shape, Some(Shape::Circle { .. })) {
+        } else if is_place_option("BYBOX", 3) && !matches!(shape, Some(Shape::Circle { .. })) {
             self.area = Some(Area::parse_box(args.get(1), args.get(2), args.get(3))?);
             return Ok(3);
         } else {
@@ -189,7 +203,11 @@ impl<'a> Options<'a> {
     }
 
     /// Checks that the options are complete and compatible, and returns the center and the area.
-    fn check(&self, command: &'a [u8], form: Form) -> Result<(Position, Area), CommandError<'a>> {
+    fn check(
+        &self,
+        command: &'a [u8],
+        form: Form,
+    ) -> Result<(Position, Region<'_>), CommandError<'a>> {
         if self.destination.is_some() && self.details() > 0 {
             return Err(CommandError::Words(if form.is_radius() {
                 "ERR STORE option in GEORADIUS is not compatible with WITHDIST, WITHHASH and \
@@ -198,19 +216,32 @@ impl<'a> Options<'a> {
                 "ERR GEOSEARCHSTORE is not compatible with WITHDIST, WITHHASH and WITHCOORD options"
             }));
         }
-        let Some(Center::Member(center) | Center::Coordinates(center)) = self.center else {
-            let message = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
-            return Err(CommandError::Quoted(message, command));
-        };
-        let Some(area) = self.area else {
-            let message = "ERR exactly one of BYRADIUS and BYBOX can be specified for ";
-            return Err(CommandError::Quoted(message, command));
+        let place = match (&self.polygon, self.center, self.area) {
+            (Some(polygon), ..) => (polygon.center(), Region::Polygon(polygon)),
+            (_, Some(Center::Member(center) | Center::Coordinates(center)), Some(area)) => {
+                (center, Region::Area(area))
+            }
+            (_, None, _) => {
+                let message = "ERR exactly one of FROMMEMBER or FROMLONLAT can be specified for ";
+                return Err(CommandError::Quoted(message, command));
+            }
+            (.., None) => {
+                let message = "ERR exactly one of BYRADIUS and BYBOX can be specified for ";
+                return Err(CommandError::Quoted(message, command));
+            }
         };
         if self.any && self.count.is_none() {
             return Err(CommandError::Words("ERR the ANY argument requires COUNT argument"));
         }
-        Ok((center, area))
+        Ok(place)
     }
+}
+
+/// The part of the Earth that a search covers.
+#[derive(Clone, Copy)]
+enum Region<'o> {
+    Area(Area),
+    Polygon(&'o Polygon),
 }
 
 /// A member within the area.
@@ -230,17 +261,28 @@ fn search<'a, 'k>(
     may_store: bool,
 ) -> Result<(Options<'a>, Vec<Match<'k>>), CommandError<'a>> {
     let set = sorted_set(keys, args.get(if form == Form::SearchStore { 2 } else { 1 }))?;
-    let options = Options::parse(args, form, may_store, set)?;
-    let (center, area) = options.check(args.get(0), form)?;
+    let options = Options::parse(args, form, may_store, set, keys.cluster_version())?;
+    let (center, region) = options.check(args.get(0), form)?;
     let count = options.count.unwrap_or(usize::MAX);
-    let candidates = area.cells(center).into_iter().flat_map(|cell| {
+    let (cells, unit) = match region {
+        Region::Area(area) => (area.cells(center), area.unit),
+        Region::Polygon(polygon) => (polygon.cells(center), 1.0),
+    };
+    let candidates = cells.into_iter().flat_map(|cell| {
         let scores = cell.scores();
         set.range(set.count_below(scores.start, false)..set.count_below(scores.end, false))
     });
-    let mut matches = Vec::new();
+    let (mut matches, mut budget) = (Vec::new(), Budget::default());
     for (member, score) in candidates {
         charge(reply, SEARCH_VISITS, 0)?;
-        let distance = area.distance_within(center, Position::from_score(score));
+        let position = Position::from_score(score);
+        let distance = match region {
+            Region::Area(area) => area.distance_within(center, position),
+            Region::Polygon(polygon) => {
+                budget.spend(reply, polygon.vertex_count() / SEARCH_VISITS, 0)?;
+                polygon.contains(position).then(|| center.distance(position))
+            }
+        };
         matches.extend(distance.map(|distance| Match { member, score, distance }));
         if options.any && matches.len() == count {
             break;
@@ -255,7 +297,7 @@ fn search<'a, 'k>(
         });
     }
     matches.truncate(count);
-    matches.iter_mut().for_each(|found| found.distance /= area.unit);
+    matches.iter_mut().for_each(|found| found.distance /= unit);
     Ok((options, matches))
 }
 

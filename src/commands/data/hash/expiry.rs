@@ -5,6 +5,7 @@
 use std::ops::Range;
 
 use kvorum_collections::{Field, Kind as CollectionKind};
+use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_3};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
@@ -13,14 +14,14 @@ use super::options::{HGETEX, HSETEX, Options, condition_and_fields, deadline, on
 use super::{FIELD, FIELDS_AND_VALUES, PER_FIELD, READ, SET, put_value};
 use crate::command_error::CommandError;
 use crate::data::collection::{Checked, charge, check_elements, hash, update};
-use crate::data::string::options::{EX, EXAT, KEEPTTL, PX, PXAT, lifetime, word};
+use crate::data::string::options::{EX, EXAT, KEEPTTL, NX_OR_XX, PX, PXAT, lifetime, word};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
 };
-use crate::words::Unit;
+use crate::words::{Unit, is};
 
 const NUMFIELDS: Argument = argument("numfields", Kind::Integer);
 
@@ -36,6 +37,16 @@ const REPORT: About =
 
 const UPDATE: About =
     About { flags: &[Flag::Write, Flag::Fast], since: "7.4.0", arguments: &[KEY, FIELDS], ..SET };
+
+const KEY_CONDITION: Argument = Argument { name: "key-condition", ..NX_OR_XX };
+const FIELD_CONDITION: Argument =
+    optional(argument("condition", Kind::OneOf(&[word("fnx", "FNX"), word("fxx", "FXX")])));
+const SET_LIFETIME: Argument = lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]);
+const SET_FIELDS: Argument =
+    token("FIELDS", "fields", Kind::Block(&[NUMFIELDS, FIELDS_AND_VALUES]));
+
+/// The arguments of `HSETEX` before cluster version 9.
+pub(crate) const FORMER_HSETEX: &[Argument] = &[KEY, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS];
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
@@ -139,15 +150,12 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         summary: "Sets fields of a hash, optionally with a TTL or a condition.",
         about: About {
             since: "8.0.0",
-            arguments: &[
-                KEY,
-                optional(argument(
-                    "condition",
-                    Kind::OneOf(&[word("fnx", "FNX"), word("fxx", "FXX")]),
-                )),
-                lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
-                token("FIELDS", "fields", Kind::Block(&[NUMFIELDS, FIELDS_AND_VALUES])),
-            ],
+            arguments: &[KEY, KEY_CONDITION, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS],
+            options_version: Some(|args| {
+                let mut options = args.from(2).take_while(|word| !is(word, "FIELDS"));
+                let is_new = options.any(|word| is(word, "NX") || is(word, "XX"));
+                if is_new { RELEASE_0_1_3 } else { COLLECTIONS }
+            }),
             ..SET
         },
     },
@@ -363,7 +371,7 @@ fn hgetex<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let hash = hash(keys, args.get(1))?;
-    let Options { mut fields, deadline, has_flag, .. } = HGETEX.parse(args, keys.time())?;
+    let Options { mut fields, deadline, has_flag, .. } = HGETEX.parse(args, keys)?;
     let change = match deadline {
         Some(deadline) => Change::expire_at(deadline, keys.expiry_time()),
         None if has_flag => Change::SetDeadline(None),
@@ -390,14 +398,15 @@ fn hsetex<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let Options { fields, deadline, has_flag: keeps_ttl, must_exist } =
-        HSETEX.parse(args, keys.time())?;
+    let Options { fields, deadline, has_flag: keeps_ttl, must_exist, key_must_exist } =
+        HSETEX.parse(args, keys)?;
     let key = args.get(1);
     let before = hash(keys, key)?;
     check_elements(fields.clone().map(|at| args.get(at)))?;
     let pairs = fields.step_by(2).map(|at| (args.get(at), args.get(at + 1)));
     let exists = |(name, _)| before.get(name).is_some();
-    let holds = must_exist.is_none_or(|must| pairs.clone().all(|pair| exists(pair) == must));
+    let holds = key_must_exist.is_none_or(|must| must != before.is_empty())
+        && must_exist.is_none_or(|must| pairs.clone().all(|pair| exists(pair) == must));
     reply.unsigned(u64::from(holds));
     if !holds {
         return Ok(());

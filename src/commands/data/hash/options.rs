@@ -5,11 +5,13 @@
 use std::ops::Range;
 
 use kvorum_collections::FIELD_DEADLINE_MAX;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::types::LogTimeMs;
 
 use crate::command_error::CommandError;
 use crate::data::collection::Checked;
+use crate::keyspace::Keyspace;
 use crate::words::{Unit, integer, is};
 
 const REPEATED_FIELDS: CommandError<'static> =
@@ -170,6 +172,8 @@ pub(super) struct Options {
     pub(super) has_flag: bool,
     /// Whether all fields must exist (`FXX`) or none may (`FNX`).
     pub(super) must_exist: Option<bool>,
+    /// Whether the key must exist (`XX`) or must not (`NX`), as in Valkey.
+    pub(super) key_must_exist: Option<bool>,
 }
 
 impl Grammar {
@@ -177,8 +181,10 @@ impl Grammar {
     pub(super) fn parse<'a>(
         &self,
         args: Arguments<'a>,
-        now: LogTimeMs,
+        keys: &dyn Keyspace,
     ) -> Result<Options, CommandError<'a>> {
+        let now = keys.time();
+        let has_key_conditions = self.sets && keys.cluster_version() >= RELEASE_0_1_3;
         let (mut options, mut at) = (Options::default(), 2);
         while at < args.len() {
             let (word, is_last) = (args.get(at), at + 1 == args.len());
@@ -206,6 +212,11 @@ impl Grammar {
                         options.deadline = Some(deadline(self.command, unit, args.get(at), now)?);
                         at += 1;
                     }
+                }
+            } else if has_key_conditions && (is(word, "NX") || is(word, "XX")) {
+                let must = is(word, "XX");
+                if options.key_must_exist.replace(must) == Some(!must) {
+                    return Err(CommandError::Syntax);
                 }
             } else if !(self.sets && (is(word, "FNX") || is(word, "FXX"))) {
                 return Err(unknown_argument(word));

@@ -169,3 +169,11 @@ fn pfmerge<'a>(
     reply.simple("OK");
     Ok(())
 }
+
+/// Returns the registers of a valid HyperLogLog, which do not depend on its encoding.
+#[must_use]
+pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
+    let mut registers = [0; REGISTERS];
+    Sketch::parse(value).ok()?.merge_into(&mut registers).ok()?;
+    Some(registers.to_vec())
+}

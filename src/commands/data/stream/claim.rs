@@ -130,8 +130,10 @@ pub(super) fn xclaim<'a>(
         };
         // An id that repeats finds the result of its earlier claim.
         let earlier = claims.claimed.get(&id).map(|&deliveries| (delivered_at, deliveries));
+        let is_released = earlier.is_none() && pending.is_some_and(Pending::is_released);
         let deliveries = match earlier.or(pending.map(|it| (it.delivered_at, it.deliveries))) {
             Some((time, deliveries)) if now_ms.saturating_sub(time) >= idle_min => deliveries,
+            Some((_, deliveries)) if is_released => deliveries,
             None if options.is_forced => 1,
             _ => continue,
         };
@@ -175,7 +177,10 @@ pub(super) fn xautoclaim<'a>(
         budget.spend(reply, 2, 0)?;
         match stream.entry(pending.id) {
             None => _ = claims.dropped.insert(pending.id),
-            Some(entry) if now_ms.saturating_sub(pending.delivered_at) >= idle_min => {
+            Some(entry)
+                if pending.is_released()
+                    || now_ms.saturating_sub(pending.delivered_at) >= idle_min =>
+            {
                 let deliveries = pending.deliveries.saturating_add((!is_just_id).into());
                 claims.claimed.insert(pending.id, deliveries);
                 entries.push(entry);

@@ -13,6 +13,7 @@ mod info;
 mod lag;
 mod pending;
 pub(crate) mod read;
+mod release;
 mod rows;
 mod trim;
 

@@ -63,7 +63,7 @@ pub(super) fn xpending<'a>(
     let (now_ms, mut visited) = (keys.time().0, 0);
     let idle = candidates.inspect(|_| visited += 1).filter_map(|pending| {
         let idle = now_ms.saturating_sub(pending.delivered_at);
-        (idle >= idle_min).then_some((pending, idle))
+        (pending.is_released() || idle >= idle_min).then_some((pending, idle))
     });
     let listed = collect(reply, idle.take(count))?;
     charge(reply, visited * SEARCH_VISITS, 0)?;
@@ -72,7 +72,10 @@ pub(super) fn xpending<'a>(
         reply.array(4);
         put_id(reply, pending.id)?;
         put_element(reply, stream.consumer_name(pending.consumer))?;
-        put_number(reply, idle);
+        match pending.is_released() {
+            true => reply.signed(-1),
+            false => put_number(reply, idle),
+        }
         put_number(reply, pending.deliveries);
     }
     Ok(())

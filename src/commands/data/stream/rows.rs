@@ -1,8 +1,8 @@
 //! The rows of the stream commands.
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
 
-use super::{claim, delete, entries, groups, info, pending, read, trim};
+use super::{claim, delete, entries, groups, info, pending, read, release, trim};
 use crate::admin::command::help;
 use crate::data::string::options::word;
 use crate::table::flag::Flag;
@@ -260,6 +260,33 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         run: Handler::Write(pending::xack),
         summary: "Acknowledges pending entries of a consumer group.",
         about: About { keys: ADD.keys, arguments: &[KEY, GROUP, many(ID)], ..FAST_WRITE },
+    },
+    CommandSpec {
+        name: "xnack",
+        arity: -7,
+        run: Handler::Write(release::xnack),
+        summary: "Releases pending entries, so that any consumer can claim them at once.",
+        about: About {
+            keys: ADD.keys,
+            since: "8.8.0",
+            arguments: &[
+                KEY,
+                GROUP,
+                argument(
+                    "mode",
+                    Kind::OneOf(&[
+                        word("silent", "SILENT"),
+                        word("fail", "FAIL"),
+                        word("fatal", "FATAL"),
+                    ]),
+                ),
+                IDS,
+                optional(token("RETRYCOUNT", "count", Kind::Integer)),
+                optional(word("force", "FORCE")),
+            ],
+            cluster_version: RELEASE_0_1_3,
+            ..FAST_WRITE
+        },
     },
     CommandSpec {
         name: "xpending",

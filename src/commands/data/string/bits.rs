@@ -1,5 +1,6 @@
 //! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
 use kvorum_protocol::limits::{COMBINED_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -41,6 +42,19 @@ const START: Argument = argument("start", Kind::Integer);
 const END: Argument = argument("end", Kind::Integer);
 const UNIT: Argument =
     optional(argument("unit", Kind::OneOf(&[word("byte", "BYTE"), word("bit", "BIT")])));
+
+#[rustfmt::skip]
+const OPERATIONS: &[Argument] = &[
+    word("and", "AND"), word("or", "OR"), word("xor", "XOR"), word("not", "NOT"),
+    word("diff", "DIFF"), word("diff1", "DIFF1"), word("andor", "ANDOR"), word("one", "ONE"),
+];
+
+/// The arguments of `BITOP` before cluster version 9.
+pub(crate) const FORMER_BITOP: &[Argument] = &bitop_arguments(OPERATIONS.split_at(4).0);
+
+const fn bitop_arguments(operations: &'static [Argument]) -> [Argument; 3] {
+    [argument("operation", Kind::OneOf(operations)), argument("destkey", Kind::Key), many(KEY)]
+}
 
 pub(crate) const ROWS: &[CommandSpec] = &[
     CommandSpec {
@@ -94,25 +108,16 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         name: "bitop",
         arity: -4,
         run: Handler::Write(bitop),
-        summary: "Stores the bitwise AND, OR, XOR or NOT of strings.",
+        summary: "Combines strings bit by bit, and stores the result.",
         about: About {
             script_work: ScriptWork::Values,
             keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],
             since: "2.6.0",
             complexity: "O(N) where N is the length of the longest value",
-            arguments: &[
-                argument(
-                    "operation",
-                    Kind::OneOf(&[
-                        word("and", "AND"),
-                        word("or", "OR"),
-                        word("xor", "XOR"),
-                        word("not", "NOT"),
-                    ]),
-                ),
-                argument("destkey", Kind::Key),
-                many(KEY),
-            ],
+            arguments: &bitop_arguments(OPERATIONS),
+            options_version: Some(|args| {
+                Selection::named(args.get(1)).map_or(COMMANDS, |_| RELEASE_0_1_3)
+            }),
             ..WRITE_BITS
         },
     },
@@ -279,11 +284,101 @@ fn bitpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
+/// An operation of `BITOP` that selects bits by which of the sources have them.
+#[derive(Clone, Copy)]
+struct Selection {
+    /// Returns a byte of the result from that of the first source, the bits that any other source
+    /// has, and the bits that several others have.
+    select: fn(u8, u8, u8) -> u8,
+    /// The error for a single source, if the operation needs more.
+    too_few: Option<&'static str>,
+}
+
+impl Selection {
+    fn named(word: &[u8]) -> Option<Selection> {
+        Some(match word {
+            _ if is(word, "DIFF") => Selection {
+                select: |first, any, _| first & !any,
+                too_few: Some("ERR BITOP DIFF must be called with at least two source keys."),
+            },
+            _ if is(word, "DIFF1") => Selection {
+                select: |first, any, _| any & !first,
+                too_few: Some("ERR BITOP DIFF1 must be called with at least two source keys."),
+            },
+            _ if is(word, "ANDOR") => Selection {
+                select: |first, any, _| first & any,
+                too_few: Some("ERR BITOP ANDOR must be called with at least two source keys."),
+            },
+            _ if is(word, "ONE") => {
+                Selection { select: |first, any, several| (first ^ any) & !several, too_few: None }
+            }
+            _ => return None,
+        })
+    }
+
+    fn apply<'a>(
+        self,
+        args: Arguments<'a>,
+        keys: &dyn Keyspace,
+    ) -> Result<Vec<u8>, CommandError<'a>> {
+        if let Some(error) = self.too_few.filter(|_| args.len() == 4) {
+            return Err(CommandError::Words(error));
+        }
+        let mut result = padded_first_source(args, keys)?;
+        let mut others = vec![(0, 0); result.len()];
+        for key in args.from(4) {
+            for ((any, several), byte) in others.iter_mut().zip(value(key, keys)?) {
+                *several |= *any & byte;
+                *any |= byte;
+            }
+        }
+        for (byte, (any, several)) in result.iter_mut().zip(others) {
+            *byte = (self.select)(*byte, any, several);
+        }
+        Ok(result)
+    }
+}
+
+/// Checks the sources of `BITOP`, and returns the first, padded with zeros to the longest.
+fn padded_first_source<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+) -> Result<Vec<u8>, CommandError<'a>> {
+    let (mut length, mut all) = (0, 0);
+    for key in args.from(3) {
+        let bytes = value(key, keys)?.len();
+        (length, all) = (length.max(bytes), all + bytes);
+    }
+    if all > COMBINED_BYTES_MAX {
+        return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
+    }
+    let mut first = value(args.get(3), keys)?.to_vec();
+    first.resize(length, 0);
+    Ok(first)
+}
+
 fn bitop<'a>(
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
+    let result = match Selection::named(args.get(1)) {
+        Some(selection) if keys.cluster_version() >= RELEASE_0_1_3 => {
+            selection.apply(args, keys)?
+        }
+        _ => fold_sources(args, keys)?,
+    };
+    if result.is_empty() {
+        delete_one(keys, args.get(2));
+    } else {
+        store(keys, args.get(2), &result, None);
+    }
+    reply.unsigned(result.len() as u64);
+    Ok(())
+}
+
+/// Returns the result of `AND`, `OR`, `XOR` or `NOT`.
+fn fold_sources<'a>(args: Arguments<'a>, keys: &dyn Keyspace) -> Result<Vec<u8>, CommandError<'a>> {
     let combine: fn(u8, u8) -> u8 = match args.get(1) {
         name if is(name, "AND") => |one, other| one & other,
         name if is(name, "OR") => |one, other| one | other,
@@ -295,17 +390,8 @@ fn bitop<'a>(
         }
         _ => return Err(CommandError::Syntax),
     };
-    let (mut length, mut all) = (0, 0);
-    for key in args.from(3) {
-        let bytes = value(key, keys)?.len();
-        (length, all) = (length.max(bytes), all + bytes);
-    }
-    if all > COMBINED_BYTES_MAX {
-        return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
-    }
-    // Shorter values are padded with zeros.
-    let mut result = value(args.get(3), keys)?.to_vec();
-    result.resize(length, 0);
+    let mut result = padded_first_source(args, keys)?;
+    let length = result.len();
     if args.len() == 4 && is(args.get(1), "NOT") {
         result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
     }
@@ -317,13 +403,7 @@ fn bitop<'a>(
         result.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
     }
     result.resize(length, 0);
-    if length == 0 {
-        delete_one(keys, args.get(2));
-    } else {
-        store(keys, args.get(2), &result, None);
-    }
-    reply.unsigned(length as u64);
-    Ok(())
+    Ok(result)
 }
 
 #[cfg(test)]

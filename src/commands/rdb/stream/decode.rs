@@ -6,11 +6,13 @@ use kvorum_collections::stream::{
     Activity, GroupKey, Metadata, NAME_BYTES_MAX, Pending, Progress, Stream, StreamBuilder,
     StreamId,
 };
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 
 use super::{Fields, Layout, node};
 use crate::rdb::reader::Reader;
 use crate::rdb::{Error, Result, check_limit, ensure};
 
+/// The error before cluster version 9.
 const RELEASED: &str = "ERR the payload holds stream entries that XNACK released, which kvorum \
     does not support; claim or acknowledge them first";
 
@@ -99,7 +101,7 @@ impl<'a> Decoder<'_, 'a> {
     }
 
     /// Reads the pending entries and the consumers of a group. Each pending entry must belong to
-    /// exactly one consumer.
+    /// exactly one consumer, or be released.
     fn group_members(&mut self, group: GroupKey) -> Result {
         let mut pending: Vec<(StreamId, u64, u64)> = Vec::new();
         for _ in 0..self.reader.length()? {
@@ -109,24 +111,28 @@ impl<'a> Decoder<'_, 'a> {
             pending.push((id, self.time()?, counter(self.reader.length()?)));
         }
         let mut owned = 0;
+        let mut own = |decoder: &mut Self, consumer| -> Result {
+            let id = decoder.raw_id()?;
+            let at = pending.binary_search_by_key(&id, |entry| entry.0);
+            let (_, delivered_at, deliveries) = pending[at.map_err(|_| Error::Malformed)?];
+            owned += 1;
+            Ok(decoder.builder.pending(Pending { id, consumer, delivered_at, deliveries })?)
+        };
         for _ in 0..self.reader.length()? {
             let (name, seen_at) = (self.name()?, self.time()?);
             let has_active_time = self.layout >= Layout::Redis7_2;
             let active_at = if has_active_time { self.reader.time()? } else { Some(seen_at) };
             let consumer = self.builder.consumer(group, &name, Activity { seen_at, active_at })?;
             for _ in 0..self.reader.length()? {
-                let id = self.raw_id()?;
-                let at = pending.binary_search_by_key(&id, |entry| entry.0);
-                let (_, delivered_at, deliveries) = pending[at.map_err(|_| Error::Malformed)?];
-                self.builder.pending(Pending { id, consumer, delivered_at, deliveries })?;
-                owned += 1;
+                own(self, consumer)?;
             }
         }
         let released = if self.layout >= Layout::Redis8_8 { self.reader.length()? } else { 0 };
         for _ in 0..released {
-            self.reader.defer(Error::Unsupported(RELEASED))?;
-            self.raw_id()?;
-            owned += 1;
+            if self.reader.cluster_version < RELEASE_0_1_3 {
+                return Err(Error::Unsupported(RELEASED));
+            }
+            own(self, group.nobody())?;
         }
         ensure(owned == pending.len())
     }

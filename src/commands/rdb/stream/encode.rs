@@ -2,17 +2,28 @@
 //!
 //! That layout lacks the active time of a consumer, for which a reader takes the seen time. The two
 //! differ for every consumer that polls, so keeping it would lock Redis 7.0 out of most streams.
+//!
+//! Only a stream with entries that `XNACK` released gets the layout of Redis 8.8. For an older
+//! dialect, a consumer with an empty name owns these entries, which any claim still finds idle.
 
-use kvorum_collections::stream::{Group, Stream, StreamId};
+use kvorum_collections::stream::{Activity, Consumer, Group, Stream, StreamId};
 
 use super::node;
+use crate::rdb::dialect::Dialect;
 use crate::rdb::payload::Version;
 use crate::rdb::writer::Writer;
 use crate::rdb::{Result, types};
 
+const ALL: std::ops::RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
+
+/// Redis's default `IDMP` settings, no producers, and two counters.
+const NO_PRODUCERS: [u64; 5] = [100, 100, 0, 0, 0];
+
 pub(in crate::rdb) fn write(writer: &mut Writer, stream: &Stream) -> Result {
-    writer.require(Version::REDIS_7_0);
-    writer.raw(&[types::STREAM])?;
+    let has_released = |group: Group<'_>| stream.pending_of(group.key.nobody(), ALL).len() > 0;
+    let is_8_8 = writer.dialect >= Dialect::Redis8_8 && stream.groups().any(has_released);
+    writer.require(if is_8_8 { Version::REDIS_8_8 } else { Version::REDIS_7_0 });
+    writer.raw(&[if is_8_8 { types::STREAM_WITH_RELEASED } else { types::STREAM }])?;
     writer.count(stream.block_count());
     stream.blocks().try_for_each(|block| node::write(writer, block))?;
     writer.count(stream.len());
@@ -22,7 +33,11 @@ pub(in crate::rdb) fn write(writer: &mut Writer, stream: &Stream) -> Result {
     }
     writer.length(metadata.entries_added);
     writer.count(stream.groups().len());
-    stream.groups().try_for_each(|group| write_group(writer, stream, group))
+    stream.groups().try_for_each(|group| write_group(writer, stream, group, is_8_8))?;
+    if is_8_8 {
+        NO_PRODUCERS.into_iter().for_each(|number| writer.length(number));
+    }
+    Ok(())
 }
 
 fn write_id(writer: &mut Writer, id: StreamId) {
@@ -30,26 +45,43 @@ fn write_id(writer: &mut Writer, id: StreamId) {
     writer.length(id.seq);
 }
 
-fn write_group(writer: &mut Writer, stream: &Stream, group: Group<'_>) -> Result {
-    let all = || StreamId::MIN..=StreamId::MAX;
+fn write_group(writer: &mut Writer, stream: &Stream, group: Group<'_>, is_8_8: bool) -> Result {
     writer.string(group.name)?;
     write_id(writer, group.progress.last_id);
     writer.length(group.progress.entries_read.unwrap_or(u64::MAX));
-    let pending = stream.pending(group.key, all());
+    let pending = stream.pending(group.key, ALL);
     writer.count(pending.len());
     for entry in pending {
         writer.raw(&entry.id.to_bytes())?;
         writer.raw(&entry.delivered_at.to_le_bytes())?;
         writer.length(entry.deliveries);
     }
+    let ids_of = |consumer| stream.pending_of(consumer, ALL).map(|entry| entry.id);
+    let mut released: Vec<_> = ids_of(group.key.nobody()).collect();
+    let needs_owner = !is_8_8 && !released.is_empty() && stream.consumer(group.key, b"").is_none();
+    let owner = Consumer { key: group.key.nobody(), name: b"", activity: Activity::default() };
     let consumers = stream.consumers(group.key);
-    writer.count(consumers.len());
-    for consumer in consumers {
-        writer.string(consumer.name)?;
-        writer.raw(&consumer.activity.seen_at.to_le_bytes())?;
-        let mut owned = stream.pending_of(consumer.key, all());
-        writer.count(owned.len());
-        owned.try_for_each(|entry| writer.raw(&entry.id.to_bytes()))?;
+    writer.count(usize::from(needs_owner) + consumers.len());
+    for Consumer { key, name, activity } in
+        needs_owner.then_some(owner).into_iter().chain(consumers)
+    {
+        writer.string(name)?;
+        writer.raw(&activity.seen_at.to_le_bytes())?;
+        let mut owned: Vec<_> = ids_of(key).collect();
+        if is_8_8 {
+            writer.raw(&activity.active_at.unwrap_or(u64::MAX).to_le_bytes())?;
+        } else if name.is_empty() && !needs_owner {
+            owned.append(&mut released);
+        }
+        write_raw_ids(writer, &owned)?;
+    }
+    if is_8_8 {
+        write_raw_ids(writer, &released)?;
     }
     Ok(())
+}
+
+fn write_raw_ids(writer: &mut Writer, ids: &[StreamId]) -> Result {
+    writer.count(ids.len());
+    ids.iter().try_for_each(|id| writer.raw(&id.to_bytes()))
 }

@@ -12,6 +12,7 @@ mod geo;
 mod hashes;
 mod lists;
 mod model;
+mod newest;
 mod node;
 mod programs;
 mod redis;

@@ -193,6 +193,27 @@ fn entries() {
 }
 
 #[test]
+fn releases() {
+    let patterns = [
+        "XNACK <stream> <group> SILENT IDS 2 <id> <id> [FORCE|RETRYCOUNT <small>]*",
+        "XNACK <stream> <group> FAIL [FORCE] IDS <small> <id> [<id>]*",
+        "XNACK <stream> <group> [FATAL|FAIL] IDS 1 <id> [FORCE|RETRYCOUNT|IDS 1 <id>]",
+        "XPENDING <stream> <group>",
+        "XPENDING <stream> <group> [IDLE <idle-min>] - + 10 [<consumer>]",
+        "XCLAIM <stream> <group> <consumer> <idle-min> <id> [<id>]* [JUSTID]",
+        "XAUTOCLAIM <stream> <group> <consumer> <idle-min> 0 [COUNT 1]",
+        "XREADGROUP GROUP <group> <consumer> STREAMS s [>|0]",
+        "XGROUP DELCONSUMER <stream> <group> <consumer>",
+        "XGROUP DESTROY <stream> <group>",
+        "XACK <stream> <group> <id>",
+        "XDELEX <stream> <references> IDS 1 <id>",
+        "XINFO STREAM <stream> FULL",
+        "XINFO GROUPS <stream>",
+    ];
+    compare_with_redis_8("releases", &patterns, |random| with_groups(&[5, 6], random));
+}
+
+#[test]
 fn groups() {
     let patterns = [
         "XADD <stream> <new-id> f <value>",

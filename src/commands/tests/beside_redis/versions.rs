@@ -199,3 +199,11 @@ fn released_versions_describe_commands_and_permissions_unchanged() {
     });
     assert_eq!(digests, ["f990846031da8dae", "a2f9d92562197f57", "e5dff896f46f80cb"]);
 }
+
+#[test]
+fn the_options_of_version_9_are_not_described_before() {
+    let docs = |version| alone(version, "COMMAND DOCS bitop geosearch geosearchstore hsetex");
+    for word in ["ANDOR", "polygon", "key-condition", "bit by bit"] {
+        assert!(!docs(SHARDS).contains(word) && docs(NEWEST).contains(word), "{word}");
+    }
+}

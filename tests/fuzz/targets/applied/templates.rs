@@ -26,6 +26,7 @@ const COMMANDS: &str = "XADD <s> [NOMKSTREAM] *|*|5-* <string> <string> [f,v]
     XDEL <s> <id> [<id>]
     XDELEX <s> KEEPREF|DELREF|ACKED IDS 2 <id> <id>
     XACKDEL <s> <group> KEEPREF|DELREF|ACKED IDS 1 <id>
+    XNACK <s> <group> SILENT|FAIL|FATAL IDS 2 <id> <id> [FORCE]
     XRANGE|XREVRANGE <s> <bound> <bound> [COUNT,<number>]
     XSETID <s> <id> [ENTRIESADDED,<number>] [MAXDELETEDID,<id>]
     XREAD [COUNT,<number>] STREAMS <s> <s> <id> $|+|0

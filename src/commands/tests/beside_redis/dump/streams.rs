@@ -1,5 +1,7 @@
 //! Streams, which Redis describes before and after they have passed through kvorum.
 
+use kvorum_protocol::cluster_version::SHARDS;
+
 use super::invalid::{compressed, rejection};
 use super::{OK, Server, exchange, recorded, redis_8, sealed, strict, version_of, with_payload};
 use crate::draw::Command;
@@ -90,7 +92,12 @@ fn streams_travel_to_and_from_redis_8() {
     assert!(description(&mut redis) == expected);
     redis.fill(&streams().pop().unwrap());
     assert_eq!(redis.value("XNACK k g FAIL IDS 1 3-0"), Value::Integer(1));
-    assert!(Node::new().restore(&redis.dump()).escape_ascii().to_string().contains("XNACK"));
+    let (expected, payload) = (description(&mut redis), redis.dump());
+    assert_eq!(redis.restore(&passed_through(&payload)), OK);
+    assert!(description(&mut redis) == expected);
+    let mut older = Node::new();
+    older.model.cluster_version = SHARDS;
+    assert!(older.restore(&payload).escape_ascii().to_string().contains("XNACK"));
 }
 
 /// Redis 7.0 would accept the listpack of this entry, and crash when it reads it.

@@ -139,13 +139,13 @@ fn blocking_commands_report_what_they_wait_for() {
 }
 
 #[test]
-fn sort_orders_bytes_and_breaks_ties_by_the_element() {
+fn sort_orders_bytes_and_keeps_the_order_of_ties() {
     expect(
         &mut Node::new(),
         &[
             ("RPUSH l b a\0b B a\0a", ":4"),
             ("SORT l ALPHA", "*4 $1 B $3 a\0a $3 a\0b $1 b"),
-            ("SORT l BY w_* ALPHA DESC", "*4 $1 b $3 a\0b $3 a\0a $1 B"),
+            ("SORT l BY w_* ALPHA DESC", "*4 $1 b $3 a\0b $1 B $3 a\0a"),
             ("SADD s 9 10 8", ":3"),
             ("SORT s BY nosort", "*3 $2 10 $1 8 $1 9"),
         ],
