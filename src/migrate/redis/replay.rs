@@ -12,6 +12,10 @@ const WORD_OVERHEAD: usize = 4;
 /// The channel on which Sentinels announce themselves to each other.
 const SENTINEL_CHANNEL: &[u8] = b"__sentinel__:hello";
 
+/// Commands that change nothing that kvorum stores: the encoding of a HyperLogLog, and the state
+/// with which a stream detects a repeated `XADD`.
+const IGNORED: [&str; 5] = ["PING", "REPLCONF", "PFDEBUG", "XCFGSET", "XIDMPRECORD"];
+
 /// Commands that end in a list of independent elements: the name, the number of words before the
 /// list, and the number of words in an element.
 const VARIADIC: [(&str, usize, usize); 18] = [
@@ -56,26 +60,33 @@ pub fn translate(
 ) -> Result<(), String> {
     match *words {
         [] => Ok(()),
-        [name, ..] if is(name, "PING") || is(name, "REPLCONF") => Ok(()),
+        [name, ..] if IGNORED.iter().any(|it| is(name, it)) => Ok(()),
         [name, SENTINEL_CHANNEL, _] if is(name, "PUBLISH") => Ok(()),
         [name, ref rest @ ..] if is(name, "RESTORE-ASKING") => {
             split(&[&[&b"RESTORE"[..]], rest].concat(), bytes_max, emit)
         }
         [name, ..] if is(name, "XADD") || is(name, "XTRIM") => {
-            split(&without_trim_limit(words), bytes_max, emit)
+            plain_stream_write(words).map_or(Ok(()), |words| split(&words, bytes_max, emit))
         }
         _ => split(words, bytes_max, emit),
     }
 }
 
+/// Returns an `XADD` or `XTRIM` without the options that have done their work on the source, or
+/// `None` if it has changed nothing.
+///
 /// Redis propagates an approximate trim as the exact one that it turned out to be, but keeps its
-/// `LIMIT`, which only a replica accepts and ignores.
-fn without_trim_limit<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
-    let (mut words, mut at) = (words.to_vec(), 2);
+/// `LIMIT`, which only a replica accepts and ignores. It also propagates an `XADD` that `IDMP` has
+/// found to be a repetition, which is the only kind that still has `*` for its id.
+fn plain_stream_write<'a>(words: &[&'a [u8]]) -> Option<Vec<&'a [u8]>> {
+    let (mut words, mut at, mut is_idempotent) = (words.to_vec(), 2, false);
     while let Some(&option) = words.get(at) {
         let is_any = |names: &[&str]| names.iter().any(|name| is(option, name));
         if is(option, "LIMIT") && at + 1 < words.len() {
             words.drain(at..at + 2);
+        } else if is_any(&["IDMP", "IDMPAUTO"]) && at + 2 < words.len() {
+            words.drain(at..at + 2 + usize::from(is(option, "IDMP")));
+            is_idempotent = true;
         } else if is_any(&["MAXLEN", "MINID"]) {
             at += 2 + usize::from(matches!(words.get(at + 1), Some(&(b"=" | b"~"))));
         } else if is_any(&["NOMKSTREAM", "KEEPREF", "DELREF", "ACKED"]) {
@@ -84,7 +95,8 @@ fn without_trim_limit<'a>(words: &[&'a [u8]]) -> Vec<&'a [u8]> {
             break;
         }
     }
-    words
+    let is_repetition = is_idempotent && matches!(words.get(at), Some(&b"*"));
+    (!is_repetition).then_some(words)
 }
 
 fn split(words: &[&[u8]], bytes_max: usize, emit: &mut dyn FnMut(&[&[u8]])) -> Result<(), String> {
@@ -157,6 +169,8 @@ mod tests {
             ("RESTORE-ASKING k 0 v", "RESTORE k 0 v"),
             ("XADD s MAXLEN = 5 LIMIT 9 1-1 LIMIT 2", "XADD s MAXLEN = 5 1-1 LIMIT 2"),
             ("XTRIM LIMIT LIMIT 9 MINID = 5", "XTRIM LIMIT MINID = 5"),
+            ("XADD s IDMP p * MAXLEN 5 1-1 IDMP *", "XADD s MAXLEN 5 1-1 IDMP *"),
+            ("XADD s MAXLEN 5 IDMPAUTO p * f v", ""),
             ("JSON.SET k $ 1", "JSON.SET k $ 1"),
         ] {
             assert_eq!(translated(command, 1000).unwrap(), expected);

@@ -2,8 +2,10 @@
 
 mod access;
 mod cluster;
+mod every_write;
 mod export;
 mod following;
+mod results;
 mod transactions;
 mod verify;
 mod workload;

@@ -7,7 +7,10 @@
 //! A shard writes only the keys of its own slots. The other keys in its stream belong to a slot
 //! migration, after which the shards concerned are copied again.
 
+mod ttls;
+
 use std::io::Read;
+use std::sync::Arc;
 
 use kvorum_commands::first_key;
 use kvorum_protocol::Limits;
@@ -17,13 +20,14 @@ use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
 
 use super::ledger::Ledger;
 use super::shard::Progress;
-use crate::redis::Error;
 use crate::redis::connection::unix_time_ms;
 use crate::redis::copy::check_database;
 use crate::redis::psync::Offset;
 use crate::redis::replay::{call_bytes, is, translate};
 use crate::redis::topology::{Shard, Slots};
+use crate::redis::{Endpoint, Error};
 use crate::target::Target;
+use ttls::Ttls;
 
 /// The most bytes of the stream that are read for one batch.
 const CHUNK_BYTES: usize = 512 << 10;
@@ -49,6 +53,7 @@ pub(super) struct Applier<'a, 'c> {
     bytes_max: usize,
     batch: Batch,
     args: Args,
+    ttls: Ttls<'a>,
     /// The point before the command that is being processed.
     offset: Offset,
     is_in_multi: bool,
@@ -65,7 +70,10 @@ impl<'a, 'c> Applier<'a, 'c> {
         progress: &'a Progress,
         offset: Offset,
     ) -> Applier<'a, 'c> {
+        let address = shard.address.clone();
+        let source = Endpoint { address, login: None, tls: None, tls_server_name: None };
         Applier {
+            ttls: Ttls::new(source, Arc::default(), &|_| {}),
             shard,
             ledger,
             bytes_max: target.request_bytes_max(),
@@ -84,7 +92,14 @@ impl<'a, 'c> Applier<'a, 'c> {
         let (mut decoder, mut args) = (Decoder::default(), Args::new());
         let (mut chunk, mut input) = (vec![0; CHUNK_BYTES], Vec::new());
         let mut step = || {
-            self.commit_complete()?;
+            // The commit itself can be what delays a TTL.
+            for _ in 0..2 {
+                self.correct_ttls()?;
+                self.commit_complete()?;
+            }
+            if !self.is_in_multi {
+                self.ttls.forget();
+            }
             let count = stream.read(&mut chunk).map_err(|it| Error::transient(it.to_string()))?;
             input.extend_from_slice(&chunk[..count]);
             let used = self.decode(&input, &mut decoder, &mut args)?;
@@ -121,14 +136,28 @@ impl<'a, 'c> Applier<'a, 'c> {
             };
             rest = &rest[consumed..];
             self.offset.bytes = self.offset.bytes.saturating_add(consumed as u64);
-            if !self.is_in_multi {
-                self.boundary =
-                    Some((self.batch.ends.len(), self.offset.bytes, self.offset.database));
-            }
+            self.mark_boundary();
         }
     }
 
+    fn mark_boundary(&mut self) {
+        if !self.is_in_multi {
+            self.boundary = Some((self.batch.ends.len(), self.offset.bytes, self.offset.database));
+        }
+    }
+
+    fn correct_ttls(&mut self) -> Result<(), Error> {
+        for ((database, key), time) in self.ttls.corrections() {
+            self.push(database, &[b"PEXPIREAT", &key, time.to_string().as_bytes(), b"XX"])?;
+            self.mark_boundary();
+        }
+        Ok(())
+    }
+
     fn command(&mut self, words: &[&[u8]]) -> Result<(), Error> {
+        if let Ok(database) = self.database() {
+            self.ttls.note(self.offset.bytes, database, words);
+        }
         match *words {
             [name] if is(name, "MULTI") => self.is_in_multi = true,
             [name] if is(name, "EXEC") => self.is_in_multi = false,

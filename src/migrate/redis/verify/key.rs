@@ -4,6 +4,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use kvorum_client::Value;
+use kvorum_commands::hyperloglog_registers;
 
 use crate::redis::connection::{elements, field, page};
 use crate::redis::{Words, quoted, words};
@@ -17,8 +18,11 @@ const PIECE_ELEMENTS_MAX: u64 = 512;
 /// Two TTLs may differ by this much. A copy of a relative TTL cannot be exact.
 const TTL_TOLERANCE_MS: u64 = 1000;
 
-/// The bytes of a HyperLogLog that cache its cardinality, which a read may update.
-const HYPERLOGLOG_CACHE: std::ops::Range<usize> = 8..16;
+/// The relative error of a distance that `STOREDIST` has computed with another C library.
+const DISTANCE_TOLERANCE: f64 = 1e-10;
+
+/// The greatest distance: half of the way around the Earth, in feet.
+const DISTANCE_MAX: f64 = 66e6;
 
 /// The commands that the source has.
 #[derive(Clone, Copy)]
@@ -48,6 +52,8 @@ enum Step {
     /// The type, the TTL and the size.
     Head,
     Length,
+    /// A string whose lengths differ as this text says, which two encodings of one HyperLogLog do.
+    Sketch(String),
     /// The bytes or the ordered elements from this index on.
     Range(u64),
     /// The source's page at this cursor, and the same elements in the target. With equal lengths,
@@ -119,6 +125,12 @@ impl Comparison {
                 let name = if is_hash { "HMGET" } else { "SMISMEMBER" };
                 (!names.is_empty()).then(|| self.command(name, &names)).into_iter().collect()
             }
+            // Scores that are close enough can still differ in their order.
+            Step::Range(_) if self.kind == Kind::SortedSet => {
+                let page = source.first().map(scored).unwrap_or_default();
+                let names: Vec<_> = page.iter().filter_map(|(name, _)| *name).collect();
+                (!names.is_empty()).then(|| self.command("ZMSCORE", &names)).into_iter().collect()
+            }
             _ => self.commands(),
         }
     }
@@ -137,6 +149,7 @@ impl Comparison {
             (Step::Length, Kind::SortedSet) => self.command("ZCARD", &[]),
             (Step::Length, Kind::Hash) => self.command("HLEN", &[]),
             (Step::Length, Kind::Stream) => self.command("XLEN", &[]),
+            (Step::Sketch(_), _) => self.command("GETRANGE", &[b"0", count]),
             (Step::Range(first), kind) => {
                 let bounds = [*first, first + self.piece() - 1].map(|index| index.to_string());
                 let [first, last] = bounds.each_ref().map(String::as_bytes);
@@ -198,16 +211,19 @@ impl Comparison {
             Step::Head => self.compare_heads(source, target),
             Step::Length => {
                 let [ours, theirs] = [ours, theirs].map(|it| it.as_integer().unwrap_or(0));
+                self.length = ours.max(theirs).unsigned_abs();
                 if ours != theirs {
-                    return Err(format!("the length is {theirs} in Redis and {ours} in kvorum"));
+                    let text = format!("the length is {theirs} in Redis and {ours} in kvorum");
+                    let may_be_sketch = self.kind == Kind::String && self.length <= PIECE_BYTES;
+                    return if may_be_sketch { Ok(Some(Step::Sketch(text))) } else { Err(text) };
                 }
-                self.length = ours.unsigned_abs();
                 Ok(Some(match self.kind {
                     Kind::String | Kind::List | Kind::SortedSet => Step::Range(0),
                     Kind::Set | Kind::Hash => Step::Scan("0".into()),
                     Kind::Stream => Step::Entries("-".into()),
                 }))
             }
+            Step::Sketch(text) => are_same_sketch(theirs, ours).then_some(None).ok_or(text),
             Step::Range(first) => {
                 self.compare_ranges(first, theirs, ours)?;
                 Ok(Some(first + self.piece()).filter(|next| *next < self.length).map(Step::Range))
@@ -269,18 +285,19 @@ impl Comparison {
 
     fn compare_ranges(&self, first: u64, theirs: &Value, ours: &Value) -> Result<(), String> {
         let (at, unit) = match self.kind {
+            Kind::String if first == 0 && are_same_sketch(theirs, ours) => return Ok(()),
             Kind::String => {
-                let [theirs, ours] = [theirs, ours].map(|piece| {
-                    let mut bytes = piece.as_bytes().unwrap_or_default().to_vec();
-                    if first == 0 && bytes.starts_with(b"HYLL") {
-                        bytes.get_mut(HYPERLOGLOG_CACHE).unwrap_or_default().fill(0);
-                    }
-                    bytes
-                });
-                (first_mismatch(&theirs, &ours), "byte")
+                let [theirs, ours] = [theirs, ours].map(|it| it.as_bytes().unwrap_or_default());
+                (first_mismatch(theirs, ours), "byte")
             }
             Kind::List => (first_mismatch(elements(theirs), elements(ours)), "index"),
-            _ => (first_mismatch(&scored(theirs), &scored(ours)), "rank"),
+            _ => {
+                let mut ours = elements(ours).iter().map(score);
+                let mut differs = |theirs: Option<f64>| {
+                    theirs.zip(ours.next().flatten()).is_none_or(|(a, b)| !are_close_scores(a, b))
+                };
+                (scored(theirs).into_iter().position(|(_, score)| differs(score)), "rank")
+            }
         };
         at.map_or(Ok(()), |at| Err(format!("the value differs at {unit} {}", first + at as u64)))
     }
@@ -331,8 +348,9 @@ fn compare_groups(source: &[Value], target: &[Value]) -> Next {
 
 fn compare_pending(mut groups: Words, theirs: &[Value], ours: &[Value]) -> Next {
     let [theirs_untimed, ours_untimed] = [theirs, ours].map(|entries| {
-        // The id, the consumer and the number of deliveries, without the idle time.
-        entries.iter().map(|entry| [0, 1, 3].map(|at| elements(entry).get(at))).collect::<Vec<_>>()
+        // The id and the consumer. When a consumer reads its pending entries again, Redis changes
+        // their idle time and their number of deliveries, and replicates neither.
+        entries.iter().map(|entry| [0, 1].map(|at| elements(entry).get(at))).collect::<Vec<_>>()
     });
     if let Some(at) = first_mismatch(&theirs_untimed, &ours_untimed) {
         let (id, group) =
@@ -361,12 +379,28 @@ fn scored(reply: &Value) -> Vec<(Option<&[u8]>, Option<f64>)> {
         Value::Array(pair) => pair,
         element => std::slice::from_ref(element),
     });
-    let score = |score: &Value| match score {
-        Value::Double(score) => Some(*score),
-        score => str::from_utf8(score.as_bytes()?).ok()?.parse().ok(),
-    };
     let flat: Vec<_> = flat.collect();
     flat.chunks_exact(2).map(|pair| (pair[0].as_bytes(), score(pair[1]))).collect()
+}
+
+fn score(reply: &Value) -> Option<f64> {
+    match reply {
+        Value::Double(score) => Some(*score),
+        score => str::from_utf8(score.as_bytes()?).ok()?.parse().ok(),
+    }
+}
+
+/// Returns whether two scores are equal, or can be one distance. Two integers never can.
+fn are_close_scores(one: f64, other: f64) -> bool {
+    one == other
+        || (0.0..DISTANCE_MAX).contains(&one) && (one - other).abs() <= one * DISTANCE_TOLERANCE
+}
+
+/// Returns whether two strings are HyperLogLogs with the same registers. Their encoding depends on
+/// a setting of Redis, and their cached cardinality on reads.
+fn are_same_sketch(one: &Value, other: &Value) -> bool {
+    let [one, other] = [one, other].map(|it| hyperloglog_registers(it.as_bytes()?));
+    one.is_some() && one == other
 }
 
 fn id_of(entry: Option<&Value>) -> String {
