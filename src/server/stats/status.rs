@@ -121,6 +121,7 @@ fn line(turn: &Turn<'_>) -> String {
     line.extend(turn.server.discovery.own.etcd.iter().flat_map(|address| [" etcd=", address]));
     if let Some(archive) = &turn.group.archive {
         line += &format!(" archive={} archived={}", archive.word(), archive.index);
+        line += &format!(" archive_gaps={}", archive.progress.gaps);
     }
     if turn.node.state().store.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());

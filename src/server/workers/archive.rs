@@ -1,19 +1,17 @@
 //! The thread that runs the [`Archiver`]. The reactor exchanges orders and progress with it through
 //! one mutex, which the thread never holds during I/O, so a hung disk blocks only this thread.
 
-use std::fs::DirBuilder;
-use std::io::{self, ErrorKind};
-use std::os::unix::fs::DirBuilderExt as _;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
-use crate::disk::{Disk, FileDisk, sync_directory};
+use crate::disk::{Disk, FileDisk};
 use crate::storage::archive::{
-    ArchiveConfig, ArchiveError, Archiver, Feed, Opener, Order, Progress, directory_name,
+    ArchiveConfig, ArchiveError, Archiver, Feed, Located, Location, Order, Progress, directory_name,
 };
 
 /// The archive counts as lagging when a committed entry has waited this long.
@@ -98,14 +96,25 @@ impl ArchiveThread {
         config: ArchiveConfig,
         local: Arc<dyn Disk>,
     ) -> io::Result<ArchiveThread> {
-        let open = opener(archive, directory_name(&config.identity));
-        let mut archiver = Archiver::new(config, local, open);
+        let mut location =
+            Location::new(&archive, directory_name(&config.identity), Arc::clone(&local));
+        let (directory, earlier_gaps) = (location.directory(), location.gaps());
+        if earlier_gaps > 0 {
+            log::warn!(
+                "gaps in this node's archive so far: {earlier_gaps}; `kvorum wal ranges` shows \
+                 what can be restored"
+            );
+        }
+        let open = move || Ok(Arc::new(FileDisk::open(&directory, false)?) as Arc<dyn Disk>);
+        let mut archiver = Archiver::new(config, local, Box::new(open));
         let shared = Arc::new(Shared::default());
+        shared.lock().progress.gaps = earlier_gaps;
         let handle = ArchiveThread(Arc::clone(&shared));
         let run = move || {
             super::snapshots::lower_priority();
             while let Some(order) = shared.next_order() {
-                let mut link = Link { shared: &shared, order };
+                let mut link =
+                    Link { shared: &shared, order, location: &mut location, earlier_gaps };
                 while archiver.step(&mut link) {}
             }
         };
@@ -137,6 +146,9 @@ impl Drop for ArchiveThread {
 struct Link<'a> {
     shared: &'a Shared,
     order: Order,
+    location: &'a mut Location,
+    /// The gaps before the process started.
+    earlier_gaps: u64,
 }
 
 impl Feed for Link<'_> {
@@ -147,32 +159,13 @@ impl Feed for Link<'_> {
         self.order.clone()
     }
 
-    fn report(&mut self, progress: &Progress) {
-        self.shared.update(|mailbox| mailbox.progress = *progress);
+    fn locate(&mut self) -> Result<Located, ArchiveError> {
+        self.location.locate()
     }
-}
 
-/// Returns the function that opens the directory `name` in `archive`.
-///
-/// A missing `archive` may be on a volume that is not mounted, and creating it would fill another
-/// disk. So its parents are never created, and it is not created again once it has existed.
-fn opener(archive: PathBuf, name: String) -> Opener {
-    let mut has_existed = false;
-    Box::new(move || {
-        let (action, found) = match has_existed {
-            true => ("open", archive.metadata().map(drop)),
-            false => ("create", create_directory(&archive)),
-        };
-        found.map_err(|source| ArchiveError::Io { action, path: archive.clone(), source })?;
-        has_existed = true;
-        Ok(Arc::new(FileDisk::open(&archive.join(&name), false)?))
-    })
-}
-
-/// Durably creates a private directory, unless it exists.
-fn create_directory(path: &Path) -> io::Result<()> {
-    match DirBuilder::new().mode(0o700).create(path) {
-        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
-        result => result.and_then(|()| sync_directory(&path.join(".."))),
+    fn report(&mut self, progress: &Progress) {
+        let gaps = self.earlier_gaps.saturating_add(progress.gaps);
+        self.location.set_gaps(gaps);
+        self.shared.update(|mailbox| mailbox.progress = Progress { gaps, ..*progress });
     }
 }

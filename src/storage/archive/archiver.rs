@@ -110,14 +110,33 @@ pub struct Progress {
     pub is_failing: bool,
     /// Failed attempts since the process started.
     pub failures: u64,
-    /// Gaps since the process started.
+    /// Gaps since the archiver was created. A server adds the earlier ones.
     pub gaps: u64,
     /// The size of this node's files in the archive.
     pub bytes: u64,
 }
 
+/// The directory that is at the archive's path.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Located {
+    /// The one from before, possibly from before a restart.
+    Same,
+    /// The node's first one, which was present from the start.
+    First,
+    /// One that replaces another, or that has appeared late.
+    Other,
+}
+
 /// The archiver's connection to its node.
 pub trait Feed {
+    /// Checks the archive's disk before each write.
+    ///
+    /// # Errors
+    /// The disk is absent.
+    fn locate(&mut self) -> Result<Located, ArchiveError> {
+        Ok(Located::Same)
+    }
+
     /// Returns the newest order.
     fn order(&mut self) -> Order;
 
@@ -135,6 +154,10 @@ pub struct Archiver {
     fetcher: Fetcher,
     /// Whether the node's log cannot continue the archived one.
     is_cut_off: bool,
+    /// Whether history is due that an empty directory lacks.
+    is_late: bool,
+    /// The ends of the last gap, which a retry must not count again.
+    last_gap: Option<(LogIndex, LogIndex)>,
     /// The times of the last failures, until an attempt succeeds.
     log_failed_at: Option<u64>,
     base_failed_at: Option<u64>,
@@ -156,6 +179,8 @@ impl Archiver {
             open,
             directory: None,
             is_cut_off: false,
+            is_late: false,
+            last_gap: None,
             log_failed_at: None,
             base_failed_at: None,
             newest_seen: LogIndex(0),
@@ -188,7 +213,7 @@ impl Archiver {
         if !may_retry(self.log_failed_at, RETRY_PAUSE_MS, order) {
             return false;
         }
-        let result = self.copy_log(order);
+        let result = self.copy_log(order, feed);
         let has_more = matches!(result, Ok(true));
         self.log_failed_at = self.note(result.err(), self.log_failed_at, order);
         self.report(feed);
@@ -232,17 +257,22 @@ impl Archiver {
     // The log
 
     /// Returns whether more batches are waiting. After an error, the directory is closed.
-    fn copy_log(&mut self, order: &Order) -> Result<bool, ArchiveError> {
+    fn copy_log(&mut self, order: &Order, feed: &mut dyn Feed) -> Result<bool, ArchiveError> {
         let retention_ms = milliseconds(self.config.retention);
         let keep_from = LogTimeMs(order.now_ms.saturating_sub(retention_ms));
-        let mut directory = match self.directory.take() {
+        let (open, located) = (self.directory.take(), feed.locate()?);
+        if located != Located::Same {
+            (self.is_late, self.is_cut_off) = (located == Located::Other, false);
+            self.progress.restorable = LogEnd::default();
+        }
+        let mut directory = match open.filter(|_| located == Located::Same) {
             Some(directory) => directory,
             None => self.open_directory(keep_from)?,
         };
         directory.check_exists()?;
         directory.prune(keep_from)?;
         let mut has_more = false;
-        if let Some(end) = self.position(&mut directory, order)?
+        if let Some(end) = self.position(&mut directory, order, feed)?
             && end.index < order.last()
         {
             let batches = self.fetch(&end, order)?;
@@ -269,6 +299,7 @@ impl Archiver {
         &mut self,
         directory: &mut Directory,
         order: &Order,
+        feed: &mut dyn Feed,
     ) -> Result<Option<LogEnd>, ArchiveError> {
         let former = directory.end();
         if let Some(end) = former {
@@ -282,6 +313,9 @@ impl Archiver {
             }
         }
         let start = match self.newest_snapshot()? {
+            _ if self.is_late && former.is_none() && order.floor == LogIndex(0) => {
+                LogEnd::default()
+            }
             Some(newest) if former.is_none_or(|end| age(&newest.end) > age(&end)) => newest.end,
             None if former.is_none() && order.floor == LogIndex(0) => LogEnd::default(),
             _ => {
@@ -289,12 +323,15 @@ impl Archiver {
                 return Ok(None);
             }
         };
-        if let Some(end) = former.filter(|end| end.index > LogIndex(0)) {
+        let end = former.map_or(LogIndex(0), |end| end.index);
+        let is_gap = end > LogIndex(0) || self.is_late && start.index > LogIndex(0);
+        if is_gap && self.last_gap.replace((end, start.index)) != Some((end, start.index)) {
             self.progress.gaps += 1;
+            // The count must be durable before the new run is.
+            feed.report(&self.progress);
             log::warn!(
-                "the archive has a gap after version {}, because this node's log no longer \
+                "the archive has a gap after version {end}, because this node's log no longer \
                  continues from there; it resumes with the snapshot at version {}",
-                end.index,
                 start.index
             );
         }

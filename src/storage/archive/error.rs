@@ -26,6 +26,13 @@ pub enum ArchiveError {
         /// The OS error.
         source: io::Error,
     },
+    /// The archive's disk is not mounted, or is not the one that the node has used.
+    Absent {
+        /// The `--archive-dir`.
+        archive: PathBuf,
+        /// The file with which the operator accepts the directory as it is.
+        accept: PathBuf,
+    },
     /// A log segment of the archive is invalid.
     Damaged {
         /// The file.
@@ -85,6 +92,13 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Io { action, path, source } => {
                 write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
             }
+            ArchiveError::Absent { archive, accept } => write!(
+                f,
+                "this node's archive is not in {}; mount its disk, or accept the directory as it \
+                 is with: touch {}",
+                archive.display(),
+                accept.display()
+            ),
             ArchiveError::Damaged { path, offset, fault } => {
                 write!(f, "{} is damaged at offset {offset}: {fault}", path.display())
             }

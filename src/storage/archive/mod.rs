@@ -18,15 +18,17 @@ mod catalog;
 mod directory;
 mod error;
 mod inventory;
+mod location;
 mod point;
 mod range;
 mod rebuild;
 mod segment;
 
-pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Opener, Order, Progress};
+pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Located, Opener, Order, Progress};
 pub use catalog::{Catalog, is_archive};
 pub use error::ArchiveError;
 pub use inventory::directory_name;
+pub use location::Location;
 pub use point::{Coverage, Point, Rfc3339};
 pub use range::Range;
 pub use rebuild::Rebuilt;

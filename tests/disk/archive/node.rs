@@ -226,3 +226,46 @@ fn a_node_takes_snapshots_so_that_old_files_can_expire() {
     until("the log expires", || (!has_log()).then_some(()));
     assert!(wal(&["ranges", text(temp.path())]).iter().any(is_base_only));
 }
+
+#[test]
+fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
+    let temp = tempfile::tempdir().unwrap();
+    let (archive, disk) = (temp.path().join("archive"), temp.path().join("disk"));
+    let mut server = Server::start(&["--archive-dir", text(&archive)]);
+    let fails = |server: &Server| {
+        assert_eq!(server.text().ask("SET k 1"), "OK");
+        until("a failure", || (server.status("archive") == "failing").then_some(()));
+        assert!(entries(&archive).is_empty());
+    };
+    let unmount = || fs::rename(&archive, &disk).and_then(|()| fs::create_dir(&archive)).unwrap();
+    assert_eq!(server.text().ask("SET k 1"), "OK");
+    wait_until_archived(&server);
+    unmount();
+    fails(&server);
+    server.kill();
+    server.start_again();
+    fails(&server);
+    fs::rename(&disk, &archive).unwrap();
+    wait_until_archived(&server);
+    assert_eq!(server.status_number("archive_gaps"), 0);
+
+    // The new disk lacks the entries that were compacted.
+    until("a compaction", || {
+        assert_eq!(server.text().ask("SET k 1"), "OK");
+        server.text().ask("SNAPSHOT");
+        (server.status_number("log_from") > 1).then_some(())
+    });
+    server.kill();
+    unmount();
+    server.start_again();
+    fails(&server);
+    let log = server.terminate().stderr;
+    fs::write(log.split("touch ").nth(1).unwrap().lines().next().unwrap(), "").unwrap();
+    for _ in 0..2 {
+        server.start_again();
+        assert_eq!(server.text().ask("SET k 2"), "OK");
+        wait_until_archived(&server);
+        assert_eq!((server.status_number("archive_gaps"), entries(&archive).len()), (1, 1));
+        server.kill();
+    }
+}

@@ -1,0 +1,182 @@
+//! Recognizes a node's directory in the archive. A mount point outlives its mount and device
+//! numbers change, so a random token identifies the directory. `FORMAT.md` has the rules.
+
+use std::fs::{self, DirBuilder};
+use std::io::{self, ErrorKind};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _};
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::archiver::Located;
+use super::error::ArchiveError;
+use crate::disk::{Disk, FileDisk, sync_directory};
+
+const STATE_NAME: &str = "archive.json";
+const STATE_TMP_NAME: &str = "archive.json.tmp";
+
+/// The contents of [`STATE_NAME`].
+#[derive(Clone, Default, PartialEq, Eq)]
+struct State {
+    /// The `--archive-dir` that has the token. Empty until the first one is in use.
+    path: String,
+    token: u64,
+    /// Whether that is on another file system than both the data and `/`.
+    is_separate: bool,
+    gaps: u64,
+}
+
+/// A node's directory in the archive, and its record in the data directory.
+pub struct Location {
+    archive: PathBuf,
+    name: String,
+    local: Arc<dyn Disk>,
+    state: State,
+    /// `None` while the data directory has no record.
+    saved: Option<State>,
+}
+
+impl Location {
+    /// Reads the record in the data directory `local`. Does not access the archive.
+    #[must_use]
+    pub fn new(archive: &Path, name: String, local: Arc<dyn Disk>) -> Location {
+        let archive = std::path::absolute(archive).unwrap_or_else(|_| archive.to_owned());
+        let saved = match local.read(STATE_NAME) {
+            Err(error) if error.kind() == ErrorKind::NotFound => None,
+            // A damaged record matches no directory, so the operator must accept one.
+            read => {
+                let json = read.ok().and_then(|it| serde_json::from_slice::<Value>(&it).ok());
+                let json = json.unwrap_or_default();
+                Some(State {
+                    path: json["path"].as_str().unwrap_or(&archive.to_string_lossy()).to_owned(),
+                    token: json["token"].as_u64().unwrap_or(0),
+                    is_separate: json["is_separate"].as_bool().unwrap_or(true),
+                    gaps: json["gaps"].as_u64().unwrap_or(0),
+                })
+            }
+        };
+        Location { archive, name, local, state: saved.clone().unwrap_or_default(), saved }
+    }
+
+    /// Returns the path of the node's directory.
+    #[must_use]
+    pub fn directory(&self) -> PathBuf {
+        self.archive.join(&self.name)
+    }
+
+    /// Returns the number of gaps in the life of the data directory.
+    #[must_use]
+    pub fn gaps(&self) -> u64 {
+        self.state.gaps
+    }
+
+    /// Records the number of gaps.
+    pub fn set_gaps(&mut self, gaps: u64) {
+        self.state.gaps = gaps;
+        // A full data disk must not stop the archive. The next call tries again.
+        let _ = self.save();
+    }
+
+    /// Checks that the directory is present, and creates it if that is safe.
+    ///
+    /// # Errors
+    /// The archive's disk is absent, or has been replaced.
+    pub fn locate(&mut self) -> Result<Located, ArchiveError> {
+        let located = if self.saved.is_none() { Located::First } else { Located::Other };
+        let archive = self.archive.clone();
+        let path = archive.to_string_lossy().into_owned();
+        let elsewhere = [device(&self.local.path("")), device(Path::new("/"))];
+        let is_separate = || device(&archive).is_some_and(|it| !elsewhere.contains(&Some(it)));
+        let was_separate = is_separate();
+        if exists(&self.directory().join(token_name(self.state.token)))? {
+            self.state.path = path;
+            self.state.is_separate |= was_separate && is_separate();
+            return Ok(Located::Same);
+        }
+        let accept = archive.join(format!("accept-{}", self.name));
+        if !exists(&accept)? {
+            let is_new = Path::new(&self.state.path) != archive;
+            let is_covered = was_separate && !self.state.is_separate;
+            if unmounted(&archive) || !(is_new || is_covered) {
+                return Err(ArchiveError::Absent { archive, accept });
+            }
+        }
+        create_directory(&archive).map_err(failed("create", &archive))?;
+        let (disk, token) = (FileDisk::open(&self.directory(), false)?, rand::random());
+        let written = disk.write_file(&token_name(token), b"").and_then(|()| disk.sync_dir());
+        written.map_err(failed("write", &self.directory()))?;
+        self.state = State { path, token, is_separate: is_separate(), gaps: self.state.gaps };
+        if self.save().is_ok() {
+            // The file usually does not exist.
+            let _ = fs::remove_file(accept);
+        }
+        log::info!("archiving to {}", self.directory().display());
+        Ok(located)
+    }
+
+    fn save(&mut self) -> io::Result<()> {
+        if self.saved.as_ref() != Some(&self.state) {
+            let State { path, token, is_separate, gaps } = &self.state;
+            let json =
+                json!({"path": path, "token": token, "is_separate": is_separate, "gaps": gaps});
+            self.local.write_file(STATE_TMP_NAME, json.to_string().as_bytes())?;
+            self.local.rename(STATE_TMP_NAME, STATE_NAME)?;
+            self.local.sync_dir()?;
+            self.saved = Some(self.state.clone());
+        }
+        Ok(())
+    }
+}
+
+fn token_name(token: u64) -> String {
+    format!("token-{token:016x}")
+}
+
+fn failed(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ArchiveError {
+    let path = path.to_owned();
+    move |source| ArchiveError::Io { action, path, source }
+}
+
+fn exists(path: &Path) -> Result<bool, ArchiveError> {
+    path.try_exists().map_err(failed("open", path))
+}
+
+fn device(path: &Path) -> Option<u64> {
+    path.metadata().ok().map(|metadata| metadata.dev())
+}
+
+/// Returns whether `/etc/fstab` or a mount unit expects a file system at or above `archive` that is
+/// not mounted. It compares devices, because a sandbox makes every writable directory a mount.
+fn unmounted(archive: &Path) -> bool {
+    let read = |path: PathBuf| fs::read_to_string(path).unwrap_or_default();
+    let mut points = Vec::new();
+    for line in read("/etc/fstab".into()).lines() {
+        if let [source, point, _, ref rest @ ..] = line.split_whitespace().collect::<Vec<_>>()[..]
+            && !source.starts_with('#')
+            && !rest.first().is_some_and(|options| options.contains("bind"))
+        {
+            points.push(PathBuf::from(point.replace("\\040", " ")));
+        }
+    }
+    let units = fs::read_dir("/etc/systemd/system").into_iter().flatten().flatten();
+    let is_mount = |path: &PathBuf| path.extension().is_some_and(|it| it == "mount");
+    for unit in units.map(|entry| entry.path()).filter(is_mount).map(read) {
+        let point = unit.lines().find_map(|line| line.strip_prefix("Where="));
+        points.extend(point.filter(|_| !unit.contains("bind")).map(|it| it.trim().into()));
+    }
+    let resolved = archive.ancestors().find_map(|it| it.canonicalize().ok()).unwrap_or_default();
+    points.iter().filter(|it| archive.starts_with(it) || resolved.starts_with(it)).any(|point| {
+        point.parent().is_some()
+            && device(point).is_none_or(|it| Some(it) == device(&point.join("..")))
+    })
+}
+
+/// Durably creates a private directory, unless it exists. A missing parent may be on a disk that is
+/// not mounted, so it is not created.
+fn create_directory(path: &Path) -> io::Result<()> {
+    match DirBuilder::new().mode(0o700).create(path) {
+        Err(error) if error.kind() == ErrorKind::AlreadyExists => Ok(()),
+        result => result.and_then(|()| sync_directory(&path.join(".."))),
+    }
+}
