@@ -37,7 +37,7 @@ pub(in crate::cli) struct ImportFlags {
     /// List and skip what kvorum cannot store, such as module types and databases above 15
     #[arg(long)]
     pub(in crate::cli) skip_unsupported: bool,
-    /// Drop an incomplete command or transaction at the end of an AOF, as Redis does
+    /// Import an RDB file or an AOF that a crash has cut off, as far as it is whole
     #[arg(long)]
     pub(super) allow_truncated: bool,
     /// Import even if the keys do not seem to fit in the server's --memory-max

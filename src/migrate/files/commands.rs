@@ -2,21 +2,58 @@
 
 use std::time::SystemTime;
 
-use kvorum_commands::CommandNumber;
+use kvorum_commands::{CommandNumber, rdb};
 use kvorum_protocol::Limits;
 use kvorum_protocol::command::Call;
+use kvorum_protocol::limits::DATABASES;
 
 use super::error::Problem;
 use super::{RdbReader, Write};
 use crate::redis::replay::translate;
 use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES, commands_of};
 
+/// Receives a command and its database.
+pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);
+
+/// Like [`convert_plain`], but also handles the commands of a slot migration.
+pub(super) fn convert(write: &Write<'_>, limits: Limits, add: AddTo<'_>) -> Result<(), Error> {
+    let database = write.checked_database()?;
+    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let mut trim = |bounds: &[&[u8]]| {
+        let words = [&[&b"IMPORT"[..], b"FLUSHSLOTS"], bounds].concat();
+        (0..DATABASES).for_each(|database| add(database, &words));
+    };
+    match *write.words {
+        [name, _, _, ref bounds @ ..] if is(name, "TRIMSLOTS") => trim(bounds),
+        [name, verb, slot, ..] if is(name, "CLUSTER") && is(verb, "FLUSHSLOT") => {
+            trim(&[slot, slot])
+        }
+        [name, verb, ..]
+            if is(name, "CLUSTER") && (is(verb, "SETSLOT") || is(verb, "SYNCSLOTS")) => {}
+        // Redis writes zeros for no checksum.
+        [
+            name,
+            key,
+            ttl,
+            &[ref content @ .., low, high, 0, 0, 0, 0, 0, 0, 0, 0],
+            ref options @ ..,
+        ] if is(name, "RESTORE") || is(name, "RESTORE-ASKING") => {
+            let payload =
+                rdb::seal(content.to_vec(), rdb::Version(u16::from_le_bytes([low, high])));
+            let words = &[&[name, key, ttl, &payload], options].concat();
+            convert_plain(&Write { words, ..*write }, limits, &mut |words| add(database, words))?;
+        }
+        _ => convert_plain(write, limits, &mut |words| add(database, words))?,
+    }
+    Ok(())
+}
+
 /// Calls `add` with the commands that have the effect of a write.
 ///
 /// # Errors
 /// kvorum lacks the command, or it is too large. Nothing was added, unless the error is in a large
 /// `RESTORE` payload.
-pub(super) fn convert(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), Error> {
+fn convert_plain(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), Error> {
     let unsupported = |what: String| Error::File(write.error(Problem::Unsupported(what)));
     let bytes_max = limits.request_bytes_max() - REQUEST_OVERHEAD_BYTES;
     let key_bytes = write.words.get(1).map_or(0, |key| key.len());
@@ -43,6 +80,9 @@ pub(super) fn convert(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result
                 commands_of(key, limits, add).map(drop)
             });
             return read.map_err(|error| match error {
+                Error::File(error) if error.is_truncated() => {
+                    write.error(Problem::Damaged("a short DUMP payload")).into()
+                }
                 Error::File(error) => write.error(error.problem).into(),
                 error => error,
             });

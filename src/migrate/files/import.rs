@@ -4,14 +4,20 @@
 //! lack of memory leaves the target as it was. The second pass stores the data. A pipe allows only
 //! that one, so its errors leave a part of the data stored, and the message says so.
 
-use std::fmt;
+use std::cell::RefCell;
 use std::path::{Path, PathBuf};
+use std::rc::Rc;
+use std::{fmt, io};
 
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::NEWEST;
 
-use super::loader::{Loader, admit};
+use super::loader::{Loader, admit, cluster_version, functions};
 use super::pass::{Need, Notice, Pass};
-use super::{FileError, Files, Summary};
+use super::probe::Probe;
+use super::rehearsal::Rehearsal;
+use super::tail::{Cut, Seen, Watched};
+use super::{FileError, Files, Input, Summary};
 use crate::groups::Groups;
 use crate::target::{Error, Memory, Target, TargetError};
 
@@ -24,7 +30,7 @@ pub struct Options {
     pub replaces: bool,
     /// `--skip-unsupported`: list what kvorum cannot store, and continue.
     pub skips_unsupported: bool,
-    /// `--allow-truncated`: drop an incomplete command at the end of an AOF.
+    /// `--allow-truncated`: import a file that a crash has cut off as far as it is whole.
     pub allows_truncated: bool,
     /// `--ignore-memory-max`: import even if the keys do not seem to fit.
     pub ignores_memory_max: bool,
@@ -78,8 +84,6 @@ const PART_OF_AOF: &str = "the target has a part of the data, so import again wi
 /// The reason that a pass stopped.
 pub(super) enum Failure {
     File(FileError),
-    /// The last command or transaction of an AOF is incomplete.
-    TruncatedTail(FileError),
     Target(TargetError),
     Refused(String),
 }
@@ -93,10 +97,10 @@ impl Failure {
             Failure::File(error) if error.is_truncated() || error.is_damaged() => {
                 format!("{error}; copy or save it again")
             }
-            Failure::File(error) => error.to_string(),
-            Failure::TruncatedTail(error) => {
-                format!("{error}; use --allow-truncated to import the commands before this offset")
+            Failure::File(error) if error.io().is_some_and(|it| it.raw_os_error().is_none()) => {
+                format!("{error}; decompress it with gunzip, and import the result")
             }
+            Failure::File(error) => error.to_string(),
             Failure::Target(error) => error.to_string(),
             Failure::Refused(what) => what,
         };
@@ -135,6 +139,14 @@ pub fn import(
     options: Options,
     notify: &mut dyn FnMut(Event),
 ) -> Result<Summary, ImportError> {
+    if let Some(path) = &files.missing {
+        if !options.allows_truncated {
+            let what = "the last file of the manifest is missing; use --allow-truncated to import \
+                        the files before it";
+            return Err(ImportError::new(path, what).leaving(UNCHANGED));
+        }
+        notify(Event::Warning(format!("skipping {}: the file is missing", shown(path))));
+    }
     let limits = target.as_deref().map_or(Limits::MAX, Target::limits);
     let groups = target.as_deref().map(|target| target.groups().clone());
     let mut import = Import { files, groups, options, limits, notify };
@@ -158,7 +170,7 @@ struct Import<'a> {
 impl Import<'_> {
     fn check(&mut self, target: Option<&Target>) -> Result<Summary, ImportError> {
         (self.notify)(Event::Checking);
-        let checked = self.check_files().and_then(|(summary, needs)| {
+        let checked = self.check_files(target).and_then(|(summary, needs)| {
             let admitted = target.map_or(Ok(()), |target| {
                 admit(target, summary.is_aof, self.options)?;
                 self.check_memory(target, &needs)
@@ -168,9 +180,19 @@ impl Import<'_> {
         checked.map_err(|error| error.leaving(UNCHANGED))
     }
 
-    fn check_files(&mut self) -> Result<(Summary, Vec<Need>), ImportError> {
+    fn rehearsal(&self, target: Option<&Target>) -> Rehearsal {
+        let kept = target.filter(|_| !self.options.replaces).and_then(functions);
+        Rehearsal::new(target.map_or(NEWEST, cluster_version), self.limits, kept.as_deref())
+    }
+
+    fn check_files(
+        &mut self,
+        target: Option<&Target>,
+    ) -> Result<(Summary, Vec<Need>), ImportError> {
         let (is_aof, groups) = (self.files.has_manifest, self.groups.clone());
         let mut pass = Pass::new(is_aof, None, groups, self.options, self.limits);
+        pass.rehearsal = Some(self.rehearsal(target));
+        pass.probe = target.map(|target| Probe::new(&target.groups().clients()[0]));
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
             self.read(&mut pass, at, true)?;
@@ -222,9 +244,12 @@ impl Import<'_> {
     ) -> Result<Summary, ImportError> {
         (self.notify)(Event::Storing);
         let is_aof = checked.map_or(self.files.has_manifest, |summary| summary.is_aof);
+        let may_skip = checked.is_none_or(|summary| summary.unsupported > 0);
+        let rehearsal = may_skip.then(|| self.rehearsal(Some(target)));
         let loader = Loader::new(target, self.options);
         let groups = self.groups.clone();
         let mut pass = Pass::new(is_aof, Some(loader), groups, self.options, self.limits);
+        pass.rehearsal = rehearsal;
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));
@@ -250,10 +275,10 @@ impl Import<'_> {
     /// Reads one file. Only the first pass reports what it finds.
     fn read(&mut self, pass: &mut Pass<'_>, at: usize, is_first: bool) -> Result<(), ImportError> {
         let limited = pass.loader.as_ref().map(|it| it.target.capacity().limited().to_vec());
-        let is_last = at + 1 == self.files.members.len();
         let member = &mut self.files.members[at];
-        let mut input = member.input()?;
-        let read = pass.file(&mut input, is_last, &mut |notice| {
+        let seen = Rc::<RefCell<Seen>>::default();
+        let mut input = Input::new(Watched(member.input()?, Rc::clone(&seen)));
+        let read = pass.file(&mut input, &mut |notice| {
             let warning = match notice {
                 _ if !is_first => return,
                 Notice::Skipped(error) => format!("skipping {}: {error}", shown(&member.path)),
@@ -268,7 +293,38 @@ impl Import<'_> {
             };
             (self.notify)(Event::Warning(warning));
         });
-        read.map_err(|failure| failure.at(&member.path))
+        let path = member.path.clone();
+        if let Some(cut) = read.map_err(|failure| failure.at(&path))? {
+            // The rest of a truncated input ends with an error.
+            let _ = io::copy(&mut input, &mut io::sink());
+            let dropped = self.judge(&cut, &seen.borrow(), at)?;
+            if is_first {
+                (self.notify)(Event::Warning(format!("skipping {}: {dropped}", shown(&path))));
+            }
+        }
+        let probed = pass.probe.as_mut().map_or(Ok(()), Probe::flush);
+        let stored = pass.loader.as_mut().map_or(Ok(()), Loader::flush);
+        probed.and(stored).map_err(|failure| failure.at(&path))
+    }
+
+    /// Decides whether the rest of the file `at` may be dropped, and describes the loss.
+    fn judge(&mut self, cut: &Cut, seen: &Seen, at: usize) -> Result<String, ImportError> {
+        let (error, mut is_followed) = (&cut.error, seen.has_data_after(cut));
+        for later in &mut self.files.members[at + 1..] {
+            is_followed |= !later.input()?.look_ahead(1).is_empty();
+        }
+        let remedy = if is_followed {
+            "valid data seems to follow, so copy it again, or cut it at this offset with head -c, \
+             remove any later files from its manifest, and use --allow-truncated"
+        } else if !self.options.allows_truncated {
+            "copy it again, or use --allow-truncated to import the data before this offset"
+        } else {
+            let bytes = seen.bytes.saturating_sub(error.offset);
+            let rest =
+                if cut.is_in_rdb { ", and the keys before them have no checksum" } else { "" };
+            return Ok(format!("{error}; the {bytes} bytes from this offset on are dropped{rest}"));
+        };
+        Err(ImportError::new(&self.files.members[at].path, format!("{error}; {remedy}")))
     }
 }
 

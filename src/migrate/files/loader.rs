@@ -10,8 +10,11 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_protocol::cluster_version::{ETCD, NEWEST};
+
 use super::Record;
 use super::import::{Failure, Options};
+use super::probe::Probe;
 use crate::redis::replay::call_bytes;
 use crate::target::{Batch, Target, TargetError};
 
@@ -42,22 +45,66 @@ enum State {
     Aof(String),
 }
 
-/// Checks the rules that differ between an RDB file and an AOF.
-pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<(), Failure> {
-    let refusal = match (is_aof, options.replaces) {
-        (false, true) => "--replace applies only to an AOF; the keys of an RDB file replace those \
-                          with the same names, and all others are kept"
-            .to_owned(),
-        (true, false) => match target.keys()? {
-            0 => return Ok(()),
-            keys => format!(
-                "an AOF needs an empty target, but this one has {keys} keys; use --replace to \
-                 delete all of them first"
-            ),
-        },
-        _ => return Ok(()),
-    };
-    Err(Failure::Refused(refusal))
+/// A command that empties the target.
+type Flush = &'static [&'static [u8]];
+
+/// Returns the lowest cluster version of the groups. A user without `INFO` cannot read it.
+pub(super) fn cluster_version(target: &Target) -> u16 {
+    let versions = target.groups().clients().iter().filter_map(|client| {
+        let status = client.status(&client.leader().ok()??).ok()?;
+        status.split(' ').find_map(|field| field.strip_prefix("cluster_version=")?.parse().ok())
+    });
+    versions.fold(NEWEST, u16::min)
+}
+
+/// Returns the target's `FUNCTION DUMP`, if it has libraries and the user may read them.
+pub(super) fn functions(target: &Target) -> Option<Vec<u8>> {
+    let dump = target.groups().clients()[0].command(&["FUNCTION", "DUMP"]).ok()?;
+    let (content, _) = kvorum_commands::rdb::unseal(dump.as_bytes()?).ok()?;
+    dump.as_bytes().filter(|_| !content.is_empty()).map(Vec::from)
+}
+
+/// Checks the rules that differ between an RDB file and an AOF. Returns the flushes to begin with.
+pub(super) fn admit(
+    target: &Target,
+    is_aof: bool,
+    options: Options,
+) -> Result<Vec<Flush>, Failure> {
+    let refuse = |what: &str| Err(Failure::Refused(what.to_owned()));
+    if !is_aof {
+        let what = "--replace applies only to an AOF; the keys of an RDB file replace those with \
+                    the same names, and all others are kept";
+        return if options.replaces { refuse(what) } else { Ok(Vec::new()) };
+    }
+    if cluster_version(target) < ETCD {
+        return refuse("an AOF needs cluster version 7; upgrade the target, or import an RDB file");
+    }
+    let (mut probe, mut flushes) = (Probe::new(&target.groups().clients()[0]), Vec::new());
+    probe.require(&[b"IMPORT", b"ADVANCE", b"aof", b"", LOADING, HOLD_MS])?;
+    // A flush also removes expired keys, which DBSIZE omits, so it runs whenever it is permitted.
+    let (keys, libraries): (Flush, Flush) = (&[b"FLUSHALL"], &[b"FUNCTION", b"FLUSH"]);
+    if options.replaces && probe.permits(keys)? {
+        flushes.push(keys);
+    } else {
+        probe.require(&[b"DBSIZE"])?;
+        probe.flush()?;
+        match target.keys()? {
+            0 => {}
+            _ if options.replaces => probe.require(keys)?,
+            count => {
+                return refuse(&format!(
+                    "an AOF needs an empty target, but this one has {count} keys; use --replace \
+                     to delete all of them first"
+                ));
+            }
+        }
+    }
+    if options.replaces && probe.permits(libraries)? {
+        flushes.push(libraries);
+    } else if options.replaces && functions(target).is_some() {
+        probe.require(libraries)?;
+    }
+    probe.flush().map(|()| flushes)
 }
 
 impl<'t> Loader<'t> {
@@ -78,7 +125,7 @@ impl<'t> Loader<'t> {
 
     /// Prepares the target before the first write. A pipe reveals its kind only by then.
     pub(super) fn begin(&mut self, is_aof: bool) -> Result<(), Failure> {
-        match self.state {
+        let flushes = match self.state {
             State::New => admit(self.target, is_aof, self.options)?,
             State::Rdb if is_aof => {
                 let what = "commands follow an RDB file that is not marked as an AOF's preamble; \
@@ -86,7 +133,7 @@ impl<'t> Loader<'t> {
                 return Err(Failure::Refused(what.to_owned()));
             }
             _ => return Ok(()),
-        }
+        };
         if !is_aof {
             self.state = State::Rdb;
             return Ok(());
@@ -102,11 +149,8 @@ impl<'t> Loader<'t> {
         let guard = [&b"IMPORT"[..], b"ADVANCE", name.as_bytes(), LOADING, LOADING, HOLD_MS];
         self.target.set_guard(Some(&guard))?;
         (self.state, self.commands) = (State::Aof(name), vec![self.target.batch(); groups]);
-        if self.options.replaces {
-            for group in 0..groups {
-                self.command(group, 0, 0, &[b"FLUSHALL"])?;
-                self.command(group, 0, 0, &[b"FUNCTION", b"FLUSH"])?;
-            }
+        for words in flushes {
+            (0..groups).try_for_each(|group| self.command(group, 0, 0, words))?;
         }
         self.flush()
     }

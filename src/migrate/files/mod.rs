@@ -10,6 +10,8 @@
 //! | `replay`, `commands` | the writes of an AOF, and the commands that execute them |
 //! | `manifest`, `source` | the files of an `appendonlydir`, gzip, and recognizing a format |
 //! | `import`, `pass`, `loader` | checks the files, and then stores them |
+//! | `rehearsal`, `probe` | find the commands that the target would reject or deny |
+//! | `tail` | the end of a file after a crash |
 //! | `estimate` | the memory that a key will take |
 //! | `writer` | writes an RDB file |
 //!
@@ -26,10 +28,13 @@ mod loader;
 mod manifest;
 mod modules;
 mod pass;
+mod probe;
 mod rdb;
+mod rehearsal;
 mod replay;
 mod routing;
 mod source;
+mod tail;
 mod value;
 mod writer;
 
@@ -40,7 +45,7 @@ pub use import::{Bytes, Event, ImportError, Options, import};
 pub use input::Input;
 pub use pass::Summary;
 pub use rdb::{Key, RdbReader, Record};
-pub use replay::{Replay, Write};
+use replay::{Replay, Write};
 pub use source::{Files, Opened};
 pub use value::{Large, Size, Small, Value};
 pub use writer::RdbWriter;

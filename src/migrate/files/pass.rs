@@ -3,13 +3,18 @@
 use kvorum_protocol::Limits;
 
 use super::commands::{convert, now_ms};
-use super::error::FileError;
+use super::error::{FileError, Problem};
 use super::import::{Failure, Options};
 use super::loader::Loader;
+use super::probe::Probe;
+use super::rehearsal::Rehearsal;
 use super::routing::route;
 use super::source::START_BYTES;
-use super::{Input, Key, RdbReader, Record, Replay, Value, Write, estimate, rdb};
+use super::tail::Cut;
+use super::value::Measured;
+use super::{Input, Key, Large, RdbReader, Record, Replay, Size, Value, Write, estimate, rdb};
 use crate::groups::Groups;
+use crate::target::commands_of;
 
 /// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
 /// cannot remove from its output.
@@ -61,6 +66,10 @@ pub(super) struct Pass<'t> {
     pub(super) first_unsupported: Option<FileError>,
     /// `None` in a pass that checks.
     pub(super) loader: Option<Loader<'t>>,
+    /// `None` if an earlier pass has found nothing to skip.
+    pub(super) rehearsal: Option<Rehearsal>,
+    /// `None` unless the pass checks a target.
+    pub(super) probe: Option<Probe>,
     /// `None` if there is no target.
     groups: Option<Groups>,
     options: Options,
@@ -79,39 +88,116 @@ impl<'t> Pass<'t> {
         let summary = Summary { is_aof, ..Summary::default() };
         let needs = vec![Need::default(); groups.as_ref().map_or(1, |it| it.clients().len())];
         let now = now_ms();
-        Pass { summary, needs, first_unsupported: None, loader, groups, options, limits, now }
+        Pass {
+            summary,
+            needs,
+            first_unsupported: None,
+            loader,
+            rehearsal: None,
+            probe: None,
+            groups,
+            options,
+            limits,
+            now,
+        }
     }
 
-    /// Reads an RDB file, commands, or both.
+    /// Reads an RDB file, commands, or both, as far as they are whole.
     pub(super) fn file(
         &mut self,
         input: &mut Input<'_>,
-        is_last: bool,
         notify: Notify<'_>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Option<Cut>, Failure> {
         if rdb::is_start(input.look_ahead(START_BYTES)) {
-            self.records(input, notify)?;
+            match self.records(input, notify) {
+                Err(Failure::File(error)) if error.is_truncated() => {
+                    return Ok(Some(Cut { at: error.offset, error, is_in_rdb: true }));
+                }
+                read => read?,
+            }
             let rest = input.look_ahead(END_MARKER_BYTES + 1);
             if rest.len() == END_MARKER_BYTES && rest.iter().all(u8::is_ascii_hexdigit) {
                 input.take_buffered(END_MARKER_BYTES);
             }
         }
-        let has_commands = !input.look_ahead(1).is_empty();
-        self.summary.is_aof |= matches!(input.unread(), [b'*' | b'#', ..]);
-        let replayed = Replay::default().run(input, &mut |write| {
+        self.summary.is_aof |= matches!(input.look_ahead(1), [b'*' | b'#', ..]);
+        Replay::default().run(input, &mut |write| {
             let result = self.write(&write);
             self.tolerate(result, notify)
-        });
-        match replayed {
-            Err(Failure::File(error)) if error.is_truncated() && has_commands && is_last => {
-                if !self.options.allows_truncated {
-                    return Err(Failure::TruncatedTail(error));
-                }
-                notify(Notice::Skipped(&error));
-            }
-            replayed => replayed?,
+        })
+    }
+
+    /// Checks that the target would accept a command.
+    fn rehearse(&mut self, database: u8, words: &[&[u8]]) -> Result<(), Problem> {
+        let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
+        rehearsal.run(database, words).map_err(|reason| {
+            let name = words[0].to_ascii_uppercase();
+            Problem::Unsupported(format!("{reason}, so {} would fail", name.escape_ascii()))
+        })
+    }
+
+    fn require(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
+        self.probe.as_mut().map_or(Ok(()), |probe| probe.require(words))
+    }
+
+    /// Checks the commands that store a key. A large value is left unread.
+    fn rehearse_key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+        let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
+        if !self.summary.is_aof || matches!(key.value, Value::Large(_)) {
+            rehearsal.forget_keys();
         }
-        self.loader.as_mut().map_or(Ok(()), Loader::flush)
+        let value = match &key.value {
+            Value::String(string) if rehearsal.is_complete => Value::String(string.clone()),
+            Value::Small(small) => Value::Small(*small),
+            _ => return Ok(()),
+        };
+        let (&Key { offset, database, expires_at, .. }, mut result) = (key, Ok(()));
+        let copy = Key { offset, database, name: key.name.clone(), expires_at, value };
+        commands_of(copy, self.limits, &mut |words| {
+            if result.is_ok() {
+                result = self.rehearse(database, words);
+            }
+        })?;
+        let key = || Some((database.into(), key.name.clone()));
+        Ok(result.map_err(|problem| FileError { offset, key: key(), problem })?)
+    }
+
+    /// Reads a key's value, checks the permissions to store it, and returns its memory.
+    fn check_key(&mut self, key: Key<'_>) -> Result<u64, Failure> {
+        let Key { offset, database, name, expires_at, value } = key;
+        let mut check = |value: Value<'_>| {
+            let (key, mut permitted) =
+                (Key { offset, database, name: name.clone(), expires_at, value }, Ok(()));
+            commands_of(key, self.limits, &mut |words| {
+                if permitted.is_ok() {
+                    permitted = self.require(words);
+                }
+            })?;
+            permitted
+        };
+        let (bytes, is_large) = match value {
+            Value::String(ref string) => {
+                let len = string.len();
+                check(value)?;
+                (len as u64, len > self.limits.value_bytes_max)
+            }
+            Value::Small(small) => {
+                check(value).map(|()| (estimate::collection(small.size), false))?
+            }
+            Value::Large(large) => {
+                let kind = large.kind;
+                let mut measured = Measured(large, Size::new(kind));
+                check(Value::Large(Large { kind, reader: &mut measured }))?;
+                (estimate::collection(measured.1), true)
+            }
+        };
+        // An upload to a temporary key checks that key, which counts as WATCH.
+        if let Some(probe) = self.probe.as_mut().filter(|_| is_large && !self.summary.is_aof)
+            && probe.permits(&[b"RENAME", &name, &name])?
+        {
+            probe.require(&[b"WATCH", &name])?;
+        }
+        Ok(bytes)
     }
 
     fn records(&mut self, input: &mut Input<'_>, notify: Notify<'_>) -> Result<(), Failure> {
@@ -127,9 +213,18 @@ impl<'t> Pass<'t> {
         match record {
             Record::Key(key) => return self.key(key),
             Record::Unsupported(error) => return Err(error.into()),
-            Record::Function { .. } => self.summary.libraries += 1,
+            Record::Function { offset, ref code } => {
+                let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
+                self.rehearse(0, &words).map_err(|problem| FileError::at(offset, problem))?;
+                self.require(&words)?;
+                self.summary.libraries += 1;
+            }
             Record::Aux { ref name, ref value } => match &name[..] {
-                b"lua" => {}
+                b"lua" => {
+                    let words = [&b"SCRIPT"[..], b"LOAD", value];
+                    self.rehearse(0, &words).map_err(|problem| FileError::at(0, problem))?;
+                    self.require(&words)?;
+                }
                 b"aof-base" | b"aof-preamble" => {
                     self.summary.is_aof |= value == b"1";
                     return Ok(());
@@ -150,17 +245,14 @@ impl<'t> Pass<'t> {
         // A command of an AOF may extend a TTL that has ended by now.
         let has_expired = !self.summary.is_aof && key.expires_at.is_some_and(|at| at <= self.now);
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
+        self.rehearse_key(&key)?;
         if let Some(loader) = &mut self.loader {
             loader.record(Record::Key(key), self.summary.is_aof)?;
         } else {
-            let bytes = match key.value {
-                Value::String(string) => string.len() as u64,
-                Value::Small(small) => estimate::collection(small.size),
-                Value::Large(large) => estimate::collection(large.size()?),
-            };
-            let bytes = estimate::key(&key.name, key.expires_at.is_some(), bytes);
+            let group = self.groups.as_ref().map_or(0, |groups| groups.position(&key.name));
+            let (name, has_ttl) = (key.name.clone(), key.expires_at.is_some());
+            let bytes = estimate::key(&name, has_ttl, self.check_key(key)?);
             if !has_expired {
-                let group = self.groups.as_ref().map_or(0, |groups| groups.position(&key.name));
                 self.needs[group].key_bytes += bytes;
                 self.summary.memory_bytes += bytes;
             }
@@ -171,12 +263,23 @@ impl<'t> Pass<'t> {
     }
 
     fn write(&mut self, write: &Write<'_>) -> Result<(), Failure> {
-        let database = write.checked_database()?;
+        if self.rehearsal.is_some() {
+            let mut result = Ok(());
+            convert(write, self.limits, &mut |database, words| {
+                if result.is_ok() {
+                    result = self.rehearse(database, words);
+                }
+            })?;
+            result.map_err(|problem| write.error(problem))?;
+        }
         if let Some(loader) = &mut self.loader {
             loader.begin(true)?;
         }
         let (mut stored, mut routed) = (Ok(()), Ok(()));
-        let converted = convert(write, self.limits, &mut |words| {
+        let converted = convert(write, self.limits, &mut |database, words| {
+            if stored.is_ok() {
+                stored = self.require(words);
+            }
             let Some(groups) = self.groups.as_ref().filter(|_| routed.is_ok()) else { return };
             routed = route(groups, words, &mut |group, words| {
                 let bytes = words[1..].iter().map(|word| word.len() as u64);

@@ -7,6 +7,7 @@ use super::aof::{AofReader, Command};
 use super::error::{FileError, Problem};
 use super::input::Input;
 use super::rdb::check_database;
+use super::tail::Cut;
 
 /// A transaction is held back until it takes this much memory. The rest of it is not.
 const QUEUED_BYTES_MAX: usize = 64 << 20;
@@ -15,7 +16,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const WORD_OVERHEAD_BYTES: usize = 48;
 
 /// A command of an AOF with its database.
-pub struct Write<'a> {
+pub(super) struct Write<'a> {
     /// The offset of the command.
     pub offset: u64,
     /// The selected database, which kvorum may lack.
@@ -47,40 +48,41 @@ struct Transaction {
 
 /// The state of one AOF file's replay.
 #[derive(Default)]
-pub struct Replay {
+pub(super) struct Replay {
     database: u64,
     transaction: Option<Transaction>,
 }
 
 impl Replay {
-    /// Calls `take` with each write in the rest of the input.
-    ///
-    /// # Errors
-    /// Those of `take`, or the input is invalid. If it [is truncated](FileError::is_truncated),
-    /// `take` has received exactly the writes before the error's offset.
-    pub fn run<E: From<FileError>>(
+    /// Calls `take` with each write in the rest of the input. If it returns a cut, `take` has
+    /// received exactly the writes before the offset of the cut's error.
+    pub(super) fn run<E: From<FileError>>(
         mut self,
         input: &mut Input<'_>,
         take: &mut dyn FnMut(Write<'_>) -> Result<(), E>,
-    ) -> Result<(), E> {
+    ) -> Result<Option<Cut>, E> {
         let mut reader = AofReader::new(input);
-        let truncation = loop {
+        let mut error = loop {
             match reader.next() {
                 Ok(Some(command)) => self.command(&command, take)?,
-                Ok(None) => break None,
-                Err(error) if error.is_truncated() => break Some(error),
+                Ok(None) if self.transaction.is_none() => return Ok(None),
+                Ok(None) => {
+                    break FileError::at(input.offset(), Problem::Truncated(input.offset()));
+                }
+                Err(error) if error.is_truncated() || error.is_damaged() => break error,
                 Err(error) => return Err(error.into()),
             }
         };
-        let Some(Transaction { offset, bytes, .. }) = self.transaction else {
-            return truncation.map_or(Ok(()), |error| Err(error.into()));
-        };
-        let problem = match truncation {
-            _ if bytes > QUEUED_BYTES_MAX => Problem::Damaged("a huge transaction has no EXEC"),
-            Some(error) => error.problem,
-            None => Problem::Truncated(input.offset()),
-        };
-        Err(FileError::at(offset, problem).into())
+        let at = error.offset;
+        if let Some(Transaction { offset, bytes, .. }) = self.transaction {
+            if bytes > QUEUED_BYTES_MAX {
+                let what =
+                    "a huge transaction has no EXEC; cut the file at this offset with head -c";
+                return Err(FileError::at(offset, Problem::Unreadable(what.to_owned())).into());
+            }
+            error.offset = offset;
+        }
+        Ok(Some(Cut { error, at, is_in_rdb: false }))
     }
 
     fn command<E: From<FileError>>(

@@ -36,7 +36,7 @@ pub(super) fn route(groups: &Groups, words: &[&[u8]], send: Send<'_>) -> Result<
     match (name.split('|').next().unwrap_or_default(), &owners[..]) {
         ("swapdb", _) => return refuse("is not supported in a sharded store"),
         ("eval" | "evalsha" | "fcall", []) => return refuse("declares no keys, so has no group"),
-        ("flushall" | "flushdb" | "function" | "script", _) => {
+        ("flushall" | "flushdb" | "function" | "script" | "import", _) => {
             (0..count).for_each(|group| send(group, words));
         }
         (_, []) => send(0, words),

@@ -10,6 +10,7 @@ use std::rc::Rc;
 
 use flate2::bufread::MultiGzDecoder;
 
+use super::tail::WithoutZeros;
 use super::{ImportError, Input, manifest, rdb};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
@@ -36,6 +37,8 @@ pub struct Files {
     path: PathBuf,
     pub(super) members: Vec<Member>,
     pub(super) has_manifest: bool,
+    /// The last file of the manifest, if it does not exist.
+    pub(super) missing: Option<PathBuf>,
 }
 
 /// A file that stays open, so that a running Redis cannot replace it between two passes.
@@ -62,11 +65,15 @@ impl Opened {
         let start = input.peek(START_BYTES).map_err(|error| unreadable(&path, error))?;
         let is_aof = matches!(start, [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', b':', ..]);
         if is_directory || start.starts_with(b"file ") {
-            let members = open_listed(&path, input, &on_read)?;
-            Ok(Opened::Redis(Files { path, members, has_manifest: true }))
+            open_listed(&path, input, &on_read).map(Opened::Redis)
         } else if is_aof || rdb::is_start(start) {
             member.peeked = Some(input);
-            Ok(Opened::Redis(Files { path, members: vec![member], has_manifest: false }))
+            Ok(Opened::Redis(Files {
+                path,
+                members: vec![member],
+                has_manifest: false,
+                missing: None,
+            }))
         } else {
             Ok(Opened::Other(input))
         }
@@ -108,9 +115,14 @@ impl Member {
                 file.seek(SeekFrom::Start(start))?;
             }
             let file = file.take(member.extent.map_or(u64::MAX, |(_, len)| len));
-            let mut input = Input::new(Counted(file, Rc::clone(&member.on_read)));
-            let is_compressed = input.peek(GZIP_MAGIC.len())?.starts_with(&GZIP_MAGIC);
-            Ok(if is_compressed { Input::new(MultiGzDecoder::new(input)) } else { input })
+            let mut input =
+                Input::new(WithoutZeros::new(Counted(file, Rc::clone(&member.on_read))));
+            let is_compressed = input.look_ahead(GZIP_MAGIC.len()).starts_with(&GZIP_MAGIC);
+            Ok(if is_compressed {
+                Input::new(WithoutZeros::new(MultiGzDecoder::new(input)))
+            } else {
+                input
+            })
         };
         self.peeked.take().map_or_else(|| open(self), Ok).map_err(|it| unreadable(&self.path, it))
     }
@@ -152,22 +164,22 @@ fn find_manifest(directory: &Path) -> Result<PathBuf, ImportError> {
 }
 
 /// Opens the files of a manifest. Each may have been compressed since, and so end in `.gz`.
-fn open_listed(
-    path: &Path,
-    input: Input<'_>,
-    on_read: &OnRead,
-) -> Result<Vec<Member>, ImportError> {
+fn open_listed(path: &Path, input: Input<'_>, on_read: &OnRead) -> Result<Files, ImportError> {
     let mut text = Vec::new();
     let read = input.take(MANIFEST_BYTES_MAX + 1).read_to_end(&mut text);
     if read.map_err(|error| unreadable(path, error))? as u64 > MANIFEST_BYTES_MAX {
         return Err(ImportError::new(path, "the file is too long for an AOF manifest"));
     }
     let names = manifest::parse(&text).map_err(|what| ImportError::new(path, what))?;
-    let open = |name: Vec<u8>| {
+    let locate = |name: Vec<u8>| {
         let listed = path.with_file_name(OsStr::from_bytes(&name));
         let compressed = listed.with_added_extension("gz");
-        let is_compressed = !listed.exists() && compressed.exists();
-        Member::open(if is_compressed { &compressed } else { &listed }, Rc::clone(on_read))
+        if !listed.exists() && compressed.exists() { compressed } else { listed }
     };
-    names.into_iter().map(open).collect()
+    let mut paths: Vec<_> = names.into_iter().map(locate).collect();
+    let has_several = paths.len() > 1;
+    let missing = paths.pop_if(|last| has_several && matches!(last.try_exists(), Ok(false)));
+    let members = paths.iter().map(|path| Member::open(path, Rc::clone(on_read)));
+    let members = members.collect::<Result<_, _>>()?;
+    Ok(Files { path: path.to_owned(), members, has_manifest: true, missing })
 }

@@ -71,6 +71,7 @@ fn pending(stream: &Stream) -> usize {
 }
 
 /// A collection that is checked, but still encoded.
+#[derive(Clone, Copy)]
 pub struct Small<'r> {
     /// Its totals.
     pub size: Size,
@@ -101,6 +102,15 @@ pub(super) trait Unread {
     fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError>;
 }
 
+/// Passes a collection on, and keeps its totals.
+pub(super) struct Measured<'r>(pub(super) Large<'r>, pub(super) Size);
+
+impl Unread for Measured<'_> {
+    fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError> {
+        self.0.reader.read(visit).inspect(|(size, _)| self.1 = *size)
+    }
+}
+
 /// A collection that is not read yet. If it is dropped, its reader skips it.
 pub struct Large<'r> {
     /// Its type.
@@ -109,19 +119,11 @@ pub struct Large<'r> {
 }
 
 impl Large<'_> {
-    /// Reads the collection, and returns its totals.
-    ///
-    /// # Errors
-    /// The input is invalid. If the collection [is unsupported](FileError::is_unsupported), the
-    /// reader can continue with the next key.
-    pub fn size(self) -> Result<Size, FileError> {
-        self.reader.read(&mut |_| true).map(|(size, _)| size)
-    }
-
     /// Calls `visit` for each item. Returns the rest of a stream: its metadata and its groups.
     ///
     /// # Errors
-    /// Those of [`size`](Self::size), or of `visit`, after which the reader cannot continue.
+    /// The input is invalid, or `visit` fails. The reader can continue with the next key only if
+    /// the collection [is unsupported](FileError::is_unsupported).
     pub fn read<E: From<FileError>>(
         self,
         mut visit: impl FnMut(Item<'_>) -> Result<(), E>,

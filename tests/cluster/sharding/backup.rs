@@ -224,7 +224,7 @@ fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
     fails(&mut import("SET a 1", &[]), "this one has 3 keys");
     fails(&mut import("SET a 1; RENAME a b", &["--replace"]), "RENAME has keys in several groups");
     assert_eq!(export(&store, &[]), lines);
-    succeeds(&mut import("SET b 2", &["--replace"]));
+    succeeds(&mut import("MSET a 1 b 2 c 3; TRIMSLOTS RANGES 1 4000 16383", &["--replace"]));
 
     // This user may not hold the moves.
     let root = client(store.root()).group(ROOT).unwrap();

@@ -6,7 +6,7 @@ use std::io::Write as _;
 use redis::{Connection, cmd};
 
 use super::contents::{Release, assert_equal};
-use super::data::{aof, expiry, fill, noise, rdb, string, string_key};
+use super::data::{aof, expiry, fill, list_key, noise, rdb, string, string_key};
 use super::{LATER, Ran, Source, ask, connect, gzip, import, import_file, import_pipe, run, spawn};
 use crate::support::cluster::Cluster;
 use crate::support::server::Server;
@@ -170,6 +170,11 @@ fn a_command_that_fails_or_is_unknown_stops_the_import_at_its_offset() {
     assert_eq!(skipped.line(), "imported 0 keys, 1 command; skipped 2 unsupported records");
 
     let failing = aof("SET k text; INCR k; SET after 1");
+    import_file(&server, &["--replace"], &failing).fails(&[&offset, "INCR would fail", "nothing"]);
+    // After a large key, the first pass no longer has the data.
+    let preamble = rdb(9, &[&list_key("k", &vec![noise(1, 1000); 300])]);
+    let offset = format!("offset {}", preamble.len() + aof("SET k text").len());
+    let failing = [preamble, failing].concat();
     import_file(&server, &["--replace"], &failing).fails(&[&offset, "INCR failed", "--replace"]);
     let client = &mut connect(server.address());
     assert_eq!(ask::<Vec<String>>(client, "KEYS *"), ["k"]);

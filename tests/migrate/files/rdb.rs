@@ -122,7 +122,7 @@ fn a_damaged_file_is_named_and_changes_nothing() {
     changed[17] = b'w';
     let place = r#"offset 20, key "second" in database 2: the input is truncated after 32 bytes"#;
     import_file(&server, &[], cut).fails(&[place, "nothing was imported"]);
-    import_file(&server, &["--allow-truncated"], cut).fails(&[place]);
+    import_file(&server, &["--dry-run"], cut).fails(&[place, "--allow-truncated"]);
     import_file(&server, &[], &changed).fails(&["wrong checksum", "nothing was imported"]);
     let compressed = gzip(&file);
     import_file(&server, &[], &compressed[..compressed.len() - 2]).fails(&["truncated"]);
