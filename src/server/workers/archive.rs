@@ -9,9 +9,10 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
+use super::archive_location::Location;
 use crate::disk::{Disk, FileDisk};
 use crate::storage::archive::{
-    ArchiveConfig, ArchiveError, Archiver, Feed, Located, Location, Order, Progress, directory_name,
+    ArchiveConfig, ArchiveError, Archiver, Feed, Located, Order, Progress, directory_name,
 };
 
 /// The archive counts as lagging when a committed entry has waited this long.

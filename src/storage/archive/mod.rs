@@ -18,7 +18,6 @@ mod catalog;
 mod directory;
 mod error;
 mod inventory;
-mod location;
 mod point;
 mod range;
 mod rebuild;
@@ -28,7 +27,6 @@ pub use archiver::{ArchiveConfig, ArchiveSizes, Archiver, Feed, Located, Opener,
 pub use catalog::{Catalog, is_archive};
 pub use error::ArchiveError;
 pub use inventory::directory_name;
-pub use location::Location;
 pub use point::{Coverage, Point, Rfc3339};
 pub use range::Range;
 pub use rebuild::Rebuilt;

@@ -231,7 +231,11 @@ fn a_node_takes_snapshots_so_that_old_files_can_expire() {
 fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
     let temp = tempfile::tempdir().unwrap();
     let (archive, disk) = (temp.path().join("archive"), temp.path().join("disk"));
-    let mut server = Server::start(&["--archive-dir", text(&archive)]);
+    // The log of a restored node does not reach back to version 1, so a new disk has a gap.
+    let (backup, data) = (temp.path().join("backup"), temp.path().join("data"));
+    succeeds(&["backup", text(&backup), "--servers", Server::start(&[]).address()]);
+    succeeds(&["restore", text(&backup), "--data", text(&data)]);
+    let mut server = Server::start_in(&data, &["--archive-dir", text(&archive)]);
     let fails = |server: &Server| {
         assert_eq!(server.text().ask("SET k 1"), "OK");
         until("a failure", || (server.status("archive") == "failing").then_some(()));
@@ -249,12 +253,6 @@ fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
     wait_until_archived(&server);
     assert_eq!(server.status_number("archive_gaps"), 0);
 
-    // The new disk lacks the entries that were compacted.
-    until("a compaction", || {
-        assert_eq!(server.text().ask("SET k 1"), "OK");
-        server.text().ask("SNAPSHOT");
-        (server.status_number("log_from") > 1).then_some(())
-    });
     server.kill();
     unmount();
     server.start_again();

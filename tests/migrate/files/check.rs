@@ -49,7 +49,8 @@ fn the_listed_permissions_suffice_and_a_missing_one_is_found_without_writing() {
         let servers = format!("redis://u:p@{}", server.address());
         Ran::of(spawn(&servers, &[&["import", text(file.path())], flags].concat()))
     };
-    let (rules, denied) = ("+dbsize +import +set", ["ACL SETUSER", "nothing was imported"]);
+    let (rules, denied) =
+        ("+dbsize +import +acl|setuser +set", ["ACL SETUSER", "nothing was imported"]);
     import(rules, &[], &aof("SET a 1; INCR a")).fails(&denied);
     import(rules, &[], &aof("SET a 1; SET b 1")).fails(&denied);
     import("+dbsize +set", &["--dry-run"], &aof("SET a 1")).fails(&denied);

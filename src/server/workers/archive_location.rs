@@ -1,5 +1,6 @@
 //! Recognizes a node's directory in the archive. A mount point outlives its mount and device
-//! numbers change, so a random token identifies the directory. `FORMAT.md` has the rules.
+//! numbers change, so a random token identifies the directory. The archive's `FORMAT.md` has the
+//! rules.
 
 use std::fs::{self, DirBuilder};
 use std::io::{self, ErrorKind};
@@ -9,9 +10,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use super::archiver::Located;
-use super::error::ArchiveError;
 use crate::disk::{Disk, FileDisk, sync_directory};
+use crate::storage::archive::{ArchiveError, Located};
 
 const STATE_NAME: &str = "archive.json";
 const STATE_TMP_NAME: &str = "archive.json.tmp";
