@@ -217,6 +217,7 @@ enum Command {
     /// first server that responds. FILE appears only after it is complete and verified.
     Backup(backup::BackupFlags),
     Restore(restore::RestoreFlags),
+    Recover(pairs::RecoverFlags),
     Export(pairs::ExportFlags),
     Import(pairs::ImportFlags),
     Verify(migrate::verify::VerifyFlags),
@@ -296,6 +297,7 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Snapshot(flags)) => snapshot::run(&flags),
         Some(Command::Backup(flags)) => backup::run(&flags),
         Some(Command::Restore(flags)) => restore::run(&flags),
+        Some(Command::Recover(flags)) => pairs::recover(&flags),
         Some(Command::Export(flags)) => pairs::export(&flags),
         Some(Command::Import(flags)) => pairs::import(&flags),
         Some(Command::Verify(flags)) => migrate::verify::run(&flags),

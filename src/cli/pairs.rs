@@ -1,4 +1,4 @@
-//! `kvorum export` and `kvorum import`: all keys and values, as JSON or in Redis's formats.
+//! `kvorum export`, `import` and `recover`: keys and values, as JSON or in Redis's formats.
 
 mod collections;
 mod documents;
@@ -9,6 +9,7 @@ mod forms;
 mod import;
 mod import_redis;
 mod json;
+mod recover;
 mod upload;
 pub(super) mod values;
 
@@ -16,6 +17,7 @@ pub(super) use export::{ExportFlags, export};
 pub(super) use import::{ImportFlags, import};
 pub(super) use import_redis::counted;
 pub(super) use json::ImportError;
+pub(super) use recover::{RecoverFlags, recover};
 
 /// Stands for standard input or output.
 const STANDARD: &str = "-";

@@ -25,7 +25,7 @@ Commands:
   Prompt     cli
   Cluster    ping, status, top, member, transfer, shard
   Security   user, certificates
-  Data       backup, restore, snapshot, wal, repair
+  Data       backup, restore, recover, snapshot, wal, repair
   Migration  import, export, verify, convert-config
   Tools      bench, completions, man
 

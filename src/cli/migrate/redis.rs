@@ -61,12 +61,14 @@ pub(super) fn endpoint(flags: &RemoteFlags, flag: &str, url: &str) -> Result<End
 
 pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let source = endpoint(&flags.remote, "--from", url)?;
-    if flags.dry_run {
-        return Err(Error::Usage(invalid("--dry-run", "it needs a file; see redis-cli --rdb")));
+    if flags.redis.follow && (flags.dry_run || flags.keep_existing) {
+        let reason = "it applies every write of the source; omit --dry-run and --keep-existing";
+        return Err(Error::Usage(invalid("--follow", reason)));
     }
     let client = flags.client.client()?;
     let options = Options {
         replaces: flags.replace,
+        mode: flags.mode(),
         scans: flags.redis.scan,
         skips_unsupported: flags.skip_unsupported,
         ignores_memory_max: flags.ignore_memory_max,
@@ -78,7 +80,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         let keys = redis::copy(&source, &client, options, &notify, &mut |it| progress.at(it, None));
         let keys = keys.map_err(failed)?;
         progress.end();
-        Ok(writeln!(io::stdout(), "imported {}", counted(keys, "key", "keys"))?)
+        Ok(writeln!(io::stdout(), "{}", flags.describe(keys))?)
     };
     if !flags.redis.follow {
         return copy(options);

@@ -80,7 +80,13 @@ impl<'a> Import<'a> {
             // An earlier line may have the same key.
             None => {
                 self.flush()?;
-                Upload::new(self.client, database, key, self.groups.map().is_some())
+                Upload::new(
+                    self.client,
+                    database,
+                    key,
+                    self.groups.map().is_some(),
+                    self.keeps_existing,
+                )
             }
         };
         if !self.is_dry_run {
@@ -106,10 +112,9 @@ impl<'a> Import<'a> {
             return self
                 .send(line, Pair { database, key, value: Content::Collection(part), expiry });
         }
-        if !self.is_dry_run {
-            self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
-        }
-        self.count(1);
+        let is_stored = self.is_dry_run
+            || self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
+        self.count_one(is_stored);
         Ok(())
     }
 }

@@ -4,21 +4,23 @@ use std::path::PathBuf;
 
 use clap::error::ErrorKind;
 use kvorum_migrate::files::Opened;
+use kvorum_migrate::target::{Counts, Mode};
 
-use super::import_redis::{self, Meter};
+use super::import_redis::{self, Meter, counted, kept};
 use super::json;
 use crate::cli::Error;
 use crate::cli::migrate;
 use crate::cli::migrate::etcd::EtcdFlags;
 use crate::cli::migrate::redis::RedisFlags;
 use crate::cli::migrate::remote::RemoteFlags;
-use crate::cli::servers::ClientFlags;
+use crate::cli::servers::{ClientFlags, invalid};
 
 /// Import keys from JSON, from Redis's RDB and AOF files, or from a running server
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
-/// the same names. An AOF needs an empty target. A failure stops the import with exit code 1.
+/// the same names, unless --keep-existing is given. An AOF needs an empty target. A failure stops
+/// the import with exit code 1.
 ///
 /// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
 /// then applies each write and reports when it is safe to switch. It never writes to the source.
@@ -34,6 +36,9 @@ pub(in crate::cli) struct ImportFlags {
     /// Delete all keys of the target before importing an AOF or a running Redis
     #[arg(long)]
     pub(in crate::cli) replace: bool,
+    /// Add only missing keys and function libraries, and keep those that exist
+    #[arg(long, conflicts_with = "finish")]
+    pub(in crate::cli) keep_existing: bool,
     /// List and skip what kvorum cannot store, such as module types and databases above 15
     #[arg(long)]
     pub(in crate::cli) skip_unsupported: bool,
@@ -58,7 +63,31 @@ pub(in crate::cli) struct ImportFlags {
     pub(in crate::cli) remote: RemoteFlags,
 }
 
+impl ImportFlags {
+    pub(in crate::cli) fn mode(&self) -> Mode {
+        match (self.dry_run, self.keep_existing) {
+            (true, _) => Mode::DryRun,
+            (false, true) => Mode::KeepExisting,
+            (false, false) => Mode::Overwrite,
+        }
+    }
+
+    /// Returns the last line of a copy from a running Redis.
+    pub(in crate::cli) fn describe(&self, counts: Counts) -> String {
+        let verb = if self.dry_run { "would import" } else { "imported" };
+        format!("{verb} {}{}", counted(counts.keys - counts.kept_keys, "key", "keys"), kept(counts))
+    }
+}
+
 pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
+    let is_etcd = flags.from.as_ref().is_some_and(|it| it.to_lowercase().starts_with("etcd"));
+    if flags.keep_existing && (flags.replace || is_etcd) {
+        let reason = match flags.replace {
+            true => "--replace deletes all existing keys; choose one of the two",
+            false => "an import from etcd needs an empty etcd keyspace; omit the flag",
+        };
+        return Err(Error::Usage(invalid("--keep-existing", reason)));
+    }
     let path = match (&flags.file, &flags.from) {
         (Some(path), _) => path,
         (None, Some(url)) => return migrate::import_from(flags, url),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use kvorum_migrate::files::{self, Bytes, Event, Files, Options, Summary};
 use kvorum_migrate::groups::Groups;
-use kvorum_migrate::target::{Target, TargetError};
+use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
 use super::{ImportFlags, warn};
 use crate::cli::Error;
@@ -81,7 +81,9 @@ pub(super) fn import(
                 false => Groups::hold(&client, &|line| warn(line)),
             };
             let target = groups.map_err(TargetError::Call).and_then(Target::connect);
-            Some(target.map_err(|it| Error::Migration(it.into()))?)
+            // A dry run of files never writes, and needs the mode to refuse an AOF.
+            let mode = if flags.keep_existing { Mode::KeepExisting } else { Mode::Overwrite };
+            Some(target.map_err(|it| Error::Migration(it.into()))?.with_mode(mode))
         }
     };
     let options = Options {
@@ -97,9 +99,22 @@ pub(super) fn import(
         Event::Storing => meter.begin("import: storing", total),
         Event::Warning(warning) => warn(warning),
     });
-    let summary = imported.map_err(|error| Error::Migration(error.into()))?;
+    let mut summary = imported.map_err(|error| Error::Migration(error.into()))?;
     meter.end();
-    Ok(writeln!(io::stdout(), "{}", describe(summary, flags.dry_run))?)
+    let counts = target.as_ref().map(Target::counts).unwrap_or_default();
+    summary.keys = summary.keys.saturating_sub(counts.kept_keys);
+    summary.libraries = summary.libraries.saturating_sub(counts.kept_libraries);
+    Ok(writeln!(io::stdout(), "{}{}", describe(summary, flags.dry_run), kept(counts))?)
+}
+
+/// Returns the end of a result, such as `; kept 2 existing keys`.
+pub(super) fn kept(counts: Counts) -> String {
+    let kinds = [
+        (counts.kept_keys, "existing key", "existing keys"),
+        (counts.kept_libraries, "existing function library", "existing function libraries"),
+    ];
+    let kinds = kinds.into_iter().filter(|(count, ..)| *count > 0);
+    kinds.map(|(count, one, many)| "; kept ".to_owned() + &counted(count, one, many)).collect()
 }
 
 /// Returns a line such as `imported 12 keys, 1 function library; 3 keys had expired`.

@@ -1,25 +1,27 @@
 //! Imports pairs from JSON lines or a JSON array, in UTF-8 or UTF-16.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::fmt;
 use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
 use kvorum_migrate::groups::Groups;
-use kvorum_migrate::target::Capacity;
-use kvorum_protocol::command::TransactionBuilder;
+use kvorum_migrate::target::{Capacity, Counts, with_remedy};
+use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
+use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::shards::parse_moved;
 
 use super::collections::{Held, Open};
 use super::documents::{self, Stop};
 use super::encoding::utf8;
+use super::import_redis::kept;
 use super::{ImportFlags, forms, warn};
 use crate::cli::Error;
 use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 use crate::cli::part::DeferredMetadata;
 use crate::cli::progress::Progress;
 use crate::cli::servers::ClientError;
-use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket};
+use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value};
 
 /// The maximum number of writes in flight.
 const WRITES_IN_FLIGHT: usize = 4096;
@@ -85,6 +87,8 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
         client: &client,
         groups,
         is_dry_run,
+        keeps_existing: flags.keep_existing,
+        kept: 0,
         pipeline,
         lines: HashMap::new(),
         batch: Vec::new(),
@@ -98,11 +102,12 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     if let Some(capacity) = capacity {
         capacity.check_evictions(&import.groups, true, warn).expect("evictions are allowed");
     }
-    if import.stored == 0 {
+    if import.stored + import.kept == 0 {
         warn("the input contains no pairs");
     }
     let verb = if is_dry_run { "would import" } else { "imported" };
-    writeln!(io::stdout(), "{verb} {} pairs", import.stored)?;
+    let kept = kept(Counts { kept_keys: import.kept, ..Counts::default() });
+    writeln!(io::stdout(), "{verb} {} pairs{kept}", import.stored)?;
     Ok(())
 }
 
@@ -130,8 +135,14 @@ fn plain_value(pair: &Pair) -> Option<&[u8]> {
     }
 }
 
-/// Adds the commands that store a pair. Repeating them changes nothing.
-fn add_commands(pair: &Pair, writes: &mut TransactionBuilder) {
+/// Adds the commands that store a pair. Repeating them changes nothing. If the import `keeps`
+/// existing keys, the whole transaction runs only if the key is absent.
+fn add_commands(pair: &Pair, keeps: bool, writes: &mut TransactionBuilder) {
+    // The server refuses the commands of a longer key.
+    if keeps && pair.key.len() <= KEY_BYTES_MAX {
+        let (database, expected) = (pair.database, Expected::Exists(false));
+        writes.check(&Check { database, key: &pair.key, expected });
+    }
     let mut add = |words: &[&[u8]]| writes.call(pair.database, words.iter().copied());
     match (&pair.value, pair.expiry) {
         (Content::String(value), None) => add(&[b"SET", &pair.key, value]),
@@ -159,6 +170,9 @@ pub(super) struct Import<'a> {
     pub(super) groups: Groups,
     /// Whether pairs are only checked and counted.
     pub(super) is_dry_run: bool,
+    pub(super) keeps_existing: bool,
+    /// The number of pairs whose key existed.
+    kept: u64,
     pipeline: Pipeline,
     /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
@@ -256,7 +270,9 @@ impl Import<'_> {
             self.flush()?;
             return self.store_alone(line, &pair);
         }
-        if let Some(value) = plain_value(&pair).filter(|_| self.batch.is_empty()) {
+        if let Some(value) =
+            plain_value(&pair).filter(|_| self.batch.is_empty() && !self.keeps_existing)
+        {
             return match self.pipeline.set(&pair.key, value) {
                 Ok(ticket) => {
                     self.lines.insert(ticket, line);
@@ -280,9 +296,12 @@ impl Import<'_> {
             by_group.entry(self.groups.position(&pair.key)).or_default().push((line, pair));
         }
         let (mut remaining, mut is_map_stale) = (Vec::new(), false);
-        for (group, batch) in by_group {
+        for (group, mut batch) in by_group {
+            if self.keeps_existing {
+                self.remove_existing(group, &mut batch);
+            }
             let mut writes = TransactionBuilder::default();
-            batch.iter().for_each(|(_, pair)| add_commands(pair, &mut writes));
+            batch.iter().for_each(|(_, pair)| add_commands(pair, self.keeps_existing, &mut writes));
             let calls = self.groups.clients()[group].with(CallOptions::default());
             match (batch.len() > 1).then(|| calls.write_all(&writes)) {
                 Some(Ok(())) => self.count(batch.len()),
@@ -301,22 +320,50 @@ impl Import<'_> {
         remaining.iter().try_for_each(|(line, pair)| self.store_alone(*line, pair))
     }
 
+    /// Removes the pairs whose keys exist, so that the checks of the others are likely to pass.
+    fn remove_existing(&mut self, group: usize, batch: &mut Vec<(u64, Pair)>) {
+        let mut reads = TransactionBuilder::default();
+        for (_, pair) in batch.iter() {
+            reads.call(pair.database, [&b"EXISTS"[..], &pair.key].into_iter());
+        }
+        let replies = self.groups.clients()[group].with(CallOptions::default()).read_each(&reads);
+        // After a failure, the checks decide alone.
+        let (mut replies, mut seen) = (replies.unwrap_or_default().into_iter(), HashSet::new());
+        batch.retain(|(_, pair)| {
+            let is_new = replies.next() != Some(Value::Integer(1))
+                && seen.insert((pair.database, pair.key.clone()));
+            self.kept += u64::from(!is_new);
+            is_new
+        });
+    }
+
     fn store_alone(&mut self, line: u64, pair: &Pair) -> Result<(), ImportError> {
         let calls = self.client.with(CallOptions::default());
-        let stored = match plain_value(pair) {
-            Some(value) => calls.set(&pair.key, value).map(drop),
+        let stored = match plain_value(pair).filter(|_| !self.keeps_existing) {
+            Some(value) => calls.set(&pair.key, value).map(|_| true),
             None => {
                 let mut writes = TransactionBuilder::default();
-                add_commands(pair, &mut writes);
-                calls.write_all(&writes)
+                add_commands(pair, self.keeps_existing, &mut writes);
+                calls.write_each(&writes).and_then(|replies| {
+                    match replies.iter().flatten().find(|it| matches!(it, Value::Error(_))) {
+                        Some(Value::Error(message)) => Err(client::Error::failed(message)),
+                        _ => Ok(replies.is_some()),
+                    }
+                })
             }
         };
-        stored.map_err(|error| self.stop(Some(line), error.to_string()))?;
-        self.count(1);
+        let is_stored = stored.map_err(|error| self.stop(Some(line), with_remedy(&error)))?;
+        self.count_one(is_stored);
         Ok(())
     }
 
-    pub(super) fn count(&mut self, stored: usize) {
+    /// Counts a pair that was stored, or whose key was kept.
+    pub(super) fn count_one(&mut self, is_stored: bool) {
+        self.kept += u64::from(!is_stored);
+        self.count(is_stored.into());
+    }
+
+    fn count(&mut self, stored: usize) {
         self.stored += stored as u64;
         self.progress.at(self.stored, None);
     }
@@ -338,7 +385,7 @@ impl Import<'_> {
         }
         self.progress.at(self.stored, None);
         match failed {
-            Some((line, error)) => Err(self.stop(Some(line), error.to_string())),
+            Some((line, error)) => Err(self.stop(Some(line), with_remedy(&error))),
             None => Ok(()),
         }
     }

@@ -18,8 +18,10 @@ impl<'a> Upload<'a> {
         database: u8,
         key: Vec<u8>,
         is_sharded: bool,
+        keeps_existing: bool,
     ) -> Upload<'a> {
         let upload = target::Upload::new(client, database, key, Staging::Unique, is_sharded);
+        let upload = upload.keeping_existing(keeps_existing);
         Upload { upload, metadata: DeferredMetadata::default() }
     }
 
@@ -43,8 +45,9 @@ impl<'a> Upload<'a> {
         Ok(())
     }
 
-    /// Gives the collection its name and its expiry time. Returns an error message on failure.
-    pub(super) fn commit(self, expiry: Option<Expiry>) -> Result<(), String> {
+    /// Gives the collection its name and its expiry time. Returns false if an existing key is
+    /// kept instead, and an error message on failure.
+    pub(super) fn commit(self, expiry: Option<Expiry>) -> Result<bool, String> {
         let committed = self.upload.commit(|key, mut add| {
             if let Some(expiry) = expiry {
                 expiry.set(key, &mut add);

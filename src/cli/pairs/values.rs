@@ -1,16 +1,17 @@
-//! Reads whole values from a snapshot, for the exports to Redis.
+//! Reads whole values from a snapshot, for the exports to Redis and for `kvorum recover`.
 
 use std::collections::HashMap;
 
 use kvorum_collections::{Collection, CollectionRef, Element, Large};
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
+use kvorum_core::SnapshotHead;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
 use kvorum_migrate::files::Name;
 use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES};
-use kvorum_protocol::shards::{SlotSet, hash_slot};
+use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::export::{ExportFlags, Snapshot};
@@ -27,7 +28,7 @@ pub(in crate::cli) enum Exported<'a> {
     Key { database: u8, name: &'a [u8], expires_at: Option<u64>, value: Value<'a> },
 }
 
-type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
+pub(super) type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>;
 
 /// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
 /// the keys that it omits. It holds one large collection in memory at a time.
@@ -46,10 +47,8 @@ pub(in crate::cli) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Resul
             })?;
         }
         release();
-        let (metadata, time) = (reader.head().metadata, reader.head().end.time);
-        let time = time.max(now.unwrap_or_default());
-        let (slots, all, visit) = (map.map(|map| map.slots_of(map.own)), &mut all, &mut *visit);
-        let mut values = Values { flags, metadata, time, slots, leases, large: None, all, visit };
+        let values = Values::new(reader.head(), map, now, &|_, _| true, &mut all, &mut *visit);
+        let mut values = Values { omits_expiry: flags.no_expiry, leases, ..values };
         each_item(reader, |item| values.item(item))?;
         values.finish_large()
     })?;
@@ -63,17 +62,26 @@ pub(in crate::cli) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Resul
     Ok(())
 }
 
-fn each_item(
+pub(super) fn each_item(
     mut reader: Reader<'_>,
     mut take: impl FnMut(EncodedItem<'_>) -> Result<(), Error>,
 ) -> Result<(), Error> {
     while let Some(chunk) = reader.next_chunk()? {
-        let Chunk::Items { mut body, .. } = chunk else { continue };
-        // The reader has checked the items, so only the end of the body fails to decode.
-        while let Ok((item, rest)) = EncodedItem::decode(body) {
-            take(item)?;
-            body = rest;
+        if let Chunk::Items { body, .. } = chunk {
+            each_item_in(body, &mut take)?;
         }
+    }
+    Ok(())
+}
+
+/// Visits encoded items that are known to be valid, so that only their end fails to decode.
+pub(super) fn each_item_in(
+    mut body: &[u8],
+    mut take: impl FnMut(EncodedItem<'_>) -> Result<(), Error>,
+) -> Result<(), Error> {
+    while let Ok((item, rest)) = EncodedItem::decode(body) {
+        take(item)?;
+        body = rest;
     }
     Ok(())
 }
@@ -83,17 +91,20 @@ type Place = (u8, Option<u64>);
 
 /// The state of an export that spans its groups.
 #[derive(Default)]
-struct Shared {
+pub(super) struct Shared {
     /// The code of the exported libraries, by key. Each group has its own copies.
     libraries: HashMap<Vec<u8>, Vec<u8>>,
     /// The numbers of omitted items.
-    leased: u64,
-    etcd: u64,
+    pub(super) leased: u64,
+    pub(super) expired: u64,
+    pub(super) etcd: u64,
 }
 
 /// The export of one group.
-struct Values<'a> {
-    flags: &'a ExportFlags,
+pub(super) struct Values<'a> {
+    omits_expiry: bool,
+    /// Returns whether to export the key with this database and name.
+    selects: &'a dyn Fn(u8, &[u8]) -> bool,
     metadata: StateMetadata,
     /// Keys and fields that have expired by this time are omitted.
     time: LogTimeMs,
@@ -107,8 +118,32 @@ struct Values<'a> {
     visit: Visit<'a>,
 }
 
-impl Values<'_> {
-    fn item(&mut self, item: EncodedItem<'_>) -> Result<(), Error> {
+impl<'a> Values<'a> {
+    /// Begins an export that keeps expiry times and omits leased keys.
+    pub(super) fn new(
+        head: &SnapshotHead,
+        map: Option<&Map>,
+        now: Option<LogTimeMs>,
+        selects: &'a dyn Fn(u8, &[u8]) -> bool,
+        all: &'a mut Shared,
+        visit: Visit<'a>,
+    ) -> Values<'a> {
+        let (metadata, time) = (head.metadata, head.end.time.max(now.unwrap_or_default()));
+        let (slots, leases) = (map.map(|map| map.slots_of(map.own)), HashMap::new());
+        Values {
+            omits_expiry: false,
+            selects,
+            metadata,
+            time,
+            slots,
+            leases,
+            large: None,
+            all,
+            visit,
+        }
+    }
+
+    pub(super) fn item(&mut self, item: EncodedItem<'_>) -> Result<(), Error> {
         let EncodedItem { fields, key, value, .. } = item;
         if let Form::Large(_) = fields.form {
             self.finish_large()?;
@@ -154,7 +189,9 @@ impl Values<'_> {
         let fields = &item.fields;
         self.all.etcd += u64::from(fields.database == ETCD);
         let database = self.metadata.database_at(fields.database)?;
-        if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key))) {
+        if self.slots.as_ref().is_some_and(|slots| !slots.contains(hash_slot(item.key)))
+            || !(self.selects)(database, item.key)
+        {
             return None;
         }
         let lease_expiry = fields.lease.map(|id| self.leases.get(&id).copied());
@@ -164,10 +201,11 @@ impl Values<'_> {
         }
         let expires_at = fields.deadline.into_iter().chain(lease_expiry.flatten()).min();
         let is_live = expires_at.is_none_or(|at| at > self.time);
-        is_live.then(|| (database, expires_at.filter(|_| !self.flags.no_expiry).map(|at| at.0)))
+        self.all.expired += u64::from(!is_live);
+        is_live.then(|| (database, expires_at.filter(|_| !self.omits_expiry).map(|at| at.0)))
     }
 
-    fn finish_large(&mut self) -> Result<(), Error> {
+    pub(super) fn finish_large(&mut self) -> Result<(), Error> {
         let Some((place, name, large)) = self.large.take() else { return Ok(()) };
         self.collection(place, &name, CollectionRef::Large(&large))
     }
@@ -183,7 +221,7 @@ impl Values<'_> {
         }
         let mut hash: Collection = collection.to_owned();
         hash.hash_mut().remove_expired(self.time.0);
-        if self.flags.no_expiry {
+        if self.omits_expiry {
             let live = collection.elements().filter_map(|element| match element {
                 Element::Field(field) if field.deadline > Some(self.time.0) => Some(field),
                 _ => None,

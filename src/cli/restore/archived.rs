@@ -1,20 +1,45 @@
 //! Point-in-time recovery: restores from archives and data directories, which are only read.
 
-use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use kvorum_protocol::{ClusterId, LogIndex, MemberList};
+use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList};
 
 use super::load_threads;
 use crate::cli::Error;
 use crate::cli::progress::Progress;
-use crate::cli::wal::{open_catalog, warn};
+use crate::cli::wal::{TIME_HELP, open_catalog, parse_time, warn};
 use crate::core::SalvagedState;
 use crate::core::state::store::HashSecret;
-use crate::storage::archive::{Point, Rebuilt, Rfc3339};
+use crate::storage::archive::{Point, Rebuilt};
+
+// The flags that choose a point in an archive.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct PointFlags {
+    #[arg(long, value_name = "TIME", value_parser = parse_time, group = "point",
+        help = format!("Restore the state at this time: {TIME_HELP}"))]
+    to_time: Option<LogTimeMs>,
+    /// Restore the state after the write with this version; `kvorum wal find` prints it
+    #[arg(long, value_name = "N", group = "point")]
+    to_version: Option<u64>,
+    /// The cluster whose history to restore, if several in the archive contain the point
+    #[arg(long, value_name = "ID", value_parser = cluster_id, requires = "point")]
+    pub cluster: Option<ClusterId>,
+}
+
+impl PointFlags {
+    pub(in crate::cli) fn point(&self) -> Option<Point> {
+        let version = self.to_version.map(|version| Point::Version(LogIndex(version)));
+        self.to_time.map(Point::Time).or(version)
+    }
+}
+
+fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
+    let id = u64::from_str_radix(text, 16);
+    id.map(ClusterId).map_err(|_| "expected a cluster ID as `kvorum wal ranges` prints it")
+}
 
 /// The state at a point in a cluster's history.
-pub(super) struct Archived {
+pub(in crate::cli) struct Archived {
     pub cluster: ClusterId,
     pub remains: SalvagedState,
     /// The highest version in the sources.
@@ -22,8 +47,8 @@ pub(super) struct Archived {
 }
 
 impl Archived {
-    /// Rebuilds the state at `point` for a new cluster of `members`, and prints its position.
-    pub(super) fn read(
+    /// Rebuilds the state at `point` for a new cluster of `members`.
+    pub(in crate::cli) fn read(
         sources: &[PathBuf],
         point: Point,
         cluster: Option<ClusterId>,
@@ -38,9 +63,6 @@ impl Archived {
             range.rebuild(point, members.clone(), secret, load_threads(), &mut report)?;
         progress.end();
         warn(&avoided)?;
-        let (end, keys) = (remains.head.end, remains.state.store.keys());
-        let (version, time) = (end.index, Rfc3339(end.time));
-        writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
         Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
     }
 }

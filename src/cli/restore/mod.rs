@@ -15,20 +15,20 @@ use std::thread;
 
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
+use kvorum_protocol::{ClusterId, LogIndex, Lsn, Member, MemberList, NodeId, Role};
 
 use super::Error;
 use super::progress::Progress;
 use super::snapshot::FileOfDisk;
-use super::wal::{TIME_HELP, open_catalog, parse_time};
+use super::wal::open_catalog;
 use crate::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
 use crate::core::state::store::VERSION_END;
 use crate::core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use crate::disk::{Disk, DiskError, advice};
 use crate::snapshot::{self, Reader, SnapshotError};
-use crate::storage::archive::{ArchiveError, Point, is_archive};
+use crate::storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use crate::wal::{self, Identity, WalConfig, WalError};
-use archived::Archived;
+pub(super) use archived::{Archived, PointFlags};
 use stopped::Stopped;
 use target::Target;
 
@@ -55,15 +55,8 @@ pub(super) struct RestoreFlags {
     /// directories, whose nodes may be running
     #[arg(value_name = "FILE|DIR", required = true)]
     sources: Vec<PathBuf>,
-    #[arg(long, value_name = "TIME", value_parser = parse_time, group = "point",
-        help = format!("Restore the state at this time: {TIME_HELP}"))]
-    to_time: Option<LogTimeMs>,
-    /// Restore the state after the write with this version; `kvorum wal find` prints it
-    #[arg(long, value_name = "N", group = "point")]
-    to_version: Option<u64>,
-    /// The cluster whose history to restore, if several in the archive contain the point
-    #[arg(long, value_name = "ID", value_parser = cluster_id, requires = "point")]
-    cluster: Option<ClusterId>,
+    #[command(flatten)]
+    at: PointFlags,
     /// The group to restore from the backup of a sharded store
     #[arg(long, value_name = "N")]
     group: Option<u32>,
@@ -96,11 +89,6 @@ pub(super) struct RestoreFlags {
     /// than those issued after the backup; use the same value for every node
     #[arg(long, value_name = "N", default_value_t = VERSION_MARGIN_DEFAULT)]
     version_margin: u64,
-}
-
-fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
-    let id = u64::from_str_radix(text, 16);
-    id.map(ClusterId).map_err(|_| "expected a cluster ID as `kvorum wal ranges` prints it")
 }
 
 fn voter(text: &str) -> Result<Member, String> {
@@ -268,8 +256,7 @@ impl Origin {
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     let node = NewNode::of(flags)?;
-    let version = flags.to_version.map(|version| Point::Version(LogIndex(version)));
-    match (flags.to_time.map(Point::Time).or(version), &flags.sources[..]) {
+    match (flags.at.point(), &flags.sources[..]) {
         (Some(point), _) => from_point(flags, &node, point),
         (None, [source]) if is_archive(source) => {
             let available = open_catalog(&flags.sources)?.coverage();
@@ -285,7 +272,10 @@ fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), 
     let target = Target::lock(&node.data)?;
     crate::crash::install(false);
     let Archived { cluster, mut remains, highest } =
-        Archived::read(&flags.sources, point, flags.cluster, &node.members)?;
+        Archived::read(&flags.sources, point, flags.at.cluster, &node.members)?;
+    let (end, keys) = (remains.head.end, remains.state.store.keys());
+    let (version, time) = (end.index, Rfc3339(end.time));
+    writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
     let distance = archived::distance(remains.head.end.index, highest, flags.version_margin);
     // Any margin up to half of the remaining versions gives a distance that fits.
     let max = RESTORED_INDEX_MAX.saturating_sub(highest.0) / 2;
@@ -387,7 +377,7 @@ fn restore(
     if node.members.members().len() > 1 {
         let source = if flags.sources[0].is_dir() { "directory" } else { "file" };
         writeln!(out, "restore the other members from the same {source}, with the same flags")?;
-        if flags.to_time.is_some() || flags.to_version.is_some() {
+        if flags.at.point().is_some() {
             writeln!(out, "restore all members before you start any of them")?;
         }
     }

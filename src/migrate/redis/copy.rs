@@ -1,21 +1,24 @@
 //! Copies the data of a Redis once, shard by shard.
 
+mod scan;
+
+use std::cell::Cell;
 use std::fmt::Display;
 use std::sync::Arc;
 
-use kvorum_client::{CallOptions, Client, Value};
+use kvorum_client::{CallOptions, Client};
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 
-use super::connection::{Connection, unix_time_ms};
+use super::connection::Connection;
 use super::psync::{self, Snapshot, Sync};
 use super::topology::{Nodes, Shard, Topology};
-use super::{Endpoint, Error, Notify, Options, quoted};
+use super::{Endpoint, Error, Notify, Options};
 use crate::files::{Bytes, Input};
 use crate::groups::Groups;
-use crate::target::{self, Capacity, Target};
+use crate::target::{self, Capacity, Counts, Mode, Target};
 
-/// Copies all keys and functions, and returns the number of keys. `progress` receives that number
+/// Copies all keys and functions, and returns their counts. `progress` receives the number of keys
 /// so far.
 ///
 /// # Errors
@@ -26,17 +29,26 @@ pub fn copy(
     options: Options,
     notify: Notify<'_>,
     progress: &mut dyn FnMut(u64),
-) -> Result<u64, Error> {
-    let groups = Groups::hold(client, notify)?;
+) -> Result<Counts, Error> {
+    let is_dry_run = options.mode == Mode::DryRun;
+    let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
-    let (mut target, mut keys, mut has_scanned) = (Target::connect(groups.clone())?, 0, false);
+    let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
+    let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);
     let mut copied = || {
         keys += 1;
         progress(keys);
     };
-    let skips = skipper(options, notify);
+    // A dry run lists all unsupported data before it fails.
+    let lists = options.skips_unsupported || is_dry_run;
+    let (skip, unsupported) =
+        (skipper(Options { skips_unsupported: lists, ..options }, notify), Cell::new(0_u64));
+    let skips = |what: &dyn Display| {
+        unsupported.update(|count| count + 1);
+        skip(what)
+    };
     // The target is kept until the source has proved to be readable.
-    let mut must_flush = options.replaces;
+    let mut must_flush = options.replaces && !is_dry_run;
     let mut begin = || match std::mem::take(&mut must_flush) {
         true => groups.clients().iter().try_for_each(flush),
         false => Ok(()),
@@ -63,15 +75,14 @@ pub fn copy(
                  writes made meanwhile; stop the source's writers first, and run kvorum verify",
             );
         }
-        // Fail before the target is flushed if a command is forbidden.
-        if let Some(key) = connection.scan(&mut Some("0".into()))?.first()
-            && let Value::Error(text) = connection.call(&[&b"DUMP"[..], key])?
-        {
-            return Err(connection.refusal("DUMP", &text));
-        }
+        let before = connection.info_number("stats", "evicted_keys")?;
+        scan::scan_and_dump(&mut connection, &mut target, &mut begin, &mut copied, &skips)?;
         begin()?;
         copy_functions(&mut connection, shard, &mut target, notify)?;
-        scan_and_dump(&mut connection, &mut target, &mut copied, &skips)?;
+        match before.zip(connection.info_number("stats", "evicted_keys")?) {
+            Some((before, after)) => evicted = after.saturating_sub(before).saturating_add(evicted),
+            None => notify(&format!("cannot check whether {shard} has evicted keys; grant +info")),
+        }
     }
     target.flush()?;
     let checked = target.check_evictions(options.ignores_memory_max);
@@ -79,7 +90,20 @@ pub fn copy(
     checked?;
     // A key that has moved between two shards meanwhile may have been missed.
     Nodes::of(topology, source)?;
-    Ok(keys)
+    if evicted > 0 {
+        let what = format!(
+            "the source evicted {evicted} keys during the copy, so they may be missing on both \
+             sides; raise its maxmemory and import again"
+        );
+        if !options.ignores_memory_max {
+            return Err(Error::fatal(format!("{what}, or pass --ignore-memory-max")));
+        }
+        notify(&what);
+    }
+    if unsupported.get() > 0 && !options.skips_unsupported {
+        return Err(Error::unsupported(&"the source has data that cannot be imported"));
+    }
+    Ok(target.counts())
 }
 
 /// Returns the shards of the source. Checks that it is not the target, and that its data fits
@@ -144,9 +168,13 @@ pub(super) fn skipper(options: Options, notify: Notify<'_>) -> impl Fn(&dyn Disp
 
 fn flush(client: &Client) -> Result<(), Error> {
     let mut writes = TransactionBuilder::default();
-    writes.call(0, [&b"FLUSHALL"[..]].into_iter());
-    writes.call(0, [&b"FUNCTION"[..], b"FLUSH"].into_iter());
-    Ok(client.with(CallOptions::default()).write_all(&writes)?)
+    for words in target::flush_commands(client)? {
+        writes.call(0, words.iter().copied());
+    }
+    if writes.calls() > 0 {
+        client.with(CallOptions::default()).write_all(&writes)?;
+    }
+    Ok(())
 }
 
 fn copy_functions(
@@ -159,56 +187,12 @@ fn copy_functions(
         return Ok(());
     }
     let Some(libraries) = connection.libraries()? else {
-        notify(&format!("{shard} refused FUNCTION LIST, so its functions are not copied"));
+        notify(&format!(
+            "{shard} refused FUNCTION LIST, so its functions are not copied; grant +function|list"
+        ));
         return Ok(());
     };
     Ok(libraries.iter().try_for_each(|(_, code)| target.function(0, code))?)
-}
-
-fn scan_and_dump(
-    connection: &mut Connection,
-    target: &mut Target,
-    copied: &mut dyn FnMut(),
-    skips: &dyn Fn(&dyn Display) -> bool,
-) -> Result<(), Error> {
-    let is_absolute = connection.has_command("PEXPIRETIME")?;
-    let expiry = if is_absolute { "PEXPIRETIME" } else { "PTTL" };
-    for number in connection.databases()? {
-        let database = match check_database(number) {
-            Err(error) if skips(&error) => continue,
-            database => database?,
-        };
-        let mut cursor = connection.select(number)?.then(|| "0".to_owned());
-        while cursor.is_some() {
-            let keys = connection.scan(&mut cursor)?;
-            for key in &keys {
-                connection.queue(&[&b"DUMP"[..], key]);
-                connection.queue(&[expiry.as_bytes(), key]);
-            }
-            connection.flush()?;
-            let start = if is_absolute { 0 } else { unix_time_ms() };
-            for key in &keys {
-                match (connection.reply()?, connection.reply()?) {
-                    (Value::Error(text), _) | (_, Value::Error(text)) => {
-                        let command = format!("DUMP or {expiry} of {}", quoted(key));
-                        return Err(connection.refusal(&command, &text));
-                    }
-                    // The key has been deleted since the scan.
-                    (Value::Null, _) | (_, Value::Integer(-2)) => {}
-                    (Value::Bytes(payload), Value::Integer(time)) => {
-                        let expires_at =
-                            u64::try_from(time).ok().map(|it| it.saturating_add(start));
-                        match target.restore(database, key, expires_at, &payload) {
-                            Err(target::Error::File(it)) if it.is_unsupported() && skips(&it) => {}
-                            stored => stored.map(|()| copied())?,
-                        }
-                    }
-                    _ => return Err(connection.unexpected("DUMP")),
-                }
-            }
-        }
-    }
-    Ok(())
 }
 
 /// Returns the number of a database if kvorum has it.

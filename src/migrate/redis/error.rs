@@ -19,6 +19,11 @@ impl Error {
         Error { message: message.into(), is_transient: false }
     }
 
+    /// Returns the error for data that `--skip-unsupported` skips.
+    pub(super) fn unsupported(what: &dyn fmt::Display) -> Error {
+        Error::fatal(format!("{what}; use --skip-unsupported to import everything else"))
+    }
+
     pub(super) fn transient(message: impl Into<String>) -> Error {
         Error { message: message.into(), is_transient: true }
     }
@@ -28,7 +33,7 @@ impl From<kvorum_client::Error> for Error {
     fn from(error: kvorum_client::Error) -> Error {
         let is_full = matches!(error.cause(), Cause::MemoryLimit | Cause::DiskFull);
         let is_lasting = is_full || error.kind() == ErrorKind::WrongUsage || error.is_lasting();
-        Error { message: error.to_string(), is_transient: !is_lasting }
+        Error { message: target::with_remedy(&error), is_transient: !is_lasting }
     }
 }
 
@@ -49,6 +54,7 @@ impl From<target::Error> for Error {
                 let cause = error.io().map_or("the connection closed".into(), |io| io.to_string());
                 Error::transient(format!("the transfer of the source's snapshot failed: {cause}"))
             }
+            target::Error::File(ref cause) if cause.is_unsupported() => Error::unsupported(&error),
             target::Error::File(error) => Error::fatal(format!("the source's snapshot: {error}")),
         }
     }

@@ -30,6 +30,8 @@ pub struct Options {
     /// Deletes the target's keys and functions before a copy. Otherwise [`copy`] keeps those that
     /// the source lacks, and [`follow`] needs a target that has none.
     pub replaces: bool,
+    /// The effect of the keys that [`copy`] reads.
+    pub mode: crate::target::Mode,
     /// Makes [`copy`] use `SCAN` and `DUMP` without trying `PSYNC`.
     pub scans: bool,
     /// Reports and skips the keys that kvorum cannot store, instead of failing.

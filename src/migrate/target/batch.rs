@@ -66,26 +66,31 @@ impl Batch {
         match self.send(client, false) {
             // The batch was applied, and if it has failed, so will the next guard.
             Err(error) if self.guards > 0 && is_reply_gone(&error) => Ok(()),
-            result => result,
+            result => result.map(drop),
         }
     }
 
-    /// Executes commands that each replace a key, so that repeating them is harmless.
-    pub(super) fn send_keys(&self, client: &Client) -> Result<(), TargetError> {
+    /// Executes commands that each store a whole key, so that repeating them is harmless. Returns
+    /// the number of commands that have kept an existing key.
+    pub(super) fn send_keys(&self, client: &Client) -> Result<u64, TargetError> {
         match self.send(client, true) {
             Err(error) if is_reply_gone(&error) => self.send(client, true),
             result => result,
         }
     }
 
-    fn send(&self, client: &Client, has_keys: bool) -> Result<(), TargetError> {
+    fn send(&self, client: &Client, has_keys: bool) -> Result<u64, TargetError> {
         let replies = client.with(CallOptions::default()).write_each(&self.writes)?;
-        let mut replies = replies.ok_or(TargetError::CheckFailed)?.into_iter().enumerate();
-        let failed = replies.find_map(|(at, reply)| match reply {
-            Value::Error(message) => Some(self.error(at, message, has_keys)),
-            _ => None,
-        });
-        failed.map_or(Ok(()), Err)
+        let mut kept = 0;
+        for (at, reply) in replies.ok_or(TargetError::CheckFailed)?.into_iter().enumerate() {
+            match reply {
+                Value::Null if has_keys => kept += 1,
+                Value::Error(message) if has_keys && message.starts_with("BUSYKEY") => kept += 1,
+                Value::Error(message) => return Err(self.error(at, message, has_keys)),
+                _ => {}
+            }
+        }
+        Ok(kept)
     }
 
     fn error(&self, at: usize, message: String, has_keys: bool) -> TargetError {

@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use kvorum_client::Cause;
 use kvorum_protocol::shards::parse_moved;
 
 use crate::files::{FileError, Name};
@@ -38,6 +39,8 @@ pub enum TargetError {
         /// The number of keys.
         keys: u64,
     },
+    /// The input needs an empty target, but existing keys are to be kept.
+    NeedsEmpty,
     /// The temporary file for a large stream failed.
     Spool(io::Error),
 }
@@ -48,10 +51,14 @@ impl fmt::Display for TargetError {
             TargetError::Call(error) if error.message().and_then(parse_moved).is_some() => {
                 f.write_str("slots moved to another group meanwhile; wait for the end of the moves")
             }
-            TargetError::Call(error) => error.fmt(f),
+            TargetError::Call(error) => f.write_str(&with_remedy(error)),
             TargetError::CheckFailed => f.write_str("another client has changed the target"),
             TargetError::Command { offset, name, message } => {
                 write!(f, "offset {offset}: {name} failed on the target: {message}")
+            }
+            // A payload of `DUMP` has no offset.
+            TargetError::Key { offset: 0, name, message } => {
+                write!(f, "key {}: {message}", Name(name))
             }
             TargetError::Key { offset, name, message } => {
                 write!(f, "offset {offset}, key {}: {message}", Name(name))
@@ -61,6 +68,10 @@ impl fmt::Display for TargetError {
                 "{keys} keys were evicted{place} during the import, so data may be missing; raise \
                  --memory-max"
             ),
+            TargetError::NeedsEmpty => f.write_str(
+                "--keep-existing does not apply to an AOF, whose commands need an empty target; \
+                 import an RDB file instead",
+            ),
             TargetError::Spool(error) => {
                 write!(f, "cannot buffer a large stream in a temporary file: {error}; check TMPDIR")
             }
@@ -69,6 +80,22 @@ impl fmt::Display for TargetError {
 }
 
 impl std::error::Error for TargetError {}
+
+/// Describes a failed request, with the step that helps if it lacks a permission or memory.
+#[must_use]
+pub fn with_remedy(error: &kvorum_client::Error) -> String {
+    let message = error.message().unwrap_or_default();
+    match error.cause() {
+        Cause::Denied if message.contains("no permissions") => {
+            let rule = message.split('\'').nth(1).map_or("~*".into(), |name| format!("+{name}"));
+            format!("{error}; grant it with `kvorum user set USER '{rule}'` or ACL SETUSER")
+        }
+        Cause::MemoryLimit if !message.contains("--memory-max") => {
+            format!("{error}; raise --memory-max")
+        }
+        _ => error.to_string(),
+    }
+}
 
 impl From<kvorum_client::Error> for TargetError {
     fn from(error: kvorum_client::Error) -> TargetError {
@@ -88,7 +115,8 @@ pub enum Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Error::File(error) => error.fmt(f),
+            // A payload of `DUMP` has no offset.
+            Error::File(error) => f.write_str(error.to_string().trim_start_matches("offset 0, ")),
             Error::Target(error) => error.fmt(f),
         }
     }

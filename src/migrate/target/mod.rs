@@ -9,7 +9,7 @@
 //! | a large key | an [`Upload`] of parts | one part at a time |
 //! | commands | the caller's [`Batch`] | alone, after everything before it |
 //!
-//! Keys replace keys, so an import that fails can be repeated. Commands cannot.
+//! Keys replace keys, or [keep](Mode) them, so an import that fails can be repeated. Commands cannot.
 //!
 //! Each group of a sharded store has its own batches and its own order. A write to a slot that has
 //! left its group fails, so the caller [holds the moves](Groups::hold).
@@ -21,22 +21,44 @@ mod parts;
 mod upload;
 mod writer;
 
-use kvorum_client::{CallOptions, Cause, Value as Reply};
+use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
 use kvorum_protocol::Limits;
 use kvorum_protocol::limits::DATABASES;
 
 pub use batch::Batch;
 pub use capacity::{Capacity, Memory};
-pub use error::{Error, TargetError};
+pub use error::{Error, TargetError, with_remedy};
 use parts::{Part, Parts};
 pub use upload::{Add, Staging, Upload, UploadError};
 use writer::Writer;
 
 use crate::files::{Input, Key, Name, RdbReader, Record, Value};
-use crate::groups::Groups;
+use crate::groups::{Groups, if_permitted};
 
 /// The bytes that a request may need beside its commands, or beside one key and its value.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 2048;
+
+/// The effect of the keys and libraries that a [`Target`] receives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Mode {
+    /// They replace those with the same names.
+    Overwrite,
+    /// They are stored only if their names are unused, which is checked atomically for each.
+    KeepExisting,
+    /// They are checked against the limits, and nothing is written.
+    DryRun,
+}
+
+/// The numbers of keys and libraries that a [`Target`] has received.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Counts {
+    /// All keys.
+    pub keys: u64,
+    /// The keys that existed, and were kept.
+    pub kept_keys: u64,
+    /// The libraries that were not loaded, because their name or that of a function was in use.
+    pub kept_libraries: u64,
+}
 
 /// A store that is being filled.
 pub struct Target {
@@ -47,6 +69,9 @@ pub struct Target {
     /// The beginning of every batch.
     empty: Batch,
     warnings: Vec<String>,
+    mode: Mode,
+    /// Without the keys that the writers have kept.
+    counts: Counts,
 }
 
 impl Target {
@@ -57,7 +82,21 @@ impl Target {
     pub fn connect(groups: Groups) -> Result<Target, TargetError> {
         let (capacity, empty) = (Capacity::of(&groups)?, Batch::default());
         let writers = groups.clients().iter().map(|client| Writer::new(client, &empty)).collect();
-        Ok(Target { groups, writers, capacity, empty, warnings: Vec::new() })
+        let (mode, counts) = (Mode::Overwrite, Counts::default());
+        Ok(Target { groups, writers, capacity, empty, warnings: Vec::new(), mode, counts })
+    }
+
+    /// Sets the mode, which is [`Mode::Overwrite`] at first.
+    #[must_use]
+    pub fn with_mode(self, mode: Mode) -> Target {
+        Target { mode, ..self }
+    }
+
+    /// Returns the counts, which are complete after a [`flush`](Self::flush).
+    #[must_use]
+    pub fn counts(&self) -> Counts {
+        let batched: u64 = self.writers.iter().map(|writer| writer.kept).sum();
+        Counts { kept_keys: self.counts.kept_keys + batched, ..self.counts }
     }
 
     /// Returns the groups.
@@ -84,20 +123,15 @@ impl Target {
         self.limits().request_bytes_max() - REQUEST_OVERHEAD_BYTES
     }
 
-    /// Counts the keys in all databases.
+    /// Counts the keys in all databases, for an input that needs an empty target.
     ///
     /// # Errors
-    /// The request failed.
+    /// The request failed, or the target is to keep existing keys.
     pub fn keys(&self) -> Result<u64, TargetError> {
-        let mut batch = Batch::default();
-        (0..DATABASES).for_each(|database| batch.command(0, database, &[b"DBSIZE"]));
-        let mut counts = Vec::new();
-        for client in self.groups.clients() {
-            counts.extend(client.with(CallOptions::default()).read_each(&batch.writes)?);
+        if self.mode == Mode::KeepExisting {
+            return Err(TargetError::NeedsEmpty);
         }
-        let total =
-            counts.iter().map(Reply::as_integer).sum::<Option<i64>>().map(i64::unsigned_abs);
-        total.ok_or_else(|| kvorum_client::Error::failed("ERR DBSIZE failed").into())
+        self.groups.clients().iter().map(|client| Ok(key_count(client)?)).sum()
     }
 
     /// Sets or removes the *guard*: a command that precedes the others in every later request of
@@ -120,11 +154,29 @@ impl Target {
         self.empty.clone()
     }
 
-    /// Stores a key in place of any other with its name.
+    /// Stores a key, as the [`Mode`] specifies.
     ///
     /// # Errors
     /// This write or an earlier one failed, or a large value cannot be read.
     pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
+        let has_expired = || key.expires_at.is_some_and(|at| at <= unix_time_ms());
+        let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
+        match self.mode {
+            Mode::DryRun => {
+                if let Value::Large(large) = key.value {
+                    large.size()?;
+                }
+            }
+            // Storing such a key could only delete an existing one.
+            Mode::KeepExisting if is_empty || has_expired() => return Ok(()),
+            _ => self.store(key)?,
+        }
+        self.counts.keys += 1;
+        Ok(())
+    }
+
+    fn store(&mut self, key: Key<'_>) -> Result<(), Error> {
+        let keeps = self.mode == Mode::KeepExisting;
         let (offset, database, limits) = (key.offset, key.database, self.limits());
         let Some((bytes, inflated_bytes)) = single_size(&key, limits) else {
             return self.upload(key);
@@ -134,7 +186,7 @@ impl Target {
         if !writer.keys.is_empty() && writer.keys.bytes() + bytes > bytes_max {
             writer.send_keys()?;
         }
-        single_command(&key, &mut |words| writer.keys.command(offset, database, words));
+        single_command(&key, keeps, &mut |words| writer.keys.command(offset, database, words));
         writer.keys.inflated_bytes += inflated_bytes;
         Ok(if writer.keys.is_full() { writer.send_keys() } else { Ok(()) }?)
     }
@@ -154,15 +206,40 @@ impl Target {
         RdbReader::read_payload((database, name, expires_at), payload, limits, |key| self.key(key))
     }
 
-    /// Stores a library of functions in every group, in place of any other with its name.
+    /// Stores a library of functions in every group, as the [`Mode`] specifies.
     ///
     /// # Errors
     /// An earlier write failed.
     pub fn function(&mut self, offset: u64, code: &[u8]) -> Result<(), TargetError> {
-        self.submit_to_all(offset, &[b"FUNCTION", b"LOAD", b"REPLACE", code])
+        if self.mode != Mode::KeepExisting {
+            return self.submit_to_all(offset, &[b"FUNCTION", b"LOAD", b"REPLACE", code]);
+        }
+        self.flush()?;
+        self.submit_to_all(offset, &[b"FUNCTION", b"LOAD", code])?;
+        let mut conflict = None;
+        for writer in &mut self.writers {
+            match writer.flush() {
+                Err(TargetError::Command { message, .. })
+                    if message.ends_with("already exists") =>
+                {
+                    conflict = Some(message);
+                }
+                result => result?,
+            }
+        }
+        if let Some(message) = conflict {
+            let header = Name(code.split(|byte| *byte == b'\n').next().unwrap_or_default());
+            let cause = message.trim_start_matches("ERR ");
+            self.warnings.push(format!("did not load the library {header}: {cause}"));
+            self.counts.kept_libraries += 1;
+        }
+        Ok(())
     }
 
     fn submit_to_all(&mut self, offset: u64, words: &[&[u8]]) -> Result<(), TargetError> {
+        if self.mode == Mode::DryRun {
+            return Ok(());
+        }
         let mut batch = self.batch();
         batch.command(offset, 0, words);
         self.writers.iter_mut().try_for_each(|writer| writer.submit(batch.clone()))
@@ -230,13 +307,15 @@ impl Target {
         };
         let limits = self.limits();
         let (client, is_sharded) = (&self.groups.clients()[group], self.groups.map().is_some());
-        let mut upload = Upload::new(client, database, name.clone(), staging, is_sharded);
+        let mut upload = Upload::new(client, database, name.clone(), staging, is_sharded)
+            .keeping_existing(self.mode == Mode::KeepExisting);
         let lost = split(&name, value, limits, &mut |part| {
             let written = upload.write(part.is_lasting, &mut |key, add| part.commands(key, add));
             written.map(|warning| self.warnings.extend(warning)).map_err(failed)
         })?;
-        upload.commit(|key, add| expire(key, expires_at, add)).map_err(failed)?;
-        if lost > 0 {
+        if !upload.commit(|key, add| expire(key, expires_at, add)).map_err(failed)? {
+            self.counts.kept_keys += 1;
+        } else if lost > 0 {
             self.warnings.push(format!(
                 "stream {} lost {lost} pending entries that were deleted, because its groups \
                  exceed --value-bytes-max",
@@ -245,6 +324,36 @@ impl Target {
         }
         Ok(())
     }
+}
+
+fn unix_time_ms() -> u64 {
+    let time = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Counts the keys in all databases of a group.
+fn key_count(client: &Client) -> Result<u64, kvorum_client::Error> {
+    let mut batch = Batch::default();
+    (0..DATABASES).for_each(|database| batch.command(0, database, &[b"DBSIZE"]));
+    let counts = client.with(CallOptions::default()).read_each(&batch.writes)?;
+    let total = counts.iter().map(Reply::as_integer).sum::<Option<i64>>();
+    total.map(i64::unsigned_abs).ok_or_else(|| kvorum_client::Error::failed("ERR DBSIZE failed"))
+}
+
+/// Returns the commands that delete a group's keys and functions. It omits one that has nothing to
+/// delete, because the user may lack the permission for it.
+///
+/// # Errors
+/// A request failed.
+pub fn flush_commands(client: &Client) -> Result<Vec<&'static [&'static [u8]]>, TargetError> {
+    let mut commands: Vec<&'static [&'static [u8]]> = Vec::new();
+    if if_permitted(key_count(client))? != Some(0) {
+        commands.push(&[b"FLUSHALL"]);
+    }
+    if if_permitted(client.command(&["FUNCTION", "LIST"]))? != Some(Reply::Array(Vec::new())) {
+        commands.push(&[b"FUNCTION", b"FLUSH"]);
+    }
+    Ok(commands)
 }
 
 /// Returns the size of the command that stores a key, and that of its content, if one suffices.
@@ -262,10 +371,17 @@ fn single_size(key: &Key<'_>, limits: Limits) -> Option<(usize, usize)> {
     }
 }
 
-/// Adds the command that stores a string or a small collection.
-fn single_command(key: &Key<'_>, add: Add<'_>) {
+/// Adds the command that stores a string or a small collection, and that `keeps` an existing key.
+fn single_command(key: &Key<'_>, keeps: bool, add: Add<'_>) {
     let expires_at = key.expires_at.map(|at| at.to_string());
     match (&key.value, expires_at.as_deref().map(str::as_bytes)) {
+        (Value::String(string), None) if keeps => add(&[b"SET", &key.name, string, b"NX"]),
+        (Value::String(string), Some(at)) if keeps => {
+            add(&[b"SET", &key.name, string, b"NX", b"PXAT", at]);
+        }
+        (Value::Small(small), at) if keeps => {
+            add(&[b"RESTORE", &key.name, at.unwrap_or(b"0"), &small.payload(), b"ABSTTL"]);
+        }
         (Value::String(string), None) => add(&[b"SET", &key.name, string]),
         (Value::String(string), Some(at)) => add(&[b"SET", &key.name, string, b"PXAT", at]),
         (Value::Small(small), at) if !small.size.is_empty() => {
@@ -304,7 +420,7 @@ fn expire(key: &[u8], expires_at: Option<u64>, add: Add<'_>) {
 /// A large value cannot be read.
 pub fn commands_of(key: Key<'_>, limits: Limits, add: Add<'_>) -> Result<usize, Error> {
     if single_size(&key, limits).is_some() {
-        single_command(&key, add);
+        single_command(&key, false, add);
         return Ok(0);
     }
     add(&[b"DEL", &key.name]);

@@ -12,6 +12,8 @@ use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::shards::hash_slot;
 
+use super::with_remedy;
+
 /// How long the temporary key outlives its last part, in milliseconds.
 const TEMPORARY_TTL_MS: &[u8] = b"3600000";
 
@@ -39,12 +41,17 @@ pub enum UploadError {
     Call(Error),
     /// The temporary key is gone, or belongs to another import.
     Lost,
+    /// An existing key must be kept, which needs a temporary key, and its name is too long.
+    LongName,
 }
 
 impl fmt::Display for UploadError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            UploadError::Call(error) => error.fmt(f),
+            UploadError::Call(error) => f.write_str(&with_remedy(error)),
+            UploadError::LongName => f.write_str(
+                "the name leaves no space for the suffix of a temporary key; rename the key",
+            ),
             UploadError::Lost => f.write_str(
                 "the collection's temporary key was evicted, was deleted or has expired; check \
                  --memory-max and other clients",
@@ -69,6 +76,10 @@ pub struct Upload<'a> {
     has_parts: bool,
     /// Whether the parts so far keep their key alive. Hash fields with a TTL do not.
     must_exist: bool,
+    /// Whether an existing key is kept, even one that is created during the upload.
+    keeps_existing: bool,
+    /// Whether the key existed before the first part, so that no part is sent.
+    is_kept: bool,
 }
 
 impl<'a> Upload<'a> {
@@ -108,7 +119,16 @@ impl<'a> Upload<'a> {
             first_commands,
             has_parts,
             must_exist,
+            keeps_existing: false,
+            is_kept: false,
         }
+    }
+
+    /// Sets whether an existing key is kept. If so, the parts never go to the real key.
+    #[must_use]
+    pub fn keeping_existing(mut self, keeps_existing: bool) -> Upload<'a> {
+        self.keeps_existing = keeps_existing;
+        self
     }
 
     /// Returns whether no part is stored yet.
@@ -127,10 +147,21 @@ impl<'a> Upload<'a> {
         is_lasting: bool,
         part: &mut dyn FnMut(&[u8], Add<'_>),
     ) -> Result<Option<String>, UploadError> {
+        if self.is_kept {
+            return Ok(None);
+        }
+        if self.keeps_existing && self.temporary.is_none() {
+            return Err(UploadError::LongName);
+        }
         let is_first = self.is_new();
         let mut result = self.try_write(part);
+        if self.keeps_existing && is_first && matches!(result, Err(UploadError::Lost)) {
+            (self.is_kept, self.has_parts) = (true, false);
+            return Ok(None);
+        }
         if let Err(UploadError::Call(error)) = &result
             && is_first
+            && !self.keeps_existing
             && matches!(error.cause(), Cause::Denied | Cause::TooLarge)
             && self.temporary.take().is_some()
         {
@@ -162,13 +193,16 @@ impl<'a> Upload<'a> {
         }
         if self.temporary.is_some() {
             add(&[b"PEXPIRE", key, TEMPORARY_TTL_MS]);
-            if self.is_new() {
+            if self.is_new() && self.keeps_existing {
+                let (database, expected) = (self.database, Expected::Exists(false));
+                writes.check(&Check { database, key: &self.key, expected });
+            } else if self.is_new() {
                 // These never run, but reveal whether the user may run those of `commit`.
                 writes.otherwise(self.database, [&b"RENAME"[..], key, key].into_iter());
                 writes.otherwise(self.database, [&b"PERSIST"[..], key].into_iter());
             }
         }
-        let result = self.send(&writes);
+        let result = self.send(&writes).map(drop);
         self.has_parts |= match &result {
             Err(UploadError::Call(error)) => {
                 error.kind() == ErrorKind::OutcomeUnknown || *error.cause() == Cause::CommandFailed
@@ -179,30 +213,44 @@ impl<'a> Upload<'a> {
     }
 
     /// Gives the value its name. `expire` adds the command that sets a given key's expiry time.
+    /// Returns false if an existing key is kept instead.
     ///
     /// # Errors
     /// The request failed, or the parts are gone.
-    pub fn commit(mut self, expire: impl FnOnce(&[u8], Add<'_>)) -> Result<(), UploadError> {
+    pub fn commit(mut self, expire: impl FnOnce(&[u8], Add<'_>)) -> Result<bool, UploadError> {
+        if self.is_kept {
+            return Ok(false);
+        }
         let (key, mut writes) = (&self.key[..], self.request(self.must_exist));
         let mut add = |words: &[&[u8]]| writes.call(self.database, words.iter().copied());
-        if let Some(temporary) = &self.temporary {
-            if !self.must_exist {
-                add(&[b"DEL", key]);
-            }
-            add(&[b"RENAME", temporary, key]);
-            add(&[b"PERSIST", key]);
-        }
         if let Some((name, _)) = &self.owner {
             add(&[b"DEL", name]);
         }
-        expire(key, &mut add);
-        match if writes.calls() > 0 { self.send(&writes) } else { Ok(()) } {
-            // All elements have expired.
-            Err(UploadError::Call(error)) if error.message() == Some("no such key") => {}
-            result => result?,
+        match &self.temporary {
+            Some(temporary) if self.keeps_existing => {
+                add(&[b"PERSIST", temporary]);
+                expire(temporary, &mut add);
+                add(&[b"RENAMENX", temporary, key]);
+                add(&[b"DEL", temporary]);
+            }
+            Some(temporary) => {
+                if !self.must_exist {
+                    add(&[b"DEL", key]);
+                }
+                add(&[b"RENAME", temporary, key]);
+                add(&[b"PERSIST", key]);
+                expire(key, &mut add);
+            }
+            None => expire(key, &mut add),
         }
+        let replies = match if writes.calls() > 0 { self.send(&writes) } else { Ok(Vec::new()) } {
+            // All elements have expired.
+            Err(UploadError::Call(error)) if error.message() == Some("no such key") => Vec::new(),
+            result => result?,
+        };
         self.has_parts = false;
-        Ok(())
+        // The last `DEL` finds the temporary key only if it was not renamed.
+        Ok(!self.keeps_existing || replies.last() != Some(&Value::Integer(1)))
     }
 
     /// Begins a request that runs only while the temporary key is this upload's.
@@ -217,13 +265,14 @@ impl<'a> Upload<'a> {
         writes
     }
 
-    fn send(&self, writes: &TransactionBuilder) -> Result<(), UploadError> {
+    fn send(&self, writes: &TransactionBuilder) -> Result<Vec<Value>, UploadError> {
         let replies = self.client.with(CallOptions::default()).write_each(writes);
         let replies = replies.map_err(UploadError::Call)?.ok_or(UploadError::Lost)?;
         replies.iter().try_for_each(|reply| match reply {
             Value::Error(message) => Err(UploadError::Call(Error::failed(message))),
             _ => Ok(()),
-        })
+        })?;
+        Ok(replies)
     }
 }
 

@@ -18,8 +18,10 @@ pub(super) struct Writer {
     /// Keys that are not sent yet.
     pub(super) keys: Batch,
     /// Either batches of keys, oldest first, or one batch of commands.
-    in_flight: VecDeque<JoinHandle<Result<(), TargetError>>>,
+    in_flight: VecDeque<JoinHandle<Result<u64, TargetError>>>,
     has_commands_in_flight: bool,
+    /// The existing keys that the acknowledged batches have kept.
+    pub(super) kept: u64,
 }
 
 impl Writer {
@@ -30,6 +32,7 @@ impl Writer {
             keys: empty.clone(),
             in_flight: VecDeque::new(),
             has_commands_in_flight: false,
+            kept: 0,
         }
     }
 
@@ -37,7 +40,7 @@ impl Writer {
     pub(super) fn submit(&mut self, batch: Batch) -> Result<(), TargetError> {
         self.flush()?;
         let client = self.client.clone();
-        self.in_flight.push_back(thread::spawn(move || batch.send_commands(&client)));
+        self.in_flight.push_back(thread::spawn(move || batch.send_commands(&client).map(|()| 0)));
         self.has_commands_in_flight = true;
         Ok(())
     }
@@ -64,7 +67,10 @@ impl Writer {
         while (self.in_flight.len() > count || !errors.is_empty())
             && let Some(batch) = self.in_flight.pop_front()
         {
-            errors.extend(batch.join().expect("a panic aborts the process").err());
+            match batch.join().expect("a panic aborts the process") {
+                Ok(kept) => self.kept += kept,
+                Err(error) => errors.push(error),
+            }
         }
         self.has_commands_in_flight &= !self.in_flight.is_empty();
         // A key that fails makes the guards of the other batches fail, in any order.

@@ -50,7 +50,7 @@ fn a_password_is_required_and_never_printed() {
         (format!("redis://:s3cret@{}", free_address()), 1, "cannot connect"),
         (format!("redis://:s3cret@{address}/2"), 2, "all databases"),
         (format!("http://:s3cret@{address}"), 2, "expected redis[s]://"),
-        (format!("redis://:s3cret@{address} --dry-run"), 2, "needs a file"),
+        (format!("redis://:s3cret@{address} --dry-run"), 0, "would import 0 keys"),
         (format!("redis://:s3cret@{address}"), 0, "imported 0 keys"),
         (format!("redis://{address} {with_file}"), 0, "imported 0 keys"),
     ] {

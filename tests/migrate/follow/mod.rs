@@ -2,9 +2,11 @@
 
 mod access;
 mod cluster;
+mod copy;
 mod every_write;
 mod export;
 mod following;
+mod recover;
 mod results;
 mod transactions;
 mod verify;

@@ -1,0 +1,367 @@
+//! `kvorum recover`: copies chosen keys from a backup or an archive into a running cluster.
+//!
+//! A first pass checks the keys and finds the missing ones, and a second one writes.
+
+use std::ffi::OsString;
+use std::io::{self, BufWriter, Write as _};
+use std::os::unix::ffi::OsStrExt as _;
+use std::path::PathBuf;
+use std::time::SystemTime;
+
+use kvorum_collections::CollectionRef;
+use kvorum_commands::keyspace::Value;
+use kvorum_commands::matches;
+use kvorum_commands::rdb::{self, Dialect};
+use kvorum_migrate::files::{Bytes, Name};
+use kvorum_migrate::groups::Groups;
+use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
+use kvorum_protocol::command::TransactionBuilder;
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::shards::Map;
+use kvorum_protocol::{LogTimeMs, MemberList, NodeId};
+
+use super::import_redis::{counted, kept};
+use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
+use super::warn;
+use crate::cli::Error;
+use crate::cli::progress::Progress;
+use crate::cli::restore::{Archived, PointFlags, RestoreError};
+use crate::cli::servers::ClientFlags;
+use crate::cli::snapshot::FileOfDisk;
+use crate::cli::wal::open_catalog;
+use crate::client::{self, CallOptions};
+use crate::config::LISTEN_DEFAULT;
+use crate::core::SalvagedState;
+use crate::snapshot::{Reader, Verified, verify_backup};
+use crate::storage::archive::ArchiveError;
+
+/// The size at which a request of `EXISTS` commands is sent.
+const LOOKUP_BYTES: usize = 64 << 10;
+
+/// The bytes of a state in memory that are encoded at a time.
+const SLICE_BYTES: usize = 1 << 20;
+
+/// The approximate memory of a key beside its name and its value.
+const KEY_OVERHEAD_BYTES: usize = 56;
+
+/// Copy keys from a backup or an archive into a running cluster
+///
+/// Adds the keys that are missing, with their expiry times, and keeps those that exist. Expired and
+/// leased keys are skipped. Without --key, --database and --functions, it selects all keys and all
+/// function libraries. `kvorum wal find` prints the point before a command.
+#[derive(Debug, clap::Args)]
+pub(in crate::cli) struct RecoverFlags {
+    #[command(flatten)]
+    client: ClientFlags,
+    /// A backup file. With --to-time or --to-version: one or more archives or data directories
+    #[arg(value_name = "FILE|DIR", required = true)]
+    sources: Vec<PathBuf>,
+    #[command(flatten)]
+    at: PointFlags,
+    /// Select the keys that match this glob-style pattern; repeatable
+    #[arg(long = "key", value_name = "PATTERN")]
+    patterns: Vec<OsString>,
+    /// Select the keys of this database; repeatable
+    #[arg(long = "database", value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    databases: Vec<u8>,
+    /// Select the function libraries
+    #[arg(long)]
+    functions: bool,
+    /// Also replace the selected keys and libraries that exist
+    #[arg(long)]
+    overwrite: bool,
+    /// List what would change, without writing
+    #[arg(long)]
+    dry_run: bool,
+    /// List and skip the keys that exceed the cluster's limits
+    #[arg(long)]
+    skip_unsupported: bool,
+    /// Recover even if the keys do not seem to fit in the server's --memory-max
+    #[arg(long)]
+    ignore_memory_max: bool,
+}
+
+impl RecoverFlags {
+    fn has_filter(&self) -> bool {
+        !self.patterns.is_empty() || !self.databases.is_empty()
+    }
+
+    fn selects_libraries(&self) -> bool {
+        self.functions || !self.has_filter()
+    }
+
+    fn selects(&self, database: u8, name: &[u8]) -> bool {
+        let RecoverFlags { patterns, databases, .. } = self;
+        (self.has_filter() || !self.functions)
+            && (databases.is_empty() || databases.contains(&database))
+            && (patterns.is_empty() || patterns.iter().any(|it| matches(it.as_bytes(), name)))
+    }
+}
+
+pub(in crate::cli) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
+    let client = flags.client.client()?;
+    let mut source = Source::open(flags)?;
+    let groups = match flags.dry_run {
+        true => Groups::of(&client),
+        false => Groups::hold(&client, &|line| warn(line)),
+    };
+    let groups = groups.map_err(|error| failed(TargetError::Call(error)))?;
+    let connect = |mode| Target::connect(groups.clone()).map(|it| it.with_mode(mode));
+    let (mut counts, libraries) = plan(flags, &mut source, connect(Mode::DryRun).map_err(failed)?)?;
+    if !flags.dry_run {
+        let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
+        counts = store(flags, &mut source, connect(mode).map_err(failed)?)?;
+    }
+    let verb = if flags.dry_run { "would recover" } else { "recovered" };
+    let mut line = format!("{verb} {}", counted(counts.keys - counts.kept_keys, "key", "keys"));
+    if let count @ 1.. = libraries - counts.kept_libraries {
+        line = format!("{line}, {}", counted(count, "function library", "function libraries"));
+    }
+    Ok(writeln!(io::stdout(), "{line}{}", kept(counts))?)
+}
+
+fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Migration(error.into())
+}
+
+enum Source {
+    Backup(FileOfDisk, Vec<Verified>),
+    Point(Box<SalvagedState>),
+}
+
+impl Source {
+    fn open(flags: &RecoverFlags) -> Result<Source, Error> {
+        let warn_if_partial = |map: Option<&Map>| {
+            if let Some(Map { own, .. }) = map.filter(|map| map.is_split()) {
+                warn(format_args!(
+                    "the source has only the keys of group {own} of a sharded store"
+                ));
+            }
+        };
+        match (flags.at.point(), &flags.sources[..]) {
+            (Some(point), sources) => {
+                crate::crash::install(false);
+                let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
+                let remains = Archived::read(sources, point, flags.at.cluster, &members)?.remains;
+                warn_if_partial(remains.state.store.record().map(|record| &record.map));
+                Ok(Source::Point(Box::new(remains)))
+            }
+            (None, [path]) if path.is_dir() => {
+                let available = open_catalog(&flags.sources)?.coverage();
+                Err(ArchiveError::NotCovered { point: None, available }.into())
+            }
+            (None, [path]) => {
+                let file = FileOfDisk::find(path)?;
+                let groups = verify_backup(&file.disk, &file.name)?;
+                if let [only] = &groups[..] {
+                    warn_if_partial(only.map.as_ref());
+                }
+                Ok(Source::Backup(file, groups))
+            }
+            (None, _) => Err(RestoreError::Sources.into()),
+        }
+    }
+
+    /// Visits the selected keys and all libraries, and returns the numbers of omitted items.
+    fn each_value(&mut self, flags: &RecoverFlags, visit: Visit<'_>) -> Result<Shared, Error> {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = u64::try_from(since_epoch.as_millis()).ok().map(LogTimeMs);
+        let selects = |database, name: &[u8]| flags.selects(database, name);
+        let mut all = Shared::default();
+        match self {
+            Source::Backup(file, groups) => {
+                for Verified { section, map, .. } in groups.iter() {
+                    let reader = Reader::open_section(&file.disk, &file.name, section)?;
+                    let (head, map) = (reader.head(), map.as_ref());
+                    let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
+                    each_item(reader, |item| values.item(item))?;
+                    values.finish_large()?;
+                }
+            }
+            Source::Point(remains) => {
+                let (head, store) = (&remains.head, &mut remains.state.store);
+                let map = store.record().map(|record| &record.map);
+                let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
+                store.settle();
+                store.begin_walk(head.end.index);
+                let (mut body, mut is_last) = (Vec::new(), false);
+                while !is_last {
+                    body.clear();
+                    is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
+                    each_item_in(&body, |item| values.item(item))?;
+                }
+                drop(store.end_walk());
+                values.finish_large()?;
+            }
+        }
+        Ok(all)
+    }
+}
+
+/// Passes a key to the target. Returns the reason if the key is unsupported.
+fn put(
+    target: &mut Target,
+    (database, name, expires_at): (u8, &[u8], Option<u64>),
+    value: Value<'_>,
+) -> Result<Option<target::Error>, Error> {
+    let (payload, _) = rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit");
+    let Err(error) = target.restore(database, name, expires_at, &payload) else { return Ok(None) };
+    let is_unsupported = matches!(&error, target::Error::File(it) if it.is_unsupported());
+    if is_unsupported { Ok(Some(error)) } else { Err(failed(error)) }
+}
+
+/// The keys of one group that are to be looked up.
+#[derive(Default)]
+struct Lookups {
+    reads: TransactionBuilder,
+    /// The database, the name and the memory of each.
+    keys: Vec<(u8, Vec<u8>, u64)>,
+    /// The memory of the keys that have been found missing.
+    missing_bytes: u64,
+}
+
+/// Checks the keys, and lists the changes in a dry run. Returns the expected counts, and the number
+/// of selected libraries.
+fn plan(
+    flags: &RecoverFlags,
+    source: &mut Source,
+    mut target: Target,
+) -> Result<(Counts, u64), Error> {
+    let groups = target.groups().clone();
+    let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
+    let (mut counts, mut libraries) = (Counts::default(), Vec::new());
+    let mut out = BufWriter::new(io::stdout());
+    // Returns whether the key or the library is kept.
+    let mut list = |what: std::fmt::Arguments<'_>, exists: bool| {
+        let is_kept = exists && !flags.overwrite;
+        if flags.dry_run && !is_kept {
+            writeln!(out, "{what}: {}", if exists { "overwrite" } else { "add" })?;
+        }
+        io::Result::Ok(is_kept)
+    };
+    let mut look_up = |group: usize, lookups: &mut Lookups| {
+        if lookups.keys.is_empty() {
+            return Ok(());
+        }
+        let calls = groups.clients()[group].with(CallOptions::default());
+        let replies = calls.read_each(&std::mem::take(&mut lookups.reads));
+        let replies = replies.map_err(|error| failed(TargetError::Call(error)))?;
+        for ((database, name, bytes), reply) in lookups.keys.drain(..).zip(replies) {
+            let exists = reply == client::Value::Integer(1);
+            lookups.missing_bytes += if exists { 0 } else { bytes };
+            counts.keys += 1;
+            counts.kept_keys +=
+                u64::from(list(format_args!("db{database} {}", Name(&name)), exists)?);
+        }
+        Ok::<(), Error>(())
+    };
+    let omitted = source.each_value(flags, &mut |exported| {
+        let (database, name, expires_at, value) = match exported {
+            Exported::Key { database, name, expires_at, value } => {
+                (database, name, expires_at, value)
+            }
+            Exported::Function(code) => {
+                libraries.push(library_name(code));
+                return Ok(());
+            }
+        };
+        if let Some(error) = put(&mut target, (database, name, expires_at), value)? {
+            if !flags.skip_unsupported {
+                let what = format!("{error}; raise the limit, or use --skip-unsupported");
+                return Err(Error::Migration(what.into()));
+            }
+            warn(format_args!("skipped: {error}"));
+            return Ok(());
+        }
+        let group = groups.position(name);
+        let lookups = &mut lookups[group];
+        lookups.reads.call(database, [&b"EXISTS"[..], name].into_iter());
+        lookups.keys.push((database, name.to_vec(), memory_bytes(name, value)));
+        if lookups.reads.bytes() >= LOOKUP_BYTES { look_up(group, lookups) } else { Ok(()) }
+    })?;
+    lookups.iter_mut().enumerate().try_for_each(|(group, lookups)| look_up(group, lookups))?;
+    if !flags.selects_libraries() && !libraries.is_empty() {
+        libraries.clear();
+        warn("the source also has function libraries; select them with --functions");
+    }
+    for name in libraries.iter().filter(|_| flags.dry_run) {
+        let found = groups.clients()[0].command(&["FUNCTION", "LIST", "LIBRARYNAME", name]);
+        let found = found.map_err(|error| failed(TargetError::Call(error)))?;
+        let exists = found != client::Value::Array(Vec::new());
+        counts.kept_libraries += u64::from(list(format_args!("library {name:?}"), exists)?);
+    }
+    out.flush()?;
+    warn_of(flags, &omitted);
+    for memory in target.capacity().limited().iter().filter(|_| !flags.ignore_memory_max) {
+        let free = memory.max.saturating_sub(memory.used);
+        let needed = lookups[memory.position].missing_bytes;
+        if needed > free {
+            let (needed, free, place) = (Bytes(needed), Bytes(free), &memory.place);
+            let what = format!(
+                "the missing keys need about {needed}{place}, but only {free} of --memory-max are \
+                 free; nothing was changed; raise it, or use --ignore-memory-max"
+            );
+            return Err(Error::Migration(what.into()));
+        }
+    }
+    Ok((counts, libraries.len() as u64))
+}
+
+fn warn_of(flags: &RecoverFlags, omitted: &Shared) {
+    if omitted.expired > 0 {
+        warn(format_args!("skipped {}", counted(omitted.expired, "expired key", "expired keys")));
+    }
+    if omitted.leased > 0 {
+        let keys = counted(omitted.leased, "lock or leased key", "locks or leased keys");
+        warn(format_args!("skipped {keys}"));
+    }
+    if omitted.etcd > 0 && !flags.has_filter() {
+        warn("skipped the etcd keyspace; kvorum restore recovers it in a new cluster");
+    }
+}
+
+fn memory_bytes(name: &[u8], value: Value<'_>) -> u64 {
+    let bytes = match value {
+        Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => bytes.len(),
+        Value::Collection(CollectionRef::Large(large)) => large.heap_bytes(),
+    };
+    (KEY_OVERHEAD_BYTES + name.len() + bytes) as u64
+}
+
+/// Returns the name in the first line of a library, such as `#!lua name=NAME`.
+fn library_name(code: &[u8]) -> String {
+    let code = String::from_utf8_lossy(code);
+    let mut options = code.lines().next().unwrap_or_default().split_whitespace();
+    let name = options.find_map(|option| option.split_once('='));
+    name.unwrap_or_default().1.trim_matches(['"', '\'']).to_owned()
+}
+
+fn store(flags: &RecoverFlags, source: &mut Source, mut target: Target) -> Result<Counts, Error> {
+    let (mut progress, mut keys) = (Progress::new("recover", "keys"), 0);
+    let stored = source.each_value(flags, &mut |exported| match exported {
+        Exported::Function(code) if flags.selects_libraries() => {
+            target.function(0, code).map_err(failed)
+        }
+        Exported::Function(_) => Ok(()),
+        Exported::Key { database, name, expires_at, value } => {
+            keys += 1;
+            progress.at(keys, None);
+            // The first pass has reported the unsupported keys.
+            put(&mut target, (database, name, expires_at), value).map(drop)
+        }
+    });
+    let stored = stored.and_then(|_| {
+        target
+            .flush()
+            .and_then(|()| target.check_evictions(flags.ignore_memory_max))
+            .map_err(failed)
+    });
+    target.take_warnings().iter().for_each(warn);
+    stored.map_err(|error| {
+        let what = format!("{error}; some keys may be stored, and it is safe to recover again");
+        Error::Migration(what.into())
+    })?;
+    progress.end();
+    Ok(target.counts())
+}
