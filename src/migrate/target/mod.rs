@@ -164,7 +164,7 @@ impl Target {
         match self.mode {
             Mode::DryRun => {
                 if let Value::Large(large) = key.value {
-                    large.size()?;
+                    large.read(|_| Ok::<_, Error>(()))?;
                 }
             }
             // Storing such a key could only delete an existing one.

@@ -190,8 +190,14 @@ impl<'a> Replica<'a> {
         // Continue on the spool itself, which yields larger batches than the input's buffer.
         let buffered = spool.taken() - input.offset();
         let stream = input.take(buffered).chain(spool);
-        let applier =
-            Applier::new(&self.shard, &mut self.ledger, &mut target, self.progress, offset);
+        let applier = Applier::new(
+            self.context,
+            &self.shard,
+            &mut self.ledger,
+            &mut target,
+            self.progress,
+            offset,
+        );
         Ok(applier.run(stream))
     }
 

@@ -18,6 +18,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, TRANSACTION_CALLS_MAX};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
 
+use super::Context;
 use super::ledger::Ledger;
 use super::shard::Progress;
 use crate::redis::connection::unix_time_ms;
@@ -64,16 +65,16 @@ pub(super) struct Applier<'a, 'c> {
 
 impl<'a, 'c> Applier<'a, 'c> {
     pub(super) fn new(
+        context: &Context<'a>,
         shard: &'a Shard,
         ledger: &'a mut Ledger<'c>,
         target: &'a mut Target,
         progress: &'a Progress,
         offset: Offset,
     ) -> Applier<'a, 'c> {
-        let address = shard.address.clone();
-        let source = Endpoint { address, login: None, tls: None, tls_server_name: None };
+        let source = Endpoint { address: shard.address.clone(), ..context.source.clone() };
         Applier {
-            ttls: Ttls::new(source, Arc::default(), &|_| {}),
+            ttls: Ttls::new(source, Arc::clone(&context.halt), context.notify),
             shard,
             ledger,
             bytes_max: target.request_bytes_max(),
