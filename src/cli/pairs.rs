@@ -1,6 +1,7 @@
 //! `kvorum export`, `import` and `recover`: keys and values, as JSON or in Redis's formats.
 
 mod collections;
+mod destination;
 mod documents;
 mod encoding;
 mod export;
@@ -13,6 +14,7 @@ mod recover;
 mod upload;
 pub(super) mod values;
 
+pub(super) use destination::destination;
 pub(super) use export::{ExportFlags, export};
 pub(super) use import::{ImportFlags, import};
 pub(super) use import_redis::counted;

@@ -6,9 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_migrate::files::Bytes;
-use kvorum_migrate::redis::{
-    self, Destination, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop,
-};
+use kvorum_migrate::redis::{self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
@@ -184,7 +182,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
 /// Runs `kvorum export --to URL`.
 pub(in crate::cli) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let endpoint = endpoint(&flags.remote, "--to", url)?;
-    let mut destination = Destination::connect(&endpoint, flags.overwrite).map_err(failed)?;
+    let mut destination = crate::cli::pairs::destination(flags, &endpoint)?;
     let (mut progress, mut keys) = (Progress::new("export", "keys"), 0);
     each_value(flags, &mut |exported| {
         match exported {

@@ -42,7 +42,7 @@ pub(in crate::cli) struct ExportFlags {
     pub(super) redis_version: Option<RedisVersion>,
     /// Read the keys from this backup or snapshot instead of a server
     #[arg(long, value_name = "BACKUP")]
-    from: Option<PathBuf>,
+    pub(super) from: Option<PathBuf>,
     /// Also export locks and other leased keys, with the expiry time of their lease
     #[arg(long)]
     pub(super) include_leased: bool,
@@ -58,6 +58,9 @@ pub(in crate::cli) struct ExportFlags {
     /// With --to, allow a Redis that has data, and replace the keys with the same names
     #[arg(long)]
     pub(in crate::cli) overwrite: bool,
+    /// With --to, export even if the keys do not seem to fit in Redis's maxmemory
+    #[arg(long, conflicts_with = "file")]
+    pub(in crate::cli) ignore_memory_max: bool,
     #[command(flatten)]
     pub(in crate::cli) remote: RemoteFlags,
 }

@@ -121,7 +121,7 @@ pub(in crate::cli) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     Ok(writeln!(io::stdout(), "{line}{}", kept(counts))?)
 }
 
-fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
     Error::Migration(error.into())
 }
 
@@ -321,7 +321,7 @@ fn warn_of(flags: &RecoverFlags, omitted: &Shared) {
     }
 }
 
-fn memory_bytes(name: &[u8], value: Value<'_>) -> u64 {
+pub(super) fn memory_bytes(name: &[u8], value: Value<'_>) -> u64 {
     let bytes = match value {
         Value::String(bytes) | Value::Collection(CollectionRef::Packed(_, bytes)) => bytes.len(),
         Value::Collection(CollectionRef::Large(large)) => large.heap_bytes(),

@@ -134,7 +134,7 @@ pub(super) fn survey(
 }
 
 /// Returns the target's cluster ids, as in `INFO`, and the client addresses of its members.
-fn identities(groups: &Groups) -> Result<Vec<String>, Error> {
+pub(super) fn identities(groups: &Groups) -> Result<Vec<String>, kvorum_client::Error> {
     let hex = |id: u64| format!("{id:016x}");
     let Some(map) = groups.map() else {
         let line = groups.clients()[0].members()?;

@@ -1,4 +1,7 @@
-//! Writes keys and functions to a running Redis, with `RESTORE`.
+//! Writes keys and functions to a running Redis, with `RESTORE` or else in parts.
+
+pub(super) mod check;
+mod large;
 
 use std::collections::BTreeMap;
 
@@ -9,16 +12,24 @@ use kvorum_commands::rdb::{self, Dialect, Loss};
 use super::connection::Connection;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Words, quoted, words};
+use crate::groups::Groups;
+use crate::target::Usage;
+use check::{Evictions, LIFT_FENCE};
 
 /// Commands are sent when they have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// The most bytes of one payload, which is Redis's default `proto-max-bulk-len`.
-const PAYLOAD_BYTES_MAX: usize = 512 << 20;
+/// The lowest `proto-max-bulk-len` that Redis allows. A value with a longer payload goes in parts.
+const BULK_BYTES_SAFE: usize = 1 << 20;
+
+/// The database, the name and the expiry time of a key.
+type Key<'a> = (u8, &'a [u8], Option<u64>);
 
 /// A Redis or Redis Cluster that is being filled.
 pub struct Destination {
+    endpoint: Endpoint,
     nodes: Nodes,
+    evictions: Evictions,
     dialect: Dialect,
     has_field_ttls: bool,
     /// The commands for each database. The second word of each is its key.
@@ -29,12 +40,20 @@ pub struct Destination {
 }
 
 impl Destination {
-    /// Connects to all shards. Unless `overwrites`, they must have no keys and no functions.
+    /// Connects to all shards, and checks that they can take data with this `usage` from `source`,
+    /// which is `None` for a backup. Unless `overwrites`, they must have no keys and no functions.
     ///
     /// # Errors
-    /// The destination is unreachable, too old or not empty.
-    pub fn connect(endpoint: &Endpoint, overwrites: bool) -> Result<Destination, Error> {
+    /// The destination is unreachable, unsuitable, too old or not empty.
+    pub fn connect(
+        endpoint: &Endpoint,
+        source: Option<&Groups>,
+        usage: Usage,
+        overwrites: bool,
+        ignores_memory_max: bool,
+    ) -> Result<Destination, Error> {
         let mut nodes = Nodes::connect(endpoint)?;
+        let evictions = check::destination(&mut nodes, source, usage, ignores_memory_max)?;
         let (mut has_field_ttls, mut dialect) = (true, Dialect::Redis8_8);
         for connection in &mut nodes.connections {
             let address = connection.address.clone();
@@ -53,8 +72,16 @@ impl Destination {
                 dialect = Dialect::Redis7_0;
             }
         }
-        let (queued, losses) = (BTreeMap::new(), BTreeMap::new());
-        Ok(Destination { nodes, dialect, has_field_ttls, queued, queued_bytes: 0, losses })
+        Ok(Destination {
+            endpoint: endpoint.clone(),
+            nodes,
+            evictions,
+            dialect,
+            has_field_ttls,
+            queued: BTreeMap::new(),
+            queued_bytes: 0,
+            losses: BTreeMap::new(),
+        })
     }
 
     /// Loads a library of functions on each shard.
@@ -64,7 +91,7 @@ impl Destination {
     pub fn function(&mut self, code: &[u8]) -> Result<(), Error> {
         self.nodes.connections.iter_mut().try_for_each(|connection| {
             match connection.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code])? {
-                Reply::Error(text) => Err(connection.refusal("FUNCTION LOAD", &text)),
+                Reply::Error(text) => Err(connection.refusal("FUNCTION LOAD", &with_remedy(&text))),
                 _ => Ok(()),
             }
         })
@@ -81,10 +108,20 @@ impl Destination {
         expires_at: Option<u64>,
         value: Value<'_>,
     ) -> Result<(), Error> {
-        let (payload, loss) = rdb::dump(value, self.dialect, PAYLOAD_BYTES_MAX).map_err(|_| {
-            let name = quoted(name);
-            Error::fatal(format!("key {name} is too large for RESTORE; export with --format rdb"))
-        })?;
+        match rdb::dump(value, self.dialect, BULK_BYTES_SAFE) {
+            Ok(dumped) if dumped.0.len() <= BULK_BYTES_SAFE => {
+                self.restore((database, name, expires_at), value, dumped)
+            }
+            _ => self.large((database, name, expires_at), value),
+        }
+    }
+
+    fn restore(
+        &mut self,
+        (database, name, expires_at): Key<'_>,
+        value: Value<'_>,
+        (payload, loss): (Vec<u8>, Option<Loss>),
+    ) -> Result<(), Error> {
         let at = expires_at.unwrap_or(0).to_string();
         self.queue(database, &[b"RESTORE", name, at.as_bytes(), &payload, b"REPLACE", b"ABSTTL"])?;
         match (loss, value) {
@@ -95,23 +132,28 @@ impl Destination {
                     self.queue(database, &[b"HPEXPIREAT", name, at, b"FIELDS", b"1", field.name])?;
                 }
             }
-            (Some(loss), _) => self.losses.entry(loss).or_insert_with(|| (0, quoted(name))).0 += 1,
+            (Some(loss), _) => self.count_loss(loss, name),
             (None, _) => {}
         }
         Ok(())
     }
 
+    fn count_loss(&mut self, loss: Loss, name: &[u8]) {
+        self.losses.entry(loss).or_insert_with(|| (0, quoted(name))).0 += 1;
+    }
+
     /// Waits until all keys are stored. Returns a line for each kind of data that was lost.
     ///
     /// # Errors
-    /// A key was not stored.
+    /// A key was not stored, or the destination has evicted keys.
     pub fn finish(mut self) -> Result<Vec<String>, Error> {
         self.flush()?;
+        let evicted = self.evictions.check(&mut self.nodes)?;
         let line = |(loss, (keys, name))| match keys {
             1 => format!("key {name}: {loss}"),
             _ => format!("{keys} keys, such as {name}: {loss}"),
         };
-        Ok(self.losses.into_iter().map(line).collect())
+        Ok(self.losses.into_iter().map(line).chain(evicted).collect())
     }
 
     fn queue(&mut self, database: u8, command: &[&[u8]]) -> Result<(), Error> {
@@ -122,25 +164,64 @@ impl Destination {
 
     fn flush(&mut self) -> Result<(), Error> {
         self.queued_bytes = 0;
-        let queued = std::mem::take(&mut self.queued);
-        queued.iter().try_for_each(|(database, commands)| self.send(*database, commands))
-    }
-
-    fn send(&mut self, database: u8, queued: &[Words]) -> Result<(), Error> {
-        let commands: Vec<_> = queued.iter().map(|words| (&*words[1], words)).collect();
-        for (reply, (key, _)) in self.nodes.call_each(database, &commands)?.iter().zip(&commands) {
-            let cause = match reply {
-                None => "the destination has no such database, or does not serve the key's slot",
-                Some(Reply::Error(text)) => text,
-                Some(_) => continue,
-            };
-            let key = quoted(key);
-            return Err(Error::fatal(format!(
-                "cannot store key {key} of database {database}: {cause}"
-            )));
+        for (database, queued) in std::mem::take(&mut self.queued) {
+            let commands: Vec<_> = queued.iter().map(|words| (&*words[1], words)).collect();
+            for (reply, (key, _)) in self.call_each(database, &commands)?.into_iter().zip(commands)
+            {
+                stored(database, key, reply)?;
+            }
         }
         Ok(())
     }
+
+    /// Sends commands, each with the name of the key that it stores, unless they may cause
+    /// evictions.
+    fn call_each(
+        &mut self,
+        database: u8,
+        commands: &[(&[u8], &Words)],
+    ) -> Result<Vec<Option<Reply>>, Error> {
+        let lengths =
+            commands.iter().flat_map(|(key, words)| words.iter().map(move |it| (it.len(), key)));
+        self.evictions.reserve(&mut self.nodes, lengths.clone().map(|it| it.0 as u64).sum())?;
+        // Redis closes the connection when it receives an argument that is too long.
+        self.nodes.call_each(database, commands).map_err(|error| match lengths.max() {
+            Some((bytes, key)) if bytes > BULK_BYTES_SAFE => not_stored(
+                database,
+                key,
+                &format!(
+                    "{error}; raise its proto-max-bulk-len and client-query-buffer-limit above \
+                     {bytes} bytes"
+                ),
+            ),
+            _ => error,
+        })
+    }
+}
+
+/// Returns the reply to a command that writes `key`, unless the command failed.
+fn stored(database: u8, key: &[u8], reply: Option<Reply>) -> Result<Reply, Error> {
+    let cause = match reply {
+        None => "the destination has no such database, or does not serve the key's slot".into(),
+        Some(Reply::Error(text)) => with_remedy(&text),
+        Some(reply) => return Ok(reply),
+    };
+    Err(not_stored(database, key, &cause))
+}
+
+fn not_stored(database: u8, key: &[u8], cause: &str) -> Error {
+    Error::fatal(format!("cannot store key {} of database {database}: {cause}", quoted(key)))
+}
+
+/// Adds the step that helps to an error reply, for a cause that the user was not permitted to check.
+fn with_remedy(text: &str) -> String {
+    let remedy = match text.split(' ').next() {
+        Some("NOREPLICAS") => LIFT_FENCE,
+        Some("OOM") => "raise its maxmemory",
+        _ if text.contains("invalid bulk length") => "raise its proto-max-bulk-len",
+        _ => return text.into(),
+    };
+    format!("{}; {remedy}", text.trim_end_matches('.'))
 }
 
 fn is_empty(connection: &mut Connection) -> Result<bool, Error> {

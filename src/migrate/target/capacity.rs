@@ -1,6 +1,6 @@
 //! The limits of a store's groups and their use of them, according to the leaders.
 
-use kvorum_client::{Cause, Client, Error};
+use kvorum_client::{Client, Error};
 use kvorum_protocol::Limits;
 use kvorum_protocol::shards::SLOTS;
 
@@ -59,13 +59,7 @@ impl Capacity {
 
     fn of_group(groups: &Groups, position: usize) -> Result<Capacity, Error> {
         let client = &groups.clients()[position];
-        // Unlike the requests below, a read waits for an election.
-        match client.command(&["DBSIZE"]) {
-            Err(error) if *error.cause() != Cause::Denied => return Err(error),
-            _ => {}
-        }
-        let no_leader = || Error::failed("TRYAGAIN the cluster has no leader");
-        let leader = client.leader()?.ok_or_else(no_leader)?;
+        let leader = leader(client)?;
         let status = if_permitted(client.status(&leader))?.unwrap_or_default();
         let limit = |name| number(status.split(' '), name);
         let default = Limits::default();
@@ -134,8 +128,46 @@ impl Memory {
     }
 }
 
+/// What the keys of a store or a backup take.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Usage {
+    /// Their memory in kvorum.
+    pub bytes: u64,
+    /// The highest database that has keys.
+    pub last_database: u8,
+}
+
+impl Usage {
+    /// Fetches the usage from the leaders. A group counts as empty if the user may not run `INFO`.
+    ///
+    /// # Errors
+    /// The leader of a group did not answer.
+    pub fn of(groups: &Groups) -> Result<Usage, Error> {
+        let mut usage = Usage::default();
+        for (_, client) in groups.clients().iter().enumerate().filter(|it| groups.has_slots(it.0)) {
+            let info = if_permitted(info(client, &leader(client)?))?.unwrap_or_default();
+            let database = |line: &str| line.strip_prefix("db")?.split_once(':')?.0.parse().ok();
+            let last_database = info.lines().filter_map(database).max().unwrap_or(0);
+            usage.add(last_database, number(info.lines(), "used_memory_dataset:").unwrap_or(0));
+        }
+        Ok(usage)
+    }
+
+    /// Counts data in a database.
+    pub fn add(&mut self, database: u8, bytes: u64) {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.last_database = self.last_database.max(database);
+    }
+}
+
+fn leader(client: &Client) -> Result<String, Error> {
+    // Unlike a request to one server, a read waits for an election.
+    if_permitted(client.command(&["DBSIZE"]))?;
+    client.leader()?.ok_or_else(|| Error::failed("TRYAGAIN the cluster has no leader"))
+}
+
 fn info(client: &Client, server: &str) -> Result<String, Error> {
-    let reply = client.ask_server(server, &["INFO", "memory", "stats"])?;
+    let reply = client.ask_server(server, &["INFO", "memory", "stats", "keyspace"])?;
     Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned())
 }
 

@@ -26,10 +26,11 @@ use kvorum_protocol::Limits;
 use kvorum_protocol::limits::DATABASES;
 
 pub use batch::Batch;
-pub use capacity::{Capacity, Memory};
+pub use capacity::{Capacity, Memory, Usage};
 pub use error::{Error, TargetError, with_remedy};
-use parts::{Part, Parts};
+pub(crate) use parts::{Part, Parts};
 pub use upload::{Add, Staging, Upload, UploadError};
+pub(crate) use upload::{TEMPORARY_TTL_MS, in_slot};
 use writer::Writer;
 
 use crate::files::{Input, Key, Name, RdbReader, Record, Value};

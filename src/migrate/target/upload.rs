@@ -15,7 +15,7 @@ use kvorum_protocol::shards::hash_slot;
 use super::with_remedy;
 
 /// How long the temporary key outlives its last part, in milliseconds.
-const TEMPORARY_TTL_MS: &[u8] = b"3600000";
+pub(crate) const TEMPORARY_TTL_MS: &[u8] = b"3600000";
 
 /// The most numbers that are tried for a name in a given slot. About one in 16,384 fits.
 const SLOT_ATTEMPTS_MAX: u32 = 1 << 20;
@@ -291,7 +291,7 @@ impl Drop for Upload<'_> {
 
 /// Appends a number to a name if that is needed to put it into a slot. A hash tag would not work
 /// after a key that has an empty or unclosed one.
-fn in_slot(mut name: Vec<u8>, slot: u16) -> Option<Vec<u8>> {
+pub(crate) fn in_slot(mut name: Vec<u8>, slot: u16) -> Option<Vec<u8>> {
     let length = name.len();
     for number in 0..SLOT_ATTEMPTS_MAX {
         if hash_slot(&name) == slot {
