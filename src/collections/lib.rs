@@ -70,6 +70,7 @@
 
 mod changes;
 mod collection;
+mod edits;
 mod element;
 mod hash;
 mod large;
@@ -85,6 +86,7 @@ use std::fmt;
 
 pub use changes::Changes;
 pub use collection::{Collection, CollectionRef};
+pub use edits::Edit;
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
 pub use large::Large;

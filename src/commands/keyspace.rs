@@ -14,6 +14,7 @@ use kvorum_protocol::shards::{Map, SlotUsage, StepError};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use crate::acl::User;
+use crate::changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 use crate::command_error::CommandError;
 use crate::reach::Target;
 
@@ -297,6 +298,20 @@ pub trait Keyspace {
         None
     }
 
+    /// Appends the next page of this node's journal of changed keys. Returns the end of the round
+    /// after its last page.
+    ///
+    /// # Errors
+    /// The node cannot serve the request, which is always so in a log entry.
+    fn read_changes(
+        &self,
+        request: &ChangesRequest,
+        page: &mut Vec<u8>,
+    ) -> Result<Option<RoundEnd>, ChangesRefusal> {
+        let _ = (request, page);
+        Err(ChangesRefusal::Lost)
+    }
+
     /// Returns the cluster as a group of a sharded store, if it is one.
     fn group(&self) -> Option<&dyn ShardGroup> {
         None
@@ -390,6 +405,11 @@ pub trait KeyspaceMut: Keyspace {
 
     /// Reports that the [`SETTINGS`](kvorum_protocol::limits::SETTINGS) database has changed.
     fn reload_settings(&mut self) {}
+
+    /// Reports that the position of the export has changed, and drops the journal up to `index`.
+    fn keep_changes(&mut self, index: LogIndex) {
+        let _ = index;
+    }
 
     /// Makes expired keys exist, as they do for the replication stream of a Redis replica.
     fn suspend_expiry(&mut self) {}

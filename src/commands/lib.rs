@@ -60,6 +60,7 @@ pub use connection::queue::LocalCommand;
 pub use connection::routing::{Destination, Mode, SLOT_NOT_SERVED, reject_by_mode};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
+pub use data::changes;
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::functions::moves::{
     deleted_libraries, libraries_version, lists_deleted_libraries, receive_library,

@@ -41,6 +41,12 @@ pub(super) const ENTRIES: &[Entry] = &[
     entry("bzpopmax", -3, Write, false, 5, &[keys(1, -2, 1)]),
     entry("bzpopmin", -3, Write, false, 5, &[keys(1, -2, 1)]),
     entry("cas", -4, Write, true, 2, &[keys(1, 1, 1)]),
+    entry("changes", -2, Read, false, 9, &[]).with(&[
+        entry("help", 2, Read, false, 9, &[]),
+        entry("keep", 5, Write, false, 9, &[]),
+        entry("position", 2, Read, false, 9, &[]),
+        entry("read", -5, Read, false, 9, &[]),
+    ]),
     entry("client", -2, Read, false, 2, &[]).with(&[
         entry("caching", 3, Read, false, 2, &[]),
         entry("getname", 2, Read, false, 2, &[]),

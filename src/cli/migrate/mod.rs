@@ -2,6 +2,7 @@
 
 pub(super) mod config;
 pub(super) mod etcd;
+pub(super) mod export;
 pub(super) mod redis;
 pub(super) mod remote;
 pub(super) mod verify;

@@ -20,7 +20,7 @@ use crate::cli::progress::Progress;
 use crate::cli::servers::invalid;
 
 /// The interval of status lines while their numbers change.
-const STATUS_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The flags of `kvorum import` for a running Redis.
 #[derive(Debug, clap::Args)]
@@ -110,7 +110,7 @@ pub(in crate::cli) fn finish(flags: &ImportFlags) -> Result<(), Error> {
 }
 
 /// Returns a flag that SIGINT and SIGTERM set. Once it is set, they end the process.
-fn stop_on_signal() -> Result<Arc<Stop>, Error> {
+pub(super) fn stop_on_signal() -> Result<Arc<Stop>, Error> {
     let (stop, mut signals) =
         (Arc::<Stop>::default(), Signals::new([SIGINT, SIGTERM]).map_err(failed)?);
     let shared = Arc::clone(&stop);

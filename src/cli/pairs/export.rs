@@ -13,6 +13,7 @@ use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, warn};
 use crate::cli::Error;
 use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
+use crate::cli::migrate::export::{self as following, FollowFlags};
 use crate::cli::migrate::{self, remote::RemoteFlags};
 use crate::cli::partial::{PartialFile, refuse_existing};
 use crate::cli::progress::Progress;
@@ -50,7 +51,8 @@ pub(in crate::cli) struct ExportFlags {
     #[arg(long)]
     pub(super) no_expiry: bool,
     /// The file to write, which must not exist; - for standard output
-    #[arg(required_unless_present = "to", conflicts_with_all = ["overwrite", "RemoteFlags"])]
+    #[arg(required_unless_present_any = ["to", "finish"])]
+    #[arg(conflicts_with_all = ["overwrite", "RemoteFlags"])]
     file: Option<PathBuf>,
     /// Copy to a running Redis 7.0 or later: redis[s]://[USER:PASSWORD@]HOST[:PORT]
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "redis_version"])]
@@ -62,6 +64,8 @@ pub(in crate::cli) struct ExportFlags {
     #[arg(long, conflicts_with = "file")]
     pub(in crate::cli) ignore_memory_max: bool,
     #[command(flatten)]
+    pub(in crate::cli) following: FollowFlags,
+    #[command(flatten)]
     pub(in crate::cli) remote: RemoteFlags,
 }
 
@@ -72,8 +76,11 @@ enum Format {
 }
 
 pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
-    if let Some(url) = &flags.to {
-        return migrate::redis::export(flags, url);
+    match &flags.to {
+        Some(url) if flags.following.follow => return following::follow(flags, url),
+        Some(url) => return migrate::redis::export(flags, url),
+        None if flags.following.finish => return following::finish(flags),
+        None => {}
     }
     let path = flags.file.as_deref().expect("the argument is required");
     if flags.format == Format::Json && flags.redis_version.is_some() {

@@ -10,7 +10,7 @@
 
 use super::groups::NAME_AT;
 use super::records::{Tag, number_at};
-use super::{Block, Group, Pending, Record, Stream, StreamId};
+use super::{Block, Consumer, Group, Pending, Record, Stream, StreamId};
 use crate::Invalid;
 use crate::changes::Queue;
 use crate::tree::{Diff, KeyOf, Step, Tree};
@@ -90,6 +90,56 @@ impl Phase {
             (Self::PutMembers, _, Some(new)) => queue.put(&[&member, new]),
             (Self::PutPending, _, Some(new)) => queue.put(&[&pending, new]),
             _ => {}
+        }
+    }
+}
+
+/// One difference between two streams, other than in their metadata. Groups come before their
+/// consumers, and those before pending entries.
+#[derive(Clone, Copy, Debug)]
+pub enum StreamEdit<'a> {
+    /// A block of the old stream that the new one lacks, or has with other entries.
+    RemoveBlock(Block<'a>),
+    /// A block of the new stream that the old one lacks, or has with other entries.
+    PutBlock(Block<'a>),
+    /// The old and the new state of the group with one name.
+    Group(Option<Group<'a>>, Option<Group<'a>>),
+    /// The old and the new state of the consumer with one group and name.
+    Consumer(Option<Consumer<'a>>, Option<Consumer<'a>>),
+    /// The old and the new state of the pending entry with one group and id.
+    Pending(Option<Pending>, Option<Pending>),
+    /// A key of a group or consumer has different meanings in the two streams.
+    Unrelated,
+}
+
+impl Stream {
+    /// Calls `each` for the differences between `base` and this stream.
+    pub(crate) fn edits_since(&self, base: Option<&Self>, each: &mut dyn FnMut(StreamEdit<'_>)) {
+        use Phase::{CompareSerials, PutBlocks, PutMembers, PutPending};
+        for phase in [CompareSerials, PutBlocks, PutMembers, PutPending] {
+            let mut diff = phase.diff(base, Some(self));
+            while let Some(step @ Step { old, new, .. }) = diff.step() {
+                let Some(record) = old.or(new) else { continue };
+                match phase {
+                    PutBlocks => {
+                        old.into_iter().for_each(|old| each(StreamEdit::RemoveBlock(Block(old))));
+                        new.into_iter().for_each(|new| each(StreamEdit::PutBlock(Block(new))));
+                    }
+                    PutMembers if Group::is_record(record) => {
+                        each(StreamEdit::Group(old.map(Group::decode), new.map(Group::decode)));
+                    }
+                    PutMembers => {
+                        let [old, new] = [old, new].map(|record| record.map(Consumer::decode));
+                        each(StreamEdit::Consumer(old, new));
+                    }
+                    PutPending => {
+                        let [old, new] = [old, new].map(|record| record.map(Pending::decode));
+                        each(StreamEdit::Pending(old, new));
+                    }
+                    _ if phase.is_conflict(step) => return each(StreamEdit::Unrelated),
+                    _ => {}
+                }
+            }
         }
     }
 }

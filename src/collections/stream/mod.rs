@@ -45,6 +45,7 @@ use std::sync::Arc;
 pub use block::{BLOCK_ENTRIES_MAX, Block, ENTRY_BYTES_MAX, Entry, Fields, entry_bytes};
 pub use builder::StreamBuilder;
 pub(crate) use changes::Phase;
+pub use changes::StreamEdit;
 pub use groups::{
     Activity, Consumer, ConsumerKey, Group, GroupKey, NAME_BYTES_MAX, Pending, Progress,
 };

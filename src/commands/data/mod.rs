@@ -2,6 +2,7 @@
 //! `requests` builds the dedicated requests of their fast paths.
 
 mod budget;
+pub mod changes;
 pub(crate) mod collection;
 pub(crate) mod databases;
 pub(crate) mod dump;

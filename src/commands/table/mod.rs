@@ -71,6 +71,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::cluster::ROWS,
     admin::sentinel::ROWS,
     data::import::ROWS,
+    data::changes::ROWS,
     data::shards::ROWS,
 ];
 

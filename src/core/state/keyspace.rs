@@ -394,8 +394,14 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         self.invalidate_imports();
         self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
         self.metadata.places.swap(usize::from(one), usize::from(other));
-        self.note(one, What::Replaced);
-        self.note(other, What::Replaced);
+        for database in [one, other] {
+            self.store.note_replaced(self.metadata.db_index(database));
+            self.note(database, What::Replaced);
+        }
+    }
+
+    fn keep_changes(&mut self, index: LogIndex) {
+        self.store.keep_changes(index);
     }
 
     fn has_locks(&self, database: u8) -> bool {

@@ -254,7 +254,7 @@ impl Connection {
     }
 
     /// Returns the fields of an `INFO` section, or `None` if the command is forbidden.
-    fn info(&mut self, section: &str) -> Result<Option<Vec<(String, String)>>, Error> {
+    pub(super) fn info(&mut self, section: &str) -> Result<Option<Vec<(String, String)>>, Error> {
         Ok(self.try_call(&["INFO", section])?.map(|reply| {
             let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
             let fields = text.lines().filter_map(|line| line.split_once(':'));

@@ -1,6 +1,7 @@
 //! Writes keys and functions to a running Redis, with `RESTORE` or else in parts.
 
 pub(super) mod check;
+pub(super) mod follow;
 mod large;
 
 use std::collections::BTreeMap;
@@ -149,11 +150,11 @@ impl Destination {
     pub fn finish(mut self) -> Result<Vec<String>, Error> {
         self.flush()?;
         let evicted = self.evictions.check(&mut self.nodes)?;
-        let line = |(loss, (keys, name))| match keys {
-            1 => format!("key {name}: {loss}"),
-            _ => format!("{keys} keys, such as {name}: {loss}"),
-        };
-        Ok(self.losses.into_iter().map(line).chain(evicted).collect())
+        Ok(self.losses.iter().map(describe_loss).chain(evicted).collect())
+    }
+
+    fn remove(&mut self, database: u8, name: &[u8]) -> Result<(), Error> {
+        self.queue(database, &[b"UNLINK", name])
     }
 
     fn queue(&mut self, database: u8, command: &[&[u8]]) -> Result<(), Error> {
@@ -196,6 +197,13 @@ impl Destination {
             ),
             _ => error,
         })
+    }
+}
+
+fn describe_loss((loss, (keys, name)): (&Loss, &(u64, String))) -> String {
+    match keys {
+        1 => format!("key {name}: {loss}"),
+        _ => format!("{keys} keys, such as {name}: {loss}"),
     }
 }
 

@@ -20,6 +20,7 @@ pub use connection::Endpoint;
 pub use copy::copy;
 pub use error::Error;
 pub use export::Destination;
+pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
 pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
 pub use stop::Stop;
 pub use verify::{Summary, verify};

@@ -8,7 +8,7 @@ use std::thread;
 use kvorum_core::state::State;
 use kvorum_core::state::store::{HashSecret, Loaded, ShardLoader};
 use kvorum_core::{SessionBounds, SnapshotHead};
-use kvorum_protocol::{ClusterId, DecodeError};
+use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
 use super::SnapshotInfo;
 use super::error::SnapshotError;
@@ -75,6 +75,7 @@ pub fn load_observed(
         let fault = Fault::Body(DecodeError::Invalid("record of the shards"));
         return Err(corrupt(disk, &name, &last, fault));
     }
+    state.store.keep_changes(LogIndex(0));
     Ok((head, state))
 }
 

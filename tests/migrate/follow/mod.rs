@@ -10,6 +10,7 @@ mod recover;
 mod results;
 mod transactions;
 mod verify;
+mod way_back;
 mod workload;
 
 use std::io::{BufRead as _, BufReader, Lines};
@@ -132,8 +133,17 @@ struct Importer {
 impl Importer {
     /// `arguments` starts with the URL.
     fn start(servers: &str, arguments: &str) -> Importer {
+        Importer::follow(["import", "--from"], servers, arguments)
+    }
+
+    /// Starts `kvorum export --follow`, which reports its state like an import.
+    fn export(servers: &str, arguments: &str) -> Importer {
+        Importer::follow(["export", "--to"], servers, arguments)
+    }
+
+    fn follow([verb, flag]: [&str; 2], servers: &str, arguments: &str) -> Importer {
         let mut command = kvorum();
-        command.args(["import", "--servers", servers, "--follow", "--from"]);
+        command.args([verb, "--servers", servers, "--follow", flag]);
         command.args(arguments.split(' ')).stdout(Stdio::null()).stderr(Stdio::piped());
         let mut process = command.spawn().unwrap();
         let lines = BufReader::new(process.stderr.take().unwrap()).lines();

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
+use kvorum_commands::changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 use kvorum_commands::keyspace::{
     Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory, LeaseOwner, Script, ShardGroup,
     Value,
@@ -155,6 +156,15 @@ impl Keyspace for KeyspaceReader<'_> {
         self.random?;
         let KeyspaceReader { store, metadata, .. } = *self;
         Some(Box::new(Directory { store, metadata, db_index: self.db_index() }))
+    }
+
+    fn read_changes(
+        &self,
+        request: &ChangesRequest,
+        page: &mut Vec<u8>,
+    ) -> Result<Option<RoundEnd>, ChangesRefusal> {
+        self.random.ok_or(ChangesRefusal::Lost)?;
+        self.store.read_changes(self.metadata, request, page)
     }
 
     fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {

@@ -155,6 +155,7 @@ impl Store {
             self.leases.note_flushed(database);
             self.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
             self.tracker.take_if(|_| database < DATABASES);
+            self.note_replaced(database);
         }
     }
 }

@@ -33,6 +33,7 @@ use deadlines::Deadlines;
 use field_expiry::FieldExpiry;
 use garbage::Discarded;
 use hasher::KeyHasher;
+use journal::Journal;
 use leases::Leases;
 use moving::Tracker;
 use order::Orders;
@@ -53,6 +54,7 @@ mod fields;
 mod garbage;
 mod hasher;
 mod item;
+mod journal;
 mod key_set;
 pub mod leases;
 mod load;
@@ -129,6 +131,8 @@ pub struct Store {
     slots_generation: u64,
     /// The changes during a move, at the leader of its source.
     tracker: Option<Box<Tracker>>,
+    /// The changes that an export has yet to send.
+    journal: Option<Box<Journal>>,
     /// The messages that this leader has yet to pass on to the other groups.
     pub(crate) published: Published,
     /// The injected bug, if any.
@@ -171,6 +175,7 @@ impl Store {
             sharding: None,
             slots_generation: 0,
             tracker: None,
+            journal: None,
             published: Published::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
@@ -487,10 +492,14 @@ impl Store {
         }
     }
 
-    /// Whether a rehash, a snapshot walk or a move needs [`before_change`](Store::before_change).
+    /// Whether a rehash, a snapshot walk, a move or an export needs
+    /// [`before_change`](Store::before_change).
     #[inline]
     fn watches_changes(&self) -> bool {
-        self.walk.is_some() || self.former.is_some() || self.tracker.is_some()
+        self.walk.is_some()
+            || self.former.is_some()
+            || self.tracker.is_some()
+            || self.journal.is_some()
     }
 
     /// Prepares for creating, changing or removing a key.
@@ -503,6 +512,7 @@ impl Store {
             self.keep_for_walk(hash, database, key);
         }
         self.track(hash, database, key);
+        self.note_change(hash, database, key);
     }
 }
 

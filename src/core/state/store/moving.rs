@@ -13,11 +13,11 @@ use super::leases::OUTAGES;
 use super::slots::slot_of;
 use super::{Fields, Item, KeyHash, SHARDS, Store, shard_of};
 
-/// The most memory for the names of changed keys. Beyond it, the attempt starts again.
-const CHANGED_BYTES_MAX: usize = 256 << 20;
+/// The most memory for the names of changed keys. Beyond it, a move or an export starts again.
+pub(super) const CHANGED_BYTES_MAX: usize = 256 << 20;
 
 /// The memory of a tracked name besides its bytes.
-const NAME_BYTES: usize = 48;
+pub(super) const NAME_BYTES: usize = 48;
 
 /// The store index of an item's database, followed by its key.
 pub type Name = Box<[u8]>;

@@ -235,6 +235,11 @@ impl Store {
         let has_changed =
             self.record().is_none_or(|before| Ownership::of(before, self.extension()) != ownership);
         let states = has_changed.then(|| ownership.states());
+        let changes_owner =
+            |(slot, state): (u16, &SlotState)| state.is_owned() != self.slot_state(slot).is_owned();
+        if states.as_ref().is_some_and(|states| (0..).zip(states).any(changes_owner)) {
+            (0..DATABASES).for_each(|database| self.note_replaced(database));
+        }
         let census = self.sharding.take().map_or_else(Census::default, |before| before.census);
         let sharding = Sharding { record, extension, version, census };
         let sharding = self.sharding.insert(Box::new(sharding));

@@ -1,0 +1,286 @@
+//! Makes a Redis follow kvorum, with one *feed* for each group.
+//!
+//! A feed reads the present state of the keys that have changed ([`kvorum_commands::changes`]),
+//! writes it to Redis, and then records its position in its group. Writing a key again is harmless,
+//! so the exporter may be killed at any time. A single thread does all reads and writes, so an older
+//! state of a key never follows a newer one, even if its slot moves.
+//!
+//! | event | result |
+//! |---|---|
+//! | a connection breaks, or kvorum has a failover | a new session from the recorded position |
+//! | no journal reaches back to the position, or Redis has restarted | a copy of all databases |
+//! | a flush or `SWAPDB` | a copy of these databases |
+//! | another client writes to Redis | the export ends, because Redis may now have the only copy |
+//!
+//! A copy removes only the keys that kvorum lacks, and overwrites the others.
+//!
+//! `feed` advances a position, `writer` applies the changes, `edits` makes commands of the
+//! difference between two collections, and `guard` watches Redis.
+
+mod edits;
+mod feed;
+mod guard;
+mod writer;
+
+use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
+
+use kvorum_client::Client;
+use kvorum_commands::rdb::Loss;
+
+use super::{Destination, describe_loss, is_empty};
+use crate::groups::Groups;
+use crate::redis::copy::identities;
+use crate::redis::{Endpoint, Error, Notify, Phase, Stop};
+use crate::target::Usage;
+use feed::{Feed, Position};
+use guard::Guard;
+
+/// The pause before a new session.
+const RETRY_PAUSE: Duration = Duration::from_millis(200);
+
+/// The pause between two reads while keys change, which makes the rounds larger and cheaper.
+const BUSY_PAUSE: Duration = Duration::from_millis(5);
+
+const IDLE_PAUSE: Duration = Duration::from_millis(50);
+
+/// Redis counts as in sync while it has everything that kvorum had this long ago.
+const LAG_MAX: Duration = Duration::from_secs(1);
+
+/// It is safe to switch when kvorum has had no writes for this long.
+const IDLE_MIN: Duration = Duration::from_secs(2);
+
+/// How long a stopping export sends the writes that kvorum already has.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The options of [`export_changes`].
+#[derive(Clone, Copy, Debug)]
+pub struct ExportOptions {
+    /// Allows a Redis that has other data, and deletes that data.
+    pub replaces: bool,
+    /// Exports although Redis may run out of memory or evict keys.
+    pub ignores_memory_max: bool,
+}
+
+/// The progress of [`export_changes`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ExportStatus {
+    /// The state, in which kvorum is the source.
+    pub phase: Phase,
+    /// The keys that were written or deleted.
+    pub keys: u64,
+    /// The age of the latest state of kvorum that Redis has completely.
+    pub lag: Duration,
+}
+
+/// The state of an export that outlasts its sessions.
+struct Export<'a> {
+    endpoint: &'a Endpoint,
+    client: &'a Client,
+    options: ExportOptions,
+    stop: &'a Stop,
+    notify: Notify<'a>,
+    /// Identifies this process in the positions.
+    owner: u64,
+    /// Whether this process has recorded a position.
+    has_started: bool,
+    /// What this process last saw of Redis, unless it was writing.
+    seen: Option<guard::Seen>,
+    /// The kinds of loss that are reported.
+    losses: BTreeSet<Loss>,
+    status: ExportStatus,
+}
+
+/// Copies kvorum's keys and functions to a Redis, and then their changes until `stop` is set.
+/// Returns the last status, which is in sync only if Redis has all writes from before the stop.
+///
+/// # Errors
+/// Redis has other data, another client writes to it, or either side refuses the export. A
+/// connection that breaks after the start is not an error.
+pub fn export_changes(
+    endpoint: &Endpoint,
+    client: &Client,
+    options: ExportOptions,
+    stop: &Stop,
+    notify: Notify<'_>,
+    report: &mut dyn FnMut(&ExportStatus),
+) -> Result<ExportStatus, Error> {
+    let status = ExportStatus { phase: Phase::Connecting, keys: 0, lag: Duration::ZERO };
+    let (owner, has_started, seen, losses) = (rand::random(), false, None, BTreeSet::new());
+    let mut export = Export {
+        endpoint,
+        client,
+        options,
+        stop,
+        notify,
+        owner,
+        has_started,
+        seen,
+        losses,
+        status,
+    };
+    let mut last_error = None;
+    loop {
+        let error = match export.session(report) {
+            Err(error) if error.is_transient && export.has_started => error,
+            result => return result.map(|()| export.status),
+        };
+        if export.status.phase > Phase::Connecting || last_error.as_ref() != Some(&error) {
+            notify(&format!("{error}; reconnecting"));
+        }
+        (export.status.phase, last_error) = (Phase::Connecting, Some(error));
+        report(&export.status);
+        if stop.wait(RETRY_PAUSE) {
+            return Ok(export.status);
+        }
+    }
+}
+
+/// Removes the positions, which stops a running export and frees the journals. Returns whether
+/// there was one.
+///
+/// # Errors
+/// A request failed.
+pub fn finish_export(client: &Client) -> Result<bool, Error> {
+    let groups = Groups::of(client)?;
+    groups.clients().iter().try_fold(false, |any, client| Ok(feed::remove(client)? || any))
+}
+
+impl Export<'_> {
+    /// Follows over one set of connections, until the stop.
+    fn session(&mut self, report: &mut dyn FnMut(&ExportStatus)) -> Result<(), Error> {
+        let groups = Groups::of(self.client)?;
+        let (usage, ignores) = (Usage::of(&groups)?, self.options.ignores_memory_max);
+        let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
+        let mut guard = Guard::new(&mut redis.nodes)?;
+        let mut feeds = self.open_feeds(&groups, &mut redis, guard.seen)?;
+        guard::disconnect_other_exports(&mut redis.nodes)?;
+
+        let (mut stopped_at, mut written_at) = (None, Instant::now());
+        loop {
+            if self.stop.is_set() {
+                stopped_at.get_or_insert_with(Instant::now);
+            }
+            let mut is_idle = true;
+            for feed in &mut feeds {
+                let page = feed.read()?;
+                self.check_writers(&mut guard, &mut redis)?;
+                if page.has_work() {
+                    (self.seen, is_idle) = (None, false);
+                }
+                let applied = feed.apply(&page, &groups, &mut redis)?;
+                self.status.keys += applied.keys;
+                written_at = if applied.has_writes { Instant::now() } else { written_at };
+                if page.has_work() {
+                    self.seen = Some(guard.update(&mut redis.nodes)?);
+                }
+                feed.record_if_due()?;
+            }
+            let losses = redis.losses.iter().filter(|(loss, _)| self.losses.insert(**loss));
+            losses.for_each(|loss| (self.notify)(&describe_loss(loss)));
+
+            let synced_at = feeds.iter().map(Feed::synced_at).min().flatten();
+            self.status.lag = synced_at.map_or(Duration::ZERO, |at| at.elapsed());
+            self.status.phase = match synced_at {
+                None => Phase::Copying,
+                Some(_) if self.status.lag > LAG_MAX || synced_at < stopped_at => Phase::CatchingUp,
+                Some(_) if written_at.elapsed() < IDLE_MIN => Phase::InSync,
+                Some(_) => Phase::SafeToSwitch,
+            };
+            let goes_on = |at: Instant| {
+                self.status.phase == Phase::CatchingUp && at.elapsed() < DRAIN_TIMEOUT
+            };
+            if stopped_at.is_some_and(|at| !goes_on(at)) {
+                redis.evictions.check(&mut redis.nodes)?.inspect(|line| (self.notify)(line));
+                return feeds.iter_mut().try_for_each(|feed| feed.record_stop(guard.seen.writes));
+            }
+            report(&self.status);
+            if feeds.iter().all(Feed::is_current) {
+                self.stop.wait(if is_idle { IDLE_PAUSE } else { BUSY_PAUSE });
+            }
+        }
+    }
+
+    /// Decides where each feed starts, and takes over its position.
+    fn open_feeds(
+        &mut self,
+        groups: &Groups,
+        redis: &mut Destination,
+        seen: guard::Seen,
+    ) -> Result<Vec<Feed>, Error> {
+        let recorded =
+            groups.clients().iter().map(feed::recorded).collect::<Result<Vec<_>, _>>()?;
+        let (address, root) = (&self.endpoint.address, Position::parse(&recorded[0]));
+        // A restored cluster has the position of its backup, but another id.
+        let identities = identities(groups)?;
+        let root = root.filter(|it| identities.contains(&it.cluster));
+        if self.has_started && root.as_ref().is_none_or(|it| it.owner != self.owner) {
+            return Err(feed::conflict(&recorded[0]));
+        }
+        let replaces = self.options.replaces && !self.has_started;
+        match root.filter(|_| !replaces) {
+            Some(root) if root.address == *address || root.servers == seen.servers => {
+                let stopped = root.writes.map(|writes| guard::Seen { writes, ..seen });
+                let is_written = match root.servers == seen.servers {
+                    true => self.seen.or(stopped).is_some_and(|it| seen.has_writes_since(it)),
+                    false => seen.writes > 0,
+                };
+                if is_written {
+                    return Err(self.end_for_writers());
+                }
+            }
+            Some(Position { address, .. }) => {
+                return Err(Error::fatal(format!(
+                    "Redis at {address} follows this cluster, and only one can; run kvorum export \
+                     --finish first, or pass --replace"
+                )));
+            }
+            None if replaces => {}
+            None => {
+                for node in &mut redis.nodes.connections {
+                    if !is_empty(node)? {
+                        return Err(Error::fatal(format!(
+                            "Redis at {} is not empty and has no export to resume; pass --replace \
+                             to overwrite its keys and functions, and to delete those that kvorum \
+                             lacks",
+                            node.address
+                        )));
+                    }
+                }
+            }
+        }
+        let cluster = identities.last().cloned().unwrap_or_default();
+        let start = Position::new(self.owner, cluster, address.clone(), seen.servers);
+        let mut feeds = Vec::new();
+        for (at, recorded) in recorded.into_iter().enumerate() {
+            let resumed = Position::parse(&recorded)
+                .filter(|it| !replaces && it.servers == seen.servers)
+                .filter(|it| identities.contains(&it.cluster));
+            feeds.push(Feed::open(groups, at, recorded, start.clone(), resumed.as_ref())?);
+            (self.has_started, self.seen) = (true, Some(seen));
+        }
+        Ok(feeds)
+    }
+
+    fn check_writers(&mut self, guard: &mut Guard, redis: &mut Destination) -> Result<(), Error> {
+        let before = guard.seen;
+        let seen = guard.update(&mut redis.nodes)?;
+        if seen.has_writes_since(before) {
+            return Err(self.end_for_writers());
+        }
+        self.seen = Some(seen);
+        Ok(())
+    }
+
+    /// Ends the export for good, so that a restart does not overwrite what another client wrote.
+    fn end_for_writers(&self) -> Error {
+        if let Err(error) = finish_export(self.client) {
+            (self.notify)(&format!("{error}; run kvorum export --finish"));
+        }
+        Error::fatal(format!(
+            "another client has written to Redis at {}, so the export has ended and overwrites \
+             nothing more; to discard these writes and follow again, pass --replace",
+            self.endpoint.address
+        ))
+    }
+}

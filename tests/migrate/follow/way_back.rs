@@ -1,0 +1,191 @@
+//! `kvorum export --follow`.
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use rustix::process::Signal;
+
+use super::workload::Workload;
+use super::{Importer, Source, assert_equal, call, cli, load_library, run};
+use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::{program, until};
+
+/// Waits until Redis has all writes. Keys are sent in the order of their changes.
+#[track_caller]
+fn wait_for_redis(address: &str, redis: &Source) {
+    let mark = run(address, "INCR mark");
+    until("Redis has the mark", || {
+        (redis.run("GET mark").ends_with(&format!(" {}", &mark[1..]))).then_some(())
+    });
+}
+
+/// Returns how often Redis has executed a command.
+fn calls(redis: &Source, command: &str) -> u64 {
+    let stats = redis.run("INFO commandstats");
+    let calls = stats.split_once(&format!("cmdstat_{command}:calls="));
+    calls.map_or(0, |(_, rest)| rest.split(',').next().unwrap().parse().unwrap())
+}
+
+#[test]
+fn random_writes_arrive_through_interruptions() {
+    for (prefix, name) in [("redis8", "redis-server"), ("valkey", "valkey-server")] {
+        let Some(program) = program(prefix, name) else { continue };
+        let (mut cluster, redis) = (Cluster::start(3), Source::start_program(&program, ""));
+        let (servers, leader, other) =
+            (cluster.servers(), cluster.leader(), cluster.followers()[0]);
+        let address = cluster.address(other).to_owned();
+        let mut workload = Workload::new(&address);
+        load_library(&address, "before");
+        run(&address, "SELECT 9; SET constant 1");
+        workload.write(10);
+        let mut exporter = Importer::export(&servers, &redis.url);
+        workload.write(10);
+        exporter.wait_for("in sync");
+
+        // A new copy would send this key again.
+        until("the copy is old", || {
+            (redis.run("SELECT 9; OBJECT IDLETIME constant") != ":0").then_some(())
+        });
+        load_library(&address, "after");
+        workload.write(10);
+        redis.run("CLIENT KILL TYPE normal");
+        workload.write(10);
+        cluster.kill(leader);
+        workload.write(10);
+        run(&address, "FUNCTION DELETE before; SELECT 1; FLUSHDB");
+        wait_for_redis(&address, &redis);
+        drop(exporter);
+        workload.write(10);
+        let mut exporter = Importer::export(&servers, &redis.url);
+        workload.write(10);
+        exporter.wait_for("in sync");
+        exporter.signal(Signal::TERM);
+        exporter.end().expect(0, "--finish");
+        assert_ne!(redis.run("SELECT 9; OBJECT IDLETIME constant"), ":0");
+        assert_eq!(redis.run("SELECT 3; GET rounds"), "$2 70");
+        assert_equal(&servers, &redis);
+    }
+}
+
+/// `#` stands for a random number below 1000, and `@` for the id of a stream entry.
+const EDITS: &str = "HSET hash f# #; HDEL hash f#; HPEXPIRE hash 9#000 FIELDS 1 f#; \
+    HPERSIST hash FIELDS 1 f#; SADD set m#; SREM set m#; SPOP set; ZADD sorted #.5 m#; \
+    ZADD sorted -inf m#; ZREM sorted m#; ZPOPMIN sorted; RPUSH list # #; LPUSH list #; LPOP list; \
+    RPOP list 2; LSET list # #; LREM list 1 #; LINSERT list AFTER # #; LMOVE list list LEFT RIGHT; \
+    XADD stream 1-* f #; XADD stream MAXLEN 990 1-* f # g #; XDEL stream @; XACK stream g @; \
+    XREADGROUP GROUP g c# COUNT 3 STREAMS stream >; XGROUP CREATE stream h 0; \
+    XGROUP DESTROY stream h; XREADGROUP GROUP h c COUNT 2 STREAMS stream >; \
+    XGROUP DELCONSUMER stream g c#; XAUTOCLAIM stream g c# 0 @ COUNT 2; PEXPIRE list 9#000; \
+    PERSIST list; PEXPIRE set 9#000";
+
+#[test]
+fn large_collections_are_edited_in_place() {
+    let Some(program) = program("redis8", "redis-server") else { return };
+    let (server, redis) = (Server::start(&[]), Source::start_program(&program, ""));
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    let mut connection = Resp::connect(server.address());
+    let fill = "for i = 1, 3000 do
+        redis.call('HSET', 'hash', 'f' .. i, i) redis.call('SADD', 'set', 'm' .. i)
+        redis.call('ZADD', 'sorted', i, 'm' .. i) redis.call('RPUSH', 'list', i % 1000)
+    end
+    for i = 1, 1000 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('x', 50)) end
+    redis.call('XGROUP', 'CREATE', 'stream', 'g', 0)";
+    connection.ask(&["EVAL", fill, "0"]);
+    wait_for_redis(server.address(), &redis);
+
+    let seed = std::env::var("KVORUM_FOLLOW_SEED").map_or(0, |seed| seed.parse().unwrap());
+    let (mut random, edits) = (StdRng::seed_from_u64(seed), EDITS.split("; ").collect::<Vec<_>>());
+    let restored = calls(&redis, "restore");
+    for round in 0..40 {
+        for _ in 0..round {
+            let edit =
+                edits[random.random_range(0..edits.len())].chars().map(|symbol| match symbol {
+                    '#' => random.random_range(100..1000).to_string(),
+                    '@' => format!("1-{}", random.random_range(0..200)),
+                    symbol => symbol.into(),
+                });
+            call(&mut connection, &edit.collect::<String>());
+        }
+        wait_for_redis(server.address(), &redis);
+    }
+    wait_for_redis(server.address(), &redis);
+    assert_equal(server.address(), &redis);
+    for command in ["hset", "srem", "zadd", "linsert", "lrem", "ltrim", "xadd", "xclaim", "xdel"] {
+        assert!(calls(&redis, command) > 0, "{command}");
+    }
+    // The marks account for 41.
+    assert!(calls(&redis, "restore") < restored + 50);
+
+    // Other collections take the names.
+    run(server.address(), "RENAME set hash; COPY list other; LTRIM other 9 -9; RENAME other list");
+    let again = "redis.call('DEL', 'stream')
+        for i = 1, 900 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('y', 50)) end";
+    connection.ask(&["EVAL", again, "0"]);
+    exporter.signal(Signal::TERM);
+    exporter.end().expect(0, "--finish");
+    assert_equal(server.address(), &redis);
+}
+
+#[test]
+fn a_key_that_redis_has_expired_returns_when_kvorum_has_extended_its_ttl() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    let members: String = (0..3000).map(|number| format!(" member{number}")).collect();
+    run(server.address(), &format!("SADD set{members}; PEXPIRE set 1000"));
+    wait_for_redis(server.address(), &redis);
+    exporter.signal(Signal::STOP);
+    run(server.address(), &format!("SADD set new{members}; PERSIST set"));
+    until("Redis has expired the key", || (redis.run("EXISTS set") == ":0").then_some(()));
+    exporter.signal(Signal::CONT);
+    until("the set is whole", || (redis.run("SCARD set") == ":3001").then_some(()));
+}
+
+#[test]
+fn a_redis_with_data_needs_replace_and_its_own_writes_end_the_export() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let follow = format!("export --follow --to {}", redis.url);
+    run(server.address(), "SET shared new");
+    redis.run("MSET shared old own 1; SELECT 5; SET own 1");
+    load_library(&redis.address, "own");
+    cli(server.address(), &follow).expect(1, "--replace");
+    assert_eq!(redis.run("GET shared"), "$3 old");
+
+    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+    exporter.wait_for("in sync");
+    assert_equal(server.address(), &redis);
+    let other = Source::start("");
+    cli(server.address(), &format!("export --follow --to {}", other.url)).expect(1, "only one");
+
+    // The applications return to Redis, but nobody stops the export.
+    exporter.signal(Signal::STOP);
+    redis.run("SET shared newest");
+    run(server.address(), "DEL shared");
+    exporter.signal(Signal::CONT);
+    exporter.end().expect(1, "another client has written");
+    cli(server.address(), &follow).expect(1, "--replace");
+    assert_eq!(redis.run("GET shared"), "$6 newest");
+
+    // They return while it is stopped.
+    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+    exporter.wait_for("in sync");
+    exporter.signal(Signal::TERM);
+    exporter.end().expect(0, "--finish");
+    redis.run("SET later 1");
+    cli(server.address(), &follow).expect(1, "another client has written");
+}
+
+#[test]
+fn a_second_export_and_finish_stop_the_first() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let mut first = Importer::export(server.address(), &redis.url);
+    first.wait_for("in sync");
+    let mut second = Importer::export(server.address(), &redis.url);
+    first.end().expect(1, "taken over");
+    second.wait_for("in sync");
+    cli(server.address(), "export --finish").expect(0, "finished the export");
+    second.end().expect(1, "was finished");
+    cli(server.address(), "export --finish").expect(0, "no export");
+}
