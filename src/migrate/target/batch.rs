@@ -84,7 +84,8 @@ impl Batch {
         let mut kept = 0;
         for (at, reply) in replies.ok_or(TargetError::CheckFailed)?.into_iter().enumerate() {
             match reply {
-                Value::Null if has_keys => kept += 1,
+                // After a guard, every command that succeeds replies with a null.
+                Value::Null if has_keys && self.guards == 0 => kept += 1,
                 Value::Error(message) if has_keys && message.starts_with("BUSYKEY") => kept += 1,
                 Value::Error(message) => return Err(self.error(at, message, has_keys)),
                 _ => {}

@@ -43,7 +43,7 @@ fn chosen_keys_return_from_an_archive_and_from_a_backup() {
 fn a_backup_of_a_sharded_store_is_recovered_into_it() {
     let (store, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
     store.move_key("b", 2);
-    let (ports, backup) = (store.cluster_ports(), directory.path().join("backup"));
+    let (ports, backup) = (store.root().servers(), directory.path().join("backup"));
     let kvorum = |arguments: &str| cli(&ports, arguments);
     for command in ["set a old", "set b old", &format!("backup {}", backup.display())] {
         kvorum(command).expect(0, "");
