@@ -118,6 +118,9 @@ impl Error {
     /// Attaches the server's message.
     pub(super) fn with_message(mut self, message: String) -> Error {
         self.0.message = Some(message);
+        if self.0.kind == ErrorKind::WrongUsage && self.refusal().is_some_and(is_read_only) {
+            self.0.kind = ErrorKind::NotApplied;
+        }
         self
     }
 
@@ -243,6 +246,7 @@ impl Error {
     pub fn is_lasting(&self) -> bool {
         match &self.0.cause {
             Cause::NoServer(failure) => failure.is_lasting(),
+            Cause::BadRequest => self.refusal().is_some_and(is_read_only),
             cause => matches!(cause, Cause::Denied | Cause::LoginRequired),
         }
     }
@@ -264,6 +268,11 @@ impl Error {
     pub fn message(&self) -> Option<&str> {
         self.0.message.as_deref()
     }
+}
+
+/// Whether a `BAD_REQUEST` refuses a valid write, because an import follows a Redis.
+pub(super) fn is_read_only(message: &str) -> bool {
+    message.starts_with("READONLY ")
 }
 
 impl From<ErrorCode> for Cause {

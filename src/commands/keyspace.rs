@@ -403,6 +403,11 @@ pub trait KeyspaceMut: Keyspace {
         false
     }
 
+    /// Returns whether an import follows a Redis, and this entry is not from that import.
+    fn is_read_only(&self) -> bool {
+        false
+    }
+
     /// Reports that the [`SETTINGS`](kvorum_protocol::limits::SETTINGS) database has changed.
     fn reload_settings(&mut self) {}
 

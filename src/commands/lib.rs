@@ -37,6 +37,7 @@ pub mod keyspace;
 mod memory;
 pub mod rdb;
 pub mod reach;
+mod read_only;
 mod run;
 mod script;
 mod stats;
@@ -78,6 +79,7 @@ pub use effects::{
 };
 pub use glob::matches;
 pub use memory::MemoryNeed;
+pub use read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
 pub use run::{
     is_forwardable, is_message, run, run_long_read, run_read, run_read_transaction, run_slice,
     run_transaction,

@@ -4,7 +4,7 @@ use kvorum_collections::Kind;
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
 use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::resp::{Arguments, IMPORTING, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
 use crate::acl::User;
@@ -12,6 +12,7 @@ use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::reach;
+use crate::read_only::changes_data;
 use crate::table::resolve_in;
 use crate::table::spec::{CommandSpec, StateHandler};
 use crate::table::traits::{Role, ScriptWork};
@@ -30,6 +31,8 @@ pub enum ScriptKeys<'k> {
 pub enum Writes {
     /// None: it has the flag `no-writes`.
     None,
+    /// Only those that change no key, such as `PUBLISH`, because an import follows a Redis.
+    DuringImport,
     /// Only those that need no memory, because the memory is full. After its first write the script
     /// may call all, as in Redis: an error would leave its work half done.
     WithoutMemory,
@@ -250,6 +253,12 @@ fn run_on_state<'a>(
             }
             if row.is_in("@write") {
                 *writes = Writes::All;
+            }
+            run(args, *keys, reply)
+        }
+        (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::DuringImport)) => {
+            if changes_data(row) {
+                return Err(CommandError::Words(IMPORTING));
             }
             run(args, *keys, reply)
         }

@@ -9,7 +9,7 @@ use crate::shards::StepRequest;
 use crate::values::{Values, value_response};
 use kvorum_commands::{CommandNumber, SlowCommand};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::resp::WRONG_TYPE;
+use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
 use kvorum_protocol::{
     Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
 };
@@ -278,6 +278,8 @@ pub enum Refusal {
     Sharded(&'static str),
     /// The user was changed after the request was authorized; not applied.
     Denied,
+    /// An import follows a Redis; not applied.
+    ReadOnly,
 }
 
 impl Refusal {
@@ -289,7 +291,7 @@ impl Refusal {
             Refusal::LeaderChanged => ErrorCode::LeaderChanged,
             Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
             Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
-            Refusal::OldMembers | Refusal::WrongType => ErrorCode::BadRequest,
+            Refusal::OldMembers | Refusal::WrongType | Refusal::ReadOnly => ErrorCode::BadRequest,
             Refusal::Denied => ErrorCode::Denied,
             Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
             Refusal::SessionExpired => ErrorCode::SessionExpired,
@@ -331,6 +333,7 @@ impl Refusal {
                 "not all members are known to run a release that has this command, not applied"
             }
             Refusal::WrongType => WRONG_TYPE,
+            Refusal::ReadOnly => IMPORTING,
             Refusal::Moved { .. } => "another group of the store owns the key, not applied",
             Refusal::Sharded(cause) => cause,
             Refusal::Denied => {

@@ -195,6 +195,8 @@ impl Scripts {
             lua::put_error(out, &[OUT_OF_MEMORY.as_bytes()]);
             return false;
         };
+        let is_restricted = writes != Writes::None && keys.is_read_only();
+        let writes = if is_restricted { Writes::DuringImport } else { writes };
         let ended = with_overlay(keys, (version, self.seed(version.0)), writes, |keys, effort| {
             self.run(script, source, Some(keys), version.0, effort, out)
         });

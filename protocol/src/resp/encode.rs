@@ -59,8 +59,13 @@ pub const OUT_OF_MEMORY: &str = "OOM command not allowed when used memory > 'max
 /// The error of Redis for a command on a key of another type.
 pub const WRONG_TYPE: &str = "WRONGTYPE Operation against a key holding the wrong kind of value";
 
+/// The error for a write while `kvorum import` follows a Redis.
+pub const IMPORTING: &str = "READONLY an import is following a Redis, not applied; end it with \
+                             kvorum import --switch or --finish";
+
 /// The beginnings of the `BAD_REQUEST` messages that have a Redis error code of their own.
-const CODED: [&str; 5] = [WRONG_TYPE, "MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "SHARDED "];
+const CODED: [&str; 6] =
+    [WRONG_TYPE, "READONLY ", "MOVED ", "CROSSSLOT ", "CLUSTERDOWN ", "SHARDED "];
 
 /// The terminator of a bulk string.
 pub const BULK_END: &[u8] = b"\r\n";

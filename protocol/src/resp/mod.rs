@@ -19,7 +19,8 @@ pub use args::{Args, Arguments};
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
 pub use encode::{
-    BULK_END, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
+    BULK_END, IMPORTING, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk,
+    encode_bulk_head,
 };
 pub use inline::split as split_inline;
 pub use long::{LongReply, SharedLongReply};

@@ -108,7 +108,9 @@ pub(in crate::cli) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     };
     let groups = groups.map_err(|error| failed(TargetError::Call(error)))?;
     let connect = |mode| Target::connect(groups.clone()).map(|it| it.with_mode(mode));
-    let (mut counts, libraries) = plan(flags, &mut source, connect(Mode::DryRun).map_err(failed)?)?;
+    let rehearsal = connect(Mode::DryRun).map_err(failed)?;
+    rehearsal.check_writable().map_err(failed)?;
+    let (mut counts, libraries) = plan(flags, &mut source, rehearsal)?;
     if !flags.dry_run {
         let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
         counts = store(flags, &mut source, connect(mode).map_err(failed)?)?;

@@ -58,6 +58,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::command::{check_key, check_value};
+use kvorum_protocol::resp::IMPORTING;
 use kvorum_protocol::{DecodeError, ErrorCode, Limits, LogIndex};
 use mio::{Events, Poll, Token};
 
@@ -260,7 +261,8 @@ impl Pipeline {
     fn lend(&mut self, ticket: Ticket) -> Result<Outcome<'_>, Error> {
         self.plan.take(ticket);
         self.lent = Some(ticket);
-        self.plan.outcome(ticket).map_err(|end| failed(end, self.failure.as_ref()))
+        let fail = |end| failed(end, self.failure.as_ref(), self.plan.is_read_only(ticket));
+        self.plan.outcome(ticket).map_err(fail)
     }
 
     #[inline]
@@ -440,6 +442,7 @@ fn check(key: &[u8], value: &[u8]) -> Result<(), DecodeError> {
 }
 
 #[cold]
-fn failed(end: End, failure: Option<&Failure>) -> Error {
-    Error::of(end, failure.cloned())
+fn failed(end: End, failure: Option<&Failure>, is_read_only: bool) -> Error {
+    let error = Error::of(end, failure.cloned());
+    if is_read_only { error.with_message(IMPORTING.into()) } else { error }
 }

@@ -68,7 +68,7 @@ impl From<Refusal> for Error {
             Refusal::SessionExpired | Refusal::SequenceTooOld | Refusal::ReplyTooLarge => {
                 Error::Timeout
             }
-            Refusal::WrongType | Refusal::SnapshotFailed => Error::Timeout,
+            Refusal::WrongType | Refusal::ReadOnly | Refusal::SnapshotFailed => Error::Timeout,
             Refusal::Moved { .. } | Refusal::Sharded(_) => Error::Timeout,
         }
     }

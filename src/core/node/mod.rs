@@ -90,6 +90,8 @@ pub struct Node {
     pub(super) election_timer: ElectionTimer,
     pub(super) pending: PendingRequests,
     pub(super) user_changes: UserChanges,
+    /// On a leader, the last entry that may begin an import.
+    pub(super) last_import: LogIndex,
     pub(super) outbox: Outbox,
     /// The guaranteed free capacity of the log.
     pub(super) capacity: LogCapacity,
@@ -144,6 +146,7 @@ impl Node {
             following: Following::default(),
             election_timer: ElectionTimer::new(config.election_timeout),
             user_changes: UserChanges { last: LogIndex(0), reported },
+            last_import: LogIndex(0),
             outbox: Outbox::default(),
             capacity: LogCapacity::new(log_capacity_bytes),
             hashes: StateHashes::new(config.checkpoint_entries, applied),

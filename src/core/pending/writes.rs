@@ -3,9 +3,9 @@
 //! With W below a majority, a write is answered before it is committed if its reply is already
 //! known, as for a SET, whose version is its entry's index. A write whose reply depends on the
 //! state (the key count of a DELETE, or whether a session write is a retry) always waits for at
-//! least a majority.
+//! least a majority, and so does one that an import may cause to be refused.
 
-use kvorum_commands::{cluster_version_of, is_forwardable};
+use kvorum_commands::{cluster_version_of, is_forwardable, may_begin_import};
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
@@ -19,6 +19,7 @@ use crate::pending::read_rounds::Needed;
 use crate::pending::replica_wait::Wait;
 use crate::pending::write_queue::ALL_VOTERS;
 use crate::raft::quorum::majority;
+use crate::state::import::is_following;
 use crate::time::{Instant, Now};
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
@@ -174,7 +175,24 @@ impl Node {
         if changes_users(command) {
             self.user_changes.last = index;
         }
+        if may_begin_import(&command.op) {
+            self.last_import = index;
+        }
         Ok(Some(index))
+    }
+
+    /// Finds the import entries that earlier leaders have left in the log of a new one.
+    pub(crate) fn find_last_import(&mut self) {
+        let entries = self.log.batches_from(self.log.applied().next()).flat_map(|it| it.entries());
+        let last = entries.filter(|(_, command)| may_begin_import(&command.op)).last();
+        self.last_import = last.map(|(index, _)| index).unwrap_or_default();
+    }
+
+    /// Returns whether an import may follow a Redis when the next entry is applied.
+    fn may_be_read_only(&self) -> bool {
+        self.last_import > self.log.applied()
+            || self.is_loading()
+            || is_following(&self.state.store)
     }
 
     /// Validates a write and returns the number of durable copies that it waits for.
@@ -198,10 +216,11 @@ impl Node {
         inject_bug!(self, SessionAnswersBeforeCommit, may_be_retried = false);
         // An entry of an earlier leader may give the write's slot away.
         let may_be_moved = || self.state.store.is_sharded() && !self.is_ready();
+        let may_be_refused = || may_be_moved() || self.may_be_read_only();
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
         inject_bug!(self, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
         Ok(match quorum {
-            _ if voters < majority && (waits_for_commit || may_be_moved()) => Needed::Majority,
+            _ if voters < majority && (waits_for_commit || may_be_refused()) => Needed::Majority,
             Quorum::Majority => Needed::Majority,
             // With one voter, all equals a majority. With more, `All` includes voters added later.
             Quorum::All if voters == 1 => Needed::Majority,

@@ -181,6 +181,7 @@ impl Node {
         let first_index = self.push_first_entry();
         self.raft.become_leader(first_index);
         self.find_user_changes();
+        self.find_last_import();
         self.begin_shard_leadership(first_index);
         let reason = match self.is_lone_voter() {
             true => EventReason::OnlyVoter,

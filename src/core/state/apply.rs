@@ -9,7 +9,7 @@ mod seeded;
 mod slots;
 
 use kvorum_commands::keyspace::KeyspaceMut;
-use kvorum_commands::{Pop, delete_one, run, run_slice, run_transaction};
+use kvorum_commands::{Pop, conflicts_with_import, delete_one, run, run_slice, run_transaction};
 use kvorum_protocol::cluster_version::{FORWARDING, HARDENED};
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
@@ -20,7 +20,7 @@ use kvorum_scripting::Scripts;
 use crate::injected_bugs::inject_bug;
 use crate::state::State;
 use crate::state::history::History;
-use crate::state::import::is_holding;
+use crate::state::import::{is_holding, is_read_only};
 use crate::state::keyspace::KeyspaceWriter;
 use crate::state::metadata::StateMetadata;
 use crate::state::outcome::{Applied, Outcome};
@@ -65,8 +65,28 @@ fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
         return Outcome { version, applied: Applied::Written };
     }
     let (_, mut parts) = Parts::of(state);
-    let applied = slots::refusal(&mut parts, entry).unwrap_or_else(|| change(&mut parts, entry));
+    let applied = refusal(&mut parts, entry).unwrap_or_else(|| change(&mut parts, entry));
     Outcome { version, applied }
+}
+
+/// Returns the outcome of an entry that must not be executed.
+#[inline(always)]
+fn refusal(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
+    let refusal = slots::refusal(parts, entry);
+    if refusal.is_none() && is_read_only(parts.store, parts.metadata.version) {
+        return refusal_during_import(parts, entry);
+    }
+    refusal
+}
+
+#[cold]
+fn refusal_during_import(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
+    let is_refused = !parts.slice.is_midway()
+        && conflicts_with_import(&entry.command.op, parts.metadata.version, parts.args);
+    is_refused.then(|| {
+        parts.history.note_nothing(entry.index);
+        Applied::ReadOnly
+    })
 }
 
 /// Applies a session write, unless it is a retry of one already applied.
@@ -96,7 +116,7 @@ fn apply_once(
     }
     // A retry has got its first outcome above, even if the slot has moved since. The outcome
     // `Moved` is recorded too: a late copy of the write must not be applied if the slot returns.
-    let refusal = slots::refusal(&mut parts, entry);
+    let refusal = refusal(&mut parts, entry);
     if refusal.is_none()
         && known.keeps_pops(parts.metadata.version)
         && let Op::Call(call) = entry.command.op
@@ -107,7 +127,8 @@ fn apply_once(
     let applied = refusal.unwrap_or_else(|| change(&mut parts, entry));
     let outcome = Outcome { version, applied };
     // A refused write may be sent again with the same sequence number.
-    if parts.slice.is_midway() || matches!(applied, Applied::MemoryFull | Applied::Fenced) {
+    let is_refused = matches!(applied, Applied::MemoryFull | Applied::Fenced | Applied::ReadOnly);
+    if parts.slice.is_midway() || is_refused {
         return outcome;
     }
     if applied == Applied::Replied {

@@ -172,7 +172,9 @@ pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
         Applied::SessionExpired => 2,
         Applied::SequenceTooOld => 3,
         Applied::Moved(slot) => 3 << 32 | u64::from(slot),
-        Applied::MemoryFull | Applied::Fenced => unreachable!("no session records it"),
+        Applied::MemoryFull | Applied::Fenced | Applied::ReadOnly => {
+            unreachable!("no session records it")
+        }
         Applied::Deleted(count) => 1 << 32 | u64::from(count),
         Applied::RepliedOk => 4,
         Applied::RepliedNull => 5,

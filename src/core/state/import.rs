@@ -1,4 +1,5 @@
-//! The hold on expired keys and hash fields while an import is recorded.
+//! The hold on expired keys and hash fields while an import is recorded, and the read-only mode
+//! while it follows a Redis.
 //!
 //! An expired key is already invisible until an entry removes it, so the hold only has to prevent
 //! that removal. An import transaction sees such keys because it suspends the store's expiry.
@@ -11,8 +12,9 @@
 
 use kvorum_collections::CollectionRef;
 use kvorum_commands::keyspace::KeyCount;
-use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
+use kvorum_commands::{FOLLOWED_PREFIX, HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, SETTINGS};
 
 use crate::state::State;
@@ -29,6 +31,27 @@ const DEADLINE_FIELD: &[u8] = HELD_HASH_SUFFIX;
 pub(crate) fn is_holding(store: &Store, time: LogTimeMs) -> bool {
     let record = store.has_items(SETTINGS).then(|| store.item(SETTINGS, IMPORT_RECORD)).flatten();
     record.and_then(Item::deadline).is_some_and(|deadline| deadline > time)
+}
+
+/// Returns whether the position of a followed Redis is recorded.
+#[inline(always)]
+pub(crate) fn is_following(store: &Store) -> bool {
+    // The record is the only setting with a TTL.
+    store.count_with_expired(SETTINGS).1 > 0 && has_followed_position(store)
+}
+
+#[inline(never)]
+fn has_followed_position(store: &Store) -> bool {
+    let record = store.item(SETTINGS, IMPORT_RECORD).map(Item::value).unwrap_or_default();
+    let mut lines = record.split(|byte| *byte == b'\n');
+    lines.any(|line| line.starts_with(FOLLOWED_PREFIX.as_bytes()))
+        && is_holding(store, store.time())
+}
+
+/// Returns whether only the import of a followed Redis may change keys and functions.
+#[inline(always)]
+pub(super) fn is_read_only(store: &Store, cluster_version: u16) -> bool {
+    is_following(store) && cluster_version >= RELEASE_0_1_3
 }
 
 impl State {

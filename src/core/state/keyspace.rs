@@ -20,6 +20,7 @@ use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 use kvorum_scripting::Scripts;
 
 use crate::state::history::History;
+use crate::state::import::is_read_only;
 use crate::state::metadata::StateMetadata;
 use crate::state::store::{KeyHash, Store};
 use crate::state::{leases, settings};
@@ -432,6 +433,10 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn is_memory_full(&self) -> bool {
         self.store.is_full
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.store.suspended_at().is_none() && is_read_only(self.store, self.metadata.version)
     }
 
     fn reload_settings(&mut self) {

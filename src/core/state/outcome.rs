@@ -40,6 +40,8 @@ pub enum Applied {
     MemoryFull,
     /// Not applied: a move has fenced a slot. A session does not record this outcome.
     Fenced,
+    /// Not applied: an import follows a Redis. A session does not record this outcome.
+    ReadOnly,
     /// Not applied: another group owns this slot.
     Moved(u16),
 }
@@ -63,6 +65,7 @@ impl Outcome {
             Applied::SessionExpired => Answer::Refused(Refusal::SessionExpired),
             Applied::MemoryFull => Answer::Refused(Refusal::MemoryLimit),
             Applied::Fenced => Answer::Refused(Refusal::Busy),
+            Applied::ReadOnly => Answer::Refused(Refusal::ReadOnly),
             Applied::Moved(slot) => Answer::Refused(Refusal::Moved { slot }),
             Applied::SequenceTooOld => Answer::Refused(Refusal::SequenceTooOld),
         }

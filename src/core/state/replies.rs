@@ -106,7 +106,7 @@ impl Replies {
             }
             Applied::Nothing | Applied::Written | Applied::Deleted(_) => {}
             Applied::SessionExpired | Applied::SequenceTooOld | Applied::MemoryFull => {}
-            Applied::Fenced | Applied::Moved(_) => {}
+            Applied::Fenced | Applied::ReadOnly | Applied::Moved(_) => {}
         }
     }
 

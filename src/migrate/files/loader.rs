@@ -70,6 +70,7 @@ pub(super) fn admit(
     is_aof: bool,
     options: Options,
 ) -> Result<Vec<Flush>, Failure> {
+    target.check_writable()?;
     let refuse = |what: &str| Err(Failure::Refused(what.to_owned()));
     if !is_aof {
         let what = "--replace applies only to an AOF; the keys of an RDB file replace those with \

@@ -34,6 +34,9 @@ pub fn copy(
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
     let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
+    if !options.replaces {
+        target.check_writable()?;
+    }
     let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);
     let mut copied = || {
         keys += 1;
@@ -166,7 +169,11 @@ pub(super) fn skipper(options: Options, notify: Notify<'_>) -> impl Fn(&dyn Disp
     move |what| options.skips_unsupported.then(|| notify(&format!("skipped: {what}"))).is_some()
 }
 
+/// Deletes a group's keys and functions. An import that has followed a Redis cannot resume after it.
 fn flush(client: &Client) -> Result<(), Error> {
+    if target::is_following(client) {
+        client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
+    }
     let mut writes = TransactionBuilder::default();
     for words in target::flush_commands(client)? {
         writes.call(0, words.iter().copied());

@@ -22,8 +22,10 @@ mod upload;
 mod writer;
 
 use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
+use kvorum_commands::FOLLOWED_PREFIX;
 use kvorum_protocol::Limits;
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::resp::IMPORTING;
 
 pub use batch::Batch;
 pub use capacity::{Capacity, Memory, Usage};
@@ -91,6 +93,17 @@ impl Target {
     #[must_use]
     pub fn with_mode(self, mode: Mode) -> Target {
         Target { mode, ..self }
+    }
+
+    /// Checks without a write that no import follows a Redis.
+    ///
+    /// # Errors
+    /// An import does, so that a write would be refused.
+    pub fn check_writable(&self) -> Result<(), TargetError> {
+        match self.groups.clients().iter().any(is_following) {
+            true => Err(kvorum_client::Error::failed(IMPORTING).into()),
+            false => Ok(()),
+        }
     }
 
     /// Returns the counts, which are complete after a [`flush`](Self::flush).
@@ -325,6 +338,13 @@ impl Target {
         }
         Ok(())
     }
+}
+
+/// Returns whether a group has the position of a followed Redis, which the user may read.
+pub(crate) fn is_following(client: &Client) -> bool {
+    let Ok(Reply::Map(positions)) = client.command(&["IMPORT", "POSITIONS"]) else { return false };
+    let mut names = positions.iter().filter_map(|(name, _)| name.as_bytes());
+    names.any(|name| name.starts_with(FOLLOWED_PREFIX.as_bytes()))
 }
 
 fn unix_time_ms() -> u64 {

@@ -91,5 +91,5 @@ fn a_cluster_is_followed_through_a_flush_a_resharding_and_a_failover() {
     cli(target, &export).expect(0, "exported 12 keys");
     assert_equal(target, &first);
     run(target, "SELECT 1; SET other 1");
-    cli(target, &export).expect(1, "\"other\" of database 1");
+    cli(target, &export).expect(1, "has no database 1");
 }

@@ -3,7 +3,7 @@
 use rustix::process::Signal;
 
 use super::workload::Workload;
-use super::{Importer, Source, assert_equal, cli, load_library, run};
+use super::{Importer, Source, assert_equal, cli, load_library, run, write_as_import};
 use crate::support::cluster::Cluster;
 use crate::support::resp::numbered;
 use crate::support::server::Server;
@@ -118,7 +118,7 @@ fn replace_starts_a_new_copy_and_a_target_that_evicts_is_refused() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     source.run("SET theirs 1");
     for _ in 0..2 {
-        run(server.address(), "SET own 1");
+        write_as_import(server.address(), "SET own 1");
         let mut importer = Importer::start(server.address(), &format!("{} --replace", source.url));
         importer.wait_for("safe to switch");
         assert_equal(server.address(), &source);
@@ -212,7 +212,7 @@ fn a_command_that_fails_stops_the_import_for_good() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     let mut importer = Importer::start(server.address(), &source.url);
     importer.wait_for("in sync");
-    run(server.address(), "SET list foreign");
+    write_as_import(server.address(), "SET list foreign");
     source.run("RPUSH list a; SET later 1");
     importer.end().expect(1, "\"RPUSH\" \"list\" failed in database 0 of kvorum: WRONGTYPE");
     assert_eq!(run(server.address(), "EXISTS later"), ":0");

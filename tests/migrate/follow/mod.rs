@@ -6,6 +6,7 @@ mod copy;
 mod every_write;
 mod export;
 mod following;
+mod read_only;
 mod recover;
 mod results;
 mod transactions;
@@ -38,6 +39,12 @@ fn run(address: &str, commands: &str) -> String {
         assert!(!reply.starts_with('-'), "{command:.80}: {reply}");
     }
     reply
+}
+
+/// Runs a write that a followed import lets pass, and that changes no position.
+fn write_as_import(address: &str, command: &str) {
+    let replies = run(address, &format!("MULTI; IMPORT ADVANCE redis-test   1; {command}; EXEC"));
+    assert!(!replies.contains(" -"), "{replies}");
 }
 
 /// Loads a library with one function.

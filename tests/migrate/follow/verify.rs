@@ -77,7 +77,7 @@ fn while_following_only_the_lasting_difference_is_listed() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     let mut importer = Importer::start(server.address(), &source.url);
     importer.wait_for("in sync");
-    run(server.address(), "SELECT 3; SET foreign 1");
+    super::write_as_import(server.address(), "SELECT 3; SET foreign 1");
     let is_done = AtomicBool::new(false);
     let verified = std::thread::scope(|scope| {
         scope.spawn(|| {

@@ -8,6 +8,7 @@ use kvorum_protocol::{ErrorCode, MembersLine, Response};
 use super::lane::Entry;
 use super::slots::{Answer, Asked, SlotIndex, State};
 use super::{Confused, Plan, Taken, Trust};
+use crate::error::is_read_only;
 use crate::failure::REQUEST_BYTES_SURE;
 use crate::route::{Advice, End, EndReason, NodeIndex};
 
@@ -234,11 +235,11 @@ impl Plan {
     #[cold]
     fn refused(&mut self, node: NodeIndex, slot: SlotIndex, response: &Response<'_>, now: Instant) {
         self.leaves_stream(slot);
-        if let Response::Error { code: ErrorCode::BadRequest, message } = response
-            && self.routing.follows_moves
-            && parse_moved(message).is_some()
-        {
-            return self.redirect(slot, now);
+        if let Response::Error { code: ErrorCode::BadRequest, message } = response {
+            if self.routing.follows_moves && parse_moved(message).is_some() {
+                return self.redirect(slot, now);
+            }
+            self.slots.get_mut(slot).is_read_only = is_read_only(message);
         }
         let (refusal, reason) = self.learn(node, self.is_streamed(slot), response, now);
         match refusal {

@@ -247,6 +247,11 @@ impl Plan {
         })
     }
 
+    /// Returns whether a write was refused because an import follows a Redis.
+    pub(super) fn is_read_only(&self, ticket: Ticket) -> bool {
+        self.slots.get(ticket.slot).is_read_only
+    }
+
     /// Frees the slot of a reply that was taken.
     #[inline]
     pub fn release(&mut self, ticket: Ticket) {

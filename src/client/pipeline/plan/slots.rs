@@ -62,6 +62,8 @@ pub(super) struct Slot {
     pub(super) group: GroupIndex,
     /// Whether a group has replied `MOVED` to it.
     pub(super) is_redirected: bool,
+    /// Whether it was refused because an import follows a Redis.
+    pub(super) is_read_only: bool,
     key_bytes: usize,
     /// The request's key and value, or the value returned by a completed GET.
     bytes: Vec<u8>,
@@ -217,7 +219,7 @@ impl Slots {
         slot.serial = self.next_serial;
         slot.state = State::Fresh;
         slot.asked = asked;
-        slot.is_redirected = false;
+        (slot.is_redirected, slot.is_read_only) = (false, false);
         slot.key_bytes = key.len();
         slot.bytes.clear();
         slot.bytes.extend_from_slice(key);
@@ -241,6 +243,7 @@ impl Slots {
             asked: Asked::Get,
             group: 0,
             is_redirected: false,
+            is_read_only: false,
             key_bytes: 0,
             bytes: Vec::new(),
             min_version: LogIndex(0),

@@ -80,7 +80,9 @@ impl Session {
                 Applied::SessionExpired => (SESSION_EXPIRED, None),
                 Applied::SequenceTooOld => (SEQUENCE_TOO_OLD, None),
                 Applied::Moved(slot) => (MOVED, Some(u32::from(*slot))),
-                Applied::MemoryFull | Applied::Fenced => unreachable!("no session records it"),
+                Applied::MemoryFull | Applied::Fenced | Applied::ReadOnly => {
+                    unreachable!("no session records it")
+                }
             };
             out.push(kind);
             out.extend_from_slice(&version.0.to_le_bytes());
