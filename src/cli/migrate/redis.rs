@@ -6,18 +6,21 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_migrate::files::Bytes;
-use kvorum_migrate::redis::{self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop};
+use kvorum_migrate::redis::{
+    self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop, Switched,
+};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::failed;
 use super::remote::{Remote, RemoteFlags};
+use super::{failed, verify};
 use crate::cli::Error;
 use crate::cli::pairs::values::{Exported, each_value};
 use crate::cli::pairs::{ExportFlags, ImportFlags, counted, warn};
 use crate::cli::progress::Progress;
 use crate::cli::servers::invalid;
+use crate::client::Client;
 
 /// The interval of status lines while their numbers change.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,6 +34,13 @@ pub(in crate::cli) struct RedisFlags {
     /// Needs an empty target or --replace. Without --replace, it resumes an interrupted import.
     #[arg(long, requires = "from", conflicts_with = "file")]
     pub(super) follow: bool,
+    /// Compare both sides, stop the source's writers, end the import and open kvorum for writes
+    ///
+    /// Runs beside an import with --follow, or together with that flag. Redis then refuses writes.
+    /// If a step fails, Redis continues as before.
+    #[arg(long, requires = "from")]
+    #[arg(conflicts_with_all = ["file", "scan", "dry_run", "keep_existing", "finish"])]
+    pub(super) switch: bool,
     /// Copy with SCAN and DUMP instead of PSYNC; the copy is not a point-in-time snapshot
     #[arg(long, requires = "from", conflicts_with_all = ["file", "follow"])]
     pub(super) scan: bool,
@@ -64,6 +74,13 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         return Err(Error::Usage(invalid("--follow", reason)));
     }
     let client = flags.client.client()?;
+    if flags.redis.switch && !flags.redis.follow {
+        if flags.replace {
+            let reason = "--switch alone copies nothing; add --follow, or omit --replace";
+            return Err(Error::Usage(invalid("--replace", reason)));
+        }
+        return switch(&source, &client, &*stop_on_signal()?);
+    }
     let options = Options {
         replaces: flags.replace,
         mode: flags.mode(),
@@ -85,10 +102,33 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     }
     let (stop, mut printer) =
         (stop_on_signal()?, Printer { last: None, printed_at: Instant::now() });
-    let outcome =
-        redis::follow(&source, &client, options, &stop, &notify, &mut |it| printer.print(it));
+    let (outcome, switched) = thread::scope(|scope| {
+        let mut switcher = None;
+        let outcome = redis::follow(&source, &client, options, &stop, &notify, &mut |status| {
+            printer.print(status);
+            if flags.redis.switch && status.phase >= Phase::InSync && switcher.is_none() {
+                switcher = Some(scope.spawn(|| {
+                    let switched = switch(&source, &client, &stop);
+                    stop.set();
+                    switched
+                }));
+            }
+        });
+        if outcome.is_err() {
+            stop.set();
+        }
+        (outcome, switcher.map(|it| it.join().expect("a panic aborts the process")))
+    });
+    match (switched, &outcome) {
+        (Some(Err(_)), Err(_)) | (None, _) => {}
+        (Some(switched), _) => return switched,
+    }
     match outcome.map_err(failed)? {
         Outcome::Stopped(status) => stopped(&status),
+        Outcome::Switched => {
+            warn("the switch is done: kvorum import --switch has ended the import");
+            Ok(())
+        }
         Outcome::Forbidden(error) => {
             // From here on, a signal ends the process, as in any other copy.
             stop.set();
@@ -100,6 +140,22 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
             Err(Error::Migration(reason.into()))
         }
     }
+}
+
+fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> {
+    let (mut progress, notify) = (Progress::new("verify", "keys"), |line: &str| warn(line));
+    let switched =
+        redis::switch(source, client, stop, &notify, &mut verify::reporter(&mut progress));
+    let Switched { summary, pause } = switched.map_err(failed)?;
+    // The exit code reports the switch even if the reader has closed the pipe.
+    let _ = verify::print(summary).and_then(|()| {
+        let pause = pause.as_millis();
+        writeln!(
+            io::stdout(),
+            "switched after a pause of {pause} ms; point the applications to kvorum"
+        )
+    });
+    Ok(())
 }
 
 /// Runs `kvorum import --finish`.
@@ -143,8 +199,11 @@ impl Printer {
             Phase::Connecting => "connecting to the source; do not switch".to_owned(),
             Phase::Resharding => "waiting for the end of a resharding; do not switch".to_owned(),
             Phase::Copying => format!("copying: {}", counted(keys, "key", "keys")),
+            Phase::Stale => {
+                "the source is a replica that has lost its primary; do not switch".to_owned()
+            }
             Phase::CatchingUp => format!("catching up: {numbers}"),
-            Phase::InSync => format!("in sync: {numbers}; stop the source's writers to switch"),
+            Phase::InSync => format!("in sync: {numbers}; ready for kvorum import --switch"),
             Phase::SafeToSwitch => format!("safe to switch: {numbers}; the source takes no writes"),
         };
         // The import continues if standard error is closed.
@@ -163,6 +222,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
         _ if !status.is_copied => Err("before the copy was complete"),
         Phase::InSync | Phase::SafeToSwitch => Ok(()),
         Phase::Connecting => Err("while the source was not connected"),
+        Phase::Stale => Err("while the source was not connected to its primary"),
         _ => Err("before kvorum had all writes of the source"),
     };
     if let Err(when) = state {
@@ -173,7 +233,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
     }
     writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
     warn(format_args!(
-        "after the switch, run kvorum import --finish; to resume instead, run it again without \
+        "to open kvorum for writes, run kvorum import --finish; to resume instead, run it again without \
          --replace within {minutes} minutes"
     ));
     Ok(())

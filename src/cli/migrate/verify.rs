@@ -33,13 +33,25 @@ pub(in crate::cli) fn run(flags: &VerifyFlags) -> Result<(), Error> {
     let source = endpoint(&flags.remote, "--against", &flags.against)?;
     let mut progress = Progress::new("verify", "keys");
     let (client, notify) = (flags.client.client()?, |line: &str| warn(line));
-    let summary = redis::verify(&source, &client, &notify, &mut |summary, difference| {
+    let summary = redis::verify(&source, &client, &notify, &mut reporter(&mut progress));
+    let summary = summary.map_err(failed)?;
+    progress.end();
+    let written = print(summary);
+    if summary.differences > 0 { Err(Error::Exited(1)) } else { Ok(written?) }
+}
+
+/// Returns a function that prints the progress and the differences of a comparison.
+pub(super) fn reporter(progress: &mut Progress) -> impl FnMut(&Summary, Option<&str>) {
+    |summary, difference| {
         progress.at(summary.keys, None);
         // The exit code reports the result even if the reader has closed the pipe.
         let _ = difference.map(|line| writeln!(io::stdout(), "{line}"));
-    });
-    let Summary { keys, differences, unsettled, lacks_functions } = summary.map_err(failed)?;
-    progress.end();
+    }
+}
+
+pub(super) fn print(
+    Summary { keys, differences, unsettled, lacks_functions }: Summary,
+) -> io::Result<()> {
     if lacks_functions {
         warn("Redis refused FUNCTION LIST, so the functions were not compared");
     }
@@ -52,6 +64,5 @@ pub(in crate::cli) fn run(flags: &VerifyFlags) -> Result<(), Error> {
         let keys = counted(unsettled, "key", "keys");
         line += &format!("; {keys} changed too often to be compared");
     }
-    let written = writeln!(io::stdout(), "{line}");
-    if differences > 0 { Err(Error::Exited(1)) } else { Ok(written?) }
+    writeln!(io::stdout(), "{line}")
 }

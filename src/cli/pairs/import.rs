@@ -23,7 +23,8 @@ use crate::cli::servers::{ClientFlags, invalid};
 /// the import with exit code 1.
 ///
 /// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
-/// then applies each write and reports when it is safe to switch. It never writes to the source.
+/// then applies each write, while kvorum refuses other writes. --switch performs the cutover. The
+/// import never changes the source's data.
 ///
 /// From a running etcd, it copies the keys and leases at one revision into an empty etcd keyspace.
 #[derive(Debug, clap::Args)]

@@ -356,7 +356,7 @@ fn is_hash(word: &str) -> bool {
 #[inline]
 fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
     match row.name {
-        "import|advance" | "import|end" | "import|flushslots" => true,
+        "import|advance" | "import|end" | "import|flushslots" | "import|prune" => true,
         "shard|step" | "shard|piece" => true,
         "config|record" => args.len() > 2 && args.get(2).starts_with(b"token-key:"),
         _ => false,

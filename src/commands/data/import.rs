@@ -12,7 +12,8 @@
 //! All positions are in one item, whose TTL limits the hold. A position thus never outlives a key
 //! that the commands after it may need.
 
-use kvorum_protocol::cluster_version::ETCD;
+use kvorum_collections::CollectionRef;
+use kvorum_protocol::cluster_version::{ETCD, RELEASE_0_1_3};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -23,10 +24,12 @@ use super::collection::Checked;
 use super::keys::delete_one;
 use crate::admin::command::help;
 use crate::command_error::CommandError::{Syntax, Words};
-use crate::keyspace::{Keyspace, KeyspaceMut, within};
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, Value, within};
 use crate::reach::Target;
 use crate::table::flag::Flag;
-use crate::table::spec::{ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, many};
+use crate::table::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, token,
+};
 use crate::table::traits::Reach;
 use crate::words::{integer, is};
 
@@ -68,6 +71,17 @@ pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
     },
 }];
 
+const RANGES: Argument = many(argument(
+    "range",
+    Kind::Block(&[argument("first", Kind::Integer), argument("last", Kind::Integer)]),
+));
+
+const READS: About = About {
+    flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript],
+    categories: &["@admin", "@slow", "@dangerous"],
+    ..FAMILY
+};
+
 const SUBCOMMANDS: &[CommandSpec] = &[
     CommandSpec {
         name: "import|advance",
@@ -100,23 +114,46 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         about: About {
             reach: Reach::Also(Target::Flush),
             complexity: "O(N) where N is the number of keys",
-            arguments: &[many(argument(
-                "range",
-                Kind::Block(&[argument("first", Kind::Integer), argument("last", Kind::Integer)]),
-            ))],
+            arguments: &[RANGES],
             ..FAMILY
         },
+    },
+    CommandSpec {
+        name: "import|prune",
+        arity: -5,
+        run: Handler::Write(prune),
+        summary: "Like IMPORT FLUSHSLOTS, but only for keys that have not changed after a version, \
+                  or for hashes with field TTLs.",
+        about: About {
+            reach: Reach::Also(Target::Flush),
+            complexity: "O(N) where N is the number of keys",
+            cluster_version: RELEASE_0_1_3,
+            arguments: &[
+                argument(
+                    "condition",
+                    Kind::OneOf(&[
+                        argument("version", Kind::Integer),
+                        token("fieldttls", "FIELDTTLS"),
+                    ]),
+                ),
+                RANGES,
+            ],
+            ..FAMILY
+        },
+    },
+    CommandSpec {
+        name: "import|version",
+        arity: 2,
+        run: Handler::Read(version),
+        summary: "Returns the current version, which the versions of all later changes exceed.",
+        about: About { complexity: "O(1)", cluster_version: RELEASE_0_1_3, ..READS },
     },
     CommandSpec {
         name: "import|positions",
         arity: 2,
         run: Handler::Read(positions),
         summary: "Returns the position of each import that can be resumed.",
-        about: About {
-            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript],
-            categories: &["@admin", "@slow", "@dangerous"],
-            ..FAMILY
-        },
+        about: READS,
     },
     CommandSpec {
         name: "import|help",
@@ -255,29 +292,79 @@ fn positions<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
+fn version<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+    reply.unsigned(keys.version().0);
+    Ok(())
+}
+
+/// `IMPORT PRUNE <version | FIELDTTLS> first last [first last ...]`.
+///
+/// After a copy over existing keys, the first form removes those that the copy has not written. A
+/// field that expires gives its hash a new version too, so the second form precedes the copy.
+fn prune<'a>(
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    if is(args.get(2), "FIELDTTLS") {
+        return remove_in_slots(
+            args,
+            3,
+            keys,
+            reply,
+            Some(&|key, found| {
+                let Value::Collection(collection) = found.value else { return false };
+                let mut fields =
+                    CollectionRef::hash(collection).into_iter().flat_map(|it| it.iter());
+                key.ends_with(HELD_HASH_SUFFIX) || fields.any(|field| field.deadline.is_some())
+            }),
+        );
+    }
+    let version = u64::try_from(integer(args.get(2))?).map_err(|_| Syntax)?;
+    remove_in_slots(args, 3, keys, reply, Some(&|_, found| found.version.0 <= version))
+}
+
 /// `IMPORT FLUSHSLOTS first last [first last ...]`.
 fn flush_slots<'a>(
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    if !args.len().is_multiple_of(2) || args.len() / 2 - 1 > SLOTS.into() {
+    remove_in_slots(args, 2, keys, reply, None)
+}
+
+type Condition<'a> = &'a dyn Fn(&[u8], &Found<'_>) -> bool;
+
+/// Removes the keys that meet a condition, in the ranges of slots from argument `from` on.
+fn remove_in_slots<'a>(
+    args: Arguments<'a>,
+    from: usize,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+    condition: Option<Condition<'_>>,
+) -> Answered<'a> {
+    let bounds = args.len() - from;
+    if !bounds.is_multiple_of(2) || bounds / 2 > SLOTS.into() {
         return Err(Syntax);
     }
     let mut is_flushed = vec![false; SLOTS.into()];
-    for (first, last) in args.pairs_from(2) {
+    for (first, last) in args.pairs_from(from) {
         let range = usize::try_from(integer(first)?).ok().zip(usize::try_from(integer(last)?).ok());
         let slots = range.and_then(|(first, last)| is_flushed.get_mut(first..=last));
         slots.ok_or(Words("ERR Invalid or out of range slot"))?.fill(true);
     }
     let mut flushed = Vec::new();
     // Unlike the writer, a view does not sort all keys first.
-    keys.of(keys.database()).each(&mut |key| {
-        let key = key.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(key);
-        if is_flushed[usize::from(hash_slot(key))] {
+    let view = keys.of(keys.database());
+    view.each(&mut |stored| {
+        let key = stored.strip_suffix(HELD_HASH_SUFFIX).unwrap_or(stored);
+        let is_met =
+            |is_met: Condition<'_>| view.find(stored).is_some_and(|it| is_met(stored, &it));
+        if is_flushed[usize::from(hash_slot(key))] && condition.is_none_or(is_met) {
             flushed.push(Box::<[u8]>::from(key));
         }
     });
+    drop(view);
     // The order of the table differs between nodes.
     flushed.sort_unstable();
     for key in flushed {

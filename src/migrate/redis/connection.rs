@@ -18,6 +18,10 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// A connection fails after this long without a byte, as with Redis's default `repl-timeout`.
 pub(super) const SILENCE_MAX: Duration = Duration::from_secs(60);
 
+/// A replica is stale after this long without a byte. By default, its primary sends a `PING` every
+/// 10 seconds.
+pub(super) const STALE_AFTER: Duration = Duration::from_secs(15);
+
 /// How long one read of the socket blocks.
 const READ_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -253,36 +257,39 @@ impl Connection {
         Ok(true)
     }
 
-    /// Returns the fields of an `INFO` section, or `None` if the command is forbidden.
-    pub(super) fn info(&mut self, section: &str) -> Result<Option<Vec<(String, String)>>, Error> {
-        Ok(self.try_call(&["INFO", section])?.map(|reply| {
-            let text = String::from_utf8_lossy(reply.as_bytes().unwrap_or_default());
-            let fields = text.lines().filter_map(|line| line.split_once(':'));
-            fields.map(|(name, value)| (name.into(), value.into())).collect()
-        }))
+    /// Returns an `INFO` section, or `None` if the command is forbidden.
+    pub(super) fn info(&mut self, section: &str) -> Result<Option<Info>, Error> {
+        let text =
+            |reply: Value| String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into();
+        Ok(self.try_call(&["INFO", section])?.map(|reply| Info(text(reply))))
     }
 
     /// Returns a field of `INFO`, or `None` if it is not available.
     pub(super) fn info_text(&mut self, section: &str, name: &str) -> Result<Option<String>, Error> {
-        let mut fields = self.info(section)?.into_iter().flatten();
-        Ok(fields.find(|(known, _)| known == name).map(|(_, value)| value))
+        Ok(self.info(section)?.and_then(|info| info.text(name).map(String::from)))
     }
 
     /// Returns a number from `INFO`, or `None` if it is not available.
     pub(super) fn info_number(&mut self, section: &str, name: &str) -> Result<Option<u64>, Error> {
-        Ok(self.info_text(section, name)?.and_then(|value| value.parse().ok()))
+        Ok(self.info(section)?.and_then(|info| info.number(name)))
     }
 
     pub(super) fn replication_offset(&mut self) -> Result<Option<u64>, Error> {
         self.info_number("replication", "master_repl_offset")
     }
 
+    /// Returns a field of the reply to `HELLO`, which needs no permission.
+    pub(super) fn hello(&mut self, name: &str) -> Result<Option<Vec<u8>>, Error> {
+        let hello = self.try_call(&["HELLO", "2"])?;
+        Ok(hello.and_then(|hello| Some(field(&hello, name)?.as_bytes()?.to_vec())))
+    }
+
     /// Returns the databases that may have keys.
     pub(super) fn databases(&mut self) -> Result<Vec<u32>, Error> {
-        let Some(fields) = self.info("keyspace")? else {
+        let Some(info) = self.info("keyspace")? else {
             return Ok((0..DATABASES.into()).collect());
         };
-        Ok(fields.iter().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
+        Ok(info.fields().filter_map(|(name, _)| name.strip_prefix("db")?.parse().ok()).collect())
     }
 
     /// Returns the page of keys at `cursor`, and advances the cursor, to `None` at the end.
@@ -307,6 +314,40 @@ impl Connection {
 impl Read for Connection {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         self.input.read(into)
+    }
+}
+
+/// A reply to `INFO`.
+pub(super) struct Info(String);
+
+impl Info {
+    fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.lines().filter_map(|line| line.split_once(':'))
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<&str> {
+        self.fields().find(|(known, _)| *known == name).map(|(_, value)| value)
+    }
+
+    pub(super) fn number(&self, name: &str) -> Option<u64> {
+        self.text(name)?.parse().ok()
+    }
+
+    /// Returns the number of keys in the `keyspace` section.
+    pub(super) fn keys(&self) -> u64 {
+        let count = |value: &str| value.strip_prefix("keys=")?.split(',').next()?.parse().ok();
+        self.fields().filter_map(|(_, value)| count(value)).fold(0, u64::saturating_add)
+    }
+
+    pub(super) fn is_primary(&self) -> bool {
+        self.text("role") == Some("master")
+    }
+
+    /// Returns whether the server is a replica that receives nothing from its primary.
+    pub(super) fn is_stale(&self) -> bool {
+        let silence = self.number("master_last_io_seconds_ago").map(Duration::from_secs);
+        self.text("master_link_status")
+            .is_some_and(|status| status != "up" || silence.is_some_and(|it| it >= STALE_AFTER))
     }
 }
 

@@ -3,7 +3,8 @@
 //! - [`copy`] copies the data once, with `PSYNC` or else with `SCAN` and `DUMP`.
 //! - [`follow`] copies it and then applies the replication stream, like a replica.
 //! - [`verify`] compares it with the data in kvorum.
-//! - [`Destination`] writes keys to a Redis. Nothing else in this module writes to one.
+//! - [`switch`] stops its writers, and ends the import that follows it.
+//! - [`Destination`] writes keys to a Redis. Nothing else in this module changes the data of one.
 
 mod connection;
 mod copy;
@@ -13,6 +14,7 @@ mod follow;
 mod psync;
 pub mod replay;
 mod stop;
+mod switch;
 mod topology;
 mod verify;
 
@@ -23,6 +25,7 @@ pub use export::Destination;
 pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
 pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
 pub use stop::Stop;
+pub use switch::{Switched, switch};
 pub use verify::{Summary, verify};
 
 /// The options of [`copy`] and [`follow`].

@@ -100,13 +100,27 @@ impl Snapshot {
         copied: &mut dyn FnMut(),
         skips: &dyn Fn(&dyn Display) -> bool,
     ) -> Result<u32, Error> {
+        self.load_with(input, shard, target, copied, skips, &mut |_| true)
+    }
+
+    /// Like [`load`](Snapshot::load), but writes a function library only if `loads` returns true
+    /// for its code.
+    pub(super) fn load_with(
+        self,
+        input: &mut Input<'_>,
+        shard: &Shard,
+        target: &mut Target,
+        copied: &mut dyn FnMut(),
+        skips: &dyn Fn(&dyn Display) -> bool,
+        loads: &mut dyn FnMut(&[u8]) -> bool,
+    ) -> Result<u32, Error> {
         let mut database = 0;
         target::load(input, target, &mut |record| match record {
             Record::Aux { name, value } if name == b"repl-stream-db" => {
                 database = String::from_utf8_lossy(value).parse().unwrap_or(0);
                 true
             }
-            Record::Function { .. } => shard.has_functions,
+            Record::Function { code, .. } => shard.has_functions && loads(code),
             Record::Key(key) => shard.slots.has_key(&key.name).then(&mut *copied).is_some(),
             Record::Unsupported(error) => !skips(error),
             Record::Aux { .. } => true,

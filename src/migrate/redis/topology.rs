@@ -9,7 +9,7 @@ use kvorum_client::Value;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::shards::{SLOTS, hash_slot};
 
-use super::connection::{Connection, elements, field, host_of};
+use super::connection::{Connection, elements, host_of};
 use super::{Endpoint, Error, Stop, Words};
 
 /// The most shards, which is the size for which Redis Cluster is specified.
@@ -57,10 +57,14 @@ impl Slots {
         if self.is_all() {
             return Some(vec![b"FLUSHDB".into()]);
         }
+        (!self.0.is_empty()).then(|| self.import_command(&["FLUSHSLOTS"]))
+    }
+
+    /// Returns the `IMPORT` command that has these arguments, and then the ranges.
+    pub(super) fn import_command(&self, arguments: &[&str]) -> Words {
         let bounds = self.0.iter().flat_map(|range| [range.start(), range.end()]);
-        let words = ["IMPORT", "FLUSHSLOTS"].map(String::from).into_iter();
-        let words = words.chain(bounds.map(u16::to_string)).map(String::into_bytes);
-        (!self.0.is_empty()).then(|| words.collect())
+        let words = ["IMPORT"].iter().chain(arguments).map(ToString::to_string);
+        words.chain(bounds.map(u16::to_string)).map(String::into_bytes).collect()
     }
 
     /// Returns a number that identifies the set.
@@ -109,9 +113,8 @@ impl Topology {
                 Error::fatal(format!("the Redis Cluster at {address} has no valid slot map"))
             });
         }
-        // Every user may send HELLO, so a cluster is not mistaken for a single server.
-        let hello = connection.try_call(&["HELLO", "2"])?;
-        match hello.as_ref().and_then(|hello| field(hello, "mode")?.as_bytes()) {
+        // A cluster that forbids the command must not be mistaken for a single server.
+        match connection.hello("mode")?.as_deref() {
             Some(b"cluster") => Err(Error::fatal(format!(
                 "Redis at {address} refused CLUSTER SLOTS; grant +cluster|slots +cluster|nodes"
             ))),

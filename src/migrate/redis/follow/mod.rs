@@ -5,18 +5,21 @@
 //!
 //! | position | the shard's keys in the target | after an interruption |
 //! |---|---|---|
-//! | none | unknown | full copy, if the target is empty or may be replaced |
+//! | none, or waiting | unknown | full copy, if the target is empty or may be replaced |
 //! | incomplete | a part of a snapshot or of a long transaction | full copy |
 //! | an offset | those of the source at this offset | `PSYNC` from there, or else a full copy |
 //! | failed | a command was not applied | full copy, if the target may be replaced |
 //!
+//! The target refuses other writes while a shard has a position.
+//!
 //! The importer has no state of its own, so it may be killed at any time.
 //!
-//! `shard` runs the connection, `spool` buffers its bytes, `stream` makes batches of its commands,
-//! `ledger` commits them, and `monitor` measures the lag.
+//! `shard` runs the connection, `spool` buffers its bytes, `resync` stores a snapshot, `stream`
+//! makes batches of the commands, `ledger` commits them, and `monitor` measures the lag.
 
 pub(super) mod ledger;
 mod monitor;
+mod resync;
 mod shard;
 mod spool;
 mod stream;
@@ -33,7 +36,7 @@ use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
 use crate::groups::Groups;
 use crate::target::{Capacity, Target};
-use ledger::Position;
+use ledger::{Position, State};
 use monitor::Monitor;
 pub use monitor::{Phase, Status};
 use shard::{End, Progress, Replica};
@@ -42,6 +45,9 @@ use shard::{End, Progress, Replica};
 pub const HOLD: Duration = Duration::from_secs(15 * 60);
 
 const MEASURE_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often the positions are renewed while the source prepares a snapshot.
+const RENEW_INTERVAL: Duration = Duration::from_secs(60);
 
 /// How long a stopping import waits for the writes that the source already has.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -54,6 +60,8 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 pub enum Outcome {
     /// The import was stopped in this state.
     Stopped(Status),
+    /// A [switch](super::switch) has ended the import.
+    Switched,
     /// The source refuses `PSYNC`, so it cannot be followed.
     Forbidden(Error),
 }
@@ -87,20 +95,30 @@ pub fn follow(
 ) -> Result<Outcome, Error> {
     let groups = Groups::of(client)?;
     let client = &only_owner(&groups)?;
-    let mut topology = survey(source, &groups, options)?;
+    let topology = survey(source, &groups, options)?;
     check_target(client, options)?;
     if options.replaces {
         end_imports(client)?;
     }
+    let halt = Arc::default();
+    let mut context =
+        Context { source, client, options, notify, topology, may_replace: false, halt };
     loop {
-        let (may_replace, halt) =
-            (may_replace(source, client, &topology, options)?, Arc::default());
-        let context = Context { source, client, options, notify, topology, may_replace, halt };
-        context.remove_stale_positions()?;
-        match context.supervise(stop, report)? {
-            Supervised::Ended(outcome) => return Ok(outcome),
-            Supervised::Resharded(current) => topology = current,
+        // A target that is in use is refused before a position makes it read-only.
+        may_replace(&context)?;
+        let mut claims = Vec::new();
+        let supervised = context.claim(&mut claims).and_then(|()| context.supervise(stop, report));
+        claims.iter().for_each(|(name, position)| ledger::remove(client, name, position));
+        match supervised {
+            Ok(Supervised::Resharded(current)) => context.topology = current,
+            Ok(Supervised::Ended(outcome @ Outcome::Forbidden(_))) => {
+                return end_imports(client).map(|_| outcome);
+            }
+            _ if ledger::take_switched(client) => return Ok(Outcome::Switched),
+            Ok(Supervised::Ended(outcome)) => return Ok(outcome),
+            Err(error) => return Err(error),
         }
+        (context.options.replaces, context.halt) = (false, Arc::default());
         notify("the source was resharded; copying the shards whose slots have changed");
     }
 }
@@ -121,7 +139,7 @@ fn end_imports(client: &Client) -> Result<i64, Error> {
 
 /// Returns a client of the group that owns all slots. A position and the writes up to it must share
 /// one log, and no slot leaves a group while it has a position.
-fn only_owner(groups: &Groups) -> Result<Client, Error> {
+pub(super) fn only_owner(groups: &Groups) -> Result<Client, Error> {
     let mut owners = groups.clients().iter().enumerate().filter(|(at, _)| groups.has_slots(*at));
     match (owners.next(), owners.next()) {
         (Some((_, owner)), None) => Ok(owner.clone()),
@@ -135,10 +153,10 @@ fn only_owner(groups: &Groups) -> Result<Client, Error> {
 /// Checks that the target accepts import transactions, and does not evict keys.
 fn check_target(client: &Client, options: Options) -> Result<(), Error> {
     let target = client.with(CallOptions::default());
-    target.command(&ledger::advance("check", "", "")).map_err(|error| {
+    target.command(&ledger::advance("check", "", "", Duration::ZERO)).map_err(|error| {
         Error::fatal(format!(
             "cannot record an import: {error}; following needs cluster version 7, which all \
-             members must support, and a user with all permissions"
+             members must support, and a kvorum user with +import +acl|setuser"
         ))
     })?;
     let evicts = Capacity::of(&Groups::one(client))?.limited().iter().any(|it| it.evicts);
@@ -153,29 +171,21 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
 
 /// Returns whether a full copy may delete keys. If not, all shards have a position from another
 /// address, which may be that of the source before a failover.
-fn may_replace(
-    source: &Endpoint,
-    client: &Client,
-    topology: &Topology,
-    options: Options,
-) -> Result<bool, Error> {
+fn may_replace(context: &Context<'_>) -> Result<bool, Error> {
+    let Context { source, client, topology, options, .. } = context;
     let recorded = ledger::recorded(client)?;
     let mut positions = recorded.values().filter_map(|position| Position::parse(position));
     let has_failed = positions.clone().count() < recorded.len();
-    if options.replaces || !has_failed && positions.any(|it| it.source == source.address) {
+    let is_own = |it: Position| it.source == source.address && it.state != State::Waiting;
+    if options.replaces || !has_failed && positions.any(is_own) {
         return Ok(true);
     }
     let functions = client.with(CallOptions::default()).command(&["FUNCTION", "LIST"])?;
     if Target::connect(Groups::one(client))?.keys()? == 0 && elements(&functions).is_empty() {
         return Ok(true);
     }
-    let offset = |shard| Position::parse(recorded.get(&ledger::name_of(shard))?)?.offset;
-    topology
-        .shards
-        .iter()
-        .all(|shard| offset(shard).is_some())
-        .then_some(false)
-        .ok_or_else(not_empty)
+    let can_resume = |shard| ledger::offset_of(&recorded, shard).is_some();
+    topology.shards.iter().all(can_resume).then_some(false).ok_or_else(not_empty)
 }
 
 fn not_empty() -> Error {
@@ -191,15 +201,24 @@ enum Supervised {
 }
 
 impl Context<'_> {
-    /// Removes the positions of shards that no longer exist. Other shards are about to replace
-    /// their keys, so they must not be resumed if their slots ever move back.
-    fn remove_stale_positions(&self) -> Result<(), Error> {
-        let mut stale = ledger::recorded(self.client)?;
-        self.topology.shards.iter().for_each(|shard| _ = stale.remove(&ledger::name_of(shard)));
+    /// Records a position for each shard that has none, and adds it to `claims`. Only then can the
+    /// target be found empty, because clients can no longer write to it.
+    fn claim(&mut self, claims: &mut Vec<(String, String)>) -> Result<(), Error> {
+        let (target, mut stale) =
+            (self.client.with(CallOptions::default()), ledger::recorded(self.client)?);
+        for name in self.topology.shards.iter().map(ledger::name_of) {
+            if stale.remove(&name).is_none() {
+                let position = Position::new(self.source, State::Waiting).to_string();
+                let advance = ledger::advance(&name, "", &position, HOLD);
+                claims.push((name, position));
+                target.command(&advance)?;
+            }
+        }
+        self.may_replace = may_replace(self)?;
+        // These shards no longer exist. Others are about to replace their keys, so they must not be
+        // resumed if their slots ever move back.
         for (name, position) in stale {
-            self.client
-                .with(CallOptions::default())
-                .command(&ledger::advance(&name, &position, ""))?;
+            target.command(&ledger::advance(&name, &position, "", HOLD))?;
         }
         Ok(())
     }
@@ -228,7 +247,7 @@ impl Context<'_> {
         stop: &Stop,
         report: &mut dyn FnMut(&Status),
     ) -> Result<Supervised, Error> {
-        let (mut stopped_at, mut resharded) = (None, None);
+        let (mut stopped_at, mut resharded, mut renewed_at) = (None, None, Instant::now());
         loop {
             match ends.recv_timeout(MEASURE_INTERVAL) {
                 Ok(End::Failed(error)) => return Err(error),
@@ -236,6 +255,9 @@ impl Context<'_> {
                     return Ok(Supervised::Ended(Outcome::Forbidden(error)));
                 }
                 Err(_) => {}
+            }
+            if ledger::take_switched(self.client) {
+                return Ok(Supervised::Ended(Outcome::Switched));
             }
             let was_stopped = stopped_at.is_some();
             if stop.is_set() {
@@ -251,6 +273,11 @@ impl Context<'_> {
                 return Ok(Supervised::Ended(Outcome::Stopped(status)));
             }
             report(&status);
+            if status.phase == Phase::Copying && renewed_at.elapsed() >= RENEW_INTERVAL {
+                renewed_at = Instant::now();
+                let _ =
+                    ledger::briefly(self.client).command(&ledger::advance("renew", "", "", HOLD));
+            }
             // A shard that has lost all its slots may have been shut down.
             let may_have_moved = status.phase <= Phase::Connecting && self.topology.is_cluster();
             resharded = may_have_moved.then(|| self.find_new_topology(resharded.take())).flatten();

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 use super::Context;
 use super::shard::Progress;
 use crate::redis::Error;
-use crate::redis::connection::Connection;
+use crate::redis::connection::{Connection, Info, STALE_AFTER};
 use crate::redis::topology::Shard;
 
 /// It is safe to switch when the source has had no writes for this long.
@@ -24,6 +24,8 @@ pub enum Phase {
     Connecting,
     /// The snapshot is being copied.
     Copying,
+    /// The source is a replica that receives nothing from its primary, so it may lack writes.
+    Stale,
     /// The target lacks writes that the source had at the previous measurement.
     CatchingUp,
     /// The target keeps up with the source, which still takes writes.
@@ -52,6 +54,10 @@ struct Probe {
     connection: Option<Connection>,
     /// The source's offset at the previous measurement.
     previous: Option<u64>,
+    measured_at: Option<Instant>,
+    /// A time after which the source's offset has grown.
+    grown_after: Option<Instant>,
+    is_primary: bool,
 }
 
 pub(super) struct Monitor<'a> {
@@ -87,7 +93,12 @@ impl<'a> Monitor<'a> {
         if writes != self.writes || phase < Phase::InSync {
             (self.writes, self.written_at) = (writes, Instant::now());
         }
-        if self.written_at.elapsed() < IDLE_MIN {
+        // A replica that is cut off has no writes either, so it must have received a later `PING`.
+        let quiet_at = self.written_at + IDLE_MIN;
+        let is_quiet = |it: &Probe| {
+            Some(quiet_at) <= if it.is_primary { it.measured_at } else { it.grown_after }
+        };
+        if !self.probes.iter().all(is_quiet) {
             phase = phase.min(Phase::InSync);
         }
         let is_copied = self.progress.iter().all(|it| it.link().committed.is_some());
@@ -114,7 +125,14 @@ impl Probe {
         if context.topology.has_moved(&shard.slots, connection)? {
             return Ok((Phase::Resharding, 0));
         }
-        let reported = connection.replication_offset()?;
+        let earlier = self.measured_at.replace(Instant::now());
+        let info = connection.info("default")?;
+        self.is_primary = match &info {
+            Some(info) => info.is_primary(),
+            None => connection.hello("role")?.is_some_and(|role| role == b"master"),
+        };
+        let number = |name| info.as_ref()?.number(name);
+        progress.link().is_shutting_down = number("shutdown_in_milliseconds").is_some();
         let link = progress.link().clone();
         let previous = self.previous.take();
         let (Some(_), Some(committed)) = (&link.address, link.committed) else {
@@ -124,10 +142,19 @@ impl Probe {
             ));
         };
         // Without INFO, only the bytes that have arrived are known.
-        let offset = reported.unwrap_or(committed.saturating_add(link.spooled));
+        let offset = number("master_repl_offset").unwrap_or(committed.saturating_add(link.spooled));
         self.previous = Some(offset);
-        let keeps_up = committed >= previous.unwrap_or(offset);
-        let phase = if keeps_up { Phase::SafeToSwitch } else { Phase::CatchingUp };
+        if previous.is_some_and(|previous| previous < offset) {
+            self.grown_after = earlier;
+        }
+        let is_silent = || self.grown_after.is_none_or(|at| at.elapsed() >= STALE_AFTER);
+        let phase = if !self.is_primary && info.as_ref().map_or_else(is_silent, Info::is_stale) {
+            Phase::Stale
+        } else if committed >= previous.unwrap_or(offset) {
+            Phase::SafeToSwitch
+        } else {
+            Phase::CatchingUp
+        };
         Ok((phase, offset.saturating_sub(committed)))
     }
 }

@@ -6,20 +6,17 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::command::Call;
-use kvorum_protocol::limits::DATABASES;
-
 use super::Context;
 use super::ledger::Ledger;
+use super::resync::Resync;
 use super::spool::Spool;
 use super::stream::Applier;
 use crate::files::Input;
 use crate::groups::Groups;
+use crate::redis::Error;
 use crate::redis::connection::{Connection, SILENCE_MAX};
-use crate::redis::copy::skipper;
-use crate::redis::psync::{self, Offset, Snapshot, Sync};
+use crate::redis::psync::{self, Offset, Sync};
 use crate::redis::topology::Shard;
-use crate::redis::{Error, words};
 use crate::target::Target;
 
 /// The first and the longest pause before a new connection.
@@ -50,6 +47,8 @@ pub(super) struct Link {
     pub(super) committed: Option<u64>,
     /// The received bytes that are not applied yet.
     pub(super) spooled: u64,
+    /// The source is waiting for its replicas before it shuts down.
+    pub(super) is_shutting_down: bool,
 }
 
 impl Progress {
@@ -141,7 +140,13 @@ impl<'a> Replica<'a> {
             Ok((connection, Sync::Full(offset))) => (connection, offset, true),
             Ok((connection, Sync::Partial(offset))) => (connection, offset, false),
         };
-        self.announce(&offset, is_full, resume.is_some());
+        let resync =
+            is_full.then(|| Resync::plan(self.context, &self.shard, &self.ledger, &offset));
+        let resync = match resync.transpose() {
+            Ok(resync) => resync,
+            Err(error) => return End::Failed(error),
+        };
+        self.announce(&offset, resync.as_ref(), resume.is_some());
         (self.may_replace, self.has_attached) = (true, true);
         let (spool, progress) = (Spool::new(options.spool_bytes_max), self.progress);
         progress.set_committed((!is_full).then_some(offset.bytes));
@@ -152,39 +157,42 @@ impl<'a> Replica<'a> {
                 spool.close(error.to_string());
                 error
             });
-            let (Ok(error) | Err(error)) = self.apply(&spool, offset, is_full);
+            let (Ok(error) | Err(error)) = self.apply(&spool, offset, resync);
             spool.close(error.to_string());
             let received = receiver.join().expect("the receiver does not panic");
             End::Failed(if received.is_transient { error } else { received })
         })
     }
 
-    fn announce(&self, offset: &Offset, is_full: bool, could_resume: bool) {
+    fn announce(&self, offset: &Offset, resync: Option<&Resync>, could_resume: bool) {
         let shard = &self.shard;
-        (self.context.notify)(&match (is_full, could_resume) {
-            (false, _) => format!("resuming {shard} at offset {}", offset.bytes),
-            (true, false) => format!("copying {shard}"),
-            (true, true) => format!(
-                "{shard} cannot resume from the recorded offset, so its keys are deleted and \
-                 copied again; a larger repl-backlog-size on the source avoids this"
+        (self.context.notify)(&match (resync, could_resume) {
+            (None, _) => format!("resuming {shard} at offset {}", offset.bytes),
+            (Some(_), false) => format!("copying {shard}"),
+            (Some(resync), true) => format!(
+                "{shard} cannot resume from the recorded offset, so its keys are {}copied again; a \
+                 larger repl-backlog-size on the source avoids this",
+                if resync.overwrites() { "" } else { "deleted and " }
             ),
         });
     }
 
     /// Applies everything that the connection delivers. Returns the error that has ended it.
-    fn apply(&mut self, spool: &Spool, mut offset: Offset, is_full: bool) -> Result<Error, Error> {
+    fn apply(
+        &mut self,
+        spool: &Spool,
+        mut offset: Offset,
+        resync: Option<Resync>,
+    ) -> Result<Error, Error> {
         let connect = || Ok(Target::connect(Groups::one(self.context.client))?);
         let mut target = self.ledger.retry(connect)?;
         let mut input = Input::new(spool);
-        if is_full {
-            let snapshot = Snapshot::begin(&mut input, &self.shard)?;
-            self.delete_keys()?;
-            self.ledger.guard(&mut target)?;
+        if let Some(resync) = resync {
             self.progress.keys.store(0, Relaxed);
             let mut copied = || _ = self.progress.keys.fetch_add(1, Relaxed);
-            let skips = skipper(self.context.options, self.context.notify);
+            let (context, ledger) = (self.context, &mut self.ledger);
             offset.database =
-                snapshot.load(&mut input, &self.shard, &mut target, &mut copied, &skips)?;
+                resync.run(context, &self.shard, ledger, &mut input, &mut target, &mut copied)?;
             target.take_warnings().iter().for_each(|warning| (self.context.notify)(warning));
         }
         // Continue on the spool itself, which yields larger batches than the input's buffer.
@@ -200,25 +208,14 @@ impl<'a> Replica<'a> {
         );
         Ok(applier.run(stream))
     }
-
-    /// Deletes the shard's keys and functions, and records that its copy is incomplete.
-    fn delete_keys(&mut self) -> Result<(), Error> {
-        let flush = self.shard.slots.flush_command();
-        let flushes = (0..DATABASES).filter_map(|database| Some((database, flush.clone()?)));
-        let functions = self.shard.has_functions.then(|| (0, words(&[b"FUNCTION", b"FLUSH"])));
-        let encode = |(database, words): (u8, Vec<Vec<u8>>)| {
-            let mut call = Vec::new();
-            Call::encode(database, words.iter().map(Vec::as_slice), &mut call);
-            call
-        };
-        let encoded: Vec<_> = flushes.chain(functions).map(encode).collect();
-        let calls: Vec<_> = encoded.iter().map(|call| Call::written(call)).collect();
-        self.ledger.commit(&calls, None)
-    }
 }
 
 /// Moves the bytes of the connection into the spool, and acknowledges the committed offset, so that
 /// `WAIT` on the source never counts a write that the target could lose.
+///
+/// `FAILOVER` promotes the first replica that has acknowledged the source's exact offset, so one
+/// byte is left out. `WAIT` is not affected, because its request for an acknowledgement follows the
+/// write in the stream. Only a shutdown needs the exact offset.
 fn receive(mut connection: Connection, spool: &Spool, progress: &Progress) -> Error {
     let (mut buffer, mut unsent) = (vec![0; RECEIVE_BYTES], 0..0);
     let (mut acknowledged, mut acknowledged_at) = (0, Instant::now());
@@ -247,8 +244,11 @@ fn receive(mut connection: Connection, spool: &Spool, progress: &Progress) -> Er
                 }
             }
         }
-        progress.link().spooled = spool.len();
-        let committed = progress.link().committed.unwrap_or(0);
+        let committed = {
+            let mut link = progress.link();
+            link.spooled = spool.len();
+            link.committed.unwrap_or(0).saturating_sub((!link.is_shutting_down).into())
+        };
         if committed != acknowledged || acknowledged_at.elapsed() >= ACK_INTERVAL {
             (acknowledged, acknowledged_at) = (committed, Instant::now());
             connection.queue(&["REPLCONF", "ACK", &committed.to_string()]);

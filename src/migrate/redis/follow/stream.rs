@@ -19,7 +19,7 @@ use kvorum_protocol::limits::{DATABASES, TRANSACTION_CALLS_MAX};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
 
 use super::Context;
-use super::ledger::Ledger;
+use super::ledger::{Ledger, State};
 use super::shard::Progress;
 use crate::redis::connection::unix_time_ms;
 use crate::redis::copy::check_database;
@@ -271,7 +271,7 @@ impl<'a, 'c> Applier<'a, 'c> {
     /// Commits the calls before the boundary, with its offset.
     fn commit_complete(&mut self) -> Result<(), Error> {
         let Some((calls, bytes, database)) = self.boundary.take() else { return Ok(()) };
-        self.commit(calls, Some(Offset { id: self.offset.id.clone(), bytes, database }))?;
+        self.commit(calls, State::At(Offset { id: self.offset.id.clone(), bytes, database }))?;
         self.progress.set_committed(Some(bytes));
         Ok(())
     }
@@ -279,15 +279,15 @@ impl<'a, 'c> Applier<'a, 'c> {
     /// Commits all calls, although they end within a command or a transaction.
     fn commit_all(&mut self) -> Result<(), Error> {
         self.boundary = None;
-        self.commit(self.batch.ends.len(), None)
+        self.commit(self.batch.ends.len(), State::Incomplete(Some(self.offset.id.clone())))
     }
 
-    fn commit(&mut self, count: usize, offset: Option<Offset>) -> Result<(), Error> {
+    fn commit(&mut self, count: usize, state: State) -> Result<(), Error> {
         let Batch { bytes, ends } = &mut self.batch;
         let mut start = 0;
         let call = |&end: &usize| Call::trusted(&bytes[std::mem::replace(&mut start, end)..end]);
         let calls: Vec<_> = ends[..count].iter().map(call).collect();
-        self.ledger.commit(&calls, offset)?;
+        self.ledger.commit(&calls, state)?;
         bytes.drain(..start);
         ends.drain(..count);
         ends.iter_mut().for_each(|end| *end -= start);

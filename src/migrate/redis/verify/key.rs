@@ -24,11 +24,13 @@ const DISTANCE_TOLERANCE: f64 = 1e-10;
 /// The greatest distance: half of the way around the Earth, in feet.
 const DISTANCE_MAX: f64 = 66e6;
 
-/// The commands that the source has.
+/// The commands that the source has, and how they behave.
 #[derive(Clone, Copy)]
 pub(super) struct Dialect {
     pub(super) has_expiry_times: bool,
     pub(super) has_field_ttls: bool,
+    /// The source is paused, so it does not remove expired fields, which `HLEN` counts.
+    pub(super) is_paused: bool,
 }
 
 /// A difference between the two sides.
@@ -212,7 +214,9 @@ impl Comparison {
             Step::Length => {
                 let [ours, theirs] = [ours, theirs].map(|it| it.as_integer().unwrap_or(0));
                 self.length = ours.max(theirs).unsigned_abs();
-                if ours != theirs {
+                let Dialect { has_field_ttls, is_paused, .. } = self.dialect;
+                let may_be_longer = self.kind == Kind::Hash && has_field_ttls && is_paused;
+                if ours > theirs || ours < theirs && !may_be_longer {
                     let text = format!("the length is {theirs} in Redis and {ours} in kvorum");
                     let may_be_sketch = self.kind == Kind::String && self.length <= PIECE_BYTES;
                     return if may_be_sketch { Ok(Some(Step::Sketch(text))) } else { Err(text) };

@@ -15,7 +15,7 @@ use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 
 use super::connection::{SCAN_COUNT, libraries, page};
-use super::follow::ledger::{self, Position};
+use super::follow::ledger;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Notify, Stop, Words, quoted, words};
 use crate::groups::Groups;
@@ -42,6 +42,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 /// The errors with which a key that has changed since the previous step is reported.
 const CHANGE_ERRORS: [&str; 3] = ["WRONGTYPE", "NOGROUP", "ERR no such key"];
 
+/// The keys of one database that differ.
+type Differences = BTreeMap<Vec<u8>, Difference>;
+
 /// The progress or the result of a comparison.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Summary {
@@ -59,50 +62,110 @@ pub struct Summary {
 /// difference.
 ///
 /// # Errors
-/// Either side failed or refused a command, or slots of kvorum moved meanwhile.
+/// Either side failed or refused a command, slots of kvorum moved meanwhile, or the source is a
+/// replica that has lost its primary.
 pub fn verify(
     source: &Endpoint,
     client: &Client,
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Summary, Option<&str>),
 ) -> Result<Summary, Error> {
-    let mut nodes = Nodes::connect(source)?;
-    let first = &mut nodes.connections[0];
-    let dialect = Dialect {
-        has_expiry_times: first.has_command("PEXPIRETIME")?,
-        has_field_ttls: first.has_command("HPEXPIRETIME")?,
-    };
-    let (summary, suspects) = (Summary::default(), BTreeMap::new());
-    let groups = &Groups::hold(client, notify)?;
-    let mut verifier =
-        Verifier { nodes, groups, dialect, report, summary, suspects, may_be_following: true };
-    for database in 0..DATABASES {
-        verifier.compare_source_keys(database)?;
-        for client in groups.clients() {
-            verifier.find_extra_keys(client, database)?;
-        }
-        verifier.recheck(database)?;
-    }
-    verifier.find_extra_databases()?;
-    verifier.compare_functions()?;
-    if groups.have_slots_moved()? {
-        return Err(Error::fatal("slots moved between kvorum's groups meanwhile; verify again"));
-    }
-    Ok(verifier.summary)
+    let nodes = Nodes::connect(source)?;
+    let (groups, stop) = (Groups::hold(client, notify)?, Stop::default());
+    Verifier::new(nodes, &groups, &stop, report)?.compare_all()
 }
 
-struct Verifier<'a> {
+pub(super) struct Verifier<'a> {
     nodes: Nodes,
     groups: &'a Groups,
+    stop: &'a Stop,
     dialect: Dialect,
     report: &'a mut dyn FnMut(&Summary, Option<&str>),
     summary: Summary,
     /// The keys of the current database that have differed once.
-    suspects: BTreeMap<Vec<u8>, Difference>,
+    suspects: Differences,
+    /// The first [`SUSPECTS_MAX`] keys of each database that changed too often to be compared.
+    unsettled: BTreeMap<u8, Words>,
     may_be_following: bool,
 }
 
-impl Verifier<'_> {
+impl<'a> Verifier<'a> {
+    pub(super) fn new(
+        mut nodes: Nodes,
+        groups: &'a Groups,
+        stop: &'a Stop,
+        report: &'a mut dyn FnMut(&Summary, Option<&str>),
+    ) -> Result<Verifier<'a>, Error> {
+        let first = &mut nodes.connections[0];
+        let dialect = Dialect {
+            has_expiry_times: first.has_command("PEXPIRETIME")?,
+            has_field_ttls: first.has_command("HPEXPIRETIME")?,
+            is_paused: false,
+        };
+        let (summary, suspects, unsettled) = Default::default();
+        Ok(Verifier {
+            nodes,
+            groups,
+            stop,
+            dialect,
+            report,
+            summary,
+            suspects,
+            unsettled,
+            may_be_following: true,
+        })
+    }
+
+    pub(super) fn compare_all(&mut self) -> Result<Summary, Error> {
+        let groups = self.groups;
+        for database in 0..DATABASES {
+            self.compare_source_keys(database)?;
+            for client in groups.clients() {
+                self.find_extra_keys(client, database)?;
+            }
+            self.recheck(database)?;
+        }
+        self.find_extra_databases()?;
+        self.compare_functions()?;
+        if groups.have_slots_moved()? {
+            return Err(Error::fatal(
+                "slots moved between kvorum's groups meanwhile; verify again",
+            ));
+        }
+        for node in &mut self.nodes.connections {
+            if node.info("replication")?.is_some_and(|info| info.is_stale()) {
+                return Err(Error::fatal(format!(
+                    "Redis at {} is a replica whose link to its primary is down, so both sides may \
+                     lack writes; repair the link, or verify against the primary",
+                    node.address
+                )));
+            }
+        }
+        Ok(self.summary)
+    }
+
+    /// Compares the keys that changed too often, as far as the time allows. The source must be
+    /// paused, and kvorum must have all its writes.
+    pub(super) fn compare_unsettled(&mut self, deadline: Instant) -> Result<Summary, Error> {
+        self.dialect.is_paused = true;
+        for (database, keys) in std::mem::take(&mut self.unsettled) {
+            let count = keys.len();
+            let (found, unfinished) = self.compare_until(database, keys, Some(deadline))?;
+            // A key can expire between the reads of the two sides.
+            let (found, unconfirmed) =
+                self.compare_until(database, found.into_keys().collect(), Some(deadline))?;
+            self.summary.unsettled -= (count - unfinished - unconfirmed) as u64;
+            for (key, difference) in found {
+                self.key_differs(database, &key, &difference);
+            }
+        }
+        Ok(self.summary)
+    }
+
+    fn key_differs(&mut self, database: u8, key: &[u8], difference: &Difference) {
+        self.differs(&format!("db{database} {}: {}", quoted(key), difference.text));
+    }
+
     fn differs(&mut self, line: &str) {
         self.summary.differences += 1;
         (self.report)(&self.summary, Some(line));
@@ -125,10 +188,8 @@ impl Verifier<'_> {
     fn find_extra_keys(&mut self, client: &Client, database: u8) -> Result<(), Error> {
         let mut cursor = Some("0".to_owned());
         while let Some(at) = cursor {
-            let scan = words(&[b"SCAN", at.as_bytes(), b"COUNT", SCAN_COUNT.as_bytes()]);
-            let reply = ask_group(client, database, &[scan])?.pop();
             let keys;
-            (cursor, keys) = reply.and_then(page).ok_or(Error::fatal("kvorum cannot scan"))?;
+            (cursor, keys) = scan_target(client, database, &at)?;
             let types: Vec<_> = keys.iter().map(|key| (&**key, words(&[b"TYPE", key]))).collect();
             let mut types = self.ask_source(database, &types)?.into_iter();
             let mut is_absent =
@@ -203,10 +264,13 @@ impl Verifier<'_> {
                 break;
             }
         }
-        for (key, Difference { text, .. }) in suspects {
-            match changing.contains(&key) {
-                true => self.summary.unsettled += 1,
-                false => self.differs(&format!("db{database} {}: {text}", quoted(&key))),
+        for (key, difference) in suspects {
+            if changing.contains(&key) {
+                self.summary.unsettled += 1;
+                let kept = self.unsettled.entry(database).or_default();
+                kept.extend((kept.len() < SUSPECTS_MAX).then_some(key));
+            } else {
+                self.key_differs(database, &key, &difference);
             }
         }
         Ok(())
@@ -222,8 +286,7 @@ impl Verifier<'_> {
                 let recorded =
                     self.groups.clients().iter().filter_map(|it| ledger::recorded(it).ok());
                 let recorded: BTreeMap<_, _> = recorded.flatten().collect();
-                let position = recorded.get(&ledger::name_of(shard));
-                match position.and_then(|position| Position::parse(position)?.offset) {
+                match ledger::offset_of(&recorded, shard) {
                     Some(committed) if committed.bytes >= offset => break,
                     Some(_) if start.elapsed() < CATCH_UP_TIMEOUT => {
                         Stop::default().wait(POLL_INTERVAL);
@@ -236,15 +299,24 @@ impl Verifier<'_> {
     }
 
     /// Compares keys, and returns those that differ.
-    fn compare(
+    fn compare(&mut self, database: u8, keys: Words) -> Result<Differences, Error> {
+        Ok(self.compare_until(database, keys, None)?.0)
+    }
+
+    /// Also returns the number of keys that are left at the deadline.
+    fn compare_until(
         &mut self,
         database: u8,
         keys: Words,
-    ) -> Result<BTreeMap<Vec<u8>, Difference>, Error> {
+        deadline: Option<Instant>,
+    ) -> Result<(Differences, usize), Error> {
         let mut open: VecDeque<_> =
             keys.into_iter().map(|it| Comparison::new(it, self.dialect)).collect();
         let mut differences = BTreeMap::new();
-        while !open.is_empty() {
+        while !open.is_empty() && deadline.is_none_or(|deadline| Instant::now() < deadline) {
+            if self.stop.is_set() {
+                return Err(Error::fatal("stopped"));
+            }
             let mut bytes = 0;
             let fits = |it: &&Comparison| {
                 let has_capacity = bytes < ROUND_BYTES;
@@ -272,7 +344,7 @@ impl Verifier<'_> {
                 }
             }
         }
-        Ok(differences)
+        Ok((differences, open.len()))
     }
 
     /// Returns the source's replies. They are null for a database or a slot that it does not have.
@@ -308,6 +380,17 @@ impl Verifier<'_> {
         };
         Ok(places.into_iter().map(take).collect())
     }
+}
+
+/// Returns the next cursor, unless the scan is complete, and a page of kvorum's keys.
+pub(super) fn scan_target(
+    client: &Client,
+    database: u8,
+    cursor: &str,
+) -> Result<(Option<String>, Words), Error> {
+    let scan = words(&[b"SCAN", cursor.as_bytes(), b"COUNT", SCAN_COUNT.as_bytes()]);
+    let reply = ask_group(client, database, &[scan])?.pop();
+    reply.and_then(page).ok_or(Error::fatal("kvorum cannot scan"))
 }
 
 fn ask_group(client: &Client, database: u8, commands: &[Words]) -> Result<Vec<Value>, Error> {

@@ -1,0 +1,424 @@
+//! The cutover: stops the writers of a followed Redis, and opens kvorum for writes.
+//!
+//! At no time do both sides accept writes, wherever the process is killed:
+//!
+//! | killed after | Redis | kvorum | the next run |
+//! |---|---|---|---|
+//! | the comparison | accepts writes | read-only | starts again |
+//! | the pause | accepts writes after [`PAUSE`] | read-only | starts again |
+//! | the fence | refuses writes | read-only | completes the switch, or lifts the fence |
+//! | the end of the import | refuses writes | accepts writes | has nothing to do |
+//!
+//! The pause holds the writes, so a switch that fails causes no error in an application. The
+//! *fence* makes Redis refuse them when the pause ends: it would acknowledge writes that kvorum
+//! never receives.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use kvorum_client::{Client, Value};
+
+use super::connection::{Connection, Info, elements};
+use super::follow::{ledger, only_owner};
+use super::topology::{Nodes, Shard, Topology};
+use super::verify::Verifier;
+use super::{Endpoint, Error, Notify, Stop, Summary};
+use crate::groups::Groups;
+
+/// The time after which Redis ends the pause by itself.
+const PAUSE: Duration = Duration::from_secs(10);
+
+/// The pause that takes the place of a fence.
+const LONG_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// Redis refuses writes while it has fewer replicas than this setting asks for.
+const FENCE_SETTING: &str = "min-replicas-to-write";
+
+/// The fence adds this to the setting, so that a later run can recognize and undo it.
+const FENCE_REPLICAS: u64 = 1_000_000;
+
+/// The name of the connections to Redis, by which two switches exclude each other.
+const CLIENT_NAME: &str = "kvorum-switch";
+
+/// How long the import may take to reach an offset of the source.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The writers are paused only once the import lags by less than this.
+const LAG_MAX: Duration = Duration::from_millis(250);
+
+/// How long the switch waits for such a lag, or for a source that cannot be paused to be quiet.
+const READY_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A source is quiet after this long without a write.
+const QUIET_MIN: Duration = Duration::from_secs(2);
+
+/// The part of the pause that is spent on comparing keys.
+const COMPARISON_MAX: Duration = Duration::from_millis(400);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// The result of a [`switch`].
+#[derive(Clone, Copy, Debug)]
+pub struct Switched {
+    /// The comparison, which has found no difference.
+    pub summary: Summary,
+    /// The time in which neither side accepted writes.
+    pub pause: Duration,
+}
+
+/// Compares both sides, stops the source's writers, waits until the running import has all their
+/// writes, and ends it. `report` is that of [`verify`](super::verify).
+///
+/// # Errors
+/// No import is in sync with the source, the data differs, a request failed, or `stop` was set. The
+/// source then accepts writes as before, unless the error says otherwise.
+pub fn switch(
+    source: &Endpoint,
+    client: &Client,
+    stop: &Stop,
+    notify: Notify<'_>,
+    report: &mut dyn FnMut(&Summary, Option<&str>),
+) -> Result<Switched, Error> {
+    let groups = Groups::of(client)?;
+    let client = &only_owner(&groups)?;
+    let Nodes { topology, connections } = Nodes::connect(source)?;
+    let shards = topology.shards.iter().zip(connections);
+    let primaries = shards.map(|(shard, connection)| Primary::new(shard, connection));
+    let primaries = primaries.collect::<Result<Vec<_>, _>>()?;
+    if ledger::recorded(client)?.is_empty() {
+        return Err(no_import(&primaries));
+    }
+    let mut switch = Switch { source, client, stop, topology: &topology, primaries };
+    let result = switch.run(&groups, notify, report);
+    let mut failures = Vec::new();
+    for primary in &mut switch.primaries {
+        if result.is_ok() {
+            // The pause also ends by itself.
+            let _ = primary.release();
+        } else if let Err(error) = primary.undo().or_else(|_| primary.reconnect(source)?.undo()) {
+            failures.push(format!("it may still refuse writes: {error}; run {}", primary.remedy()));
+        }
+    }
+    result.map_err(|error| {
+        let state =
+            if failures.is_empty() { "it accepts writes".into() } else { failures.join("; ") };
+        Error::fatal(format!("did not switch: {error}; keep using Redis: {state}"))
+    })
+}
+
+fn no_import(primaries: &[Primary<'_>]) -> Error {
+    Error::fatal(match primaries.iter().find(|primary| primary.is_fenced) {
+        None => "no import is following a Redis; add --follow, or start one first".into(),
+        Some(primary) => format!(
+            "the import has ended, and since an earlier --switch, {} refuses writes and kvorum \
+             accepts them; to use Redis again, run {}",
+            primary.shard,
+            primary.remedy()
+        ),
+    })
+}
+
+struct Switch<'a> {
+    source: &'a Endpoint,
+    /// The group that has the positions.
+    client: &'a Client,
+    stop: &'a Stop,
+    topology: &'a Topology,
+    primaries: Vec<Primary<'a>>,
+}
+
+impl Switch<'_> {
+    fn run(
+        &mut self,
+        groups: &Groups,
+        notify: Notify<'_>,
+        report: &mut dyn FnMut(&Summary, Option<&str>),
+    ) -> Result<Switched, Error> {
+        self.catch_up()?;
+        let nodes = Nodes::of(self.topology.clone(), self.source)?;
+        let mut verifier = Verifier::new(nodes, groups, self.stop, report)?;
+        check(verifier.compare_all()?)?;
+        self.primaries.iter().for_each(|primary| primary.announce(notify));
+        let writes = self.wait_until_ready()?;
+
+        let paused_at = Instant::now();
+        self.primaries.iter_mut().try_for_each(|primary| primary.pause(PAUSE))?;
+        self.catch_up()?;
+        let summary = check(verifier.compare_unsettled(Instant::now() + COMPARISON_MAX)?)?;
+        self.primaries.iter_mut().try_for_each(Primary::fence)?;
+        // The pause may have ended before the fence.
+        self.catch_up()?;
+        if self.unpaused_writes()? != writes {
+            return Err(not_quiet());
+        }
+        for Primary { shard, connection, .. } in &mut self.primaries {
+            if self.topology.has_moved(&shard.slots, connection)? {
+                return Err(Error::fatal(format!("slots are moving to or from {shard}")));
+            }
+        }
+        let restart = "if the import has stopped, start it again with --replace";
+        let ended = ledger::end_for_switch(self.client);
+        let ended = ended.map_err(|error| Error::fatal(format!("{error}; {restart}")))?;
+        match self.has_all(&ended) {
+            Ok(true) => Ok(Switched { summary, pause: paused_at.elapsed() }),
+            _ => Err(Error::fatal(format!("the import was interrupted; {restart}"))),
+        }
+    }
+
+    /// Waits until the import has committed everything that the source has now.
+    fn catch_up(&mut self) -> Result<(), Error> {
+        let start = Instant::now();
+        self.primaries.iter_mut().try_for_each(Primary::measure)?;
+        loop {
+            let has_all = self.has_all(&ledger::recorded(self.client)?)?;
+            self.wait(if has_all { Duration::ZERO } else { POLL_INTERVAL })?;
+            if has_all {
+                return Ok(());
+            }
+            if start.elapsed() >= CATCH_UP_TIMEOUT {
+                return Err(Error::fatal(
+                    "the import does not catch up; check that kvorum import --follow is running \
+                     and in sync",
+                ));
+            }
+        }
+    }
+
+    /// Returns whether these positions cover the measured offset of each primary.
+    fn has_all(&self, recorded: &BTreeMap<String, String>) -> Result<bool, Error> {
+        let mut has_all = true;
+        for Primary { shard, id, offset, .. } in &self.primaries {
+            let Some(committed) = ledger::offset_of(recorded, shard) else {
+                // A long transaction also has no offset for a while.
+                has_all = false;
+                continue;
+            };
+            if committed.id != *id {
+                return Err(Error::fatal(format!(
+                    "the replication ID of {shard} is not that of the import; check --from, and \
+                     that the import is in sync"
+                )));
+            }
+            has_all &= committed.bytes >= *offset;
+        }
+        Ok(has_all)
+    }
+
+    /// Waits until the lag is short, and the primaries that cannot be paused are quiet. Returns
+    /// their counts of writes.
+    fn wait_until_ready(&mut self) -> Result<Vec<Writes>, Error> {
+        let deadline = Instant::now() + READY_TIMEOUT;
+        loop {
+            let writes = self.unpaused_writes()?;
+            self.wait(if writes.is_empty() { Duration::ZERO } else { QUIET_MIN })?;
+            let start = Instant::now();
+            self.catch_up()?;
+            let error = match (start.elapsed() < LAG_MAX, self.unpaused_writes()? == writes) {
+                (true, true) => return Ok(writes),
+                (_, false) => not_quiet(),
+                (false, _) => Error::fatal(format!(
+                    "the import lags by more than {} ms; try again under less load",
+                    LAG_MAX.as_millis()
+                )),
+            };
+            if Instant::now() >= deadline {
+                return Err(error);
+            }
+        }
+    }
+
+    fn unpaused_writes(&mut self) -> Result<Vec<Writes>, Error> {
+        self.primaries.iter_mut().filter(|it| !it.can_pause).map(Primary::writes).collect()
+    }
+
+    fn wait(&self, time: Duration) -> Result<(), Error> {
+        if self.stop.wait(time) { Err(Error::fatal("stopped")) } else { Ok(()) }
+    }
+}
+
+fn check(summary: Summary) -> Result<Summary, Error> {
+    match summary.differences {
+        0 => Ok(summary),
+        _ => Err(Error::fatal(
+            "the data differs; import again with --replace, or accept the differences: stop the \
+             writers, and run kvorum import --finish",
+        )),
+    }
+}
+
+fn not_quiet() -> Error {
+    Error::fatal(
+        "the source has writers and refuses CLIENT PAUSE WRITE; stop them, or grant +client",
+    )
+}
+
+/// Changes with every write of a client. Unlike the offset, it ignores `PING` and expired keys.
+type Writes = [Option<u64>; 2];
+
+/// The primary of a shard.
+struct Primary<'a> {
+    shard: &'a Shard,
+    connection: Connection,
+    /// Its replication id and offset at the last measurement.
+    id: String,
+    offset: u64,
+    can_pause: bool,
+    /// The value of [`FENCE_SETTING`] without the fence; `None` if it cannot be used.
+    setting: Option<u64>,
+    /// Whether the setting stops all writes. Before Redis 7.0, scripts ignore it.
+    is_fence_tight: bool,
+    /// These are set before their requests, whose replies may be lost.
+    is_paused: bool,
+    is_fenced: bool,
+}
+
+impl<'a> Primary<'a> {
+    /// Finds out what the server permits, with commands that change nothing.
+    fn new(shard: &'a Shard, mut connection: Connection) -> Result<Primary<'a>, Error> {
+        connection.set_silence_max(CATCH_UP_TIMEOUT);
+        connection.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
+        let clients = connection.try_call(&["CLIENT", "LIST"])?.unwrap_or(Value::Null);
+        let clients = String::from_utf8_lossy(clients.as_bytes().unwrap_or_default());
+        if clients.matches(&format!(" name={CLIENT_NAME} ")).count() > 1 {
+            return Err(Error::fatal(format!(
+                "another --switch is connected to {shard}; wait for it, or if it is gone, CLIENT \
+                 KILL the client named {CLIENT_NAME}"
+            )));
+        }
+        let can_pause = connection.try_call(&["CLIENT", "PAUSE", "0", "WRITE"])?.is_some();
+        let mut get = |name| {
+            let reply = connection.try_call(&["CONFIG", "GET", name])?.unwrap_or(Value::Null);
+            let value = elements(&reply).get(1).and_then(Value::as_bytes);
+            Ok::<_, Error>(value.and_then(|it| str::from_utf8(it).ok()?.parse::<u64>().ok()))
+        };
+        // A maximum lag of 0 disables the setting.
+        let is_enabled = get("min-replicas-max-lag")?.is_some_and(|lag| lag > 0);
+        let mut current = get(FENCE_SETTING)?.filter(|_| is_enabled);
+        if let Some(value) = current {
+            current = connection
+                .try_call(&["CONFIG", "SET", FENCE_SETTING, &value.to_string()])?
+                .and(current);
+        }
+        let version = connection.info_text("server", "redis_version")?.unwrap_or_default();
+        let major = version.split('.').next().and_then(|major| major.parse::<u32>().ok());
+        Ok(Primary {
+            shard,
+            connection,
+            id: String::new(),
+            offset: 0,
+            can_pause,
+            setting: current.map(|value| value % FENCE_REPLICAS),
+            is_fence_tight: current.is_some() && major >= Some(7),
+            is_paused: false,
+            is_fenced: current >= Some(FENCE_REPLICAS),
+        })
+    }
+
+    fn info(&mut self, section: &str) -> Result<Info, Error> {
+        let refusal = || Error::fatal(format!("{} refused INFO; grant +info", self.shard));
+        self.connection.info(section)?.ok_or_else(refusal)
+    }
+
+    fn measure(&mut self) -> Result<(), Error> {
+        let info = self.info("replication")?;
+        if !info.is_primary() {
+            let shard = self.shard;
+            return Err(Error::fatal(format!("{shard} is a replica; name its primary in --from")));
+        }
+        let measured =
+            info.text("master_replid").map(String::from).zip(info.number("master_repl_offset"));
+        (self.id, self.offset) = measured.ok_or_else(|| self.connection.unexpected("INFO"))?;
+        Ok(())
+    }
+
+    fn writes(&mut self) -> Result<Writes, Error> {
+        let info = self.info("persistence")?;
+        let changes = info.number("rdb_changes_since_last_save");
+        changes.ok_or_else(|| self.connection.unexpected("INFO"))?;
+        Ok([changes, info.number("rdb_last_save_time")])
+    }
+
+    /// Logs what will happen to the server, before any step that a kill could leave behind.
+    fn announce(&self, notify: Notify<'_>) {
+        let (shard, remedy) = (self.shard, self.remedy());
+        if !self.can_pause {
+            notify(&format!(
+                "{shard} refuses CLIENT PAUSE WRITE, so its writers must have stopped"
+            ));
+        }
+        notify(&match (self.holds_writes(), self.setting) {
+            (true, _) => {
+                format!("{shard} will hold writes for 24 hours; to undo this, run {remedy}")
+            }
+            (_, Some(_)) => format!("{shard} will refuse writes; to undo this, run {remedy}"),
+            (_, None) => format!("{shard} will still accept writes, which kvorum does not receive"),
+        });
+    }
+
+    /// Returns whether the pause outlasts the switch.
+    fn holds_writes(&self) -> bool {
+        self.can_pause && !self.is_fence_tight
+    }
+
+    /// Returns the shell command that undoes the fence.
+    fn remedy(&self) -> String {
+        let (host, port) = self.shard.address.rsplit_once(':').unwrap_or_default();
+        let cli = format!("redis-cli -h {} -p {port}", host.trim_matches(['[', ']']));
+        let unfence = self.setting.map(|value| format!("{cli} CONFIG SET {FENCE_SETTING} {value}"));
+        let unpause = self.holds_writes().then(|| format!("{cli} CLIENT UNPAUSE"));
+        unfence.into_iter().chain(unpause).collect::<Vec<_>>().join(" && ")
+    }
+
+    fn pause(&mut self, time: Duration) -> Result<(), Error> {
+        if self.can_pause {
+            self.is_paused = true;
+            self.connection.require(&[
+                "CLIENT",
+                "PAUSE",
+                &time.as_millis().to_string(),
+                "WRITE",
+            ])?;
+        }
+        Ok(())
+    }
+
+    fn fence(&mut self) -> Result<(), Error> {
+        if let Some(value) = self.setting {
+            self.is_fenced = true;
+            self.configure(value + FENCE_REPLICAS)?;
+        }
+        if self.holds_writes() { self.pause(LONG_PAUSE) } else { Ok(()) }
+    }
+
+    fn configure(&mut self, value: u64) -> Result<(), Error> {
+        self.connection.require(&["CONFIG", "SET", FENCE_SETTING, &value.to_string()]).map(drop)
+    }
+
+    /// Lets the paused writes run into the fence.
+    fn release(&mut self) -> Result<(), Error> {
+        if self.holds_writes() { Ok(()) } else { self.unpause() }
+    }
+
+    fn unpause(&mut self) -> Result<(), Error> {
+        if self.is_paused {
+            self.connection.require(&["CLIENT", "UNPAUSE"])?;
+        }
+        Ok(())
+    }
+
+    fn undo(&mut self) -> Result<(), Error> {
+        if let Some(value) = self.setting.filter(|_| self.is_fenced) {
+            self.configure(value)?;
+        }
+        // A run that was killed may have left the long pause.
+        self.is_paused |= self.holds_writes();
+        self.unpause()
+    }
+
+    fn reconnect(&mut self, source: &Endpoint) -> Result<&mut Self, Error> {
+        self.connection = source.connect(&self.shard.address, &Arc::default())?;
+        self.connection.set_silence_max(CATCH_UP_TIMEOUT);
+        Ok(self)
+    }
+}
