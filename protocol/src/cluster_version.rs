@@ -62,7 +62,10 @@ pub fn features_above(held: u16) -> String {
         (STREAMS, "streams, write forwarding"),
         (ETCD, "the etcd keyspace, IMPORT"),
         (SHARDS, "sharding"),
-        (RELEASE_0_1_3, "repairs of a sharded store, permission checks of forwarded writes"),
+        (
+            RELEASE_0_1_3,
+            "repairs of a sharded store, permission checks of forwarded writes, arrays",
+        ),
     ];
     let above = FEATURES.iter().filter(|(version, _)| *version > held);
     let names: Vec<&str> = above.map(|(_, names)| *names).collect();

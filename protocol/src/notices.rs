@@ -28,12 +28,13 @@ pub enum Class {
     New = 1 << 10,
 }
 
-/// The letters, in the order in which Redis prints them: `A` stands for the first ten.
-const LETTERS: &[u8; 14] = b"g$lshzxetdnKEm";
+/// The letter of each bit. `A` stands for the first ten, which imply `a`.
+const LETTERS: &[u8; 15] = b"g$lshzxetdnKEma";
 
 const ALL: u16 = (1 << 10) - 1;
 const BY_KEY: u16 = 1 << 11;
 const BY_EVENT: u16 = 1 << 12;
+const ARRAYS: u16 = 1 << 14;
 
 /// Some of the classes, and whether they are published by key (`K`), by event (`E`) or both.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -59,6 +60,12 @@ impl Notices {
         self.0 & class as u16 != 0 && self.0 & (BY_KEY | BY_EVENT) != 0
     }
 
+    /// Returns whether the events of arrays are published. They have no [`Class`].
+    #[must_use]
+    pub fn have_arrays(self) -> bool {
+        (self.0 & ARRAYS != 0 || self.0 & ALL == ALL) && self.0 & (BY_KEY | BY_EVENT) != 0
+    }
+
     /// Whether `__keyspace@0__:key` gets the name of the event.
     #[must_use]
     pub fn are_by_key(self) -> bool {
@@ -78,7 +85,7 @@ impl fmt::Display for Notices {
         if rest & ALL == ALL {
             f.write_str("A")?;
             // As in Redis, `n` stays in effect but is not printed with `A`.
-            rest &= !(ALL | Class::New as u16);
+            rest &= !(ALL | ARRAYS | Class::New as u16);
         }
         let mut set = LETTERS.iter().enumerate().filter(|(at, _)| rest & 1 << at != 0);
         set.try_for_each(|(_, letter)| write!(f, "{}", char::from(*letter)))
@@ -101,6 +108,8 @@ mod tests {
             ("g$lshzxetdKE", "AKE"),
             ("AnKE", "AKE"),
             ("nKE", "nKE"),
+            ("aK", "Ka"),
+            ("AaK", "AK"),
         ] {
             assert_eq!(Notices::read(given.as_bytes()).unwrap().to_string(), printed, "{given}");
         }

@@ -4,7 +4,7 @@ mod stream;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use kvorum_collections::{FIELD_DEADLINE_MAX, Kind};
+use kvorum_collections::{ARRAY_INDEX_MAX, FIELD_DEADLINE_MAX, Kind};
 use serde_json::Value;
 
 pub(super) use stream::DeferredMetadata;
@@ -40,13 +40,19 @@ enum Element {
     },
     /// A member of a set or an element of a list.
     Plain(Vec<u8>),
+    Indexed {
+        index: String,
+        value: Vec<u8>,
+    },
+    /// The cursor of an array.
+    Cursor(u64),
     Stream(StreamElement),
 }
 
 impl Part {
     /// Returns the type whose elements a JSON field of this name holds.
     pub(super) fn kind_named(name: &str) -> Option<Kind> {
-        let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+        let kinds = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Array];
         kinds.into_iter().find(|kind| kind.name() == name)
     }
 
@@ -57,6 +63,7 @@ impl Part {
             Kind::SortedSet => r#"["member",score]"#,
             Kind::Set | Kind::List => r#"a string or {"base64":"..."}"#,
             Kind::Stream => stream::EXPECTED,
+            Kind::Array => r#"[index,"value"] or {"cursor":index}"#,
         };
         let elements = elements.iter().zip(1..).map(|(element, number): (_, u64)| {
             Element::parse(kind, element)
@@ -126,6 +133,8 @@ impl Part {
             match element {
                 Element::Field { name, value, .. } => words.extend([&name[..], value]),
                 Element::Scored { member, score } => words.extend([score.as_bytes(), member]),
+                Element::Indexed { index, value } => words.extend([index.as_bytes(), value]),
+                Element::Cursor(_) => {}
                 Element::Plain(bytes) => words.push(bytes),
                 Element::Stream(element) => metadata.store(element, key, take),
             }
@@ -135,15 +144,18 @@ impl Part {
             Kind::Set => b"SADD",
             Kind::SortedSet => b"ZADD",
             Kind::List => b"RPUSH",
+            Kind::Array => b"ARMSET",
             // Each element had its own command.
             Kind::Stream => return,
         };
-        if !self.elements.is_empty() {
+        if words.len() > 2 {
             take(&words);
         }
         for element in &self.elements {
             if let Element::Field { name, expires_at_ms: Some(ms), .. } = element {
                 take(&[b"HPEXPIREAT", key, ms.to_string().as_bytes(), b"FIELDS", b"1", name]);
+            } else if let Element::Cursor(cursor) = element {
+                take(&[b"ARSEEK", key, cursor.to_string().as_bytes()]);
             }
         }
     }
@@ -166,6 +178,13 @@ impl Element {
                 let score = score.filter(|score| !score.is_nan())?;
                 Some(Element::Scored { member: bytes(member)?, score: format!("{score:?}") })
             }
+            (Kind::Array, Some([index, value])) => {
+                let index = unsigned(index).filter(|index| *index <= ARRAY_INDEX_MAX)?;
+                Some(Element::Indexed { index: index.to_string(), value: bytes(value)? })
+            }
+            (Kind::Array, None) if element.as_object()?.len() == 1 => {
+                unsigned(element.get("cursor")?).map(Element::Cursor)
+            }
             _ => None,
         }
     }
@@ -175,11 +194,19 @@ impl Element {
             Element::Field { name, value, expires_at_ms: None } => name.len() + value.len(),
             // A second command sets the expiry time.
             Element::Field { name, value, .. } => 2 * name.len() + value.len() + key.len(),
-            Element::Scored { member: bytes, .. } | Element::Plain(bytes) => bytes.len(),
+            Element::Scored { member: bytes, .. }
+            | Element::Indexed { value: bytes, .. }
+            | Element::Plain(bytes) => bytes.len(),
+            Element::Cursor(_) => key.len(),
             Element::Stream(element) => element.bytes() + key.len(),
         };
         content + ELEMENT_OVERHEAD_BYTES
     }
+}
+
+/// Converts a whole number, or a string with one.
+fn unsigned(value: &Value) -> Option<u64> {
+    value.as_u64().or_else(|| value.as_str()?.parse().ok())
 }
 
 /// Converts a string or `{"base64":"..."}`.

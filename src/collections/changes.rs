@@ -119,7 +119,9 @@ fn encode(kind: Kind, step: Step<'_>, queue: &mut Queue) {
         let element = decode_main(kind, record);
         queue.put(&[element.head().bytes(), element.name(), element.value()]);
     } else if let Some(record) = step.old {
-        queue.remove(&[decode_main(kind, record).name()]);
+        let element = decode_main(kind, record);
+        let index = element.index().map(u64::to_be_bytes);
+        queue.remove(&[index.as_ref().map_or(element.name(), |index| &index[..])]);
     }
 }
 
@@ -151,6 +153,7 @@ impl Large {
                     Stream::remove_record(self.optional_stream_mut(), operand)?;
                 }
                 (Kind::List, PUT | REMOVE) => self.change_item(operation, operand)?,
+                (Kind::Array, PUT | REMOVE) => self.change_index(operation, operand)?,
                 (kind, PUT) => self.put(Element::check(kind, operand)?, |_| ()),
                 (_, REMOVE) => self.remove(operand).then_some(()).ok_or(Invalid::MISSING)?,
                 _ => return Err(Invalid::RECORD),
@@ -159,11 +162,24 @@ impl Large {
         Ok(())
     }
 
+    fn change_index(&mut self, operation: u8, operand: &[u8]) -> Result<(), Invalid> {
+        let (index, rest) = operand.split_first_chunk().ok_or(Invalid::LENGTH)?;
+        let new = (operation == PUT).then(|| Element::check(Kind::Array, operand)).transpose()?;
+        match (self.search_index(u64::from_be_bytes(*index)), new) {
+            (_, None) if !rest.is_empty() => return Err(Invalid::LENGTH),
+            (Err(_), None) => return Err(Invalid::MISSING),
+            (Ok(rank), _) => self.remove_range(rank..rank + 1),
+            (Err(_), Some(_)) => {}
+        }
+        new.into_iter().for_each(|element| _ = self.add(element));
+        Ok(())
+    }
+
     fn change_item(&mut self, operation: u8, mut operand: &[u8]) -> Result<(), Invalid> {
         let rank = take_varint(&mut operand).and_then(|rank| usize::try_from(rank).ok());
         match (operation, rank.ok_or(Invalid::RECORD)?) {
             (PUT, rank) if rank <= self.len() => {
-                self.insert_item(rank, Element::check(Kind::List, operand)?.name());
+                self.insert(rank, Element::check(Kind::List, operand)?);
             }
             (REMOVE, _) if !operand.is_empty() => return Err(Invalid::LENGTH),
             (REMOVE, rank) if rank < self.len() => self.remove_range(rank..rank + 1),

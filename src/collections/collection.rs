@@ -5,8 +5,8 @@ use std::ops::Range;
 use crate::stream::Stream;
 use crate::tree::{Iter, clamp};
 use crate::{
-    Element, Hash, HashMut, Kind, Large, List, ListMut, Set, SetMut, SortedSet, SortedSetMut,
-    packed,
+    Array, ArrayMut, Element, Hash, HashMut, Kind, Large, List, ListMut, Set, SetMut, SortedSet,
+    SortedSetMut, packed,
 };
 
 /// An owned collection. Equality includes the representation.
@@ -61,6 +61,11 @@ impl Collection {
         ListMut(self.expect_kind(Kind::List))
     }
 
+    /// Returns the collection as a mutable array. Panics if it has another kind.
+    pub fn array_mut(&mut self) -> ArrayMut<'_> {
+        ArrayMut(self.expect_kind(Kind::Array))
+    }
+
     /// Returns the collection as a mutable stream, which from then on is not
     /// [empty](CollectionRef::is_empty). Panics if it has another kind.
     pub fn stream_mut(&mut self) -> &mut Stream {
@@ -84,6 +89,16 @@ impl Collection {
                 *self = Self::Large(large);
                 self.make_large()
             }
+        }
+    }
+
+    /// Inserts an element into a list or an array.
+    pub(crate) fn insert(&mut self, rank: usize, element: Element<'_>) {
+        match self {
+            Self::Packed(_, bytes) if packed::fits(packed::len(bytes) + 1, element) => {
+                packed::insert(bytes, rank, element);
+            }
+            _ => self.make_large().insert(rank, element),
         }
     }
 
@@ -124,7 +139,7 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    /// Returns the number of elements, or of the entries of a stream.
+    /// Returns the number of elements, or of the entries of a stream. The cursor of an array counts.
     pub fn len(self) -> usize {
         match self {
             Self::Packed(_, bytes) => packed::len(bytes),
@@ -150,12 +165,14 @@ impl<'a> CollectionRef<'a> {
         match self {
             Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => "listpackex",
             Self::Packed(Kind::Set, bytes) if packed::flag(bytes) => "intset",
+            Self::Packed(Kind::Array, _) => "sliced-array",
             Self::Packed(..) => "listpack",
             Self::Large(large) => match large.kind() {
                 Kind::Hash | Kind::Set => "hashtable",
                 Kind::SortedSet => "skiplist",
                 Kind::List => "quicklist",
                 Kind::Stream => "stream",
+                Kind::Array => "sliced-array",
             },
         }
     }
@@ -194,6 +211,11 @@ impl<'a> CollectionRef<'a> {
     /// Returns the collection as a list, if it is one.
     pub fn list(self) -> Option<List<'a>> {
         (self.kind() == Kind::List).then_some(List(self))
+    }
+
+    /// Returns the collection as an array, if it is one.
+    pub fn array(self) -> Option<Array<'a>> {
+        (self.kind() == Kind::Array).then_some(Array(self))
     }
 
     /// Returns the collection as a stream, if it is one.
@@ -235,7 +257,7 @@ impl<'a> CollectionRef<'a> {
         record.map(|record| self.decode(record))
     }
 
-    /// Looks up a name in a collection that is not a list.
+    /// Looks up a name in a collection that is not a list or an array.
     pub(crate) fn find(self, name: &[u8]) -> Option<Element<'a>> {
         match self {
             Self::Packed(kind, bytes) => packed::find(kind, bytes, name).map(|(_, found)| found),

@@ -7,10 +7,10 @@ use crate::{Element, Kind, Large};
 /// One difference. Unlike [`Changes`](crate::Changes), it does not depend on kvorum's formats.
 #[derive(Clone, Copy, Debug)]
 pub enum Edit<'a> {
-    /// A field or member is new, or has changed.
+    /// An element of a hash, set, sorted set or array is new, or has changed.
     Put(Element<'a>),
-    /// The field or member with this name was removed.
-    Remove(&'a [u8]),
+    /// Such an element was removed.
+    Remove(Element<'a>),
     /// A list has lost an element, gained one, or both. Near a change, some equal elements are
     /// replaced too.
     Splice {
@@ -40,7 +40,7 @@ impl Large {
                     each(Edit::Splice { rank: step.rank, old, new })
                 }
                 (_, Some(new)) => each(Edit::Put(decode_main(kind, new))),
-                (Some(old), None) => each(Edit::Remove(decode_main(kind, old).name())),
+                (Some(old), None) => each(Edit::Remove(decode_main(kind, old))),
             }
         }
     }

@@ -6,7 +6,7 @@ use std::ops::{Add, AddAssign, SubAssign};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{ELEMENT_BYTES_MAX, Invalid, Kind};
+use crate::{ELEMENT_BYTES_MAX, Invalid, Kind, array};
 
 /// The largest magnitude of a score that is encoded as an integer.
 const INTEGER_SCORE_MAX: u64 = 1 << 53;
@@ -60,6 +60,10 @@ pub enum Element<'a> {
     Scored(&'a [u8], f64),
     /// An element of a list.
     Item(&'a [u8]),
+    /// An index of an array, and its value.
+    Indexed(u64, &'a [u8]),
+    /// The cursor of an array, unless it is 0. It follows the values.
+    Cursor(u64),
 }
 
 impl<'a> Element<'a> {
@@ -73,6 +77,7 @@ impl<'a> Element<'a> {
                 Self::Scored(member, score)
             }
             Kind::List | Kind::Stream => Self::Item(record),
+            Kind::Array => array::decode(record),
         }
     }
 
@@ -81,7 +86,9 @@ impl<'a> Element<'a> {
         let element = Self::decode(kind, record);
         let (name, value) = (element.name(), element.value());
         let head = &record[..record.len() - name.len() - value.len()];
-        if head != element.head().bytes() || element.score().is_some_and(f64::is_nan) {
+        let is_invalid =
+            element.score().is_some_and(f64::is_nan) || matches!(element, Self::Cursor(0));
+        if head != element.head().bytes() || is_invalid {
             return Err(Invalid::RECORD);
         }
         if name.len().max(value.len()) > ELEMENT_BYTES_MAX {
@@ -108,17 +115,21 @@ impl<'a> Element<'a> {
                 }
             }
             Self::Member(_) | Self::Item(_) => Head::default(),
+            Self::Indexed(index, _) => Head::default().with_u64(index.swap_bytes()),
+            Self::Cursor(cursor) => Head::default().with_u64(array::CURSOR).with_u64(cursor),
         }
     }
 
-    /// Returns the field name, the member or the list element.
+    /// Returns the field name, the member, the list element or the value in an array.
     #[inline]
     pub fn name(self) -> &'a [u8] {
         match self {
             Self::Field(Field { name, .. })
             | Self::Member(name)
             | Self::Scored(name, _)
-            | Self::Item(name) => name,
+            | Self::Item(name)
+            | Self::Indexed(_, name) => name,
+            Self::Cursor(_) => &[],
         }
     }
 
@@ -138,13 +149,23 @@ impl<'a> Element<'a> {
         if let Self::Scored(_, score) = self { Some(score) } else { None }
     }
 
+    /// Returns the number by which the records of an array are ordered.
+    pub(crate) fn index(self) -> Option<u64> {
+        match self {
+            Self::Indexed(index, _) => Some(index),
+            Self::Cursor(_) => Some(array::CURSOR),
+            _ => None,
+        }
+    }
+
     /// Returns the deadline of a field or the bits of a score.
     pub(crate) fn number(self) -> Option<u64> {
         self.field().map_or(self.score().map(f64::to_bits), |field| field.deadline)
     }
 
     pub(crate) fn summary(self) -> Summary {
-        let (name, value, number) = (self.name(), self.value(), self.number());
+        let (value, number) = (self.value(), self.number().or(self.index()));
+        let name = if let Self::Cursor(at) = self { &at.to_le_bytes()[..] } else { self.name() };
         let mut digest = number.map_or(0, |number| xxh3_64(&number.to_le_bytes()));
         if self.field().is_some() {
             digest = xxh3_64_with_seed(value, digest);
@@ -164,11 +185,12 @@ impl<'a> Element<'a> {
 pub struct Summary {
     /// The number of elements.
     pub len: u64,
-    /// The bytes of names and values, 8 per score or deadline, and 8 of overhead per element.
+    /// The bytes of names and values, 8 per score, deadline or index, and 8 of overhead per element.
     pub bytes: u64,
     /// The wrapping sum of one term per element. A term is a chain of 64-bit XXH3 hashes, each the
-    /// seed of the next, starting from 0: of the score or deadline if there is one (8 bytes), of
-    /// the value if the element is a field, and of the name.
+    /// seed of the next, starting from 0: of the score, deadline or index if there is one (8 bytes),
+    /// of the value if the element is a field, and of the name. A cursor counts as 8 bytes at the
+    /// index 2^64 - 1.
     pub digest: u64,
 }
 
@@ -201,7 +223,7 @@ impl Add for Summary {
     }
 }
 
-/// A varint and an optional `u64`, encoded on the stack.
+/// The numbers at the start of a record, encoded on the stack.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Head {
     bytes: [u8; 18],

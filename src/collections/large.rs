@@ -24,8 +24,8 @@ pub struct Large(Arc<Trees>);
 struct Trees {
     kind: Kind,
     summary: Summary,
-    /// The records. Those of a list are in list order. Others come after their big-endian name
-    /// hash, and are ordered by name hash and name.
+    /// The records. Those of a list or an array are in its order. Others come after their
+    /// big-endian name hash, and are ordered by name hash and name.
     main: Tree,
     /// The elements that have an [`Element::number`], which is a score or a deadline, as that
     /// big-endian number and the name. They are ordered by number and name.
@@ -71,6 +71,7 @@ impl Large {
             Kind::Set => (payload + 5 * len, 18),
             Kind::SortedSet => (2 * payload + 6 * len, 18),
             Kind::List => (payload + len, 6),
+            Kind::Array => (payload + len, 18),
             Kind::Stream => (self.stream().map_or(0, Stream::heap_bytes), 0),
         };
         usize::try_from(FIXED + records + records * overhead_percent / 100).unwrap_or(usize::MAX)
@@ -142,6 +143,7 @@ impl Large {
             Kind::Hash => Diff::sorted(old, new, |record| main_key(Kind::Hash, record)),
             Kind::Set => Diff::sorted(old, new, |record| main_key(Kind::Set, record)),
             Kind::SortedSet => Diff::sorted(old, new, |record| main_key(Kind::SortedSet, record)),
+            Kind::Array => Diff::sorted(old, new, |record| (&record[..size_of::<u64>()], &[])),
             Kind::List | Kind::Stream => Diff::unsorted(old, new),
         }
     }
@@ -166,7 +168,7 @@ impl Large {
         self.ordered().range(ranks).map(|record| Self::decode_ordered(self.kind(), record))
     }
 
-    /// Looks up a name in a collection that is not a list.
+    /// Looks up a name in a collection that is not a list or an array.
     pub(crate) fn get(&self, name: &[u8]) -> Option<Element<'_>> {
         search(&self.0.main, self.kind(), name).1
     }
@@ -187,18 +189,28 @@ impl Large {
         result
     }
 
-    /// Inserts an element into a list.
-    pub(crate) fn insert_item(&mut self, rank: usize, item: &[u8]) {
+    /// Inserts an element into a list or an array.
+    pub(crate) fn insert(&mut self, rank: usize, element: Element<'_>) {
         let trees = Arc::make_mut(&mut self.0);
-        trees.main.insert(rank, &[item]);
-        trees.summary += Element::Item(item).summary();
+        trees.main.insert(rank, &[element.head().bytes(), element.name()]);
+        trees.summary += element.summary();
     }
 
-    /// Appends to a list, or adds an element unless its name exists. Returns whether it was added.
+    /// Looks up the rank of an index of an array, with the result of [`slice::binary_search`].
+    pub(crate) fn search_index(&self, index: u64) -> Result<usize, usize> {
+        let (rank, record) = self.0.main.search(|other| other.cmp(&index), |_| Ordering::Equal);
+        record.map(|_| rank).ok_or(rank)
+    }
+
+    /// Appends to a list, or adds an element unless its name or index exists. Returns whether it
+    /// was added.
     pub(crate) fn add(&mut self, element: Element<'_>) -> bool {
-        if let Element::Item(item) = element {
-            self.insert_item(self.len(), item);
+        if let Element::Item(_) = element {
+            self.insert(self.len(), element);
             return true;
+        }
+        if let Some(index) = element.index() {
+            return self.search_index(index).map_err(|rank| self.insert(rank, element)).is_err();
         }
         let (slot, None) = find(&self.0.main, self.kind(), element.name()) else { return false };
         Arc::make_mut(&mut self.0).store(slot, element);
@@ -360,7 +372,8 @@ fn main_key(kind: Kind, record: &[u8]) -> (&[u8], &[u8]) {
 /// Decodes a record of the main tree.
 #[inline(always)]
 pub(crate) fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
-    Element::decode(kind, if kind == Kind::List { record } else { &record[size_of::<u32>()..] })
+    let has_name_hash = !matches!(kind, Kind::List | Kind::Array);
+    Element::decode(kind, if has_name_hash { &record[size_of::<u32>()..] } else { record })
 }
 
 fn indexed_name(record: &[u8]) -> &[u8] {
@@ -412,7 +425,9 @@ impl Large {
         for (rank, record) in main.range(0..main.len()).enumerate() {
             let element = decode_main(*kind, record);
             total += element.summary();
-            if *kind != Kind::List {
+            if let Some(index) = element.index() {
+                assert_eq!(self.search_index(index), Ok(rank));
+            } else if *kind != Kind::List {
                 let (slot, found) = find(main, *kind, element.name());
                 assert_eq!((slot.rank, found), (rank, Some(element)));
             }

@@ -1,5 +1,5 @@
-//! Internal crate, no stable API. Hashes, sets, sorted sets, lists and [streams](stream), as pure
-//! data structures.
+//! Internal crate, no stable API. Hashes, sets, sorted sets, lists, arrays and [streams](stream),
+//! as pure data structures.
 //!
 //! A collection starts *packed*: one byte string that the store keeps inside the key's item. When
 //! it outgrows that format it becomes [`Large`], and stays so. A large collection is made of
@@ -20,6 +20,7 @@
 //! | set | numeric while it has only held integers, then insertion | name hash, then name |
 //! | sorted set | score, then member | the same; scans use name hash, then name |
 //! | list | position | position |
+//! | array | index, then the cursor | the same |
 //!
 //! The *name* of an element is its field name or member. The *name hash* is the upper 32 bits of
 //! the name's 64-bit XXH3. A scan cursor is the name hash at which the next page starts.
@@ -44,6 +45,7 @@
 //! | hash | varint `2 * name length + has deadline`, the deadline (`u64`) if any, name, value |
 //! | set, list | the element |
 //! | sorted set | score, member |
+//! | array | the index (big-endian `u64`), value; or 8 bytes 0xff, a cursor (`u64`) other than 0 |
 //!
 //! A score that is an integer of magnitude at most 2^53, other than -0, is the varint
 //! `4 * magnitude + 2 * is negative`. Any other score is the byte 1 and an `f64` that is not NaN.
@@ -57,6 +59,7 @@
 //! |---|---|---|
 //! | hash, set, sorted set | a record, which replaces any with its name | the name |
 //! | list | the rank as a varint, and the element to insert there | the rank as a varint |
+//! | array | a record, which replaces any with its first 8 bytes | those 8 bytes |
 //! | stream | a record | the record, of a block only the tag and the last id |
 //!
 //! In a stream, a put replaces the metadata, or a group or consumer with the same name and serial
@@ -68,6 +71,7 @@
 //! at most 512 fields and any other packed collection at most 128 elements, with names and values
 //! of at most 64 bytes. Beyond these limits a collection becomes large. An empty one has no bytes.
 
+mod array;
 mod changes;
 mod collection;
 mod edits;
@@ -84,6 +88,7 @@ mod tree;
 
 use std::fmt;
 
+pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
 pub use changes::Changes;
 pub use collection::{Collection, CollectionRef};
 pub use edits::Edit;
@@ -118,6 +123,8 @@ pub enum Kind {
     List,
     /// Entries in the order of their ids, and consumer groups.
     Stream,
+    /// Values at 64-bit indexes, and an insert cursor.
+    Array,
 }
 
 impl Kind {
@@ -129,12 +136,13 @@ impl Kind {
             Self::SortedSet => "zset",
             Self::List => "list",
             Self::Stream => "stream",
+            Self::Array => "array",
         }
     }
 
     /// Returns the kind whose discriminant is `code`.
     pub fn from_code(code: u8) -> Option<Self> {
-        [Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream]
+        [Self::Hash, Self::Set, Self::SortedSet, Self::List, Self::Stream, Self::Array]
             .into_iter()
             .find(|&kind| kind as u8 == code)
     }

@@ -2,7 +2,7 @@
 
 use std::ops::Range;
 
-use crate::{Collection, CollectionRef, Element, Kind, packed};
+use crate::{Collection, CollectionRef, Element, Kind};
 
 /// A read-only list. The default is empty.
 #[derive(Clone, Copy, Debug)]
@@ -57,13 +57,7 @@ impl ListMut<'_> {
 
     /// Inserts an element before the one at `rank`, or appends it if `rank` is the length.
     pub fn insert(&mut self, rank: usize, element: &[u8]) {
-        let item = Element::Item(element);
-        match self.0 {
-            Collection::Packed(_, bytes) if packed::fits(packed::len(bytes) + 1, item) => {
-                packed::insert(bytes, rank, item);
-            }
-            _ => self.0.make_large().insert_item(rank, element),
-        }
+        self.0.insert(rank, Element::Item(element));
     }
 
     /// Replaces the element at `rank`, if there is one.

@@ -142,23 +142,23 @@ pub fn check_packed(kind: Kind, bytes: &[u8]) -> Result<(), Invalid> {
         return check_integers(bytes);
     }
     let mut names = Vec::with_capacity(len);
-    let mut previous = None;
+    let (mut previous, mut previous_index) = (None, None);
     for record in records(bytes) {
         let element = Element::check(kind, record)?;
         if !fits(len, element) {
             return Err(Invalid::LIMIT);
         }
         let order = element.score().map(|score| (score, element.name()));
-        if order < previous {
+        if order < previous || kind == Kind::Array && element.index() <= previous_index {
             return Err(Invalid::ORDER);
         }
         names.push(element.name());
-        previous = order;
+        (previous, previous_index) = (order, element.index());
     }
     if flag != (kind == Kind::Hash && deadlines(bytes).next().is_some()) {
         return Err(Invalid::FLAG);
     }
-    if kind != Kind::List {
+    if !matches!(kind, Kind::List | Kind::Array) {
         names.sort_unstable();
         if names.windows(2).any(|pair| pair[0] == pair[1]) {
             return Err(Invalid::DUPLICATE);

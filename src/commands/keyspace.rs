@@ -64,7 +64,7 @@ pub struct Function {
 pub enum Value<'a> {
     /// A string.
     String(&'a [u8]),
-    /// A hash, set, sorted set, list or stream. Only a stream can have no elements.
+    /// A hash, set, sorted set, list, array or stream. Only a stream can have no elements.
     Collection(CollectionRef<'a>),
 }
 
@@ -116,7 +116,7 @@ impl<'a> Value<'a> {
 pub enum OwnedValue {
     /// A string.
     String(Vec<u8>),
-    /// A hash, set, sorted set, list or stream.
+    /// A hash, set, sorted set, list, array or stream.
     Collection(Collection),
 }
 
@@ -391,6 +391,12 @@ pub trait KeyspaceMut: Keyspace {
     /// Emits a keyspace notification under its Redis event name. Does not change the state.
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
         let _ = (class, name, key);
+    }
+
+    /// Like [`notify`](KeyspaceMut::notify), for an array. The released [`Class`] has no variant
+    /// for them.
+    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+        let _ = (name, key);
     }
 
     /// Publishes a message to a channel's subscribers on all nodes. Does not change the state.

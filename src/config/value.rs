@@ -175,7 +175,7 @@ pub(super) fn tls_mode(word: &str) -> Result<TlsMode, String> {
 
 pub(super) fn notices(word: &str) -> Result<Notices, String> {
     Notices::read(word.as_bytes())
-        .ok_or_else(|| "a combination of the letters 'Ag$lshzxeKEtmdn'".into())
+        .ok_or_else(|| "a combination of the letters 'Ag$lshzxeKEtmdna'".into())
 }
 
 pub(super) fn write_quorum(word: &str) -> Result<Quorum, String> {

@@ -29,6 +29,11 @@ enum Notification {
         name: &'static str,
         key: Box<[u8]>,
     },
+    /// A keyspace event of an array.
+    Array {
+        name: &'static str,
+        key: Box<[u8]>,
+    },
     Published {
         channel: Box<[u8]>,
         message: Box<[u8]>,
@@ -136,6 +141,7 @@ impl<'a> WriteOverlay<'a> {
             state.select(database);
             match notification {
                 Notification::Named { class, name, key } => state.notify(class, name, &key),
+                Notification::Array { name, key } => state.notify_array(name, &key),
                 Notification::Published { channel, message, is_sharded } => {
                     state.publish(&channel, &message, is_sharded);
                 }
@@ -368,6 +374,11 @@ impl KeyspaceMut for WriteOverlay<'_> {
             self.notifications
                 .push((self.database, Notification::Named { class, name, key: key.into() }));
         }
+    }
+
+    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+        self.hold(CHANGE_BYTES + 3 * key.len(), 0);
+        self.notifications.push((self.database, Notification::Array { name, key: key.into() }));
     }
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {

@@ -15,7 +15,8 @@ use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, deadline, until};
 
 /// Sorted, and as `export` writes them. 4102444800000 is in the year 2100.
-const LINES: [&str; 5] = [
+const LINES: [&str; 6] = [
+    r#"{"key":"array","array":[[0,"a"],["18446744073709551614",{"base64":"/w=="}],{"cursor":1}]}"#,
     r#"{"key":"hash","hash":[["z","1",4102444800000],[{"base64":"/w=="},{"base64":"/g=="}]]}"#,
     r#"{"key":"list","list":["b","","b",{"base64":"/w=="}],"expires_at_ms":4102444800000}"#,
     r#"{"key":"set","set":["1","2"],"database":3}"#,

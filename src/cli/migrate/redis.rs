@@ -255,6 +255,7 @@ pub(in crate::cli) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error
         }
         .map_err(failed)
     })?;
+    keys -= destination.omitted();
     destination.finish().map_err(failed)?.iter().for_each(warn);
     progress.end();
     Ok(writeln!(io::stdout(), "exported {}", counted(keys, "key", "keys"))?)

@@ -24,7 +24,7 @@ pub(in crate::cli) enum RedisVersion {
     /// Keeps the TTLs of hash fields
     #[value(name = "7.4")]
     Redis7_4,
-    /// Also encodes streams as this release does
+    /// Also keeps arrays, and encodes streams as this release does
     #[value(name = "8.8")]
     Redis8_8,
 }
@@ -47,10 +47,11 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
         match exported {
             Exported::Function(code) => writer.function(code),
             Exported::Key { database, name, expires_at, value } => {
-                if let Some(loss) = writer.key(database, name, expires_at, value) {
+                let loss = writer.key(database, name, expires_at, value);
+                if let Some(loss) = loss {
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;
                 }
-                keys += 1;
+                keys += u64::from(loss != Some(Loss::Arrays));
             }
         }
         if writer.buffered() >= WRITE_BYTES {

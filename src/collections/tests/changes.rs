@@ -4,7 +4,8 @@ use super::formats::mutate;
 use super::*;
 use crate::stream::{Activity, Pending, Progress, Stream, StreamId};
 
-const ALL_KINDS: [Kind; 5] = [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream];
+const ALL_KINDS: [Kind; 6] =
+    [Kind::Hash, Kind::Set, Kind::SortedSet, Kind::List, Kind::Stream, Kind::Array];
 
 fn chunks(base: &Large, target: &Large, bytes_max: usize) -> Vec<Vec<u8>> {
     let mut changes = target.changes_since(base);

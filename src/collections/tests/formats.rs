@@ -47,7 +47,10 @@ fn the_formats_are_stable() {
         assert_eq!(piece_bytes(collection), piece);
         assert_eq!(Piece::check(kind, piece).unwrap().summary(), Summary { len, bytes, digest });
     }
-    assert_eq!([0, 5, 6].map(Kind::from_code), [None, Some(Kind::Stream), None]);
+    assert_eq!(
+        [0, 5, 6, 7].map(Kind::from_code),
+        [None, Some(Kind::Stream), Some(Kind::Array), None]
+    );
 }
 
 #[test]
@@ -82,6 +85,9 @@ fn invalid_packed_bytes_are_rejected() {
         (Kind::Hash, b"\x04\0\x03\x03\x02ax\x02ay", Invalid::DUPLICATE),
         (Kind::SortedSet, b"\x02\0\x09\x01\0\0\0\0\0\0\xf8\x7f", Invalid::RECORD),
         (Kind::SortedSet, b"\x02\0\x09\x01\0\0\0\0\0\0\xf0\x3f", Invalid::RECORD),
+        (Kind::Array, b"\x02\0\x01a", Invalid::RECORD),
+        (Kind::Array, b"\x02\0\x09\xff\xff\xff\xff\xff\xff\xff\xff\x01", Invalid::RECORD),
+        (Kind::Array, b"\x04\0\x08\x08aaaaaaaaaaaaaaaa", Invalid::ORDER),
         (Kind::SortedSet, b"\x04\0\x02\x02\x04b\x04a", Invalid::ORDER),
         (Kind::SortedSet, b"\x04\0\x02\x02\x04a\x08a", Invalid::DUPLICATE),
     ];

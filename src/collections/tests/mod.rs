@@ -31,6 +31,11 @@ fn add(collection: &mut Collection, name: &[u8], number: u32) {
         Kind::Set => _ = collection.set_mut().insert(name),
         Kind::SortedSet => _ = collection.sorted_set_mut().insert(name, f64::from(number) / 2.0),
         Kind::List => collection.list_mut().insert(usize::MAX, name),
+        Kind::Array => {
+            let index = xxhash_rust::xxh3::xxh3_64(name);
+            collection.array_mut().set(index, &name.repeat(number as usize % 2));
+            collection.array_mut().seek(u64::from(number % 3));
+        }
         Kind::Stream => unreachable!("streams have their own tests"),
     }
 }

@@ -171,7 +171,7 @@ impl Model {
                 members.map(bits).eq(entries.map(Entry::scored))
             }
             Kind::List => view.list().unwrap().range(0..view.len()).eq(names),
-            Kind::Stream => unreachable!("streams have their own tests"),
+            Kind::Stream | Kind::Array => unreachable!("they have their own tests"),
         });
     }
 }

@@ -8,7 +8,7 @@ use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{CATEGORIES, DEFAULT, User, modifier_version};
+use super::{DEFAULT, User, categories_in, modifier_version};
 use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::data::leases::owners::Owned;
@@ -441,13 +441,14 @@ fn wrong_arity(args: Arguments<'_>) -> CommandError<'_> {
 }
 
 fn categories<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+    let categories = categories_in(reply.cluster_version);
     match args.len() {
         2 => {
-            reply.array(CATEGORIES.len());
-            CATEGORIES.iter().for_each(|category| reply.bulk(category.as_bytes()));
+            reply.array(categories.len());
+            categories.iter().for_each(|category| reply.bulk(category.as_bytes()));
         }
         3 => {
-            let known = CATEGORIES.iter().find(|category| is(args.get(2), category));
+            let known = categories.iter().find(|category| is(args.get(2), category));
             let category = known.ok_or(CommandError::Category(args.get(2)))?;
             let category = format!("@{category}");
             let all = all_in(reply.cluster_version);

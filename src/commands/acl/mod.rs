@@ -36,7 +36,7 @@ use std::fmt;
 /// The user of a connection that has not authenticated.
 pub const DEFAULT: &str = "default";
 
-/// All categories, in the order of Redis.
+/// The categories of Redis 7.0, in its order.
 pub(super) const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
@@ -60,6 +60,12 @@ pub(super) const CATEGORIES: [&str; 21] = [
     "transaction",
     "scripting",
 ];
+
+/// Returns the categories that `ACL CAT` knows under a cluster version.
+fn categories_in(cluster_version: u16) -> Vec<&'static str> {
+    let has_arrays = cluster_version >= kvorum_protocol::cluster_version::RELEASE_0_1_3;
+    CATEGORIES.into_iter().chain(has_arrays.then_some("array")).collect()
+}
 
 /// The kind of permission that a user lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -2,7 +2,7 @@
 //! changes a node's local settings until it restarts. Replicated settings go through the log as a
 //! `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_3};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
 use kvorum_protocol::notices::Notices;
@@ -189,7 +189,8 @@ fn replicate<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let pairs: Vec<_> = parse_replicate(args)?.iter().map(Setting::pair).collect();
+    let pairs: Vec<_> =
+        parse_replicate(args, keys.cluster_version())?.iter().map(Setting::pair).collect();
     within(keys, SETTINGS, |settings| {
         pairs
             .iter()
@@ -200,21 +201,30 @@ fn replicate<'a>(
     Ok(())
 }
 
-fn parse_replicate(args: Arguments<'_>) -> Result<Vec<Setting>, CommandError<'_>> {
+const INVALID_CLASS: &str = "Invalid event class character. Use 'Ag$lshzxeKEtmdn'.";
+
+fn parse_replicate(
+    args: Arguments<'_>,
+    cluster_version: u16,
+) -> Result<Vec<Setting>, CommandError<'_>> {
     if !args.len().is_multiple_of(2) {
         return Err(CommandError::Syntax);
     }
-    let parse = |(name, value)| {
-        let setting = replicated(name, value).and_then(|it| it.ok_or("not a replicated setting"));
+    let parse = |(name, value): (_, &[u8])| {
+        let is_too_new = cluster_version < RELEASE_0_1_3
+            && is(name, NOTIFY_KEYSPACE_EVENTS)
+            && value.contains(&b'a');
+        let setting = if is_too_new { Err(INVALID_CLASS) } else { replicated(name, value) };
+        let setting = setting.and_then(|it| it.ok_or("not a replicated setting"));
         setting.map_err(|why| CommandError::NoSetting { name, why })
     };
     args.pairs_from(2).map(parse).collect()
 }
 
-/// Whether a command is a `CONFIG REPLICATE` that will succeed.
+/// Whether a command is a `CONFIG REPLICATE` that succeeds under any cluster version.
 pub(crate) fn sets_valid_settings(args: Arguments<'_>) -> bool {
     crate::table::resolve(args).is_ok_and(|row| row.about.role == Role::ReplicatesSettings)
-        && parse_replicate(args).is_ok()
+        && parse_replicate(args, HARDENED).is_ok()
 }
 
 /// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty.
@@ -229,8 +239,7 @@ pub fn replicate_call<'a>(settings: &[Setting], scratch: &'a mut Vec<u8>) -> Cal
 /// Parses the value of a replicated setting; `None` for any other name.
 fn replicated(name: &[u8], value: &[u8]) -> Result<Option<Setting>, &'static str> {
     if is(name, NOTIFY_KEYSPACE_EVENTS) {
-        let notices = Notices::read(value);
-        let notices = notices.ok_or("Invalid event class character. Use 'Ag$lshzxeKEtmdn'.")?;
+        let notices = Notices::read(value).ok_or(INVALID_CLASS)?;
         return Ok(Some(Setting::Notices(notices)));
     }
     if is(name, SCRIPT_STEPS_MAX) {

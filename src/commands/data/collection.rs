@@ -1,7 +1,7 @@
 //! The steps that the commands of all collections have in common.
 
 use kvorum_collections::{
-    Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
+    Array, Collection, CollectionRef, ELEMENT_BYTES_MAX, Hash, Kind, List, Set, SortedSet,
 };
 use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
@@ -53,14 +53,21 @@ pub(crate) fn list<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<List<'k>> 
     view(keys, key, |found| found.list())
 }
 
-fn class_of(kind: Kind) -> Class {
-    match kind {
+/// Returns the array at `key`. An absent key counts as empty.
+pub(crate) fn array<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Array<'k>> {
+    view(keys, key, |found| found.array())
+}
+
+fn notify(keys: &mut dyn KeyspaceMut, kind: Kind, event: &'static str, key: &[u8]) {
+    let class = match kind {
         Kind::Hash => Class::Hash,
         Kind::Set => Class::Set,
         Kind::SortedSet => Class::SortedSet,
         Kind::List => Class::List,
         Kind::Stream => Class::Stream,
-    }
+        Kind::Array => return keys.notify_array(event, key),
+    };
+    keys.notify(class, event, key);
 }
 
 /// Changes the collection at `key` as [`KeyspaceMut::update`] does, and returns the result of
@@ -87,7 +94,7 @@ pub(crate) fn update<R>(
     let (result, is_empty) = self::change(keys, key, kind, |collection| {
         (change(collection), collection.as_ref().is_empty())
     });
-    keys.notify(class_of(kind), event, key);
+    notify(keys, kind, event, key);
     if is_empty {
         keys.notify(Class::Generic, "del", key);
     }
@@ -107,7 +114,7 @@ pub(crate) fn store(
         delete_one(keys, key);
     } else {
         keys.put(key, collection, None);
-        keys.notify(class_of(kind), event, key);
+        notify(keys, kind, event, key);
     }
     len
 }

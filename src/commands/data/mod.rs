@@ -1,6 +1,7 @@
 //! The commands that read or write the keyspace, with one module per Redis command group.
 //! `requests` builds the dedicated requests of their fast paths.
 
+pub(crate) mod array;
 mod budget;
 pub mod changes;
 pub(crate) mod collection;

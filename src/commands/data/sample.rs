@@ -147,13 +147,6 @@ impl<'k> View<'k> {
     }
 }
 
-fn name(element: Element<'_>) -> &[u8] {
-    match element {
-        Element::Field(field) => field.name,
-        Element::Member(name) | Element::Scored(name, _) | Element::Item(name) => name,
-    }
-}
-
 /// Appends the value of a field or, with `put_score`, the score of a member.
 fn put_value(
     reply: &mut Reply<'_>,
@@ -163,7 +156,7 @@ fn put_value(
     match element {
         Element::Field(field) => put_element(reply, field.value)?,
         Element::Scored(_, score) => put_score(reply, score),
-        Element::Member(_) | Element::Item(_) => {}
+        _ => {}
     }
     Ok(())
 }
@@ -259,7 +252,7 @@ fn pick(
         let view = view?;
         match view.len() {
             0 => reply.null(),
-            len => put_element(reply, name(view.nth(below(keys, len))))?,
+            len => put_element(reply, Element::name(view.nth(below(keys, len))))?,
         }
         return Ok(());
     }
@@ -280,12 +273,12 @@ fn pick(
     let mut elements = ranks.into_iter().map(|rank| view.nth(rank));
     if !with_values {
         reply.array(elements.len());
-        return elements.try_for_each(|element| put_element(reply, name(element)));
+        return elements.try_for_each(|element| put_element(reply, element.name()));
     }
     reply.pairs(elements.len());
     elements.try_for_each(|element| {
         reply.array(2);
-        put_element(reply, name(element))?;
+        put_element(reply, element.name())?;
         put_value(reply, element, score::put)
     })
 }
@@ -324,7 +317,7 @@ fn scan(view: Checked<View<'_>>, args: Arguments<'_>, reply: &mut Reply<'_>) -> 
     let (mut found, mut visited) = (Vec::new(), 0_usize);
     let next = view.scan(cursor, options.count, |element| {
         visited += 1;
-        if is_matched(options.pattern, name(element), reply) {
+        if is_matched(options.pattern, element.name(), reply) {
             found.push(element);
         }
     });
@@ -335,7 +328,7 @@ fn scan(view: Checked<View<'_>>, args: Arguments<'_>, reply: &mut Reply<'_>) -> 
     put_element(reply, itoa::Buffer::new().format(next).as_bytes())?;
     reply.array(found.len() * (1 + usize::from(with_values)));
     for element in found {
-        put_element(reply, name(element))?;
+        put_element(reply, element.name())?;
         if with_values {
             put_value(reply, element, put_score_as_string)?;
         }

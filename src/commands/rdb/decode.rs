@@ -3,13 +3,16 @@
 //! A collection is rebuilt element by element. Its representation therefore does not depend on the
 //! encoding in the payload, and no byte of the payload is stored unchecked.
 
-use kvorum_collections::{Collection, Element, Field};
+use kvorum_collections::{Collection, Element, Field, Kind};
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::reader::{Budget, Reader};
 use super::types::Type;
-use super::{Result, check_limit, elements, ensure, payload, stream};
+use super::{Error, Result, check_limit, elements, ensure, payload, stream};
 use crate::keyspace::OwnedValue;
+
+const NO_ARRAYS: &str = "ERR the payload holds an array, which kvorum does not support";
 
 /// Returns the value in a payload. A hash still has the fields that have expired.
 pub(crate) fn decode(
@@ -25,6 +28,9 @@ pub(crate) fn decode(
             let string = reader.string()?;
             check_limit("value", string.len(), VALUE_BYTES_MAX)?;
             OwnedValue::String(string.into_owned())
+        }
+        Type::Collection(Kind::Array, _) if cluster_version < RELEASE_0_1_3 => {
+            return Err(Error::Unsupported(NO_ARRAYS));
         }
         Type::Collection(kind, encoding) => {
             let mut collection = Collection::new(kind);
@@ -51,6 +57,11 @@ fn insert(collection: &mut Collection, element: Element<'_>) -> bool {
         Element::Scored(member, score) => {
             collection.sorted_set_mut().insert(member, score).is_none()
         }
+        Element::Indexed(index, value) => collection.array_mut().set(index, value),
+        Element::Cursor(cursor) => {
+            collection.array_mut().seek(cursor);
+            true
+        }
         Element::Item(item) => {
             let end = collection.as_ref().len();
             collection.list_mut().insert(end, item);
@@ -64,7 +75,6 @@ mod tests {
     use kvorum_protocol::cluster_version::NEWEST;
 
     use super::*;
-    use crate::rdb::Error;
     use crate::rdb::payload::Version;
 
     #[test]

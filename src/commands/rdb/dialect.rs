@@ -34,12 +34,15 @@ pub enum Loss {
     FieldTtls,
     /// A stream has a string whose encoding differs between releases.
     DisputedLength,
+    /// The value is an array. Its payload is not valid, and the key must be left out.
+    Arrays,
 }
 
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Loss::FieldTtls => "hash fields lose their TTLs, which need Redis 7.4",
+            Loss::Arrays => "arrays are left out, because they need Redis 8.8",
             Loss::DisputedLength => {
                 "a stream has a name or value of exactly 16378 or 2097146 bytes, which is written \
                  as Redis 7.0 does and crashes Redis 8.8 and Valkey 9 when they read it"

@@ -1,11 +1,11 @@
-//! Reads the elements of a hash, set, sorted set or list one at a time, without storing them.
+//! Reads the elements of a hash, set, sorted set, list or array one at a time.
 
 use kvorum_collections::{ELEMENT_BYTES_MAX, Element, FIELD_DEADLINE_MAX, Field, Kind};
 
 use super::containers::{Container, Intset, Listpack, Ziplist, Zipmap};
 use super::reader::{Reader, parse};
 use super::types::Encoding;
-use super::{Error, Result, check_limit, ensure};
+use super::{Error, Result, array, check_limit, ensure};
 
 /// The kinds of nodes in [`Encoding::Quicklist2`].
 const PLAIN_NODE: u64 = 1;
@@ -34,6 +34,7 @@ pub(super) fn read(
             elements.counted(|it| it.relative_field(earliest))
         }
         Encoding::AbsoluteTtls => elements.counted(Elements::absolute_field),
+        Encoding::Indexed => elements.indexed(),
         Encoding::ListpackTtls => {
             let _earliest: [u8; 8] = elements.reader.array()?;
             elements.container(encoding)
@@ -69,6 +70,15 @@ impl Elements<'_, '_> {
             }
             _ => self.single(&name),
         }
+    }
+
+    fn indexed(&mut self) -> Result {
+        let (count, cursor) = (self.reader.length()?, array::read_cursor(self.reader)?);
+        for _ in 0..count {
+            let (index, value) = array::read_value(self.reader)?;
+            self.emit(Element::Indexed(index, &value), value.len())?;
+        }
+        if count > 0 && cursor > 0 { self.emit(Element::Cursor(cursor), 0) } else { Ok(()) }
     }
 
     fn text_scored(&mut self) -> Result {

@@ -8,7 +8,7 @@ use kvorum_collections::{CollectionRef, Element, Kind};
 use super::dialect::{Dialect, Loss};
 use super::payload::Version;
 use super::writer::Writer;
-use super::{Result, stream, types};
+use super::{Result, array, stream, types};
 use crate::keyspace::Value;
 
 /// Returns the payload of a value. Fails early if it would be much longer than `bytes_max`.
@@ -48,6 +48,7 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         Kind::Set => types::SET,
         Kind::SortedSet => types::SORTED_SET,
         Kind::List => types::LIST,
+        Kind::Array => return array::write(writer, collection.array().unwrap_or_default()),
         Kind::Stream => return collection.stream().map_or(Ok(()), |it| stream::write(writer, it)),
     };
     writer.raw(&[type_byte])?;
@@ -68,6 +69,6 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
             writer.string(member)?;
             writer.raw(&score.to_le_bytes())
         }
-        Element::Member(bytes) | Element::Item(bytes) => writer.string(bytes),
+        _ => writer.string(element.name()),
     })
 }

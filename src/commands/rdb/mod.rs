@@ -10,6 +10,7 @@
 //! | `containers` | the formats that pack many elements into one string |
 //! | `types` | the type byte that begins a value |
 //! | `elements` | the elements of a collection, one at a time, whatever its encoding |
+//! | `array` | the values and the cursor of an array |
 //! | `stream` | streams and their consumer groups |
 //! | `decode`, `encode` | whole values |
 //! | `walk` | collections that need not fit in memory |
@@ -23,6 +24,7 @@
 //! What a decoder accepts and what the encoder writes may change only with a cluster version,
 //! because scripts and transactions run `DUMP` too.
 
+mod array;
 mod containers;
 mod cursor;
 mod decode;

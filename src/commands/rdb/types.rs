@@ -15,10 +15,10 @@ pub(super) const SORTED_SET: u8 = 5;
 pub(super) const STREAM: u8 = 19;
 pub(super) const STREAM_WITH_RELEASED: u8 = 27;
 pub(super) const HASH_WITH_TTLS: u8 = 24;
+pub(super) const ARRAY: u8 = 28;
 
 const MODULE: &str = "ERR the payload holds a module type, such as a vector set or a JSON \
     document, which kvorum does not support";
-const ARRAY: &str = "ERR the payload holds an array, which kvorum does not support";
 const KEY_METADATA: &str =
     "ERR the payload holds key metadata of a module, which kvorum does not support";
 
@@ -53,6 +53,8 @@ pub(super) enum Encoding {
     ListpackTtls,
     /// Valkey: each field ends with its expiry time or -1.
     AbsoluteTtls,
+    /// See [`array`](super::array).
+    Indexed,
 }
 
 impl Type {
@@ -85,7 +87,7 @@ impl Type {
             25 => (Kind::Hash, Encoding::ListpackTtls),
             26 => return Ok(Type::Stream(Layout::Redis8_6)),
             STREAM_WITH_RELEASED => return Ok(Type::Stream(Layout::Redis8_8)),
-            28 => return Err(Error::Unsupported(ARRAY)),
+            ARRAY => (Kind::Array, Encoding::Indexed),
             243 => return Err(Error::Unsupported(KEY_METADATA)),
             _ => return Err(Error::Malformed),
         };

@@ -12,7 +12,7 @@ use super::{Error, Result, elements, stream};
 /// An element of a collection, or an entry of a stream.
 #[derive(Clone, Copy, Debug)]
 pub enum Item<'a> {
-    /// An element of a hash, set, sorted set or list.
+    /// An element of a hash, set, sorted set, list or array.
     Element(Element<'a>),
     /// The id and the fields of a stream's entry.
     Entry(StreamId, &'a Fields<'a>),

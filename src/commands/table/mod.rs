@@ -73,6 +73,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     data::import::ROWS,
     data::changes::ROWS,
     data::shards::ROWS,
+    data::array::ROWS,
 ];
 
 /// One more than the highest command number. Commands and subcommands are numbered from 1.

@@ -420,6 +420,12 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
         }
     }
 
+    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+        if self.history.notices().have_arrays() {
+            self.note_name(name, key);
+        }
+    }
+
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.history.note_message(self.version, channel, message, is_sharded);
         if !is_sharded && self.store.is_sharded() {

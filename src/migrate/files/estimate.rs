@@ -30,10 +30,12 @@ pub(super) fn collection(size: Size) -> u64 {
         Kind::Stream => 800 + (bytes + 4 * items + 80 * indexed) * 9 / 8,
         Kind::Hash if is_packed => 6 + bytes + 2 * items + 8 * indexed,
         Kind::SortedSet if is_packed => 6 + bytes + 6 * items,
+        Kind::Array if is_packed => 6 + bytes + 9 * items,
         _ if is_packed => 6 + bytes + items,
         Kind::Hash => tree(bytes + 6 * items + 33 * indexed),
         Kind::Set => tree(bytes + 5 * items),
         Kind::SortedSet => tree(2 * bytes + 22 * items),
+        Kind::Array => tree(bytes + 9 * items),
         Kind::List => 256 + (bytes + items) * 106 / 100,
     }
 }

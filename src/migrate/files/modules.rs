@@ -1,4 +1,4 @@
-//! Skips data that kvorum cannot store: that of modules, and the arrays of Redis 8.8.
+//! Skips the data of modules, which kvorum cannot store.
 //!
 //! A module writes numbers and strings, each after a tag, so that they can be skipped without it.
 
@@ -34,17 +34,4 @@ fn skip_tagged(reader: &mut Reader<'_>) -> Result {
             _ => return Err(Error::Malformed),
         }
     }
-}
-
-/// Skips an array: a count, an optional cursor, and elements with an index and a tag each.
-pub(super) fn skip_array(reader: &mut Reader<'_>) -> Result {
-    let count = reader.length()?;
-    if reader.length()? == 1 {
-        let _cursor = reader.length()?;
-    }
-    (0..count).try_for_each(|_| match (reader.length()?, reader.length()?) {
-        (_, 0 | 3) => reader.string().map(drop),
-        (_, 1 | 2) => reader.array::<8>().map(drop),
-        _ => Err(Error::Malformed),
-    })
 }

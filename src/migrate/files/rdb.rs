@@ -30,7 +30,6 @@ pub(super) mod opcode {
 }
 
 const MODULE_TYPE: u8 = 7;
-const ARRAY_TYPE: u8 = 28;
 
 /// The first version with a checksum.
 const CHECKSUMS: Version = Version(5);
@@ -309,9 +308,6 @@ impl<'i, 'a> RdbReader<'i, 'a> {
         let what = match type_byte {
             rdb::STRING => return self.decode(string),
             MODULE_TYPE => format!("the module type {}", self.decode(modules::skip_value)?),
-            ARRAY_TYPE if self.version < Version::VALKEY_9 => {
-                self.decode(modules::skip_array).map(|()| "arrays".to_owned())?
-            }
             unknown => return Err(self.unknown("value type", unknown)),
         };
         Err(Problem::Unsupported(format!("kvorum does not support {what}")))

@@ -43,6 +43,10 @@ impl RdbWriter {
         expires_at: Option<u64>,
         value: Value<'_>,
     ) -> Option<Loss> {
+        let (payload, loss) = rdb::dump(value, self.dialect, usize::MAX).expect("it has no limit");
+        if loss == Some(Loss::Arrays) {
+            return loss;
+        }
         if self.database.replace(database) != Some(database) {
             self.out.push(opcode::SELECT);
             put_length(database.into(), &mut self.out);
@@ -51,7 +55,6 @@ impl RdbWriter {
             self.out.push(opcode::EXPIRY_MS);
             self.out.extend(at.to_le_bytes());
         }
-        let (payload, loss) = rdb::dump(value, self.dialect, usize::MAX).expect("it has no limit");
         // The name goes between the type byte and the value.
         self.out.push(payload[0]);
         self.string(name);

@@ -109,12 +109,22 @@ impl Destination {
         expires_at: Option<u64>,
         value: Value<'_>,
     ) -> Result<(), Error> {
+        if self.omits(value) {
+            self.count_loss(Loss::Arrays, name);
+            return Ok(());
+        }
         match rdb::dump(value, self.dialect, BULK_BYTES_SAFE) {
             Ok(dumped) if dumped.0.len() <= BULK_BYTES_SAFE => {
                 self.restore((database, name, expires_at), value, dumped)
             }
             _ => self.large((database, name, expires_at), value),
         }
+    }
+
+    /// Returns whether the destination lacks the type of a value.
+    fn omits(&self, value: Value<'_>) -> bool {
+        self.dialect != Dialect::Redis8_8
+            && matches!(value, Value::Collection(collection) if collection.array().is_some())
     }
 
     fn restore(
@@ -141,6 +151,12 @@ impl Destination {
 
     fn count_loss(&mut self, loss: Loss, name: &[u8]) {
         self.losses.entry(loss).or_insert_with(|| (0, quoted(name))).0 += 1;
+    }
+
+    /// Returns the number of keys that were left out.
+    #[must_use]
+    pub fn omitted(&self) -> u64 {
+        self.losses.get(&Loss::Arrays).map_or(0, |(keys, _)| *keys)
     }
 
     /// Waits until all keys are stored. Returns a line for each kind of data that was lost.

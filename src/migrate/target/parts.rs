@@ -164,6 +164,8 @@ impl<'t, E> Parts<'t, E> {
             Element::Scored(_, score) => ("ZADD", [Some(format!("{score:?}").into()), Some(name)]),
             Element::Member(_) => ("SADD", [Some(name), None]),
             Element::Item(_) => ("RPUSH", [Some(name), None]),
+            Element::Indexed(index, _) => ("ARMSET", [Some(text(index)), Some(name)]),
+            Element::Cursor(cursor) => return self.command("ARSEEK", vec![text(cursor)]),
         };
         self.reserve(size(arguments.iter().flatten()))?;
         self.part.variadic.0 = command;

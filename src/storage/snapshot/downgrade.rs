@@ -111,6 +111,7 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
     match item.fields.form.kind() {
         _ if needs_slots => version >= SHARDS,
         Some(kvorum_collections::Kind::Stream) => version >= STREAMS,
+        Some(kvorum_collections::Kind::Array) => version >= cluster_version::RELEASE_0_1_3,
         Some(_) => version >= COLLECTIONS,
         None => version >= cluster_version::ETCD || item.fields.database != ETCD,
     }

@@ -7,6 +7,7 @@
 //! {"key":"user","hash":[["name","Ada"],["code","17",1800000000000]]}
 //! {"key":"tags","set":["red",{"base64":"/w=="}]}
 //! {"key":"scores","zset":[["ada",1.5],["bob","inf"]]}
+//! {"key":"ring","array":[[0,"c"],[1,"b"],{"cursor":1}]}
 //! {"key":"jobs","offset":0,"total":3,"list":["a","b"]}
 //! {"key":"jobs","offset":2,"total":3,"list":["c"]}
 //! {"key":"log","offset":0,"total":2,"stream":[{"last_id":"5-0",...},{"id":"5-0",...}]}
@@ -115,9 +116,19 @@ fn write_array<T, W: Write>(
     out.write_all(b"]")
 }
 
+/// Formats a number, as a string if programs that read numbers as doubles would round it.
+fn exact(number: u64) -> String {
+    if number < 1 << 53 { number.to_string() } else { format!("\"{number}\"") }
+}
+
 fn write_element(element: Element<'_>, out: &mut impl Write) -> io::Result<()> {
     match element {
         Element::Member(bytes) | Element::Item(bytes) => return write_bytes(bytes, out),
+        Element::Cursor(cursor) => return write!(out, "{{\"cursor\":{}}}", exact(cursor)),
+        Element::Indexed(index, value) => {
+            write!(out, "[{},", exact(index))?;
+            write_bytes(value, out)?;
+        }
         Element::Field(Field { name, value, deadline }) => {
             out.write_all(b"[")?;
             write_bytes(name, out)?;

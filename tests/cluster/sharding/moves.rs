@@ -69,6 +69,7 @@ fn read(client: &mut Resp, key: &str) -> [String; 3] {
         "+set" => &["SCARD", key],
         "+zset" => &["ZRANGE", key, "0", "-1", "WITHSCORES"],
         "+list" => &["LLEN", key],
+        "+array" => &["ARNEXT", key],
         _ => &["XINFO", "STREAM", key, "FULL"],
     };
     [command, &["DUMP", key], &["PEXPIRETIME", key]].map(|words| call(client, words))
@@ -84,6 +85,7 @@ fn create_large_collections(client: &mut Resp) {
         (["ZADD", "large-sorted"], &scored),
         (["SADD", "large-set"], &members),
         (["RPUSH", "large-list"], &members),
+        (["ARINSERT", "large-array"], &members),
     ] {
         call(client, &[&head[..], rest].concat());
     }

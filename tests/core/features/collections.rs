@@ -1,4 +1,4 @@
-//! The commands on hashes, sets, sorted sets, lists and streams, with their effects on the model.
+//! The commands on collections, with their effects on the model.
 
 use super::families::{Row, bulk, flag, integer, number};
 use super::model::{Group, Model, Reply, Value};
@@ -91,6 +91,27 @@ pub const COLLECTIONS: &[Row] = &[
         let popped = elements.pop();
         update(model, words[1], Value::List(elements), popped.is_some());
         bulk(popped)
+    }),
+];
+
+pub const ARRAYS: &[Row] = &[
+    ("ARSET K T V", |model, words| {
+        let (mut values, cursor) = get!(model, words[1], Array);
+        let is_new = values.insert(number(words[2]), words[3].into()).is_none();
+        update(model, words[1], Value::Array((values, cursor)), true);
+        flag(is_new)
+    }),
+    ("ARINSERT K V", |model, words| {
+        let (mut values, cursor) = get!(model, words[1], Array);
+        values.insert(cursor, words[2].into());
+        update(model, words[1], Value::Array((values, cursor + 1)), true);
+        Ok(format!(":{cursor}"))
+    }),
+    ("ARDELRANGE K 0 T", |model, words| {
+        let (mut values, cursor) = get!(model, words[1], Array);
+        let kept = values.split_off(&(number::<u64>(words[3]) + 1));
+        update(model, words[1], Value::Array((kept, cursor)), !values.is_empty());
+        integer(values.len())
     }),
 ];
 

@@ -33,8 +33,11 @@ fn value_of(collection: CollectionRef<'_>) -> Value {
         Value::SortedSet(members.map(|(member, score)| (text(member), score as u64)).collect())
     } else if let Some(stream) = collection.stream() {
         Value::Stream(stream_of(stream))
+    } else if let Some(array) = collection.array() {
+        let values = array.range(0..=u64::MAX).map(|(index, value)| (index, text(value)));
+        Value::Array((values.collect(), array.cursor()))
     } else {
-        let list = collection.list().expect("there are five types");
+        let list = collection.list().expect("there are six types");
         Value::List(list.range(0..list.len()).map(text).collect())
     }
 }

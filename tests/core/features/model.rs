@@ -17,6 +17,8 @@ pub enum Value {
     SortedSet(BTreeMap<String, u64>),
     List(Vec<String>),
     Stream(Stream),
+    /// The values by their indexes, and the cursor.
+    Array((BTreeMap<u64, String>, u64)),
 }
 
 /// A stream whose ids are `0-1`, `0-2` and so on, and whose entries have one field.
@@ -43,6 +45,7 @@ impl Value {
             Value::Hash(fields) => fields.is_empty(),
             Value::Set(members) => members.is_empty(),
             Value::SortedSet(members) => members.is_empty(),
+            Value::Array((values, _)) => values.is_empty(),
             Value::List(elements) => elements.is_empty(),
         }
     }

@@ -1,6 +1,7 @@
 //! RDB and AOF files, most of them written by real servers.
 
 mod aof;
+mod arrays;
 mod check;
 mod contents;
 mod data;

@@ -193,18 +193,17 @@ fn types_that_kvorum_lacks_are_refused_or_listed() {
     run(client, "XADD jobs 1 a b; XGROUP CREATE jobs g 0; XREADGROUP GROUP g c STREAMS jobs >");
     run(client, "XNACK jobs g FAIL IDS 1 1-0; SELECT 20; SADD far 1");
     let file = source.save();
-    import(&server, &[], &file).fails(&["3 more", "--skip-unsupported", "nothing was imported"]);
+    import(&server, &[], &file).fails(&["1 more", "--skip-unsupported", "nothing was imported"]);
     import_pipe(&server, &[], &fs::read(&file).unwrap()).fails(&["--skip-unsupported"]);
     let skipping = ["--skip-unsupported"];
     let piped = import_pipe(&server, &skipping, &fs::read(&file).unwrap());
     for ran in [piped, import(&server, &skipping, &file)] {
-        assert_eq!(ran.line(), "imported 2 keys; skipped 4 unsupported records");
-        assert_eq!(ran.stderr.matches("skipping").count(), 4);
+        assert_eq!(ran.line(), "imported 4 keys; skipped 2 unsupported records");
+        assert_eq!(ran.stderr.matches("skipping").count(), 2);
         ran.warns(r#"key "vectors": kvorum does not support the module type vectorset"#);
-        ran.warns(r#"key "array": kvorum does not support arrays"#);
         ran.warns(r#"key "far" in database 20: kvorum has no database 20"#);
     }
-    assert_eq!(server.status_number("keys"), 2);
+    assert_eq!(server.status_number("keys"), 4);
 }
 
 #[test]

@@ -11,10 +11,9 @@ use crate::support::program;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 
-/// The writes without a case. Only a cluster accepts the first two. The others belong to arrays
-/// and vector sets, which kvorum does not have.
-const UNTESTED: &str = "trimslots cluster|flushslot \
-    ardel ardelrange arinsert armset arring arseek arset vadd vrem vsetattr";
+/// The writes without a case. Only a cluster accepts the first two. The others belong to vector
+/// sets, which kvorum does not have.
+const UNTESTED: &str = "trimslots cluster|flushslot vadd vrem vsetattr";
 
 /// Three entries, of which two are pending.
 const STREAM: &str = "XADD #s 1 f 1; XADD #s 2 f 2; XADD #s 3 f 3; XGROUP CREATE #s g 0; \

@@ -107,9 +107,10 @@ fn values_of_all_types_are_read_in_pages() {
     fill(&mut fixture, "SADD set", 1050, |n| format!("m{n}"));
     fill(&mut fixture, "ZADD zset", 1050, |n| format!("{n} {n}"));
     fill(&mut fixture, "RPUSH list", 1050, |n| n.to_string());
+    fill(&mut fixture, "ARMSET array", 1050, |n| format!("{} v", (n as u64) << 53));
     (0..1050).for_each(|_| fixture.run("XADD stream * a b"));
     let session = fixture.session();
-    for key in ["hash", "set", "zset", "list", "stream"] {
+    for key in ["hash", "set", "zset", "list", "array", "stream"] {
         let (page, (cells, most)) = (session.key(key), read_all(&session, key));
         assert_eq!((&page["type"], &page["length"]), (&json!(key), &json!(1050)));
         assert_eq!(BTreeSet::from_iter(cells).len(), 1050, "{key}");

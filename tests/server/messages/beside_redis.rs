@@ -385,6 +385,24 @@ fn what_happens_to_keys_is_published_in_the_words_of_redis() {
 }
 
 #[test]
+fn arrays_emit_the_events_of_redis_8() {
+    let Some(program) = crate::support::program("redis8", "redis-server") else { return };
+    let (redis, server) = (Redis::start_program(&program, &[]), Server::start(&[]));
+    let mut theirs = Side::new(&redis.address().to_string(), 2);
+    let mut ours = Side::new(server.address(), 2);
+    assert_eq!(theirs.take("1 PSUBSCRIBE __key*"), ours.take("1 PSUBSCRIBE __key*"));
+    let writes = "ARSET a 0 x; ARSET a 0 x; ARMSET a 1 x; ARINSERT a x; ARRING a 3 y; ARSEEK a 1; \
+        ARSEEK b 1; ARDEL a 9; ARDEL a 0; ARDELRANGE a 7 9; ARDELRANGE a 9 0; \
+        EVAL return(redis.call('arset','a',0,1)) 0; ARDEL a 0";
+    for classes in ["KEAn", "Ka", "Kgl"] {
+        let setting = format!("CONFIG SET notify-keyspace-events {classes}");
+        for step in [&*setting].into_iter().chain(writes.split("; ")).map(|it| format!("0 {it}")) {
+            assert_eq!(ours.take(&step), theirs.take(&step), "{classes}: {step}");
+        }
+    }
+}
+
+#[test]
 fn the_end_of_a_key_is_published_once() {
     let server = Server::start(&["--notify-keyspace-events", "KEx"]);
     let mut client = Resp::connect(server.address());

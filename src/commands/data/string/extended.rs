@@ -1,6 +1,6 @@
 //! The x87 extended-precision floats (C's `long double`, with a 64-bit mantissa) that Redis uses
-//! for `INCRBYFLOAT` on x86-64. They are emulated in software, so that every node computes the same
-//! bytes on any processor.
+//! for `INCRBYFLOAT` and `AROP` on x86-64. They are emulated in software, so that every node
+//! computes the same bytes on any processor.
 
 use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
@@ -15,8 +15,14 @@ const FRACTION_DIGITS: u32 = 17;
 const EXPONENT_BIAS: i32 = 16_383 + 63;
 
 /// Any number, or an infinity.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub(crate) struct Extended(X87DoubleExtended);
+
+impl From<i64> for Extended {
+    fn from(integer: i64) -> Extended {
+        Extended(X87DoubleExtended::from_i128(integer.into()).value)
+    }
+}
 
 impl Extended {
     pub(crate) const ZERO: Extended = Extended(X87DoubleExtended::ZERO);
@@ -53,10 +59,43 @@ impl Extended {
         self.0.is_finite()
     }
 
+    /// Returns the sum, which is NaN for opposite infinities.
+    pub(crate) fn sum(self, other: Extended) -> Extended {
+        Extended((self.0 + other.0).value)
+    }
+
+    /// Returns the integer part, if it is in range.
+    pub(crate) fn truncated(self) -> Option<i64> {
+        let integer = self.0.to_i128(128);
+        i64::try_from(integer.value).ok().filter(|_| self.is_finite())
+    }
+
+    /// Formats with up to 17 significant digits, like C's `%.17Lg`.
+    pub(crate) fn print_significant(self) -> String {
+        let sign = if self.0.is_negative() && !self.0.is_nan() { "-" } else { "" };
+        // The width 0 selects scientific notation. The library truncates some digits before it
+        // rounds, so this asks for more than are needed.
+        let text = format!("{:1$.40}", self.0.abs(), 0);
+        let Some((mantissa, exponent)) = text.split_once('E') else {
+            return format!("{sign}{}", if self.0.is_nan() { "nan" } else { "inf" });
+        };
+        let digits = format!("{:0<40}", mantissa.replace('.', ""));
+        let (kept, rest) = digits.split_at(17);
+        let (kept, half): (u64, _) = (kept.parse().unwrap_or(0), rest.trim_end_matches('0'));
+        let digits = (kept + u64::from(half > "5" || half == "5" && kept % 2 == 1)).to_string();
+        let exponent = exponent.parse().unwrap_or(0_isize) + isize::from(digits.len() > 17);
+        let (digits, point, suffix) = match exponent {
+            -4..0 => ("0".repeat(exponent.unsigned_abs()) + &digits, 1, String::new()),
+            0..17 => (digits, exponent.unsigned_abs() + 1, String::new()),
+            _ => (digits, 1, format!("e{exponent:+03}")),
+        };
+        let number = format!("{}.{}", &digits[..point], &digits[point..]);
+        format!("{sign}{}{suffix}", number.trim_end_matches('0').trim_end_matches('.'))
+    }
+
     /// Returns the sum, if it is finite.
     pub(crate) fn plus(self, other: Extended) -> Option<Extended> {
-        let sum = (self.0 + other.0).value;
-        sum.is_finite().then_some(Extended(sum))
+        Some(self.sum(other)).filter(|sum| sum.is_finite())
     }
 
     /// Formats in decimal, rounded to 17 places and without trailing zeros.

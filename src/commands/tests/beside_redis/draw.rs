@@ -5,7 +5,7 @@ use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, RngExt};
 
-use crate::{geo, hashes, lists, streams};
+use crate::{arrays, geo, hashes, lists, streams};
 
 pub type Command = Vec<Vec<u8>>;
 
@@ -294,7 +294,8 @@ fn drawn(word: &str, random: &mut SmallRng) -> Vec<u8> {
         "<word>" => STRAY,
         word => {
             if word.starts_with('<') {
-                let families = [hashes::drawn, lists::drawn, streams::drawn, geo::drawn];
+                let families =
+                    [hashes::drawn, lists::drawn, streams::drawn, geo::drawn, arrays::drawn];
                 let drawn = families.iter().find_map(|drawn| drawn(word, random));
                 return drawn.unwrap_or_else(|| panic!("nothing is drawn for {word}"));
             }

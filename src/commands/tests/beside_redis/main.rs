@@ -6,6 +6,7 @@
 //! sequence that still fails.
 
 mod acl;
+mod arrays;
 mod draw;
 mod dump;
 mod geo;

@@ -273,6 +273,10 @@ impl KeyspaceMut for Model {
         self.events.push(format!("{name}:{}", key.escape_ascii()));
     }
 
+    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+        self.notify(Class::Generic, name, key);
+    }
+
     fn flush(&mut self, database: u8) {
         self.databases[usize::from(database)].clear();
     }

@@ -110,6 +110,21 @@ fn collections_are_described_as_in_redis() {
 }
 
 #[test]
+fn arrays_are_described_as_in_redis() {
+    let Some(program) = crate::programs::program("redis8", "redis-server") else { return };
+    let (mut redis, mut node) = (Redis::start_program(&program), Node::new());
+    let mut theirs = names(&redis.ask(&words("ACL CAT array")));
+    theirs.sort();
+    assert_eq!(names(&node.ask(0, &words("ACL CAT array"))), theirs);
+    for name in theirs {
+        let info = words(&format!("COMMAND INFO {name}"));
+        assert_eq!(keys(&node.ask(0, &info)), keys(&redis.ask(&info)), "{name}");
+        let theirs = metadata(&name, |command| redis.ask(command));
+        assert_eq!(metadata(&name, |command| node.ask(0, command)), theirs, "{name}");
+    }
+}
+
+#[test]
 fn every_command_of_redis_has_a_row() {
     let ours = names(&Node::new().ask(0, &words("COMMAND LIST")));
     let mut missing = names(&Redis::start().ask(&words("COMMAND LIST")));

@@ -4,6 +4,7 @@
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
 
 use kvorum_client::Value;
+use kvorum_collections::ARRAY_INDEX_MAX;
 use kvorum_commands::hyperloglog_registers;
 
 use crate::redis::connection::{elements, field, page};
@@ -48,6 +49,7 @@ enum Kind {
     SortedSet,
     Hash,
     Stream,
+    Array,
 }
 
 enum Step {
@@ -63,6 +65,8 @@ enum Step {
     Scan(String),
     /// The TTLs of the fields of a page, and the next cursor.
     FieldTtls(Words, Option<String>),
+    /// The values of an array from this index on, and its cursor.
+    Values(u64),
     /// The entries of a stream from this id on.
     Entries(String),
     /// The last id of a stream, and its consumer groups.
@@ -151,6 +155,12 @@ impl Comparison {
             (Step::Length, Kind::SortedSet) => self.command("ZCARD", &[]),
             (Step::Length, Kind::Hash) => self.command("HLEN", &[]),
             (Step::Length, Kind::Stream) => self.command("XLEN", &[]),
+            (Step::Length, Kind::Array) => self.command("ARCOUNT", &[]),
+            (Step::Values(first), _) => {
+                let [first, last] = [*first, ARRAY_INDEX_MAX].map(|index| index.to_string());
+                let arguments = [first.as_bytes(), last.as_bytes(), b"LIMIT", count];
+                return vec![self.command("ARSCAN", &arguments), self.command("ARNEXT", &[])];
+            }
             (Step::Sketch(_), _) => self.command("GETRANGE", &[b"0", count]),
             (Step::Range(first), kind) => {
                 let bounds = [*first, first + self.piece() - 1].map(|index| index.to_string());
@@ -225,6 +235,7 @@ impl Comparison {
                     Kind::String | Kind::List | Kind::SortedSet => Step::Range(0),
                     Kind::Set | Kind::Hash => Step::Scan("0".into()),
                     Kind::Stream => Step::Entries("-".into()),
+                    Kind::Array => Step::Values(0),
                 }))
             }
             Step::Sketch(text) => are_same_sketch(theirs, ours).then_some(None).ok_or(text),
@@ -253,6 +264,10 @@ impl Comparison {
                 let next = next_id(ours).filter(|_| ours.len() as u64 == self.piece());
                 Ok(Some(next.map_or(Step::Groups, Step::Entries)))
             }
+            Step::Values(_) if source.get(1).map(index) != target.get(1).map(index) => {
+                Err("the cursor differs".into())
+            }
+            Step::Values(_) => self.compare_values(theirs, ours),
             Step::Groups => compare_groups(source, target),
             Step::Pending(groups, _) => compare_pending(groups, elements(theirs), elements(ours)),
         }
@@ -274,6 +289,7 @@ impl Comparison {
             ("zset", "zset") => Kind::SortedSet,
             ("hash", "hash") => Kind::Hash,
             ("stream", "stream") => Kind::Stream,
+            ("array", "array") => Kind::Array,
             (theirs, ours) => {
                 return Err(format!("the type is {theirs} in Redis and {ours} in kvorum"));
             }
@@ -304,6 +320,19 @@ impl Comparison {
             }
         };
         at.map_or(Ok(()), |at| Err(format!("the value differs at {unit} {}", first + at as u64)))
+    }
+
+    fn compare_values(&self, theirs: &Value, ours: &Value) -> Next {
+        let [theirs, ours] = [theirs, ours].map(|page| {
+            let pairs = elements(page).iter().map(elements);
+            pairs.map(|pair| (pair.first().and_then(index), pair.get(1))).collect::<Vec<_>>()
+        });
+        if let Some(at) = first_mismatch(&theirs, &ours) {
+            let indexes = [&theirs, &ours].into_iter().filter_map(|page| page.get(at)?.0);
+            return Err(format!("the value differs at index {}", indexes.min().unwrap_or(0)));
+        }
+        let last = ours.last().and_then(|pair| pair.0).filter(|last| *last < ARRAY_INDEX_MAX);
+        Ok(last.filter(|_| ours.len() as u64 == self.piece()).map(|last| Step::Values(last + 1)))
     }
 
     fn compare_pages(&self, theirs: &Value, ours: &Value) -> Next {
@@ -385,6 +414,14 @@ fn scored(reply: &Value) -> Vec<(Option<&[u8]>, Option<f64>)> {
     });
     let flat: Vec<_> = flat.collect();
     flat.chunks_exact(2).map(|pair| (pair[0].as_bytes(), score(pair[1]))).collect()
+}
+
+/// Returns an index of an array, which is text if it exceeds the integers of RESP.
+fn index(reply: &Value) -> Option<u64> {
+    match reply {
+        Value::Integer(index) => (*index).try_into().ok(),
+        index => str::from_utf8(index.as_bytes()?).ok()?.parse().ok(),
+    }
 }
 
 fn score(reply: &Value) -> Option<f64> {

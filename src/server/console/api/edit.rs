@@ -67,6 +67,17 @@ enum Change {
     RemoveItem {
         index: u64,
     },
+    AddSlot {
+        name: Bytes,
+        value: Bytes,
+    },
+    SetSlot {
+        name: Bytes,
+        value: Bytes,
+    },
+    RemoveSlot {
+        name: Bytes,
+    },
     AddEntry {
         name: Bytes,
         value: Bytes,
@@ -151,6 +162,15 @@ impl Session {
             Change::AddItem { value } => command(&[b"RPUSH", key, value]),
             Change::SetItem { index, value } => command(&[b"LSET", key, &decimal(index), value]),
             Change::RemoveItem { index } => return self.remove_item(key, *index),
+            Change::AddSlot { name, .. }
+                if !self.node.call(&[b"ARSCAN", key, name, name])?.elements().is_empty() =>
+            {
+                return Err(Error::Reply("this index already has a value".into()));
+            }
+            Change::AddSlot { name, value } | Change::SetSlot { name, value } => {
+                command(&[b"ARSET", key, name, value])
+            }
+            Change::RemoveSlot { name } => command(&[b"ARDEL", key, name]),
             Change::AddEntry { name, value } => command(&[b"XADD", key, b"*", name, value]),
             Change::RemoveEntry { name } => command(&[b"XDEL", key, name]),
             Change::Expire { ms: Some(ms) } => command(&[b"PEXPIRE", key, &decimal(ms)]),

@@ -3,6 +3,7 @@
 //! The version is read first. The rest can only be newer, so an edit that is conditional on this
 //! version never overwrites a change that the page has not shown.
 
+use kvorum_collections::ARRAY_INDEX_MAX;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -22,7 +23,8 @@ const ENTRY_WORDS_MAX: usize = 128;
 #[derive(Deserialize)]
 pub struct View {
     key: Key,
-    /// The start of the page: an offset, a rank, a scan cursor or a stream id. Empty for the first.
+    /// The start of the page: an offset, a rank, an index, a scan cursor or a stream id. Empty for
+    /// the first.
     #[serde(default)]
     cursor: String,
     /// The version that the page already shows.
@@ -39,6 +41,7 @@ fn commands_of<'a>(kind: &str, key: &'a [u8]) -> (&'a [u8], Vec<&'a [u8]>) {
         "set" => (b"SCARD", vec![b"SADD", key, b""]),
         "zset" => (b"ZCARD", vec![b"ZADD", key, b"0", b""]),
         "list" => (b"LLEN", vec![b"RPUSH", key, b""]),
+        "array" => (b"ARCOUNT", vec![b"ARSET", key, b"0", b""]),
         "stream" => (b"XLEN", vec![b"XADD", key, b"*", b"", b""]),
         _ => (b"STRLEN", vec![b"SET", key, b""]),
     }
@@ -71,6 +74,7 @@ impl Session {
             "string" => self.string_page(view, length)?,
             "hash" => self.scanned_page(b"HSCAN", view, count, 2)?,
             "set" => self.scanned_page(b"SSCAN", view, count, 1)?,
+            "array" => self.array_page(view, count)?,
             "stream" => self.stream_page(view, count)?,
             kind => self.ranked_page(kind == "zset", view, count, length)?,
         };
@@ -139,6 +143,21 @@ impl Session {
             false => rows(&self.node.call(&[b"LRANGE", key, first, last])?, 1),
         };
         Ok((rows, (start + count < length).then(|| (start + count).to_string())))
+    }
+
+    /// Each row has an index, as text, and its value.
+    fn array_page(&mut self, view: &View, count: u64) -> Result<Page, Error> {
+        let [last, limit] = [ARRAY_INDEX_MAX, count + 1].map(|number| number.to_string());
+        let (first, last, limit) = (view.cursor_or("0"), last.as_bytes(), limit.as_bytes());
+        let reply = self.node.call(&[b"ARSCAN", &view.key, first, last, b"LIMIT", limit])?;
+        let index =
+            |pair: &Reply| pair.at(0).number().map_or(pair.at(0).text(), |it| it.to_string());
+        let mut pairs = reply.elements().iter();
+        let rows = (0..count).map_while(|_| pairs.next()).map(|pair| {
+            let index = index(pair);
+            json!([{ "bytes": encode(index.as_bytes()), "length": index.len() }, encode_start(pair.at(1))])
+        });
+        Ok((rows.collect(), pairs.next().map(index)))
     }
 
     /// Each row has the entry's id, followed by its names and values.

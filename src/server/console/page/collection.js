@@ -1,4 +1,4 @@
-// One page of a hash, a set, a sorted set, a list or a stream, as a table.
+// One page of a hash, a set, a sorted set, a list, an array or a stream, as a table.
 
 import { openViewer } from "./dialog.js";
 import { $, make, render } from "./dom.js";
@@ -20,6 +20,14 @@ export const COLLECTIONS = {
     start: "rank",
   },
   list: { title: "Items", unit: "item", action: "item", value: "Value", start: "index" },
+  array: {
+    title: "Values",
+    unit: "value",
+    action: "slot",
+    name: "Index",
+    value: "Value",
+    start: "index",
+  },
   stream: {
     title: "Entries",
     unit: "entry",
@@ -36,6 +44,7 @@ const COLUMNS = {
   set: ["Member"],
   zset: ["Rank.position", "Member", "Score.number"],
   list: ["Index.position", "Value"],
+  array: ["Index.first", "Value"],
   stream: ["ID.first", "Fields"],
 };
 

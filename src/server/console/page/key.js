@@ -99,7 +99,7 @@ function show() {
     +page.cursor,
     kind === STRING ? page.rows[0][0].length : page.rows.length,
   ];
-  const isRanked = kind.start && page.type !== "stream" && length > 0;
+  const isRanked = kind.start && !["array", "stream"].includes(page.type) && length > 0;
   const range = isRanked ? `${number(start)} to ${number(start + length - 1)}` : number(length);
   put($("page-range"), `${range} of ${plural(page.length, kind.unit, kind.units)}`);
 }

@@ -69,7 +69,7 @@ fn malformed_payloads_change_nothing() {
 
 #[test]
 fn unsupported_types_are_named() {
-    for (byte, name) in [(7, "a module type"), (28, "an array"), (243, "key metadata")] {
+    for (byte, name) in [(7, "a module type"), (243, "key metadata")] {
         assert!(rejection(&[byte, 0], 14).contains(name), "{name}");
     }
 }

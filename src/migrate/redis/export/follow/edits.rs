@@ -38,6 +38,7 @@ pub(super) fn commands(
     commands.add("EXISTS", &[]);
     match new.kind() {
         Kind::Hash | Kind::Set | Kind::SortedSet => commands.named(old, new, has_field_ttls),
+        Kind::Array => commands.array(old, new),
         Kind::List => commands.list(old, new),
         Kind::Stream => commands.stream(old, new),
     }
@@ -89,7 +90,7 @@ impl<'k> Commands<'k> {
             _ => "ZREM",
         };
         new.edits_since(old, &mut |edit| match edit {
-            Edit::Remove(name) => self.extend(removal, &[name]),
+            Edit::Remove(element) => self.extend(removal, &[element.name()]),
             Edit::Put(Element::Member(name)) => self.extend("SADD", &[name]),
             Edit::Put(Element::Scored(name, score)) => {
                 self.extend("ZADD", &[format!("{score:?}").as_bytes(), name]);
@@ -102,6 +103,17 @@ impl<'k> Commands<'k> {
             }
             _ => self.needs_whole = true,
         });
+    }
+
+    fn array(&mut self, old: &Large, new: &Large) {
+        new.edits_since(old, &mut |edit| match edit {
+            Edit::Put(Element::Indexed(at, value)) => self.extend("ARMSET", &[&text(at), value]),
+            Edit::Remove(Element::Indexed(at, _)) => self.extend("ARDEL", &[&text(at)]),
+            _ => {}
+        });
+        // An array that was empty in between has lost its cursor.
+        let cursor = CollectionRef::Large(new).array().unwrap_or_default().cursor();
+        self.add("ARSEEK", &[&text(cursor)]);
     }
 
     fn list(&mut self, old: &Large, new: &Large) {

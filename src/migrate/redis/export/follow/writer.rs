@@ -105,7 +105,7 @@ impl Writer {
             }
             Content::End => return self.end(name, expires_at, copy, redis),
         };
-        redis.key(database, key, expires_at, value)
+        store(&name, expires_at, value, redis)
     }
 
     /// Stores the collection that has arrived, as edits of `copy` if possible.
@@ -129,7 +129,7 @@ impl Writer {
                 self.edited.insert(name, Edited { commands, expires_at, value });
                 Ok(())
             }
-            None => store(&name, expires_at, &value, redis),
+            None => store(&name, expires_at, Value::Collection(CollectionRef::Large(&value)), redis),
         }
     }
 
@@ -156,7 +156,8 @@ impl Writer {
                 }
             }
             for ((name, edited), _) in keys.iter().zip(has_failed).filter(|(_, it)| *it) {
-                store(name, edited.expires_at, &edited.value, redis)?;
+                let value = Value::Collection(CollectionRef::Large(&edited.value));
+ store(name, edited.expires_at, value, redis)?;
             }
         }
         redis.flush()
@@ -166,10 +167,14 @@ impl Writer {
 fn store(
     (database, key): &Name,
     expires_at: Option<u64>,
-    value: &Large,
+    value: Value<'_>,
     redis: &mut Destination,
 ) -> Result<(), Error> {
-    redis.key(*database, key, expires_at, Value::Collection(CollectionRef::Large(value)))
+    if redis.omits(value) {
+        // Redis may have an earlier value of another type.
+        redis.remove(*database, key)?;
+    }
+    redis.key(*database, key, expires_at, value)
 }
 
 fn invalid(cause: impl std::fmt::Display) -> Error {

@@ -1,0 +1,87 @@
+//! `AROP`, which reduces the values in a range to one number.
+
+use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
+
+use super::bounds;
+use crate::command_error::CommandError::{Words, WrongArity};
+use crate::data::budget::Budget;
+use crate::data::collection::{Checked, array, charge};
+use crate::data::string::extended::Extended;
+use crate::keyspace::Keyspace;
+use crate::table::spec::Answered;
+
+enum Operation<'a> {
+    Arithmetic(fn(Extended, Extended) -> Extended),
+    Bitwise(fn(i64, i64) -> i64),
+    Match(&'a [u8]),
+    Used,
+}
+
+impl<'a> Operation<'a> {
+    fn parse(args: Arguments<'a>) -> Checked<Self> {
+        let operation = match &*args.get(4).to_ascii_uppercase() {
+            b"SUM" => Self::Arithmetic(Extended::sum),
+            b"MIN" => Self::Arithmetic(|least, next| if next < least { next } else { least }),
+            b"MAX" => Self::Arithmetic(|most, next| if next > most { next } else { most }),
+            b"AND" => Self::Bitwise(|one, other| one & other),
+            b"OR" => Self::Bitwise(|one, other| one | other),
+            b"XOR" => Self::Bitwise(|one, other| one ^ other),
+            b"USED" => Self::Used,
+            b"MATCH" if args.len() == 6 => return Ok(Self::Match(args.get(5))),
+            b"MATCH" => return Err(Words("ERR MATCH requires a value argument")),
+            _ => return Err(Words("ERR unknown operation")),
+        };
+        if args.len() == 5 { Ok(operation) } else { Err(WrongArity("arop")) }
+    }
+}
+
+fn number(value: &[u8]) -> Option<Extended> {
+    parse_integer(value).map(Extended::from).or_else(|| Extended::read(value))
+}
+
+/// Returns the work of [`number`], which is high for a number with an exponent or many digits.
+fn work(value: &[u8]) -> usize {
+    let may_be_float = matches!(value.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'.'));
+    if may_be_float && parse_integer(value).is_none() { Extended::work(value) } else { value.len() }
+}
+
+pub(super) fn arop<'a>(
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    let (indexes, from) = bounds(args)?;
+    let operation = Operation::parse(args)?;
+    let range = array(keys, args.get(1))?.range(indexes);
+    let values = || from.walk(range.clone()).map(|(_, value)| value);
+    match operation {
+        Operation::Used => {}
+        Operation::Match(wanted) => {
+            charge(reply, range.len(), 0)?;
+            let compared = values().filter(|value| value.len() == wanted.len()).count();
+            charge(reply, 0, compared * wanted.len())?;
+        }
+        _ => {
+            Budget::default().spend(reply, range.len(), 0)?;
+            charge(reply, 0, values().map(work).sum())?;
+        }
+    }
+    let numbers = values().filter_map(number);
+    match operation {
+        Operation::Used => reply.unsigned(range.len() as u64),
+        Operation::Match(wanted) => {
+            reply.unsigned(values().filter(|value| *value == wanted).count() as u64);
+        }
+        Operation::Arithmetic(combine) => match numbers.reduce(combine) {
+            Some(result) => reply.bulk(result.print_significant().as_bytes()),
+            None => reply.null(),
+        },
+        Operation::Bitwise(combine) => {
+            match numbers.filter_map(Extended::truncated).reduce(combine) {
+                Some(result) => reply.signed(result),
+                None => reply.null(),
+            }
+        }
+    }
+    Ok(())
+}
