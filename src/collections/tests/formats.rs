@@ -65,7 +65,7 @@ fn invalid_packed_bytes_are_rejected() {
     let long = [&[2, 0, 65][..], &[b'x'; 65]].concat();
     let many = [&258u16.to_le_bytes()[..], &[0; 129]].concat();
     let spilled = [&[2, 0, 255][..], &[b'x'; 255]].concat();
-    let cases: [(Kind, &[u8], Invalid); 21] = [
+    let cases: [(Kind, &[u8], Invalid); 24] = [
         (Kind::List, b"", Invalid::EMPTY),
         (Kind::List, b"\0\0", Invalid::EMPTY),
         (Kind::List, b"\x04\0\0", Invalid::LENGTH),

@@ -133,7 +133,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
                     "condition",
                     Kind::OneOf(&[
                         argument("version", Kind::Integer),
-                        token("fieldttls", "FIELDTTLS"),
+                        token("FIELDTTLS", "fieldttls", Kind::PureToken),
                     ]),
                 ),
                 RANGES,

@@ -278,6 +278,13 @@ impl Connection {
         self.info_number("replication", "master_repl_offset")
     }
 
+    /// Returns a numeric setting, or `None` if it is not available.
+    pub(super) fn setting(&mut self, name: &str) -> Result<Option<u64>, Error> {
+        let reply = self.try_call(&["CONFIG", "GET", name])?;
+        let value = reply.as_ref().and_then(|reply| field(reply, name)).and_then(Value::as_bytes);
+        Ok(value.and_then(|value| str::from_utf8(value).ok()?.parse().ok()))
+    }
+
     /// Returns a field of the reply to `HELLO`, which needs no permission.
     pub(super) fn hello(&mut self, name: &str) -> Result<Option<Vec<u8>>, Error> {
         let hello = self.try_call(&["HELLO", "2"])?;
@@ -321,7 +328,7 @@ impl Read for Connection {
 pub(super) struct Info(String);
 
 impl Info {
-    fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
+    pub(super) fn fields(&self) -> impl Iterator<Item = (&str, &str)> {
         self.0.lines().filter_map(|line| line.split_once(':'))
     }
 

@@ -11,6 +11,7 @@ use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 
 use super::connection::Connection;
+use super::export::follow::check_unfollowed;
 use super::psync::{self, Snapshot, Sync};
 use super::topology::{Nodes, Shard, Topology};
 use super::{Endpoint, Error, Notify, Options};
@@ -34,7 +35,9 @@ pub fn copy(
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
     let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
-    if !options.replaces {
+    if options.replaces {
+        check_unfollowed(&groups)?;
+    } else {
         target.check_writable()?;
     }
     let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);

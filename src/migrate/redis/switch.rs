@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Value};
 
-use super::connection::{Connection, Info, elements};
+use super::connection::{Connection, Info};
 use super::follow::{ledger, only_owner};
 use super::topology::{Nodes, Shard, Topology};
 use super::verify::Verifier;
@@ -33,10 +33,10 @@ const PAUSE: Duration = Duration::from_secs(10);
 const LONG_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Redis refuses writes while it has fewer replicas than this setting asks for.
-const FENCE_SETTING: &str = "min-replicas-to-write";
+pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
 
 /// The fence adds this to the setting, so that a later run can recognize and undo it.
-const FENCE_REPLICAS: u64 = 1_000_000;
+pub(super) const FENCE_REPLICAS: u64 = 1_000_000;
 
 /// The name of the connections to Redis, by which two switches exclude each other.
 const CLIENT_NAME: &str = "kvorum-switch";
@@ -287,14 +287,9 @@ impl<'a> Primary<'a> {
             )));
         }
         let can_pause = connection.try_call(&["CLIENT", "PAUSE", "0", "WRITE"])?.is_some();
-        let mut get = |name| {
-            let reply = connection.try_call(&["CONFIG", "GET", name])?.unwrap_or(Value::Null);
-            let value = elements(&reply).get(1).and_then(Value::as_bytes);
-            Ok::<_, Error>(value.and_then(|it| str::from_utf8(it).ok()?.parse::<u64>().ok()))
-        };
         // A maximum lag of 0 disables the setting.
-        let is_enabled = get("min-replicas-max-lag")?.is_some_and(|lag| lag > 0);
-        let mut current = get(FENCE_SETTING)?.filter(|_| is_enabled);
+        let is_enabled = connection.setting("min-replicas-max-lag")?.is_some_and(|lag| lag > 0);
+        let mut current = connection.setting(FENCE_SETTING)?.filter(|_| is_enabled);
         if let Some(value) = current {
             current = connection
                 .try_call(&["CONFIG", "SET", FENCE_SETTING, &value.to_string()])?

@@ -10,7 +10,7 @@ use std::thread;
 use kvorum::client::{Client, Options, Value};
 use kvorum_protocol::shards::{Map, ROOT};
 
-use crate::support::child::{Ends as _, succeeds};
+use crate::support::child::{Ends as _, Watchdog, end_of, succeeds};
 use crate::support::redis::Redis;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::{Server, kvorum};
@@ -203,6 +203,36 @@ fn redis_data_is_imported_verified_and_exported_across_groups() {
         assert_eq!(succeeds(store.command(&["import"]).arg(&file)), format!("imported {line}\n"));
         is_equal(&url);
     }
+}
+
+#[test]
+fn a_redis_follows_a_store_while_it_is_sharded_and_its_slots_move() {
+    let (mut store, redis) = (Store::start(&[1]), Redis::start(&[]));
+    let (address, url) = (redis.address().to_string(), format!("redis://{}", redis.address()));
+    let mut export = store.command(&["export", "--follow", "--to", &url]);
+    let mut exporter = export.stdout(Stdio::null()).spawn().unwrap();
+    let _watchdog = Watchdog::over(&exporter);
+    let write = |store: &Store, value: &str| {
+        let client = client(store.root());
+        for half in [LOWER_HALF, UPPER_HALF] {
+            let keys: Vec<_> = keys_in(half, "key").take(20).collect();
+            client.delete(&keys[value.len()]).unwrap();
+            keys[value.len() + 1..].iter().for_each(|key| _ = client.set(key, value).unwrap());
+            let has_last = || Resp::connect(&address).ask(&["GET", &keys[19]]).concat();
+            until("Redis has the last key", || has_last().contains(value).then_some(()));
+        }
+    };
+    write(&store, "one");
+    let second = store.push(Group::launch(1, &[]));
+    store.join(second);
+    store.move_slots(UPPER_HALF, second);
+    write(&store, "split");
+    store.move_slots(LOWER_HALF, second);
+    write(&store, "moved on");
+    let verify = || store.command(&["verify", "--against", &url]).output_in_time().unwrap();
+    until("the new copy is complete", || verify().status.success().then_some(()));
+    succeeds(&mut store.command(&["export", "--finish"]));
+    assert_eq!(end_of(&mut exporter).code(), Some(1));
 }
 
 #[test]

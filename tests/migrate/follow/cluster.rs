@@ -1,7 +1,10 @@
 //! A Redis Cluster as the source and as the destination.
 
-use super::{Importer, Source, assert_equal, cli, load_library, run};
+use rustix::process::Signal;
+
+use super::{Importer, Source, assert_equal, call, cli, load_library, run};
 use crate::support::ports::free_address;
+use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
 
@@ -22,19 +25,15 @@ fn start_cluster() -> [Source; 3] {
         ));
     }
     let primary = id(&nodes[1]);
-    wait_for(&nodes[2], "CLUSTER NODES", &primary);
+    nodes[2].wait_for("CLUSTER NODES", &primary);
     nodes[2].run(&format!("CLUSTER REPLICATE {primary}"));
-    nodes.iter().for_each(|node| wait_for(node, "CLUSTER INFO", "cluster_state:ok"));
-    wait_for(&nodes[2], "INFO replication", "master_link_status:up");
+    nodes.iter().for_each(|node| node.wait_for("CLUSTER INFO", "cluster_state:ok"));
+    nodes[2].wait_for("INFO replication", "master_link_status:up");
     nodes
 }
 
 fn id(node: &Source) -> String {
     node.run("CLUSTER MYID").replace("$40 ", "")
-}
-
-fn wait_for(node: &Source, command: &str, text: &str) {
-    until(text, || node.run(command).contains(text).then_some(()));
 }
 
 #[test]
@@ -72,13 +71,13 @@ fn a_cluster_is_followed_through_a_flush_a_resharding_and_a_failover() {
     importer.wait_for("was resharded");
     importer.wait_for("in sync");
 
-    wait_for(&replica, "CLUSTER NODES", " 3300 ");
+    replica.wait_for("CLUSTER NODES", " 3300 ");
     replica.run("CLUSTER FAILOVER");
-    wait_for(&replica, "ROLE", "master");
+    replica.wait_for("ROLE", "master");
     replica.run("RPUSH {b}moved 3; SET {a}promoted 1");
     wait_for_key("{a}promoted");
     assert_eq!(run(target, "LRANGE {b}moved 0 -1"), "*3 $1 1 $1 2 $1 3");
-    wait_for(&first, "CLUSTER NODES", &format!("slave {}", id(&replica)));
+    first.wait_for("CLUSTER NODES", &format!("slave {}", id(&replica)));
     assert_equal(target, &first);
     drop(importer);
 
@@ -92,4 +91,27 @@ fn a_cluster_is_followed_through_a_flush_a_resharding_and_a_failover() {
     assert_equal(target, &first);
     run(target, "SELECT 1; SET other 1");
     cli(target, &export).expect(1, "has no database 1");
+}
+
+#[test]
+fn a_cluster_is_switched_and_then_follows_kvorum() {
+    let (server, [first, second, _replica]) = (Server::start(&[]), start_cluster());
+    let target = server.address();
+    first.run("MSET {b}1 1 {b}2 2");
+    second.run("MSET {a}1 1 {a}2 2");
+    cli(target, &format!("import --follow --switch --from {}", first.url)).expect(0, "switched");
+    for (node, key) in [(&first, "b"), (&second, "a")] {
+        let reply = call(&mut Resp::connect(&node.address), &format!("SET {key} 1"));
+        assert!(reply.starts_with("-NOREPLICAS"), "{reply}");
+        node.run("CONFIG SET min-replicas-to-write 0");
+    }
+
+    run(target, "DEL {a}1 {b}1");
+    let mut exporter = Importer::export(target, &format!("{} --replace", first.url));
+    exporter.wait_for("in sync");
+    load_library(target, "library");
+    run(target, "RENAME {a}2 {b}3; MSET a 1 b 2 c 3 d 4");
+    exporter.signal(Signal::TERM);
+    exporter.end().expect(0, "--finish");
+    assert_equal(target, &first);
 }

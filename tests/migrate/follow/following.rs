@@ -170,7 +170,7 @@ fn an_interrupted_copy_and_a_lost_backlog_lead_to_a_full_copy() {
 #[test]
 fn the_import_resumes_at_the_replica_that_a_failover_has_promoted() {
     let (server, primary) = (Server::start(&[]), Source::start(""));
-    let replica = Source::start(&format!("--replicaof {}", primary.address.replace(':', " ")));
+    let replica = primary.start_replica();
     primary.run("SELECT 4; INCR counter");
     primary.wait_for_replica();
     let mut importer = Importer::start(server.address(), &primary.url);

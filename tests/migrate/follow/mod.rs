@@ -9,6 +9,9 @@ mod following;
 mod read_only;
 mod recover;
 mod results;
+mod resync;
+mod round_trip;
+mod switch;
 mod transactions;
 mod verify;
 mod way_back;
@@ -23,6 +26,7 @@ use crate::support::child::{Ends as _, Watchdog, end_of};
 use crate::support::redis::Redis;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;
+use crate::support::until;
 
 /// Sends a command whose words are separated by spaces, and returns its reply in one line.
 fn call(connection: &mut Resp, command: &str) -> String {
@@ -59,7 +63,7 @@ fn load_library(address: &str, name: &str) {
 struct Source {
     address: String,
     url: String,
-    _server: Redis,
+    server: Redis,
     _directory: tempfile::TempDir,
 }
 
@@ -75,17 +79,24 @@ impl Source {
         all.extend(options.split_whitespace());
         let server = Redis::start_program(program, &all);
         let address = server.address().to_string();
-        Source {
-            url: format!("redis://{address}"),
-            address,
-            _server: server,
-            _directory: directory,
-        }
+        Source { url: format!("redis://{address}"), address, server, _directory: directory }
     }
 
     #[track_caller]
     fn run(&self, commands: &str) -> String {
         run(&self.address, commands)
+    }
+
+    fn start_replica(&self) -> Source {
+        let replica = Source::start(&format!("--replicaof {}", self.address.replace(':', " ")));
+        replica.wait_for("INFO replication", "master_link_status:up");
+        replica
+    }
+
+    /// Waits until the reply to a command contains `text`.
+    #[track_caller]
+    fn wait_for(&self, command: &str, text: &str) {
+        until(text, || self.run(command).contains(text).then_some(()));
     }
 
     /// Waits until a replica has acknowledged all writes. `WAIT` covers those before the last write

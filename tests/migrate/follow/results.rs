@@ -32,7 +32,7 @@ fn ttls_of_redis_6_do_not_grow_by_the_lag() {
     let redis = Redis::start_program(&program, &["--dir", directory.path().to_str().unwrap()]);
     let address = redis.address().to_string();
     let url = format!("redis://{address}");
-    let source = Source { address, url, _server: redis, _directory: directory };
+    let source = Source { address, url, server: redis, _directory: directory };
     let mut importer = Importer::start(server.address(), &source.url);
     importer.wait_for("in sync");
     importer.signal(Signal::STOP);

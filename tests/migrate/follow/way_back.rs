@@ -77,7 +77,8 @@ const EDITS: &str = "HSET hash f# #; HDEL hash f#; HPEXPIRE hash 9#000 FIELDS 1 
     XREADGROUP GROUP g c# COUNT 3 STREAMS stream >; XGROUP CREATE stream h 0; \
     XGROUP DESTROY stream h; XREADGROUP GROUP h c COUNT 2 STREAMS stream >; \
     XGROUP DELCONSUMER stream g c#; XAUTOCLAIM stream g c# 0 @ COUNT 2; PEXPIRE list 9#000; \
-    PERSIST list; PEXPIRE set 9#000";
+    PERSIST list; PEXPIRE set 9#000; ARSET array # #; ARDEL array #; ARINSERT array #; \
+    ARSEEK array #";
 
 #[test]
 fn large_collections_are_edited_in_place() {
@@ -89,6 +90,7 @@ fn large_collections_are_edited_in_place() {
     let fill = "for i = 1, 3000 do
         redis.call('HSET', 'hash', 'f' .. i, i) redis.call('SADD', 'set', 'm' .. i)
         redis.call('ZADD', 'sorted', i, 'm' .. i) redis.call('RPUSH', 'list', i % 1000)
+        redis.call('ARSET', 'array', i, i)
     end
     for i = 1, 1000 do redis.call('XADD', 'stream', '1-*', 'f', string.rep('x', 50)) end
     redis.call('XGROUP', 'CREATE', 'stream', 'g', 0)";
@@ -112,7 +114,7 @@ fn large_collections_are_edited_in_place() {
     }
     wait_for_redis(server.address(), &redis);
     assert_equal(server.address(), &redis);
-    for command in ["hset", "srem", "zadd", "linsert", "lrem", "ltrim", "xadd", "xclaim", "xdel"] {
+    for command in "hset srem zadd linsert lrem ltrim xadd xclaim xdel armset ardel".split(' ') {
         assert!(calls(&redis, command) > 0, "{command}");
     }
     // The marks account for 41.
@@ -188,4 +190,29 @@ fn a_second_export_and_finish_stop_the_first() {
     cli(server.address(), "export --finish").expect(0, "finished the export");
     second.end().expect(1, "was finished");
     cli(server.address(), "export --finish").expect(0, "no export");
+}
+
+#[test]
+fn an_import_does_not_replace_the_keys_of_a_redis_that_follows() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    for flags in ["--follow", "--replace", "--follow --replace"] {
+        let import = format!("import --from {} {flags}", redis.url);
+        cli(server.address(), &import).expect(1, "kvorum export --finish");
+    }
+}
+
+#[test]
+fn an_array_that_redis_cannot_store_is_named_and_leaves_no_earlier_value() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    run(server.address(), "MSET small 1 large 1");
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    let large = format!("ARINSERT large {}; ", "x".repeat(400_000)).repeat(3);
+    run(server.address(), "MULTI; DEL small large; ARSET small 0 a; EXEC");
+    run(server.address(), &format!("{large}PING"));
+    exporter.wait_for("arrays are left out");
+    wait_for_redis(server.address(), &redis);
+    assert_eq!(redis.run("EXISTS small large"), ":0");
 }

@@ -72,7 +72,7 @@ impl<'a> Search<'a> {
         }
         match predicates.len() {
             0 => return Err(Syntax),
-            ..=PREDICATES_MAX => {}
+            1..=PREDICATES_MAX => {}
             _ => return Err(Words("ERR too many predicates, maximum is 250")),
         }
         for (name, text) in predicates {
@@ -93,7 +93,7 @@ impl<'a> Search<'a> {
         const INVALID: &str = "ERR invalid regular expression";
         match pattern.len() {
             0 => return Err(Words("ERR regular expression is empty")),
-            ..=REGEX_BYTES_MAX => charge(reply, 0, pattern.len() * COMPILE_WORK)?,
+            1..=REGEX_BYTES_MAX => charge(reply, 0, pattern.len() * COMPILE_WORK)?,
             _ => return Err(Words("ERR regular expression is too long, maximum is 2048 bytes")),
         }
         let escape = |byte: &u8| match byte.is_ascii() {

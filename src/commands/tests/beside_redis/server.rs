@@ -9,6 +9,7 @@ const ATTEMPTS: usize = 5;
 
 /// A server that keeps nothing; killed when it is dropped.
 pub struct Redis {
+    command: Command,
     process: Child,
     address: SocketAddr,
 }
@@ -34,15 +35,20 @@ impl Redis {
         // The directory of the test binary has no `dump.rdb` that Redis would load.
         let test = std::env::current_exe().expect("the test binary has a path");
         command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(test.with_file_name(""));
-        let spawned = command.args(options).stdout(Stdio::piped()).spawn();
-        let mut process = spawned.expect("redis-server 7.0 is installed, and in PATH");
-        let log = BufReader::new(process.stdout.take().expect("it is piped"));
-        let mut lines = log.lines().map_while(Result::ok);
-        if lines.any(|line| line.contains("Ready to accept connections")) {
-            return Some(Redis { process, address });
-        }
-        process.wait().expect("it has ended");
-        None
+        let process = spawn(command.args(options).stdout(Stdio::piped()))?;
+        Some(Redis { command, process, address })
+    }
+
+    /// Kills it, and starts it again with the same port and options.
+    #[allow(dead_code, reason = "the server's tests share this file")]
+    pub fn restart(&mut self) {
+        self.kill();
+        self.process = spawn(&mut self.command).expect("redis-server listens again");
+    }
+
+    fn kill(&mut self) {
+        let _ = self.process.kill();
+        let _ = self.process.wait();
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -50,9 +56,19 @@ impl Redis {
     }
 }
 
+fn spawn(command: &mut Command) -> Option<Child> {
+    let mut process = command.spawn().expect("redis-server 7.0 is installed, and in PATH");
+    let log = BufReader::new(process.stdout.take().expect("it is piped"));
+    let mut lines = log.lines().map_while(Result::ok);
+    if lines.any(|line| line.contains("Ready to accept connections")) {
+        return Some(process);
+    }
+    process.wait().expect("it has ended");
+    None
+}
+
 impl Drop for Redis {
     fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        self.kill();
     }
 }

@@ -1,20 +1,17 @@
 //! Checks that an export can succeed, and that it does not harm its destination. A check is skipped
 //! if the user lacks the permission for it.
 
-use kvorum_client::Value;
 use kvorum_protocol::shards::SLOTS;
 
 use crate::files::Bytes;
 use crate::groups::{Groups, if_permitted};
 use crate::redis::Error;
-use crate::redis::connection::{Connection, field};
+use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::follow::ledger;
+use crate::redis::switch::{FENCE_REPLICAS, FENCE_SETTING};
 use crate::redis::topology::Nodes;
 use crate::target::Usage;
-
-/// The lowest `min-replicas-to-write` with which `kvorum import --switch` fences its source.
-const FENCE_REPLICAS_MIN: u64 = 1_000_000;
 
 /// The remedy for a destination that is fenced.
 pub(super) const LIFT_FENCE: &str =
@@ -80,10 +77,8 @@ fn unsuitable(
     if own.contains(id.as_ref().unwrap_or(&node.address)) {
         return Ok(Some("is the exported cluster itself; check --to and --servers".into()));
     }
-    // Every user may send HELLO. Only kvorum has LEASE, and its followers forward writes.
-    let hello = node.try_call(&["HELLO", "2"])?;
-    let role = hello.as_ref().and_then(|hello| field(hello, "role")?.as_bytes());
-    if role == Some(b"replica") && !node.has_command("LEASE")? {
+    // Only kvorum has LEASE, and its followers forward writes.
+    if node.hello("role")?.is_some_and(|role| role == b"replica") && !node.has_command("LEASE")? {
         return Ok(Some(
             "is a replica; export to its primary, or run REPLICAOF NO ONE there".into(),
         ));
@@ -100,8 +95,8 @@ fn unsuitable(
                 .into(),
         ));
     }
-    if setting(node, "min-replicas-to-write")? >= Some(FENCE_REPLICAS_MIN)
-        && setting(node, "min-replicas-max-lag")? != Some(0)
+    if node.setting(FENCE_SETTING)? >= Some(FENCE_REPLICAS)
+        && node.setting("min-replicas-max-lag")? != Some(0)
     {
         return Ok(Some(format!("refuses all writes; {LIFT_FENCE}")));
     }
@@ -111,12 +106,6 @@ fn unsuitable(
              setting, or MOVE the keys (Redis Cluster has only database 0)"
         )
     }))
-}
-
-fn setting(node: &mut Connection, name: &str) -> Result<Option<u64>, Error> {
-    let reply = node.try_call(&["CONFIG", "GET", name])?;
-    let value = reply.as_ref().and_then(|reply| field(reply, name)).and_then(Value::as_bytes);
-    Ok(value.and_then(|value| str::from_utf8(value).ok()?.parse().ok()))
 }
 
 fn evicted_keys(node: &mut Connection) -> Result<u64, Error> {

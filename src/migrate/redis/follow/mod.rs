@@ -32,6 +32,7 @@ use kvorum_client::{CallOptions, Client};
 
 use super::connection::elements;
 use super::copy::survey;
+use super::export::follow::check_unfollowed;
 use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
 use crate::groups::Groups;
@@ -97,6 +98,7 @@ pub fn follow(
     let client = &only_owner(&groups)?;
     let topology = survey(source, &groups, options)?;
     check_target(client, options)?;
+    check_unfollowed(&groups)?;
     if options.replaces {
         end_imports(client)?;
     }

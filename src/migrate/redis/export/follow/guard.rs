@@ -59,8 +59,8 @@ impl Guard {
     pub(super) fn update(&mut self, nodes: &mut Nodes) -> Result<Seen, Error> {
         let mut writes = 0_u64;
         for node in &mut nodes.connections {
-            let stats = node.info("commandstats")?.unwrap_or_default();
-            let of_writes = stats.iter().filter(|(field, _)| self.fields.contains(field));
+            let Some(stats) = node.info("commandstats")? else { continue };
+            let of_writes = stats.fields().filter(|(field, _)| self.fields.contains(*field));
             let calls = of_writes.filter_map(|(_, value)| {
                 value.strip_prefix("calls=")?.split(',').next()?.parse().ok()
             });

@@ -146,6 +146,19 @@ pub fn finish_export(client: &Client) -> Result<bool, Error> {
     groups.clients().iter().try_fold(false, |any, client| Ok(feed::remove(client)? || any))
 }
 
+/// Fails if a Redis follows the store. An import may replace all keys, and that Redis may be its
+/// source, which would then lose them too.
+pub(in crate::redis) fn check_unfollowed(groups: &Groups) -> Result<(), Error> {
+    // The user may lack the permission, and an older server the command.
+    let recorded = feed::recorded(&groups.clients()[0]).unwrap_or_default();
+    Position::parse(&recorded).map_or(Ok(()), |Position { address, .. }| {
+        Err(Error::fatal(format!(
+            "Redis at {address} follows this cluster, so the import would replace its keys too; \
+             run kvorum export --finish first"
+        )))
+    })
+}
+
 impl Export<'_> {
     /// Follows over one set of connections, until the stop.
     fn session(&mut self, report: &mut dyn FnMut(&ExportStatus)) -> Result<(), Error> {

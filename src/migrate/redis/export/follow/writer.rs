@@ -129,7 +129,9 @@ impl Writer {
                 self.edited.insert(name, Edited { commands, expires_at, value });
                 Ok(())
             }
-            None => store(&name, expires_at, Value::Collection(CollectionRef::Large(&value)), redis),
+            None => {
+                store(&name, expires_at, Value::Collection(CollectionRef::Large(&value)), redis)
+            }
         }
     }
 
@@ -157,7 +159,7 @@ impl Writer {
             }
             for ((name, edited), _) in keys.iter().zip(has_failed).filter(|(_, it)| *it) {
                 let value = Value::Collection(CollectionRef::Large(&edited.value));
- store(name, edited.expires_at, value, redis)?;
+                store(name, edited.expires_at, value, redis)?;
             }
         }
         redis.flush()

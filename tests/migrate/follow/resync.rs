@@ -1,0 +1,81 @@
+//! Sources that fail over, lose their primary or lose their data.
+
+use rustix::process::Signal;
+
+use super::{Importer, Source, assert_equal, call, cli, load_library, run};
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+use crate::support::until;
+
+#[test]
+fn a_replica_that_has_lost_its_primary_is_not_in_sync() {
+    let (server, primary) = (Server::start(&[]), Source::start(""));
+    let replica = primary.start_replica();
+    let mut importer = Importer::start(server.address(), &replica.url);
+    importer.wait_for("in sync");
+    let switch = format!("import --switch --from {}", replica.url);
+    cli(server.address(), &switch).expect(1, "name its primary");
+
+    drop(primary);
+    importer.wait_for("has lost its primary; do not switch");
+    cli(server.address(), &format!("verify --against {}", replica.url)).expect(1, "link");
+    importer.signal(Signal::TERM);
+    importer.end().expect(1, "not connected to its primary");
+}
+
+#[test]
+fn a_source_that_returns_without_its_data_does_not_empty_the_target() {
+    let (server, mut source) = (Server::start(&[]), Source::start(""));
+    let (target, follow) = (server.address(), format!("import --follow --from {}", source.url));
+    source.run("DEBUG POPULATE 100");
+    let mut importer = Importer::start(target, &source.url);
+    importer.wait_for("in sync");
+    source.server.restart();
+    importer.end().expect(1, "may have lost its data").expect(1, "--replace");
+    source.run("SET new 1");
+    cli(target, &follow).expect(1, "keeps the 100 keys");
+    assert_eq!(run(target, "DBSIZE"), ":100");
+
+    Importer::start(target, &format!("{} --replace", source.url)).wait_for("in sync");
+    assert_equal(target, &source);
+}
+
+#[test]
+fn the_earlier_copy_stays_readable_during_a_new_one() {
+    let (server, source) = (Server::start(&[]), Source::start("--rdbcompression no"));
+    let target = server.address();
+    source.run("DEBUG POPULATE 500 key 20000; SET deleted 1; RPUSH list a b; SELECT 2; SET gone 1");
+    load_library(&source.address, "gone");
+    let mut importer = Importer::start(target, &source.url);
+    importer.wait_for("in sync");
+
+    // The snapshot trickles in until its delay is removed.
+    drop(importer);
+    source.run("DEL deleted; LPOP list; FUNCTION FLUSH; SELECT 2; FLUSHDB; DEBUG CHANGE-REPL-ID");
+    source.run("CONFIG SET rdb-key-save-delay 50000");
+    load_library(&source.address, "new");
+    let importer = Importer::start(target, &source.url);
+    let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
+    until("the copy has begun", || is_incomplete().then_some(()));
+    drop(importer);
+    assert_eq!(run(target, "DBSIZE"), ":502");
+
+    source.run("CONFIG SET rdb-key-save-delay 0");
+    Importer::start(target, &source.url).wait_for("in sync");
+    assert_equal(target, &source);
+}
+
+#[test]
+fn a_failover_of_the_source_does_not_choose_the_import() {
+    let (server, primary) = (Server::start(&[]), Source::start(""));
+    let mut importer = Importer::start(server.address(), &primary.url);
+    importer.wait_for("in sync");
+    primary.run("SET key 1");
+    primary.wait_for_replica();
+    // With the import as its only replica, the failover must wait until it is aborted.
+    let mut connection = Resp::connect(&primary.address);
+    assert_eq!(call(&mut connection, "FAILOVER"), "+OK");
+    importer.wait_for("safe to switch");
+    assert!(primary.run("INFO replication").contains("master_failover_state:waiting-for-sync"));
+    primary.run("FAILOVER ABORT; SET key 2");
+}

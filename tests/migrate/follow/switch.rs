@@ -1,0 +1,69 @@
+//! `kvorum import --switch`.
+
+use rustix::process::Signal;
+
+use super::{Importer, Source, assert_equal, call, cli, run, write_as_import};
+use crate::support::program;
+use crate::support::resp::Resp;
+use crate::support::server::Server;
+
+#[track_caller]
+fn assert_refuses_writes(address: &str, code: &str) {
+    let reply = call(&mut Resp::connect(address), "SET probe 1");
+    assert!(reply.starts_with(code), "{reply}");
+}
+
+#[test]
+fn a_switch_ends_the_running_import_and_only_kvorum_accepts_writes() {
+    let newer = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
+    for program in newer.into_iter().flatten().chain(["redis-server".into()]) {
+        let (server, source) = (Server::start(&[]), Source::start_program(&program, ""));
+        let (target, switch) = (server.address(), format!("import --switch --from {}", source.url));
+        source.run("SET key 1");
+        cli(target, &switch).expect(1, "add --follow");
+        let mut importer = Importer::start(target, &source.url);
+        importer.wait_for("in sync");
+        source.run("INCR key");
+
+        cli(target, &switch).expect(0, "no differences").expect(0, "switched after a pause");
+        assert_refuses_writes(&source.address, "-NOREPLICAS");
+        assert_eq!(run(target, "INCR key"), ":3");
+        importer.end().expect(0, "the switch is done");
+        cli(target, &switch).expect(1, "CONFIG SET min-replicas-to-write 0");
+        assert_refuses_writes(&source.address, "-NOREPLICAS");
+    }
+}
+
+#[test]
+fn after_a_switch_that_fails_the_source_continues() {
+    let (server, source, other) = (Server::start(&[]), Source::start(""), Source::start(""));
+    let target = server.address();
+    let mut importer = Importer::start(target, &source.url);
+    importer.wait_for("in sync");
+    let fails = |source: &Source, cause: &str| {
+        let ran = cli(target, &format!("import --switch --from {}", source.url));
+        ran.expect(1, cause).expect(1, "keep using Redis: it accepts writes");
+        source.run("INCR counter");
+        assert_refuses_writes(target, "-READONLY");
+    };
+    fails(&other, "check --from");
+    write_as_import(target, "SET foreign 1");
+    fails(&source, "the data differs");
+    write_as_import(target, "DEL foreign");
+    source.wait_for_replica();
+    assert_equal(target, &source);
+
+    // An earlier switch was killed after its fence, and the import makes no progress.
+    importer.signal(Signal::STOP);
+    source.run("INCR counter; CONFIG SET min-replicas-to-write 1000000");
+    fails(&source, "does not catch up");
+}
+
+#[test]
+fn a_source_that_cannot_be_paused_is_switched_once_it_is_quiet() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    source.run("SET key 1; ACL SETUSER default -client -config");
+    let ran = cli(server.address(), &format!("import --follow --switch --from {}", source.url));
+    ran.expect(0, "its writers must have stopped").expect(0, "will still accept writes");
+    assert_eq!(run(server.address(), "INCR key"), ":2");
+}
