@@ -222,6 +222,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("flushslots", -4, Write, false, 7, &[]),
         entry("help", 2, Read, false, 7, &[]),
         entry("positions", 2, Read, false, 7, &[]),
+        entry("prune", -5, Write, false, 9, &[]),
+        entry("version", 2, Read, false, 9, &[]),
     ]),
     entry("incr", 2, Write, true, 2, &[keys(1, 1, 1)]),
     entry("incrby", 3, Write, true, 2, &[keys(1, 1, 1)]),
