@@ -428,8 +428,8 @@ pub trait KeyspaceMut: Keyspace {
     /// Ends the suspension, and removes the hash fields that have expired.
     fn resume_expiry(&mut self) {}
 
-    /// While expiry is suspended, puts back the fields that the hashes with this name have lost to
-    /// expiry during an import.
+    /// While expiry is suspended, puts back the fields that a hash has lost to expiry during an
+    /// import.
     fn restore_expired_fields(&mut self, key: &[u8]) {
         let _ = key;
     }

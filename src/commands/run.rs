@@ -5,7 +5,7 @@
 
 use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction};
-use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::limits::{DATABASES, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
 use kvorum_protocol::types::LogIndex;
 
@@ -203,10 +203,14 @@ fn run_import<'a>(
 
 fn run_replicated(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let arguments = args.load(call);
-    keys.select(call.database());
     if let Ok(row) = resolve_in(arguments, keys.cluster_version()) {
-        row.keys(arguments).for_each(|(at, _)| keys.restore_expired_fields(arguments.get(at)));
+        let reaches_others = matches!(row.name, "copy" | "move");
+        for database in (0..DATABASES).filter(|it| reaches_others || *it == call.database()) {
+            keys.select(database);
+            row.keys(arguments).for_each(|(at, _)| keys.restore_expired_fields(arguments.get(at)));
+        }
     }
+    keys.select(call.database());
     answer(out, REPLY_BYTES_MAX, |reply| run_row(Handler::state, keys, arguments, reply));
 }
 

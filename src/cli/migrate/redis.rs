@@ -120,7 +120,8 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         (outcome, switcher.map(|it| it.join().expect("a panic aborts the process")))
     });
     match (switched, &outcome) {
-        (Some(Err(_)), Err(_)) | (None, _) => {}
+        (None, _) => {}
+        (Some(Err(error)), Err(_)) => warn(error),
         (Some(switched), _) => return switched,
     }
     match outcome.map_err(failed)? {
@@ -233,8 +234,8 @@ fn stopped(status: &Status) -> Result<(), Error> {
     }
     writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
     warn(format_args!(
-        "to open kvorum for writes, run kvorum import --finish; to resume instead, run it again without \
-         --replace within {minutes} minutes"
+        "to open kvorum for writes, run kvorum import --finish; to resume instead, run it again \
+         without --replace within {minutes} minutes"
     ));
     Ok(())
 }

@@ -12,7 +12,6 @@
 //! All positions are in one item, whose TTL limits the hold. A position thus never outlives a key
 //! that the commands after it may need.
 
-use kvorum_collections::CollectionRef;
 use kvorum_protocol::cluster_version::{ETCD, RELEASE_0_1_3};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
@@ -24,11 +23,11 @@ use super::collection::Checked;
 use super::keys::delete_one;
 use crate::admin::command::help;
 use crate::command_error::CommandError::{Syntax, Words};
-use crate::keyspace::{Found, Keyspace, KeyspaceMut, Value, within};
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, within};
 use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, token,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many,
 };
 use crate::table::traits::Reach;
 use crate::words::{integer, is};
@@ -122,22 +121,12 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "import|prune",
         arity: -5,
         run: Handler::Write(prune),
-        summary: "Like IMPORT FLUSHSLOTS, but only for keys that have not changed after a version, \
-                  or for hashes with field TTLs.",
+        summary: "Like IMPORT FLUSHSLOTS, but only for keys that were not written after a version.",
         about: About {
             reach: Reach::Also(Target::Flush),
             complexity: "O(N) where N is the number of keys",
             cluster_version: RELEASE_0_1_3,
-            arguments: &[
-                argument(
-                    "condition",
-                    Kind::OneOf(&[
-                        argument("version", Kind::Integer),
-                        token("FIELDTTLS", "fieldttls", Kind::PureToken),
-                    ]),
-                ),
-                RANGES,
-            ],
+            arguments: &[argument("version", Kind::Integer), RANGES],
             ..FAMILY
         },
     },
@@ -297,31 +286,20 @@ fn version<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-/// `IMPORT PRUNE <version | FIELDTTLS> first last [first last ...]`.
+/// `IMPORT PRUNE version first last [first last ...]`.
 ///
-/// After a copy over existing keys, the first form removes those that the copy has not written. A
-/// field that expires gives its hash a new version too, so the second form precedes the copy.
+/// After a copy over existing keys, it removes those that the copy has not written. A field that
+/// expires gives its hash a new version too, but the held copy records the earlier one.
 fn prune<'a>(
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    if is(args.get(2), "FIELDTTLS") {
-        return remove_in_slots(
-            args,
-            3,
-            keys,
-            reply,
-            Some(&|key, found| {
-                let Value::Collection(collection) = found.value else { return false };
-                let mut fields =
-                    CollectionRef::hash(collection).into_iter().flat_map(|it| it.iter());
-                key.ends_with(HELD_HASH_SUFFIX) || fields.any(|field| field.deadline.is_some())
-            }),
-        );
-    }
     let version = u64::try_from(integer(args.get(2))?).map_err(|_| Syntax)?;
-    remove_in_slots(args, 3, keys, reply, Some(&|_, found| found.version.0 <= version))
+    let is_old = |key: &[u8], found: &Found<'_>| {
+        version >= if key.ends_with(HELD_HASH_SUFFIX) { found.created.0 } else { found.version.0 }
+    };
+    remove_in_slots(args, 3, keys, reply, Some(&is_old))
 }
 
 /// `IMPORT FLUSHSLOTS first last [first last ...]`.

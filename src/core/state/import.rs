@@ -95,18 +95,26 @@ impl KeyspaceWriter<'_> {
         let Some(mut copy) = item.collection().map(|hash| hash.to_owned()) else { return };
         let deadline = item.deadline().map(|deadline| deadline.0.to_le_bytes());
         copy.hash_mut().insert(DEADLINE_FIELD, deadline.as_ref().map_or(&[], |it| it), None);
-        let (hash, name) = (self.store.hash_in(db_index, &name), (db_index, &*name));
-        self.store.put_collection(hash, self.version, name, Some(LONG_AGO), copy.as_ref());
+        let (written, hash) = (item.version(), self.store.hash_in(db_index, &name));
+        let held = (db_index, &*name);
+        self.store.put_collection(hash, self.version, held, Some(LONG_AGO), copy.as_ref());
+        if self.metadata.version >= RELEASE_0_1_3 {
+            // `IMPORT PRUNE` needs the version of the last write.
+            self.store.suspend_expiry();
+            self.store.set_created(self.version, db_index, &name, written);
+            self.store.resume_expiry();
+        }
     }
 
-    /// Replaces `key` with its held copy, in each database that has one. A command can name a key
-    /// of any database.
+    /// Replaces `key` with its held copy. Below cluster version 9, it does so in each database.
     pub(super) fn restore_held_hashes(&mut self, key: &[u8]) {
         if self.store.first_deadline().is_none_or(|first| first > LONG_AGO) {
             return;
         }
         let name = [key, HELD_HASH_SUFFIX].concat();
-        for db_index in 0..DATABASES {
+        let selected = self.db_index()..self.db_index() + 1;
+        for db_index in if self.metadata.version >= RELEASE_0_1_3 { selected } else { 0..DATABASES }
+        {
             let item = self.store.has_items(db_index).then(|| self.store.item(db_index, &name));
             let item = item.flatten().filter(|item| item.deadline() == Some(LONG_AGO));
             let Some(copy) = item.and_then(Item::collection).and_then(CollectionRef::hash) else {

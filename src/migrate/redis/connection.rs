@@ -33,8 +33,8 @@ const DEPTH_MAX: usize = 8;
 const REPLY_BYTES_MAX: usize = 2 << 30;
 
 /// The errors with which a healthy Redis refuses a command for a while.
-const TRANSIENT_CODES: [&str; 6] =
-    ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN"];
+const TRANSIENT_CODES: [&str; 7] =
+    ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED"];
 
 /// A Redis, and the credentials for it and for the other nodes of its cluster.
 #[derive(Clone, Debug)]
@@ -47,6 +47,11 @@ pub struct Endpoint {
     pub tls: Option<Arc<ClientConfig>>,
     /// The name that certificates must match, in place of the host.
     pub tls_server_name: Option<String>,
+}
+
+/// Returns whether a command may succeed later despite this error reply.
+pub(super) fn is_transient(text: &str) -> bool {
+    TRANSIENT_CODES.contains(&text.split(' ').next().unwrap_or_default())
 }
 
 /// Returns the host of `HOST:PORT`.
@@ -171,12 +176,7 @@ impl Connection {
     /// Returns the error for an error reply.
     pub(super) fn refusal(&self, command: &str, text: &str) -> Error {
         let message = format!("Redis at {} refused {command}: {text}", self.address);
-        let code = text.split(' ').next().unwrap_or_default();
-        if TRANSIENT_CODES.contains(&code) {
-            Error::transient(message)
-        } else {
-            Error::fatal(message)
-        }
+        if is_transient(text) { Error::transient(message) } else { Error::fatal(message) }
     }
 
     /// Returns the error for a reply of the wrong form.
@@ -217,9 +217,7 @@ impl Connection {
     /// Like [`call`](Connection::call), but returns `None` if the command is unknown or forbidden.
     pub(super) fn try_call(&mut self, words: &[&str]) -> Result<Option<Value>, Error> {
         match self.call(words)? {
-            Value::Error(text) if self.refusal(words[0], &text).is_transient => {
-                Err(self.refusal(words[0], &text))
-            }
+            Value::Error(text) if is_transient(&text) => Err(self.refusal(words[0], &text)),
             Value::Error(_) => Ok(None),
             reply => Ok(Some(reply)),
         }

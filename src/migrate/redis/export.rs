@@ -10,12 +10,13 @@ use kvorum_client::Value as Reply;
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{self, Dialect, Loss};
 
-use super::connection::Connection;
+use super::connection::{Connection, is_transient};
 use super::topology::Nodes;
 use super::{Endpoint, Error, Words, quoted, words};
 use crate::groups::Groups;
 use crate::target::Usage;
 use check::{Evictions, LIFT_FENCE};
+use follow::guard::{TALLY, call_tallied};
 
 /// Commands are sent when they have this many bytes.
 const BATCH_BYTES: usize = 256 << 10;
@@ -33,6 +34,8 @@ pub struct Destination {
     evictions: Evictions,
     dialect: Dialect,
     has_field_ttls: bool,
+    /// Whether a [`TALLY`] precedes each write.
+    sends_tallies: bool,
     /// The commands for each database. The second word of each is its key.
     queued: BTreeMap<u8, Vec<Words>>,
     queued_bytes: usize,
@@ -79,6 +82,7 @@ impl Destination {
             evictions,
             dialect,
             has_field_ttls,
+            sends_tallies: false,
             queued: BTreeMap::new(),
             queued_bytes: 0,
             losses: BTreeMap::new(),
@@ -91,6 +95,9 @@ impl Destination {
     /// A shard failed or refused it.
     pub fn function(&mut self, code: &[u8]) -> Result<(), Error> {
         self.nodes.connections.iter_mut().try_for_each(|connection| {
+            if self.sends_tallies {
+                connection.require(&TALLY)?;
+            }
             match connection.call(&[&b"FUNCTION"[..], b"LOAD", b"REPLACE", code])? {
                 Reply::Error(text) => Err(connection.refusal("FUNCTION LOAD", &with_remedy(&text))),
                 _ => Ok(()),
@@ -201,8 +208,12 @@ impl Destination {
         let lengths =
             commands.iter().flat_map(|(key, words)| words.iter().map(move |it| (it.len(), key)));
         self.evictions.reserve(&mut self.nodes, lengths.clone().map(|it| it.0 as u64).sum())?;
+        let replies = match self.sends_tallies {
+            true => call_tallied(&mut self.nodes, database, commands),
+            false => self.nodes.call_each(database, commands),
+        };
         // Redis closes the connection when it receives an argument that is too long.
-        self.nodes.call_each(database, commands).map_err(|error| match lengths.max() {
+        replies.map_err(|error| match lengths.max() {
             Some((bytes, key)) if bytes > BULK_BYTES_SAFE => not_stored(
                 database,
                 key,
@@ -227,6 +238,9 @@ fn describe_loss((loss, (keys, name)): (&Loss, &(u64, String))) -> String {
 fn stored(database: u8, key: &[u8], reply: Option<Reply>) -> Result<Reply, Error> {
     let cause = match reply {
         None => "the destination has no such database, or does not serve the key's slot".into(),
+        Some(Reply::Error(text)) if is_transient(&text) => {
+            return Err(Error::transient(not_stored(database, key, &text).to_string()));
+        }
         Some(Reply::Error(text)) => with_remedy(&text),
         Some(reply) => return Ok(reply),
     };

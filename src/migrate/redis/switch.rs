@@ -33,10 +33,10 @@ const PAUSE: Duration = Duration::from_secs(10);
 const LONG_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
 
 /// Redis refuses writes while it has fewer replicas than this setting asks for.
-pub(super) const FENCE_SETTING: &str = "min-replicas-to-write";
+const FENCE_SETTING: &str = "min-replicas-to-write";
 
 /// The fence adds this to the setting, so that a later run can recognize and undo it.
-pub(super) const FENCE_REPLICAS: u64 = 1_000_000;
+const FENCE_REPLICAS: u64 = 1_000_000;
 
 /// The name of the connections to Redis, by which two switches exclude each other.
 const CLIENT_NAME: &str = "kvorum-switch";
@@ -96,6 +96,10 @@ pub fn switch(
         if result.is_ok() {
             // The pause also ends by itself.
             let _ = primary.release();
+        } else if !primary.is_followed {
+            // Its fence may be that of a switch to another cluster.
+            let fenced = || format!("an earlier switch has fenced it; run {}", primary.remedy());
+            failures.extend(primary.is_fenced.then(fenced));
         } else if let Err(error) = primary.undo().or_else(|_| primary.reconnect(source)?.undo()) {
             failures.push(format!("it may still refuse writes: {error}; run {}", primary.remedy()));
         }
@@ -105,6 +109,12 @@ pub fn switch(
             if failures.is_empty() { "it accepts writes".into() } else { failures.join("; ") };
         Error::fatal(format!("did not switch: {error}; keep using Redis: {state}"))
     })
+}
+
+/// Returns whether a switch has fenced a node, as far as the user may find out.
+pub(super) fn is_fenced(node: &mut Connection) -> Result<bool, Error> {
+    Ok(node.setting(FENCE_SETTING)? >= Some(FENCE_REPLICAS)
+        && node.setting("min-replicas-max-lag")? != Some(0))
 }
 
 fn no_import(primaries: &[Primary<'_>]) -> Error {
@@ -157,13 +167,18 @@ impl Switch<'_> {
                 return Err(Error::fatal(format!("slots are moving to or from {shard}")));
             }
         }
-        let restart = "if the import has stopped, start it again with --replace";
-        let ended = ledger::end_for_switch(self.client);
-        let ended = ended.map_err(|error| Error::fatal(format!("{error}; {restart}")))?;
-        match self.has_all(&ended) {
-            Ok(true) => Ok(Switched { summary, pause: paused_at.elapsed() }),
-            _ => Err(Error::fatal(format!("the import was interrupted; {restart}"))),
-        }
+        let ended = ledger::end_for_switch(self.client).and_then(|ended| self.has_all(&ended));
+        let pause = paused_at.elapsed();
+        ledger::announce_switch(self.client, ended == Ok(true));
+        let cause = match ended {
+            Ok(true) => return Ok(Switched { summary, pause }),
+            Ok(false) => "the import was interrupted".into(),
+            Err(error) => error.to_string(),
+        };
+        Err(Error::fatal(format!(
+            "{cause}; if the import has stopped, kvorum accepts writes but is outdated, so start \
+             the import again with --replace"
+        )))
     }
 
     /// Waits until the import has committed everything that the source has now.
@@ -186,9 +201,9 @@ impl Switch<'_> {
     }
 
     /// Returns whether these positions cover the measured offset of each primary.
-    fn has_all(&self, recorded: &BTreeMap<String, String>) -> Result<bool, Error> {
+    fn has_all(&mut self, recorded: &BTreeMap<String, String>) -> Result<bool, Error> {
         let mut has_all = true;
-        for Primary { shard, id, offset, .. } in &self.primaries {
+        for Primary { shard, id, offset, is_followed, .. } in &mut self.primaries {
             let Some(committed) = ledger::offset_of(recorded, shard) else {
                 // A long transaction also has no offset for a while.
                 has_all = false;
@@ -200,6 +215,7 @@ impl Switch<'_> {
                      that the import is in sync"
                 )));
             }
+            *is_followed = true;
             has_all &= committed.bytes >= *offset;
         }
         Ok(has_all)
@@ -263,6 +279,10 @@ struct Primary<'a> {
     /// Its replication id and offset at the last measurement.
     id: String,
     offset: u64,
+    /// Whether the import's position has had that id. Only then does the switch change the server.
+    is_followed: bool,
+    /// The connected replicas, which include the import.
+    replicas: u64,
     can_pause: bool,
     /// The value of [`FENCE_SETTING`] without the fence; `None` if it cannot be used.
     setting: Option<u64>,
@@ -302,6 +322,8 @@ impl<'a> Primary<'a> {
             connection,
             id: String::new(),
             offset: 0,
+            is_followed: false,
+            replicas: 0,
             can_pause,
             setting: current.map(|value| value % FENCE_REPLICAS),
             is_fence_tight: current.is_some() && major >= Some(7),
@@ -321,6 +343,7 @@ impl<'a> Primary<'a> {
             let shard = self.shard;
             return Err(Error::fatal(format!("{shard} is a replica; name its primary in --from")));
         }
+        self.replicas = info.number("connected_slaves").unwrap_or(0);
         let measured =
             info.text("master_replid").map(String::from).zip(info.number("master_repl_offset"));
         (self.id, self.offset) = measured.ok_or_else(|| self.connection.unexpected("INFO"))?;
@@ -340,6 +363,12 @@ impl<'a> Primary<'a> {
         if !self.can_pause {
             notify(&format!(
                 "{shard} refuses CLIENT PAUSE WRITE, so its writers must have stopped"
+            ));
+        }
+        if self.replicas > 1 {
+            notify(&format!(
+                "{shard} has replicas, which accept writes once a failover promotes them; point \
+                 all applications to kvorum right after the switch"
             ));
         }
         notify(&match (self.holds_writes(), self.setting) {

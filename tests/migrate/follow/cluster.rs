@@ -95,7 +95,7 @@ fn a_cluster_is_followed_through_a_flush_a_resharding_and_a_failover() {
 
 #[test]
 fn a_cluster_is_switched_and_then_follows_kvorum() {
-    let (server, [first, second, _replica]) = (Server::start(&[]), start_cluster());
+    let (server, [first, second, replica]) = (Server::start(&[]), start_cluster());
     let target = server.address();
     first.run("MSET {b}1 1 {b}2 2");
     second.run("MSET {a}1 1 {a}2 2");
@@ -111,6 +111,13 @@ fn a_cluster_is_switched_and_then_follows_kvorum() {
     exporter.wait_for("in sync");
     load_library(target, "library");
     run(target, "RENAME {a}2 {b}3; MSET a 1 b 2 c 3 d 4");
+    first.wait_for("GET b", "2");
+    replica.run("CLUSTER FAILOVER");
+    first.wait_for("CLUSTER NODES", &format!("slave {}", id(&replica)));
+    run(target, "SET a promoted");
+    replica.wait_for("GET a", "promoted");
+    exporter.wait_for("copying");
+    exporter.wait_for("in sync");
     exporter.signal(Signal::TERM);
     exporter.end().expect(0, "--finish");
     assert_equal(target, &first);

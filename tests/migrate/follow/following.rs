@@ -74,7 +74,7 @@ fn a_ttl_that_is_extended_while_the_import_lags_keeps_its_key() {
     let mut importer = Importer::start(server.address(), &source.url);
     importer.wait_for("in sync");
     // On the source, time stands still within a transaction.
-    importer.signal(Signal::STOP);
+    importer.pause();
     source.run(
         "MULTI; HSET session a 1; PEXPIRE session 1; HSETEX fields PX 1 FIELDS 1 a 1; \
          HSET session b 2; PEXPIRE session 900000; HINCRBY fields a 1; \
@@ -132,7 +132,7 @@ fn of_two_importers_one_stops_and_nothing_is_applied_twice() {
     let (server, source) = (Server::start(&[]), Source::start(""));
     let mut first = Importer::start(server.address(), &source.url);
     first.wait_for("in sync");
-    first.signal(Signal::STOP);
+    first.pause();
     source.run("INCR counter; INCR counter");
     let _second = Importer::start(server.address(), &source.url);
     source.wait_for_replica();
@@ -158,7 +158,7 @@ fn an_interrupted_copy_and_a_lost_backlog_lead_to_a_full_copy() {
     importer.wait_for("in sync");
     assert_equal(server.address(), &source);
 
-    importer.signal(Signal::STOP);
+    importer.pause();
     source.run("CLIENT KILL TYPE replica; DEL deleted; DEBUG CHANGE-REPL-ID");
     importer.signal(Signal::CONT);
     importer.wait_for("copied again");

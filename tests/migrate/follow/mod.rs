@@ -24,6 +24,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::child::{Ends as _, Watchdog, end_of};
 use crate::support::redis::Redis;
+use crate::support::resources::is_stopped;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;
 use crate::support::until;
@@ -182,6 +183,12 @@ impl Importer {
 
     fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.process), signal).unwrap();
+    }
+
+    /// Stops all its threads until `SIGCONT`.
+    fn pause(&self) {
+        self.signal(Signal::STOP);
+        until("every thread has stopped", || is_stopped(self.process.id()).then_some(()));
     }
 
     /// Waits for its end, and returns its whole log.

@@ -35,7 +35,7 @@ fn ttls_of_redis_6_do_not_grow_by_the_lag() {
     let source = Source { address, url, server: redis, _directory: directory };
     let mut importer = Importer::start(server.address(), &source.url);
     importer.wait_for("in sync");
-    importer.signal(Signal::STOP);
+    importer.pause();
     source.run(
         "SETEX set 900 1; MSET expire 1 kept 1; EXPIRE expire 900; EXPIRE kept 900; PERSIST kept; \
          EVAL redis.call('restore','restored',900000,redis.call('dump','set')) 0; \

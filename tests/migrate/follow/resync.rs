@@ -5,7 +5,7 @@ use rustix::process::Signal;
 use super::{Importer, Source, assert_equal, call, cli, load_library, run};
 use crate::support::resp::Resp;
 use crate::support::server::Server;
-use crate::support::until;
+use crate::support::{program, until};
 
 #[test]
 fn a_replica_that_has_lost_its_primary_is_not_in_sync() {
@@ -21,6 +21,44 @@ fn a_replica_that_has_lost_its_primary_is_not_in_sync() {
     cli(server.address(), &format!("verify --against {}", replica.url)).expect(1, "link");
     importer.signal(Signal::TERM);
     importer.end().expect(1, "not connected to its primary");
+}
+
+#[test]
+fn a_replica_is_current_only_once_it_receives_something() {
+    let (server, primary) = (Server::start(&[]), Source::start("--repl-ping-replica-period 3600"));
+    let replica = primary.start_replica();
+    let mut importer = Importer::start(server.address(), &replica.url);
+    importer.wait_for("in sync");
+    importer.signal(Signal::TERM);
+    importer.wait_for("stopping once the source receives");
+    primary.run("SET late 1; CONFIG SET repl-ping-replica-period 1");
+    importer.end().expect(0, "--finish");
+    assert_eq!(run(server.address(), "GET late"), "$1 1");
+}
+
+#[test]
+fn hashes_whose_fields_expire_stay_during_a_new_copy_and_are_pruned_after_it() {
+    let Some(program) = program("redis8", "redis-server") else { return };
+    let (server, source) =
+        (Server::start(&[]), Source::start_program(&program, "--rdbcompression no"));
+    let target = server.address();
+    source.run("DEBUG POPULATE 500 key 20000");
+    let mut importer = Importer::start(target, &source.url);
+    importer.wait_for("in sync");
+    let hash = |name| format!("HSET {name} lasting 1; HSETEX {name} PX 1500 FIELDS 1 brief 1");
+    source.run(&format!("{}; {}; SELECT 1; {}", hash("kept"), hash("gone"), hash("kept")));
+    source.wait_for_replica();
+
+    drop(importer);
+    source.run("DEL gone; SELECT 1; DEL kept; DEBUG CHANGE-REPL-ID");
+    source.run("CONFIG SET rdb-key-save-delay 8000");
+    let mut importer = Importer::start(target, &source.url);
+    let is_incomplete = || run(target, "IMPORT POSITIONS").ends_with("incomplete");
+    until("the copy has begun", || is_incomplete().then_some(()));
+    let length = run(target, "HLEN gone");
+    assert!(length != ":0" || !is_incomplete());
+    importer.wait_for("in sync");
+    assert_equal(target, &source);
 }
 
 #[test]

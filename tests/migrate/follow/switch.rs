@@ -1,7 +1,5 @@
 //! `kvorum import --switch`.
 
-use rustix::process::Signal;
-
 use super::{Importer, Source, assert_equal, call, cli, run, write_as_import};
 use crate::support::program;
 use crate::support::resp::Resp;
@@ -30,6 +28,9 @@ fn a_switch_ends_the_running_import_and_only_kvorum_accepts_writes() {
         assert_eq!(run(target, "INCR key"), ":3");
         importer.end().expect(0, "the switch is done");
         cli(target, &switch).expect(1, "CONFIG SET min-replicas-to-write 0");
+        let again = format!("import --follow --switch --replace --from {}", source.url);
+        cli(target, &again).expect(1, "kvorum may have newer data");
+        assert_eq!(run(target, "GET key"), "$1 3");
         assert_refuses_writes(&source.address, "-NOREPLICAS");
     }
 }
@@ -47,6 +48,9 @@ fn after_a_switch_that_fails_the_source_continues() {
         assert_refuses_writes(target, "-READONLY");
     };
     fails(&other, "check --from");
+    other.run("CONFIG SET min-replicas-to-write 1000000");
+    cli(target, &format!("import --switch --from {}", other.url)).expect(1, "an earlier switch");
+    assert_refuses_writes(&other.address, "-NOREPLICAS");
     write_as_import(target, "SET foreign 1");
     fails(&source, "the data differs");
     write_as_import(target, "DEL foreign");
@@ -54,7 +58,7 @@ fn after_a_switch_that_fails_the_source_continues() {
     assert_equal(target, &source);
 
     // An earlier switch was killed after its fence, and the import makes no progress.
-    importer.signal(Signal::STOP);
+    importer.pause();
     source.run("INCR counter; CONFIG SET min-replicas-to-write 1000000");
     fails(&source, "does not catch up");
 }

@@ -138,7 +138,7 @@ fn a_key_that_redis_has_expired_returns_when_kvorum_has_extended_its_ttl() {
     let members: String = (0..3000).map(|number| format!(" member{number}")).collect();
     run(server.address(), &format!("SADD set{members}; PEXPIRE set 1000"));
     wait_for_redis(server.address(), &redis);
-    exporter.signal(Signal::STOP);
+    exporter.pause();
     run(server.address(), &format!("SADD set new{members}; PERSIST set"));
     until("Redis has expired the key", || (redis.run("EXISTS set") == ":0").then_some(()));
     exporter.signal(Signal::CONT);
@@ -162,7 +162,7 @@ fn a_redis_with_data_needs_replace_and_its_own_writes_end_the_export() {
     cli(server.address(), &format!("export --follow --to {}", other.url)).expect(1, "only one");
 
     // The applications return to Redis, but nobody stops the export.
-    exporter.signal(Signal::STOP);
+    exporter.pause();
     redis.run("SET shared newest");
     run(server.address(), "DEL shared");
     exporter.signal(Signal::CONT);
@@ -177,6 +177,54 @@ fn a_redis_with_data_needs_replace_and_its_own_writes_end_the_export() {
     exporter.end().expect(0, "--finish");
     redis.run("SET later 1");
     cli(server.address(), &follow).expect(1, "another client has written");
+
+    // They return after it was killed. A `SORT` only reads.
+    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+    exporter.wait_for("in sync");
+    redis.run("SORT list; CONFIG RESETSTAT");
+    exporter.wait_for("safe to switch");
+    wait_for_redis(server.address(), &redis);
+    drop(exporter);
+    redis.run("SET later 2");
+    cli(server.address(), &follow).expect(1, "another client has written");
+    assert_eq!(redis.run("GET later"), "$1 2");
+}
+
+#[test]
+fn a_write_to_redis_is_noticed_while_the_export_sends_keys() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    let mut exporter = Importer::export(server.address(), &redis.url);
+    exporter.wait_for("in sync");
+    // Both writes wait in Redis, so that they run between the same two checks.
+    redis.run("CLIENT PAUSE 60000 WRITE");
+    run(server.address(), "SET key 1");
+    redis.wait_for("INFO clients", "blocked_clients:1");
+    let mut application = Resp::connect(&redis.address);
+    application.send(&["SET", "own", "1"]);
+    redis.wait_for("INFO clients", "blocked_clients:2");
+    redis.run("CLIENT UNPAUSE");
+    exporter.end().expect(1, "another client has written");
+}
+
+#[test]
+fn a_redis_that_returns_with_keys_of_its_own_needs_replace() {
+    let (server, mut redis) = (Server::start(&[]), Source::start(""));
+    redis.run("DEBUG POPULATE 100; SAVE");
+    run(server.address(), "SET key:1 new");
+    let mut exporter = Importer::export(server.address(), &format!("{} --replace", redis.url));
+    exporter.wait_for("in sync");
+    redis.server.restart();
+    exporter.end().expect(1, "may be another Redis").expect(1, "--replace");
+    let follow = format!("export --follow --to {}", redis.url);
+    cli(server.address(), &follow).expect(1, "while no export ran").expect(1, "--replace");
+    assert_eq!(redis.run("DBSIZE"), ":100");
+}
+
+#[test]
+fn a_paused_redis_is_named() {
+    let (server, redis) = (Server::start(&[]), Source::start(""));
+    redis.run("CLIENT PAUSE 60000 WRITE");
+    cli(server.address(), &format!("export --follow --to {}", redis.url)).expect(1, "UNPAUSE");
 }
 
 #[test]

@@ -126,6 +126,11 @@ impl Store {
         self.refit(version, database, key, |fields| fields.lease = Some(lease))
     }
 
+    /// Sets the version at which a key counts as created.
+    pub fn set_created(&mut self, version: LogIndex, database: u8, key: &[u8], created: LogIndex) {
+        self.refit(version, database, key, |fields| fields.created = created);
+    }
+
     fn refit(
         &mut self,
         version: LogIndex,

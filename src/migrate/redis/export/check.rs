@@ -1,21 +1,26 @@
 //! Checks that an export can succeed, and that it does not harm its destination. A check is skipped
 //! if the user lacks the permission for it.
 
+use std::time::{Duration, Instant};
+
 use kvorum_protocol::shards::SLOTS;
 
 use crate::files::Bytes;
 use crate::groups::{Groups, if_permitted};
 use crate::redis::Error;
-use crate::redis::connection::Connection;
+use crate::redis::connection::{Connection, SILENCE_MAX};
 use crate::redis::copy::identities;
 use crate::redis::follow::ledger;
-use crate::redis::switch::{FENCE_REPLICAS, FENCE_SETTING};
-use crate::redis::topology::Nodes;
-use crate::target::Usage;
+use crate::redis::switch::is_fenced;
+use crate::redis::topology::{Nodes, Shard};
+use crate::target::{Usage, in_slot};
 
 /// The remedy for a destination that is fenced.
 pub(super) const LIFT_FENCE: &str =
     "if kvorum import --switch has fenced it, run CONFIG SET min-replicas-to-write 0 there";
+
+/// A destination counts as paused if it holds a write for this long.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// The memory that Redis is assumed to need for each byte of a command.
 const GROWTH: u64 = 2;
@@ -35,6 +40,7 @@ pub(in crate::redis) fn destination(
         if let Some(cause) = unsuitable(node, &own, &imported, usage.last_database)? {
             return Err(Error::fatal(format!("{} {cause}", node.address)));
         }
+        check_unpaused(node, &nodes.topology.shards[at])?;
         let Some(max @ 1..) = node.info_number("memory", "maxmemory")? else { continue };
         let slots = (0..SLOTS).filter(|slot| nodes.topology.shards[at].slots.contains(*slot));
         let needed = usage.bytes.saturating_mul(slots.count() as u64) / u64::from(SLOTS);
@@ -95,9 +101,7 @@ fn unsuitable(
                 .into(),
         ));
     }
-    if node.setting(FENCE_SETTING)? >= Some(FENCE_REPLICAS)
-        && node.setting("min-replicas-max-lag")? != Some(0)
-    {
+    if is_fenced(node)? {
         return Ok(Some(format!("refuses all writes; {LIFT_FENCE}")));
     }
     Ok((!node.select(last_database.into())?).then(|| {
@@ -106,6 +110,24 @@ fn unsuitable(
              setting, or MOVE the keys (Redis Cluster has only database 0)"
         )
     }))
+}
+
+/// Fails if `CLIENT PAUSE` holds the writes of a shard. It also holds `PFCOUNT`, which is harmless.
+fn check_unpaused(node: &mut Connection, shard: &Shard) -> Result<(), Error> {
+    let slot = (0..SLOTS).find(|slot| shard.slots.contains(*slot));
+    let name = || format!("kvorum-export-{:016x}", rand::random::<u64>()).into_bytes();
+    let Some(key) = slot.and_then(|slot| in_slot(name(), slot)) else { return Ok(()) };
+    let start = Instant::now();
+    node.set_silence_max(PAUSE_MAX);
+    let reply = node.call(&[&b"PFCOUNT"[..], &key]);
+    node.set_silence_max(SILENCE_MAX);
+    reply.map(drop).map_err(|error| match start.elapsed() < PAUSE_MAX {
+        true => error,
+        false => Error::transient(format!(
+            "{shard} holds all writes; if kvorum import --switch has paused it, run CLIENT KILL \
+             TYPE normal there, which drops the waiting writes, and then CLIENT UNPAUSE"
+        )),
+    })
 }
 
 fn evicted_keys(node: &mut Connection) -> Result<u64, Error> {

@@ -11,7 +11,7 @@ use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb::{self, Dialect, Loss};
 use kvorum_protocol::shards::hash_slot;
 
-use super::{Destination, Key, not_stored, stored};
+use super::{Destination, Key, TALLY, not_stored, stored};
 use crate::redis::connection::elements;
 use crate::redis::{Error, Words, words};
 use crate::target::{Part, Parts, TEMPORARY_TTL_MS, in_slot};
@@ -118,11 +118,17 @@ impl Destination {
         let mut shards = self.nodes.topology.shards.iter();
         let Some(shard) = shards.find(|it| it.slots.has_key(temporary)) else { return Ok(()) };
         let mut connection = self.endpoint.connect(&shard.address, &Arc::default())?;
+        if !connection.select(database.into())? {
+            return Ok(());
+        }
         // Unlike `RESTORE`, `DEL` works when the memory is full.
-        if connection.select(database.into())?
-            && let Reply::Error(_) = connection.call(&[&b"DEL"[..], temporary])?
-        {
-            connection.call(&removal(temporary))?;
+        for command in [words(&[b"DEL", temporary]), removal(temporary)] {
+            if self.sends_tallies {
+                connection.require(&TALLY)?;
+            }
+            if !matches!(connection.call(&command)?, Reply::Error(_)) {
+                break;
+            }
         }
         Ok(())
     }

@@ -2,8 +2,8 @@
 //! advance it.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::time::Duration;
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use kvorum_client::{CallOptions, Calls, Client, Value};
 use kvorum_commands::IMPORT_FAILED;
@@ -22,6 +22,9 @@ const NAME_PREFIX: &str = "redis-";
 
 /// The name of the position that a switch leaves for the running import.
 const SWITCHED: &str = "switched";
+
+/// The value of that position until the switch has checked the last offsets.
+const UNDECIDED: &str = "undecided";
 
 /// How long that position lasts if no import removes it.
 const SWITCHED_HOLD: Duration = Duration::from_secs(15);
@@ -81,7 +84,7 @@ pub(in crate::redis) fn end_for_switch(client: &Client) -> Result<BTreeMap<Strin
     for name in ["POSITIONS", "END"] {
         writes.call(0, ["IMPORT", name].map(str::as_bytes).into_iter());
     }
-    writes.call(0, advance(SWITCHED, "", SWITCHED, SWITCHED_HOLD).iter().map(Vec::as_slice));
+    writes.call(0, advance(SWITCHED, "", UNDECIDED, SWITCHED_HOLD).iter().map(Vec::as_slice));
     let replies = client.with(CallOptions::default()).write_each(&writes)?.unwrap_or_default();
     match replies.iter().find(|reply| matches!(reply, Value::Error(_))) {
         Some(Value::Error(text)) => Err(Error::fatal(text)),
@@ -89,15 +92,29 @@ pub(in crate::redis) fn end_for_switch(client: &Client) -> Result<BTreeMap<Strin
     }
 }
 
-/// Returns whether a switch has ended the import, and if so, removes the position that shows it.
+/// Records the result of a switch for the running import. If the request fails, that import reports
+/// an error.
+pub(in crate::redis) fn announce_switch(client: &Client, has_succeeded: bool) {
+    let new = if has_succeeded { SWITCHED } else { "" };
+    let _ = briefly(client).command(&advance(SWITCHED, UNDECIDED, new, SWITCHED_HOLD));
+}
+
+/// Returns whether a switch has succeeded, and if so, removes the position that shows it.
 pub(super) fn take_switched(client: &Client) -> bool {
-    let is_switched = briefly(client)
-        .command(&["IMPORT", "POSITIONS"])
-        .is_ok_and(|reply| field(&reply, SWITCHED).is_some() && followed(&reply).is_empty());
-    if is_switched {
-        remove(client, SWITCHED, SWITCHED);
+    let start = Instant::now();
+    while start.elapsed() < SWITCHED_HOLD {
+        let reply = briefly(client).command(&["IMPORT", "POSITIONS"]).ok();
+        let reply = reply.filter(|reply| followed(reply).is_empty());
+        match reply.as_ref().and_then(|reply| field(reply, SWITCHED)?.as_bytes()) {
+            None => break,
+            Some(value) if value == UNDECIDED.as_bytes() => thread::sleep(RETRY_PAUSE),
+            Some(_) => {
+                remove(client, SWITCHED, SWITCHED);
+                return true;
+            }
+        }
     }
-    is_switched
+    false
 }
 
 /// How much of a shard the target has.

@@ -30,9 +30,10 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::{CallOptions, Client};
 
-use super::connection::elements;
+use super::connection::{STALE_AFTER, elements};
 use super::copy::survey;
 use super::export::follow::check_unfollowed;
+use super::switch::is_fenced;
 use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
 use crate::groups::Groups;
@@ -99,6 +100,7 @@ pub fn follow(
     let topology = survey(source, &groups, options)?;
     check_target(client, options)?;
     check_unfollowed(&groups)?;
+    check_unswitched(source, client, &topology)?;
     if options.replaces {
         end_imports(client)?;
     }
@@ -167,6 +169,21 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
             "kvorum evicts keys at --memory-max, and a later write to an evicted key would store \
              a wrong value; use --evict none until the switch, or pass --ignore-memory-max",
         ));
+    }
+    Ok(())
+}
+
+/// Fails if a switch is complete. kvorum may have newer writes than its former source.
+fn check_unswitched(source: &Endpoint, client: &Client, topology: &Topology) -> Result<(), Error> {
+    let recorded = ledger::recorded(client)?;
+    for shard in topology.shards.iter().filter(|it| !recorded.contains_key(&ledger::name_of(it))) {
+        if is_fenced(&mut source.connect(&shard.address, &Arc::default())?)? {
+            return Err(Error::fatal(format!(
+                "{shard} refuses writes since an earlier --switch, so kvorum may have newer data; \
+                 if the switch was to this cluster, it is complete; to import this Redis again, \
+                 first run CONFIG SET min-replicas-to-write 0 there"
+            )));
+        }
     }
     Ok(())
 }
@@ -265,14 +282,22 @@ impl Context<'_> {
             if stop.is_set() {
                 stopped_at.get_or_insert_with(Instant::now);
             }
-            let status = monitor.measure();
-            // A shard that keeps up has everything up to the previous measurement.
-            let is_drained =
-                status.phase >= Phase::InSync && (was_stopped || status.lag_bytes == 0);
-            if stopped_at.is_some_and(|at| {
-                is_drained || status.phase < Phase::CatchingUp || at.elapsed() >= DRAIN_TIMEOUT
-            }) {
-                return Ok(Supervised::Ended(Outcome::Stopped(status)));
+            let mut status = monitor.measure();
+            if let Some(at) = stopped_at {
+                // A shard that keeps up has everything up to the previous measurement.
+                let is_in_sync = status.phase >= Phase::InSync;
+                let is_drained = is_in_sync && (was_stopped || status.lag_bytes == 0);
+                let is_current = monitor.is_current_at(at);
+                let timeout = if is_current { DRAIN_TIMEOUT } else { STALE_AFTER };
+                let has_timed_out = at.elapsed() >= timeout;
+                if is_drained && is_current || status.phase < Phase::CatchingUp || has_timed_out {
+                    status.phase =
+                        if is_current { status.phase } else { status.phase.min(Phase::Stale) };
+                    return Ok(Supervised::Ended(Outcome::Stopped(status)));
+                }
+                if !is_current && !was_stopped {
+                    (self.notify)("stopping once the source receives a PING from its primary");
+                }
             }
             report(&status);
             if status.phase == Phase::Copying && renewed_at.elapsed() >= RENEW_INTERVAL {

@@ -93,16 +93,18 @@ impl<'a> Monitor<'a> {
         if writes != self.writes || phase < Phase::InSync {
             (self.writes, self.written_at) = (writes, Instant::now());
         }
-        // A replica that is cut off has no writes either, so it must have received a later `PING`.
-        let quiet_at = self.written_at + IDLE_MIN;
-        let is_quiet = |it: &Probe| {
-            Some(quiet_at) <= if it.is_primary { it.measured_at } else { it.grown_after }
-        };
-        if !self.probes.iter().all(is_quiet) {
+        if !self.is_current_at(self.written_at + IDLE_MIN) {
             phase = phase.min(Phase::InSync);
         }
         let is_copied = self.progress.iter().all(|it| it.link().committed.is_some());
         Status { phase, is_copied, keys, commands, lag_bytes }
+    }
+
+    /// Returns whether the measurements cover the writes up to this time. A replica that is cut off
+    /// has no writes either, so it must have received something later, if only a `PING`.
+    pub(super) fn is_current_at(&self, time: Instant) -> bool {
+        let covered = |it: &Probe| if it.is_primary { it.measured_at } else { it.grown_after };
+        self.probes.iter().all(|probe| Some(time) <= covered(probe))
     }
 }
 

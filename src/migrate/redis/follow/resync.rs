@@ -87,7 +87,7 @@ impl Resync {
         let slots = &shard.slots;
         let clear = |size: &u64| match (size, self.overwrites()) {
             (0, _) => Some(slots.import_command(&["FLUSHSLOTS"])),
-            (_, true) => Some(slots.import_command(&["PRUNE", "FIELDTTLS"])),
+            (_, true) => None,
             (_, false) => slots.flush_command(),
         };
         let clears =

@@ -14,7 +14,7 @@ use kvorum_client::{CallOptions, Client, Value};
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 
-use super::connection::{SCAN_COUNT, libraries, page};
+use super::connection::{Connection, SCAN_COUNT, libraries, page};
 use super::follow::ledger;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Notify, Stop, Words, quoted, words};
@@ -75,6 +75,26 @@ pub fn verify(
     Verifier::new(nodes, &groups, &stop, report)?.compare_all()
 }
 
+/// Fails if a node is a replica that receives nothing from its primary. Waits for evidence: its
+/// offset must pass the `earlier` one, if only by a `PING`.
+fn check_link(node: &mut Connection, earlier: Option<u64>) -> Result<(), Error> {
+    while let Some(info) = node.info("replication")?.filter(|it| !it.is_primary()) {
+        if info.is_stale() {
+            return Err(Error::fatal(format!(
+                "Redis at {} is a replica whose link to its primary is down, so both sides may \
+                 lack writes; repair the link, or verify against the primary",
+                node.address
+            )));
+        }
+        let is_fresh = info.number("master_last_io_seconds_ago").is_none_or(|it| it == 0);
+        if is_fresh || info.number("master_repl_offset") != earlier {
+            break;
+        }
+        std::thread::sleep(RETRY_PAUSE);
+    }
+    Ok(())
+}
+
 pub(super) struct Verifier<'a> {
     nodes: Nodes,
     groups: &'a Groups,
@@ -117,7 +137,8 @@ impl<'a> Verifier<'a> {
     }
 
     pub(super) fn compare_all(&mut self) -> Result<Summary, Error> {
-        let groups = self.groups;
+        let (groups, nodes) = (self.groups, self.nodes.connections.iter_mut());
+        let offsets = nodes.map(Connection::replication_offset).collect::<Result<Vec<_>, _>>()?;
         for database in 0..DATABASES {
             self.compare_source_keys(database)?;
             for client in groups.clients() {
@@ -132,15 +153,11 @@ impl<'a> Verifier<'a> {
                 "slots moved between kvorum's groups meanwhile; verify again",
             ));
         }
-        for node in &mut self.nodes.connections {
-            if node.info("replication")?.is_some_and(|info| info.is_stale()) {
-                return Err(Error::fatal(format!(
-                    "Redis at {} is a replica whose link to its primary is down, so both sides may \
-                     lack writes; repair the link, or verify against the primary",
-                    node.address
-                )));
-            }
-        }
+        self.nodes
+            .connections
+            .iter_mut()
+            .zip(offsets)
+            .try_for_each(|(node, offset)| check_link(node, offset))?;
         Ok(self.summary)
     }
 

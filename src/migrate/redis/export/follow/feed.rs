@@ -9,6 +9,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, KEY_BYTES_MAX};
 
+use super::guard::{Counts, Seen, TALLY};
 use super::writer::{Applied, Writer};
 use crate::groups::Groups;
 use crate::redis::Error;
@@ -30,24 +31,25 @@ pub(super) struct Position {
     pub(super) cluster: String,
     /// The address that the user has given for Redis.
     pub(super) address: String,
-    /// See [`Seen`](super::guard::Seen).
+    /// See [`Seen::fingerprint`].
     pub(super) servers: u64,
     /// Redis has the changes up to this index, except in the stale databases.
     index: u64,
     /// One bit for each database that must be copied.
     stale: u32,
-    /// The number of writes that Redis had executed, if the export was stopped.
-    pub(super) writes: Option<u64>,
+    /// The counts of Redis at a time when only the export had written to it.
+    pub(super) counts: Counts,
 }
 
 impl Position {
-    pub(super) fn new(owner: u64, cluster: String, address: String, servers: u64) -> Position {
-        Position { owner, cluster, address, servers, index: 0, stale: EVERYTHING, writes: None }
+    pub(super) fn new(owner: u64, cluster: String, address: String, seen: &Seen) -> Position {
+        let (servers, counts) = (seen.fingerprint(), seen.total());
+        Position { owner, cluster, address, servers, index: 0, stale: EVERYTHING, counts }
     }
 
     pub(super) fn parse(text: &str) -> Option<Position> {
         let words: Vec<_> = text.split(' ').collect();
-        let [owner, cluster, address, servers, index, stale, writes] = words[..] else {
+        let [owner, cluster, address, servers, index, stale, writes, tallies] = words[..] else {
             return None;
         };
         Some(Position {
@@ -57,16 +59,16 @@ impl Position {
             servers: servers.parse().ok()?,
             index: index.parse().ok()?,
             stale: stale.parse::<u32>().ok()? & EVERYTHING,
-            writes: writes.parse().ok(),
+            counts: Counts { writes: writes.parse().ok()?, tallies: tallies.parse().ok()? },
         })
     }
 }
 
 impl fmt::Display for Position {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Position { owner, cluster, address, servers, index, stale, writes } = self;
-        let writes = writes.map_or("running".into(), |writes| writes.to_string());
-        write!(f, "{owner} {cluster} {address} {servers} {index} {stale} {writes}")
+        let Position { owner, cluster, address, servers, index, stale, counts } = self;
+        let Counts { writes, tallies } = counts;
+        write!(f, "{owner} {cluster} {address} {servers} {index} {stale} {writes} {tallies}")
     }
 }
 
@@ -267,24 +269,10 @@ impl Feed {
             *cursor = None;
             return Ok(());
         }
-        let own = node.scan(cursor)?.into_iter().filter(|key| groups.position(key) == self.at);
-        let (mut absent, keys): (Vec<_>, Vec<_>) = own.partition(|key| key.len() > KEY_BYTES_MAX);
-        if !keys.is_empty() {
-            let mut reads = TransactionBuilder::default();
-            keys.iter().for_each(|key| reads.call(database, [&b"EXISTS"[..], key].into_iter()));
-            let replies = self.client.with(from_leader()).read_each(&reads).map_err(|error| {
-                let has_moved = groups.have_slots_moved().unwrap_or(true);
-                if has_moved { Error::transient(error.to_string()) } else { error.into() }
-            })?;
-            for (key, reply) in keys.into_iter().zip(replies) {
-                match reply {
-                    Value::Integer(0) => absent.push(key),
-                    Value::Error(text) => return Err(kvorum_client::Error::failed(&text).into()),
-                    _ => {}
-                }
-            }
+        let keys = node.scan(cursor)?;
+        for key in absent(groups, self.at, database, &keys)? {
+            redis.remove(database, key)?;
         }
-        absent.iter().try_for_each(|key| redis.remove(database, key))?;
         redis.flush()
     }
 
@@ -300,6 +288,7 @@ impl Feed {
             let theirs = node.libraries()?.unwrap_or_default();
             // A function may have moved to another library, so a changed library is removed too.
             for (name, _) in theirs.iter().filter(|library| !own.contains(library)) {
+                node.require(&TALLY)?;
                 node.require(&["FUNCTION", "DELETE", &String::from_utf8_lossy(name)])?;
             }
             missing.extend(own.iter().filter(|library| !theirs.contains(library)));
@@ -312,18 +301,45 @@ impl Feed {
         if self.recorded_at.elapsed() >= interval { self.record().map(drop) } else { Ok(()) }
     }
 
-    pub(super) fn record_stop(&mut self, writes: u64) -> Result<(), Error> {
-        self.position.writes = Some(writes);
-        self.record().map(drop)
+    pub(super) fn set_counts(&mut self, counts: Counts) {
+        self.has_unrecorded_work |= std::mem::replace(&mut self.position.counts, counts) != counts;
     }
 
     /// Records the position, and returns the index of that entry.
-    fn record(&mut self) -> Result<u64, Error> {
+    pub(super) fn record(&mut self) -> Result<u64, Error> {
         let new = self.position.to_string();
         let index = keep(&self.client, &self.recorded, &new, self.position.index)?;
         (self.recorded, self.recorded_at, self.has_unrecorded_work) = (new, Instant::now(), false);
         Ok(index)
     }
+}
+
+/// Returns the keys that belong to the group at a position, and that it lacks.
+pub(super) fn absent<'k>(
+    groups: &Groups,
+    at: usize,
+    database: u8,
+    keys: &'k [Vec<u8>],
+) -> Result<Vec<&'k Vec<u8>>, Error> {
+    let own = keys.iter().filter(|key| groups.position(key) == at);
+    let (mut absent, keys): (Vec<_>, Vec<_>) = own.partition(|key| key.len() > KEY_BYTES_MAX);
+    if keys.is_empty() {
+        return Ok(absent);
+    }
+    let mut reads = TransactionBuilder::default();
+    keys.iter().for_each(|key| reads.call(database, [&b"EXISTS"[..], key].into_iter()));
+    let replies = groups.clients()[at].with(from_leader()).read_each(&reads).map_err(|error| {
+        let has_moved = groups.have_slots_moved().unwrap_or(true);
+        if has_moved { Error::transient(error.to_string()) } else { error.into() }
+    })?;
+    for (key, reply) in keys.into_iter().zip(replies) {
+        match reply {
+            Value::Integer(0) => absent.push(key),
+            Value::Error(text) => return Err(kvorum_client::Error::failed(&text).into()),
+            _ => {}
+        }
+    }
+    Ok(absent)
 }
 
 fn from_leader() -> CallOptions {

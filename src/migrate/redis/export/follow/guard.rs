@@ -1,81 +1,164 @@
 //! Detects that Redis has restarted, or that another client writes to it.
+//!
+//! The export sends a [`TALLY`] before each of its writes, and `INFO commandstats` counts both.
+//! Writes in excess of the tallies are another client's. Redis itself keeps these numbers, so they
+//! are exact during a batch, and after the export was killed.
 
 use std::collections::HashSet;
 
+use kvorum_client::Value;
 use kvorum_protocol::hash::mix;
 
-use crate::redis::Error;
 use crate::redis::connection::elements;
 use crate::redis::topology::Nodes;
+use crate::redis::{Error, Words, words};
 
 /// The name of an export's connections.
 const CLIENT_NAME: &str = "kvorum-export";
 
-/// The state of all shards of a Redis.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Seen {
-    /// A fingerprint of their run ids, which change with each restart.
-    pub(super) servers: u64,
-    /// The number of write commands that they have executed.
+/// A command that is cheap, changes nothing, and is not used by applications.
+pub(in crate::redis::export) const TALLY: [&str; 2] = ["CLIENT", "GETREDIR"];
+
+/// The commands that Redis counts as writes, although they only read without `STORE`.
+const MOSTLY_READS: [&[u8]; 3] = [b"sort", b"georadius", b"georadiusbymember"];
+
+/// The commands that Redis has executed since its start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct Counts {
     pub(super) writes: u64,
+    pub(super) tallies: u64,
 }
 
-impl Seen {
-    /// `CONFIG RESETSTAT` lowers the number.
-    pub(super) fn has_writes_since(self, before: Seen) -> bool {
-        self.writes > before.writes
+impl Counts {
+    pub(super) fn has_foreign_writes_since(self, before: Counts) -> bool {
+        let writes = self.writes.checked_sub(before.writes);
+        // `CONFIG RESETSTAT` starts both numbers again.
+        let since = writes.zip(self.tallies.checked_sub(before.tallies));
+        let (writes, tallies) = since.unwrap_or((self.writes, self.tallies));
+        writes > tallies
     }
 }
 
-/// Counts write commands. Those that arrive between two batches of the export are another client's.
+/// The primary of a shard.
+#[derive(Clone)]
+struct Server {
+    /// It changes with each restart.
+    run_id: String,
+    /// The counts of a former replica include the export's writes, but not its tallies.
+    was_replica: bool,
+    counts: Counts,
+}
+
+/// The state of all shards of a Redis.
+#[derive(Clone)]
+pub(super) struct Seen(Vec<Server>);
+
+impl Seen {
+    /// Returns a number that changes if a shard restarts or has a failover.
+    pub(super) fn fingerprint(&self) -> u64 {
+        let add = |print: u64, byte: u8| mix(print ^ u64::from(byte), 0x9e37_79b9_7f4a_7c15);
+        self.0.iter().flat_map(|server| server.run_id.bytes()).fold(0, add)
+    }
+
+    pub(super) fn total(&self) -> Counts {
+        self.0.iter().fold(Counts::default(), |sum, Server { counts, .. }| Counts {
+            writes: sum.writes.saturating_add(counts.writes),
+            tallies: sum.tallies.saturating_add(counts.tallies),
+        })
+    }
+
+    fn find(&self, server: &Server) -> Option<&Server> {
+        self.0.iter().find(|known| known.run_id == server.run_id)
+    }
+
+    /// Returns the positions of the shards that have another server than before.
+    pub(super) fn replaced_since(&self, before: &Seen) -> Vec<usize> {
+        (0..self.0.len()).filter(|at| before.find(&self.0[*at]).is_none()).collect()
+    }
+
+    pub(super) fn has_foreign_writes_since(&self, before: &Seen) -> bool {
+        self.0.iter().any(|server| match before.find(server) {
+            Some(known) => server.counts.has_foreign_writes_since(known.counts),
+            None => {
+                !server.was_replica && server.counts.has_foreign_writes_since(Counts::default())
+            }
+        })
+    }
+}
+
+/// Reads the counts over one set of connections.
 pub(super) struct Guard {
     /// The fields of `INFO commandstats` that belong to write commands.
     fields: HashSet<String>,
-    pub(super) seen: Seen,
+    servers: Vec<Server>,
 }
 
 impl Guard {
     pub(super) fn new(nodes: &mut Nodes) -> Result<Guard, Error> {
-        let mut guard = Guard { fields: HashSet::new(), seen: Seen { servers: 0, writes: 0 } };
+        let mut guard = Guard { fields: HashSet::new(), servers: Vec::new() };
         for node in &mut nodes.connections {
             node.try_call(&["CLIENT", "SETNAME", CLIENT_NAME])?;
             let names = node.try_call(&["COMMAND", "LIST", "FILTERBY", "ACLCAT", "write"])?;
-            let Some((id, names)) = node.info_text("server", "run_id")?.zip(names) else {
-                return Err(Error::fatal(format!(
-                    "Redis at {} refuses INFO or COMMAND LIST, with which the export notices \
-                     restarts and other writers; grant +info +command|list",
-                    node.address
-                )));
+            let Some((run_id, names)) = node.info_text("server", "run_id")?.zip(names) else {
+                return Err(refused(&node.address));
             };
-            let names = elements(&names).iter().filter_map(|name| name.as_bytes());
+            let names = elements(&names).iter().filter_map(Value::as_bytes);
+            let names = names.filter(|name| !MOSTLY_READS.contains(name));
             guard.fields.extend(names.map(|name| format!("cmdstat_{}", name.escape_ascii())));
-            let add = |print: u64, byte: u8| mix(print ^ u64::from(byte), 0x9e37_79b9_7f4a_7c15);
-            guard.seen.servers = id.bytes().fold(guard.seen.servers, add);
+            let was_replica = node.info_number("replication", "second_repl_offset")?.is_some();
+            guard.servers.push(Server { run_id, was_replica, counts: Counts::default() });
         }
-        guard.update(nodes)?;
         Ok(guard)
     }
 
-    pub(super) fn update(&mut self, nodes: &mut Nodes) -> Result<Seen, Error> {
-        let mut writes = 0_u64;
-        for node in &mut nodes.connections {
-            let Some(stats) = node.info("commandstats")? else { continue };
-            let of_writes = stats.fields().filter(|(field, _)| self.fields.contains(*field));
-            let calls = of_writes.filter_map(|(_, value)| {
-                value.strip_prefix("calls=")?.split(',').next()?.parse().ok()
-            });
-            writes = calls.fold(writes, u64::saturating_add);
+    pub(super) fn look(&self, nodes: &mut Nodes) -> Result<Seen, Error> {
+        let mut servers = self.servers.clone();
+        for (node, Server { counts, .. }) in nodes.connections.iter_mut().zip(&mut servers) {
+            let stats = node.info("commandstats")?.ok_or_else(|| refused(&node.address))?;
+            for (field, value) in stats.fields() {
+                let count = match field {
+                    "cmdstat_client|getredir" => &mut counts.tallies,
+                    _ if self.fields.contains(field) => &mut counts.writes,
+                    _ => continue,
+                };
+                let calls = value.strip_prefix("calls=").and_then(|it| it.split(',').next());
+                *count = count.saturating_add(calls.and_then(|it| it.parse().ok()).unwrap_or(0));
+            }
         }
-        self.seen.writes = writes;
-        Ok(self.seen)
+        Ok(Seen(servers))
     }
 }
 
+fn refused(address: &str) -> Error {
+    Error::fatal(format!(
+        "Redis at {address} refuses INFO, COMMAND LIST or CLIENT GETREDIR, with which the export \
+         notices restarts and other writers; grant +info +command|list +client"
+    ))
+}
+
+/// Like [`Nodes::call_each`], but sends a tally before each write, or before its transaction.
+pub(in crate::redis::export) fn call_tallied(
+    nodes: &mut Nodes,
+    database: u8,
+    commands: &[(&[u8], &Words)],
+) -> Result<Vec<Option<Value>>, Error> {
+    let is_transaction = commands.first().is_some_and(|(_, words)| words[0] == b"MULTI");
+    let is_write = |words: &Words| !matches!(&*words[0], b"MULTI" | b"EXEC" | b"EXISTS");
+    let (tally, mut all) = (words(&TALLY.map(str::as_bytes)), Vec::new());
+    for group in commands.chunks(if is_transaction { commands.len() } else { 1 }) {
+        all.extend(group.iter().filter(|it| is_write(it.1)).map(|(key, _)| (*key, &tally)));
+        all.extend(group);
+    }
+    let replies = nodes.call_each(database, &all)?.into_iter().zip(&all);
+    Ok(replies.filter(|(_, (_, words))| **words != tally).map(|(reply, _)| reply).collect())
+}
+
 /// Closes the connections of earlier exports, if the user may. Their delayed commands could
-/// otherwise replace newer values.
-pub(super) fn disconnect_other_exports(nodes: &mut Nodes) -> Result<(), Error> {
+/// otherwise replace newer values. Also checks that the user may send tallies.
+pub(super) fn take_over(nodes: &mut Nodes) -> Result<(), Error> {
     let name = format!("name={CLIENT_NAME}");
     for node in &mut nodes.connections {
+        node.try_call(&TALLY)?.ok_or_else(|| refused(&node.address))?;
         let Some(list) = node.try_call(&["CLIENT", "LIST", "TYPE", "normal"])? else { continue };
         for line in String::from_utf8_lossy(list.as_bytes().unwrap_or_default()).lines() {
             let id = line.split(' ').find_map(|field| field.strip_prefix("id="));

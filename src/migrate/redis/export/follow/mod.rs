@@ -8,9 +8,10 @@
 //! | event | result |
 //! |---|---|
 //! | a connection breaks, or kvorum has a failover | a new session from the recorded position |
-//! | no journal reaches back to the position, or Redis has restarted | a copy of all databases |
+//! | no journal reaches back to the position | a copy of all databases |
+//! | Redis restarts or has a failover | the same, unless its keys may be its own |
 //! | a flush or `SWAPDB` | a copy of these databases |
-//! | another client writes to Redis | the export ends, because Redis may now have the only copy |
+//! | another client writes to Redis | the export ends, because Redis may have the only copy |
 //!
 //! A copy removes only the keys that kvorum lacks, and overwrites the others.
 //!
@@ -19,7 +20,7 @@
 
 mod edits;
 mod feed;
-mod guard;
+pub(super) mod guard;
 mod writer;
 
 use std::collections::BTreeSet;
@@ -27,14 +28,17 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
 use kvorum_commands::rdb::Loss;
+use kvorum_protocol::limits::DATABASES;
 
 use super::{Destination, describe_loss, is_empty};
 use crate::groups::Groups;
+use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
+use crate::redis::topology::Nodes;
 use crate::redis::{Endpoint, Error, Notify, Phase, Stop};
 use crate::target::Usage;
 use feed::{Feed, Position};
-use guard::Guard;
+use guard::{Guard, Seen};
 
 /// The pause before a new session.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
@@ -82,10 +86,8 @@ struct Export<'a> {
     notify: Notify<'a>,
     /// Identifies this process in the positions.
     owner: u64,
-    /// Whether this process has recorded a position.
-    has_started: bool,
-    /// What this process last saw of Redis, unless it was writing.
-    seen: Option<guard::Seen>,
+    /// The latest state of Redis; `None` until this process has recorded a position.
+    seen: Option<Seen>,
     /// The kinds of loss that are reported.
     losses: BTreeSet<Loss>,
     status: ExportStatus,
@@ -106,23 +108,13 @@ pub fn export_changes(
     report: &mut dyn FnMut(&ExportStatus),
 ) -> Result<ExportStatus, Error> {
     let status = ExportStatus { phase: Phase::Connecting, keys: 0, lag: Duration::ZERO };
-    let (owner, has_started, seen, losses) = (rand::random(), false, None, BTreeSet::new());
-    let mut export = Export {
-        endpoint,
-        client,
-        options,
-        stop,
-        notify,
-        owner,
-        has_started,
-        seen,
-        losses,
-        status,
-    };
+    let (owner, seen, losses) = (rand::random(), None, BTreeSet::new());
+    let mut export =
+        Export { endpoint, client, options, stop, notify, owner, seen, losses, status };
     let mut last_error = None;
     loop {
         let error = match export.session(report) {
-            Err(error) if error.is_transient && export.has_started => error,
+            Err(error) if error.is_transient && export.seen.is_some() => error,
             result => return result.map(|()| export.status),
         };
         if export.status.phase > Phase::Connecting || last_error.as_ref() != Some(&error) {
@@ -130,6 +122,12 @@ pub fn export_changes(
         }
         (export.status.phase, last_error) = (Phase::Connecting, Some(error));
         report(&export.status);
+        // Applications may return to Redis while kvorum is down, and a restart of Redis would hide
+        // their writes.
+        let look = |mut nodes| Guard::new(&mut nodes)?.look(&mut nodes);
+        if let Ok(seen) = Nodes::connect(endpoint).and_then(look) {
+            export.check_writers(&seen)?;
+        }
         if stop.wait(RETRY_PAUSE) {
             return Ok(export.status);
         }
@@ -165,9 +163,13 @@ impl Export<'_> {
         let groups = Groups::of(self.client)?;
         let (usage, ignores) = (Usage::of(&groups)?, self.options.ignores_memory_max);
         let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
-        let mut guard = Guard::new(&mut redis.nodes)?;
-        let mut feeds = self.open_feeds(&groups, &mut redis, guard.seen)?;
-        guard::disconnect_other_exports(&mut redis.nodes)?;
+        redis.sends_tallies = true;
+        let guard = Guard::new(&mut redis.nodes)?;
+        let seen = guard.look(&mut redis.nodes)?;
+        let mut feeds = self.open_feeds(&groups, &mut redis, &seen)?;
+        guard::take_over(&mut redis.nodes)?;
+        // A broken connection may have delivered a tally without its write.
+        self.seen = Some(guard.look(&mut redis.nodes)?);
 
         let (mut stopped_at, mut written_at) = (None, Instant::now());
         loop {
@@ -177,16 +179,13 @@ impl Export<'_> {
             let mut is_idle = true;
             for feed in &mut feeds {
                 let page = feed.read()?;
-                self.check_writers(&mut guard, &mut redis)?;
-                if page.has_work() {
-                    (self.seen, is_idle) = (None, false);
-                }
+                let seen = guard.look(&mut redis.nodes)?;
+                self.check_writers(&seen)?;
+                feed.set_counts(self.seen.insert(seen).total());
+                is_idle &= !page.has_work();
                 let applied = feed.apply(&page, &groups, &mut redis)?;
                 self.status.keys += applied.keys;
                 written_at = if applied.has_writes { Instant::now() } else { written_at };
-                if page.has_work() {
-                    self.seen = Some(guard.update(&mut redis.nodes)?);
-                }
                 feed.record_if_due()?;
             }
             let losses = redis.losses.iter().filter(|(loss, _)| self.losses.insert(**loss));
@@ -205,7 +204,7 @@ impl Export<'_> {
             };
             if stopped_at.is_some_and(|at| !goes_on(at)) {
                 redis.evictions.check(&mut redis.nodes)?.inspect(|line| (self.notify)(line));
-                return feeds.iter_mut().try_for_each(|feed| feed.record_stop(guard.seen.writes));
+                return feeds.iter_mut().try_for_each(|feed| feed.record().map(drop));
             }
             report(&self.status);
             if feeds.iter().all(Feed::is_current) {
@@ -219,7 +218,7 @@ impl Export<'_> {
         &mut self,
         groups: &Groups,
         redis: &mut Destination,
-        seen: guard::Seen,
+        seen: &Seen,
     ) -> Result<Vec<Feed>, Error> {
         let recorded =
             groups.clients().iter().map(feed::recorded).collect::<Result<Vec<_>, _>>()?;
@@ -227,20 +226,27 @@ impl Export<'_> {
         // A restored cluster has the position of its backup, but another id.
         let identities = identities(groups)?;
         let root = root.filter(|it| identities.contains(&it.cluster));
-        if self.has_started && root.as_ref().is_none_or(|it| it.owner != self.owner) {
+        let (has_started, servers) = (self.seen.is_some(), seen.fingerprint());
+        if has_started && root.as_ref().is_none_or(|it| it.owner != self.owner) {
             return Err(feed::conflict(&recorded[0]));
         }
-        let replaces = self.options.replaces && !self.has_started;
+        let replaces = self.options.replaces && !has_started;
         match root.filter(|_| !replaces) {
-            Some(root) if root.address == *address || root.servers == seen.servers => {
-                let stopped = root.writes.map(|writes| guard::Seen { writes, ..seen });
-                let is_written = match root.servers == seen.servers {
-                    true => self.seen.or(stopped).is_some_and(|it| seen.has_writes_since(it)),
-                    false => seen.writes > 0,
-                };
-                if is_written {
+            _ if has_started => {
+                self.check_writers(seen)?;
+                for shard in self.seen.iter().flat_map(|before| seen.replaced_since(before)) {
+                    check_resemblance(&mut redis.nodes.connections[shard], groups)?;
+                }
+            }
+            Some(root) if root.servers == servers => {
+                if seen.total().has_foreign_writes_since(root.counts) {
                     return Err(self.end_for_writers());
                 }
+            }
+            Some(root) if root.address == *address => {
+                let cause = "has restarted or was replaced while no export ran, so it may have \
+                             writes of its own";
+                check_empty(&mut redis.nodes, cause)?;
             }
             Some(Position { address, .. }) => {
                 return Err(Error::fatal(format!(
@@ -249,40 +255,26 @@ impl Export<'_> {
                 )));
             }
             None if replaces => {}
-            None => {
-                for node in &mut redis.nodes.connections {
-                    if !is_empty(node)? {
-                        return Err(Error::fatal(format!(
-                            "Redis at {} is not empty and has no export to resume; pass --replace \
-                             to overwrite its keys and functions, and to delete those that kvorum \
-                             lacks",
-                            node.address
-                        )));
-                    }
-                }
-            }
+            None => check_empty(&mut redis.nodes, "is not empty and has no export to resume")?,
         }
         let cluster = identities.last().cloned().unwrap_or_default();
-        let start = Position::new(self.owner, cluster, address.clone(), seen.servers);
+        let start = Position::new(self.owner, cluster, address.clone(), seen);
         let mut feeds = Vec::new();
         for (at, recorded) in recorded.into_iter().enumerate() {
             let resumed = Position::parse(&recorded)
-                .filter(|it| !replaces && it.servers == seen.servers)
+                .filter(|it| !replaces && it.servers == servers)
                 .filter(|it| identities.contains(&it.cluster));
             feeds.push(Feed::open(groups, at, recorded, start.clone(), resumed.as_ref())?);
-            (self.has_started, self.seen) = (true, Some(seen));
+            self.seen = Some(seen.clone());
         }
         Ok(feeds)
     }
 
-    fn check_writers(&mut self, guard: &mut Guard, redis: &mut Destination) -> Result<(), Error> {
-        let before = guard.seen;
-        let seen = guard.update(&mut redis.nodes)?;
-        if seen.has_writes_since(before) {
-            return Err(self.end_for_writers());
+    fn check_writers(&self, seen: &Seen) -> Result<(), Error> {
+        match self.seen.as_ref().is_some_and(|before| seen.has_foreign_writes_since(before)) {
+            true => Err(self.end_for_writers()),
+            false => Ok(()),
         }
-        self.seen = Some(seen);
-        Ok(())
     }
 
     /// Ends the export for good, so that a restart does not overwrite what another client wrote.
@@ -296,4 +288,42 @@ impl Export<'_> {
             self.endpoint.address
         ))
     }
+}
+
+/// Fails for this `cause` unless all shards are empty.
+fn check_empty(nodes: &mut Nodes, cause: &str) -> Result<(), Error> {
+    nodes.connections.iter_mut().try_for_each(|node| match is_empty(node)? {
+        true => Ok(()),
+        false => Err(needs_replace(&node.address, cause)),
+    })
+}
+
+/// Fails if kvorum lacks most keys in a sample of a node, which then is another Redis.
+fn check_resemblance(node: &mut Connection, groups: &Groups) -> Result<(), Error> {
+    let (mut sampled, mut absent) = (0, 0);
+    for database in node.databases()? {
+        let Some(database) = u8::try_from(database).ok().filter(|it| *it < DATABASES) else {
+            continue;
+        };
+        let (mut cursor, mut keys) = (node.select(database.into())?.then(|| "0".into()), vec![]);
+        while cursor.is_some() && keys.is_empty() {
+            keys = node.scan(&mut cursor)?;
+        }
+        sampled += keys.len();
+        for at in 0..groups.clients().len() {
+            absent += feed::absent(groups, at, database, &keys)?.len();
+        }
+    }
+    if absent > sampled / 2 {
+        let cause = "has returned with keys that kvorum lacks, so it may be another Redis";
+        return Err(needs_replace(&node.address, cause));
+    }
+    Ok(())
+}
+
+fn needs_replace(address: &str, cause: &str) -> Error {
+    Error::fatal(format!(
+        "Redis at {address} {cause}; pass --replace to overwrite its keys and functions, and to \
+         delete those that kvorum lacks"
+    ))
 }
