@@ -93,7 +93,7 @@ fn every_type_survives_import_and_export_and_replaces_any_key() {
     setup.output("cli HSET hash other 1");
     setup.output("cli RPUSH string other");
     for text in [LINES.join("\n"), format!("[{}]", LINES.join(","))] {
-        assert_eq!(setup.import(&text), "imported 5 pairs\n");
+        assert_eq!(setup.import(&text), "imported 6 pairs\n");
         assert_eq!(setup.sorted("export -"), LINES);
     }
     setup.output("backup backup");

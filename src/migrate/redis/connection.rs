@@ -32,9 +32,17 @@ const DEPTH_MAX: usize = 8;
 /// The most memory that one reply may take.
 const REPLY_BYTES_MAX: usize = 2 << 30;
 
-/// The errors with which a healthy Redis refuses a command for a while.
-const TRANSIENT_CODES: [&str; 7] =
-    ["LOADING", "BUSY", "NOMASTERLINK", "MASTERDOWN", "CLUSTERDOWN", "TRYAGAIN", "MOVED"];
+/// The errors with which a healthy Redis refuses a command for a while, or after a failover.
+const TRANSIENT_CODES: [&str; 8] = [
+    "LOADING",
+    "BUSY",
+    "NOMASTERLINK",
+    "MASTERDOWN",
+    "CLUSTERDOWN",
+    "TRYAGAIN",
+    "MOVED",
+    "READONLY",
+];
 
 /// A Redis, and the credentials for it and for the other nodes of its cluster.
 #[derive(Clone, Debug)]

@@ -19,6 +19,8 @@ use crate::target::{Usage, in_slot};
 pub(super) const LIFT_FENCE: &str =
     "if kvorum import --switch has fenced it, run CONFIG SET min-replicas-to-write 0 there";
 
+const IS_REPLICA: &str = "is a replica; export to its primary, or run REPLICAOF NO ONE there";
+
 /// A destination counts as paused if it holds a write for this long.
 const PAUSE_MAX: Duration = Duration::from_secs(3);
 
@@ -38,7 +40,10 @@ pub(in crate::redis) fn destination(
     let mut evictions = Evictions { are_allowed: ignores_memory_max, shards: Vec::new() };
     for (at, node) in nodes.connections.iter_mut().enumerate() {
         if let Some(cause) = unsuitable(node, &own, &imported, usage.last_database)? {
-            return Err(Error::fatal(format!("{} {cause}", node.address)));
+            // The other nodes of a cluster learn of a failover a moment later.
+            let is_demoted = cause == IS_REPLICA && nodes.topology.is_cluster();
+            let error = if is_demoted { Error::transient } else { Error::fatal };
+            return Err(error(format!("{} {cause}", node.address)));
         }
         check_unpaused(node, &nodes.topology.shards[at])?;
         let Some(max @ 1..) = node.info_number("memory", "maxmemory")? else { continue };
@@ -85,9 +90,7 @@ fn unsuitable(
     }
     // Only kvorum has LEASE, and its followers forward writes.
     if node.hello("role")?.is_some_and(|role| role == b"replica") && !node.has_command("LEASE")? {
-        return Ok(Some(
-            "is a replica; export to its primary, or run REPLICAOF NO ONE there".into(),
-        ));
+        return Ok(Some(IS_REPLICA.into()));
     }
     let names = [
         Some(node.address.clone()),

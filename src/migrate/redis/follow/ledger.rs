@@ -2,8 +2,8 @@
 //! advance it.
 
 use std::collections::BTreeMap;
+use std::fmt;
 use std::time::{Duration, Instant};
-use std::{fmt, thread};
 
 use kvorum_client::{CallOptions, Calls, Client, Value};
 use kvorum_commands::IMPORT_FAILED;
@@ -14,7 +14,7 @@ use super::{Context, HOLD};
 use crate::redis::connection::field;
 use crate::redis::psync::Offset;
 use crate::redis::topology::Shard;
-use crate::redis::{Endpoint, Error, Words, quoted, words};
+use crate::redis::{Endpoint, Error, Stop, Words, quoted, words};
 use crate::target::Target;
 
 /// Starts the name of each position of a followed Redis.
@@ -100,21 +100,22 @@ pub(in crate::redis) fn announce_switch(client: &Client, has_succeeded: bool) {
 }
 
 /// Returns whether a switch has succeeded, and if so, removes the position that shows it.
-pub(super) fn take_switched(client: &Client) -> bool {
-    let start = Instant::now();
-    while start.elapsed() < SWITCHED_HOLD {
+pub(super) fn take_switched(client: &Client, stop: &Stop) -> bool {
+    let (start, mut is_last) = (Instant::now(), false);
+    loop {
         let reply = briefly(client).command(&["IMPORT", "POSITIONS"]).ok();
         let reply = reply.filter(|reply| followed(reply).is_empty());
         match reply.as_ref().and_then(|reply| field(reply, SWITCHED)?.as_bytes()) {
-            None => break,
-            Some(value) if value == UNDECIDED.as_bytes() => thread::sleep(RETRY_PAUSE),
-            Some(_) => {
+            Some(value) if value == SWITCHED.as_bytes() => {
                 remove(client, SWITCHED, SWITCHED);
                 return true;
             }
+            Some(_) if !is_last => {
+                is_last = stop.wait(RETRY_PAUSE) || start.elapsed() >= SWITCHED_HOLD;
+            }
+            _ => return false,
         }
     }
-    false
 }
 
 /// How much of a shard the target has.

@@ -118,7 +118,7 @@ pub fn follow(
             Ok(Supervised::Ended(outcome @ Outcome::Forbidden(_))) => {
                 return end_imports(client).map(|_| outcome);
             }
-            _ if ledger::take_switched(client) => return Ok(Outcome::Switched),
+            _ if ledger::take_switched(client, stop) => return Ok(Outcome::Switched),
             Ok(Supervised::Ended(outcome)) => return Ok(outcome),
             Err(error) => return Err(error),
         }
@@ -275,7 +275,7 @@ impl Context<'_> {
                 }
                 Err(_) => {}
             }
-            if ledger::take_switched(self.client) {
+            if ledger::take_switched(self.client, stop) {
                 return Ok(Supervised::Ended(Outcome::Switched));
             }
             let was_stopped = stopped_at.is_some();

@@ -77,7 +77,7 @@ pub fn verify(
 
 /// Fails if a node is a replica that receives nothing from its primary. Waits for evidence: its
 /// offset must pass the `earlier` one, if only by a `PING`.
-fn check_link(node: &mut Connection, earlier: Option<u64>) -> Result<(), Error> {
+fn check_link(node: &mut Connection, earlier: Option<u64>, stop: &Stop) -> Result<(), Error> {
     while let Some(info) = node.info("replication")?.filter(|it| !it.is_primary()) {
         if info.is_stale() {
             return Err(Error::fatal(format!(
@@ -90,7 +90,9 @@ fn check_link(node: &mut Connection, earlier: Option<u64>) -> Result<(), Error> 
         if is_fresh || info.number("master_repl_offset") != earlier {
             break;
         }
-        std::thread::sleep(RETRY_PAUSE);
+        if stop.wait(RETRY_PAUSE) {
+            return Err(Error::fatal("stopped"));
+        }
     }
     Ok(())
 }
@@ -157,7 +159,7 @@ impl<'a> Verifier<'a> {
             .connections
             .iter_mut()
             .zip(offsets)
-            .try_for_each(|(node, offset)| check_link(node, offset))?;
+            .try_for_each(|(node, offset)| check_link(node, offset, self.stop))?;
         Ok(self.summary)
     }
 

@@ -2,8 +2,8 @@
 //!
 //! A feed reads the present state of the keys that have changed ([`kvorum_commands::changes`]),
 //! writes it to Redis, and then records its position in its group. Writing a key again is harmless,
-//! so the exporter may be killed at any time. A single thread does all reads and writes, so an older
-//! state of a key never follows a newer one, even if its slot moves.
+//! so the exporter may be killed at any time. A single thread does all reads and writes, so an
+//! older state of a key never follows a newer one, even if its slot moves.
 //!
 //! | event | result |
 //! |---|---|
