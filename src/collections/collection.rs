@@ -139,7 +139,7 @@ impl<'a> CollectionRef<'a> {
         }
     }
 
-    /// Returns the number of elements, or of the entries of a stream. The cursor of an array counts.
+    /// Returns the number of elements, or of a stream's entries. The cursor of an array counts.
     pub fn len(self) -> usize {
         match self {
             Self::Packed(_, bytes) => packed::len(bytes),

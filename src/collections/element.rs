@@ -185,12 +185,12 @@ impl<'a> Element<'a> {
 pub struct Summary {
     /// The number of elements.
     pub len: u64,
-    /// The bytes of names and values, 8 per score, deadline or index, and 8 of overhead per element.
+    /// The bytes of names and values, 8 per score, deadline or index, and 8 more per element.
     pub bytes: u64,
     /// The wrapping sum of one term per element. A term is a chain of 64-bit XXH3 hashes, each the
-    /// seed of the next, starting from 0: of the score, deadline or index if there is one (8 bytes),
-    /// of the value if the element is a field, and of the name. A cursor counts as 8 bytes at the
-    /// index 2^64 - 1.
+    /// seed of the next, starting from 0: of the score, deadline or index if there is one
+    /// (8 bytes), of the value if the element is a field, and of the name. A cursor counts as
+    /// 8 bytes at the index 2^64 - 1.
     pub digest: u64,
 }
 

@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
 use kvorum::client::{Client, ListEnd, Options, Reply};
 use kvorum_protocol::binary::RequestHead;
@@ -11,8 +11,9 @@ use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
 use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
-use crate::support::{PATIENCE, deadline, until};
+use crate::support::{PATIENCE, deadline, program, until};
 
 /// Sorted, and as `export` writes them. 4102444800000 is in the year 2100.
 const LINES: [&str; 6] = [
@@ -93,7 +94,7 @@ fn every_type_survives_import_and_export_and_replaces_any_key() {
     setup.output("cli HSET hash other 1");
     setup.output("cli RPUSH string other");
     for text in [LINES.join("\n"), format!("[{}]", LINES.join(","))] {
-        assert_eq!(setup.import(&text), "imported 5 pairs\n");
+        assert_eq!(setup.import(&text), "imported 6 pairs\n");
         assert_eq!(setup.sorted("export -"), LINES);
     }
     setup.output("backup backup");
@@ -279,4 +280,64 @@ fn the_command_line_prints_the_replies_of_collections() {
     let get = setup.run("get h");
     assert!(!get.status.success() && get.stdout.is_empty(), "{get:?}");
     assert!(String::from_utf8_lossy(&get.stderr).contains("WRONGTYPE"), "{get:?}");
+}
+
+#[test]
+fn large_arrays_are_changed_in_place_and_replayed() {
+    let mut setup = Setup::new(&[]);
+    let values: String = (0..200).map(|number| format!(" {number}")).collect();
+    for (command, count) in [
+        ("ARRING a 100 c", 100),
+        ("ARRING a 300 c", 201),
+        ("ARDELRANGE a 1 999", 1),
+        ("ARDELRANGE a 0 999", 0),
+        ("ARDEL a 0 1", 198),
+        ("ARINSERT a b c", 200),
+        ("ARMSET a 0 b 999 c", 201),
+        ("ARSEEK a 0", 200),
+    ] {
+        for prefix in ["", "EVAL return(redis.call(unpack(ARGV))) 0 "] {
+            let mut client = Resp::connect(setup.server.address());
+            // The store changes a large collection in place from its third write on.
+            let fill = format!("DEL a; ARRING a 200{values}; ARRING a 200 x; {prefix}{command}");
+            for command in fill.split("; ") {
+                client.send(&command.split(' ').collect::<Vec<_>>());
+                assert!(client.next().starts_with(':'), "{command}");
+            }
+            client.send(&["ARCOUNT", "a"]);
+            assert_eq!(client.next().trim_end(), format!(":{count}"), "{prefix}{command}");
+        }
+    }
+    let before = setup.output("export -");
+    setup.server.kill();
+    setup.server.start_again();
+    assert_eq!(setup.output("export -"), before);
+}
+
+#[test]
+fn release_0_1_2_gets_only_backups_that_it_can_restore() {
+    let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+    let setup = Setup::new(&[]);
+    let backup = |name: &str| {
+        let mut command = Command::new(&old);
+        command.args(["backup", name, "--servers", setup.server.address()]);
+        command.current_dir(&setup.directory).output_in_time().unwrap()
+    };
+    setup.output("cli XADD s 1 f v");
+    setup.output("cli XGROUP CREATE s g 0");
+    setup.output("cli XREADGROUP GROUP g c STREAMS s >");
+    let mut client = Resp::connect(setup.server.address());
+    client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
+    client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
+    assert!(client.next().starts_with(':'));
+    assert!(backup("old").status.success());
+    setup.output("snapshot verify old");
+    let bytes = fs::read(setup.directory.path().join("old")).unwrap();
+    let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
+    assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
+
+    setup.output("cli XNACK s g FAIL IDS 1 1-0");
+    let refused = backup("released");
+    let message = String::from_utf8_lossy(&refused.stderr);
+    assert!(!refused.status.success() && message.contains("upgrade the command line"), "{message}");
 }

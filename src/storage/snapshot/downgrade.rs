@@ -2,18 +2,25 @@
 //! supports no later one. Its `export` and `backup` parse the snapshot that they download.
 //!
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
-//! as if they had expired. A snapshot cannot be converted if it has a type that the version lacks,
-//! or if the etcd keyspace has been used.
+//! as if they had expired. Before version 9, there is no position of a followed export and no class
+//! of events for arrays. A snapshot cannot be converted if it has a type that the version lacks, a
+//! pending entry without a consumer, or if the etcd keyspace has been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
 //! all slots and no lease belongs to a slot.
 
+use kvorum_collections::Piece;
+use kvorum_collections::stream::Part;
+use kvorum_commands::NOTIFY_KEYSPACE_EVENTS;
+use kvorum_commands::changes::EXPORT_RECORD;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::id_of;
-use kvorum_protocol::cluster_version::{self, COLLECTIONS, HARDENED, SHARDS, STREAMS};
-use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, USERS};
+use kvorum_protocol::cluster_version::{
+    self, COLLECTIONS, HARDENED, RELEASE_0_1_3, SHARDS, STREAMS,
+};
+use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::shards::slot_of_lease;
 
 use super::backup::record_in;
@@ -108,10 +115,13 @@ fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
         LEASES => version >= HARDENED && id_of(item.key).and_then(slot_of_lease).is_some(),
         _ => record_in(item).is_some_and(|record| record.map.is_split()),
     };
+    let is_released = |part| matches!(part, Part::Pending(pending) if pending.is_released());
+    let has_released = || item.piece().into_iter().flat_map(Piece::stream_parts).any(is_released);
     match item.fields.form.kind() {
         _ if needs_slots => version >= SHARDS,
+        Some(kvorum_collections::Kind::Stream) if has_released() => version >= RELEASE_0_1_3,
         Some(kvorum_collections::Kind::Stream) => version >= STREAMS,
-        Some(kvorum_collections::Kind::Array) => version >= cluster_version::RELEASE_0_1_3,
+        Some(kvorum_collections::Kind::Array) => version >= RELEASE_0_1_3,
         Some(_) => version >= COLLECTIONS,
         None => version >= cluster_version::ETCD || item.fields.database != ETCD,
     }
@@ -122,11 +132,24 @@ fn kept_items<'a>(
     version: u16,
 ) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
     let items = items(chunk).filter(move |item| version >= SHARDS || record_in(item).is_none());
+    let items = items.filter_map(move |item| match item.fields.database {
+        SETTINGS if version < RELEASE_0_1_3 => former_setting(item),
+        _ => Some(item),
+    });
     items.filter(move |item| {
         version >= HARDENED
             || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
                 && item.fields.lease.is_none()
     })
+}
+
+/// Removes what cluster version 9 adds to an item of [`SETTINGS`].
+fn former_setting(mut item: EncodedItem<'_>) -> Option<EncodedItem<'_>> {
+    if item.key == NOTIFY_KEYSPACE_EVENTS.as_bytes() {
+        // The class of arrays is printed last.
+        item.value = item.value.strip_suffix(b"a").unwrap_or(item.value);
+    }
+    (item.key != EXPORT_RECORD).then_some(item)
 }
 
 /// Replaces `body` with the kept items of a chunk, and returns the number of keys.

@@ -6,9 +6,13 @@ use super::bounds;
 use crate::command_error::CommandError::{Words, WrongArity};
 use crate::data::budget::Budget;
 use crate::data::collection::{Checked, array, charge};
-use crate::data::string::extended::Extended;
+use crate::data::string::extended::{Extended, WORD_BYTES_MAX};
 use crate::keyspace::Keyspace;
 use crate::table::spec::Answered;
+
+/// The work of parsing a float, and of each of its digits.
+const FLOAT_WORK: usize = 256;
+const DIGIT_WORK: usize = 32;
 
 enum Operation<'a> {
     Arithmetic(fn(Extended, Extended) -> Extended),
@@ -39,10 +43,18 @@ fn number(value: &[u8]) -> Option<Extended> {
     parse_integer(value).map(Extended::from).or_else(|| Extended::read(value))
 }
 
-/// Returns the work of [`number`], which is high for a number with an exponent or many digits.
+/// Returns the work of [`number`]. For a float, it grows with the square of the digits that the
+/// number has when it is written without an exponent.
 fn work(value: &[u8]) -> usize {
     let may_be_float = matches!(value.first(), Some(b'0'..=b'9' | b'+' | b'-' | b'.'));
-    if may_be_float && parse_integer(value).is_none() { Extended::work(value) } else { value.len() }
+    if !may_be_float || value.len() > WORD_BYTES_MAX || parse_integer(value).is_some() {
+        return value.len();
+    }
+    let exponent = value.splitn(2, |byte| b"eE".contains(byte)).nth(1);
+    let exponent = exponent.and_then(|it| str::from_utf8(it).ok()?.parse::<i16>().ok());
+    // An exponent beyond 16 bits is out of range, which the parser detects at once.
+    let digits = value.len() + usize::from(exponent.map_or(0, i16::unsigned_abs));
+    FLOAT_WORK + digits * (DIGIT_WORK + digits / 16)
 }
 
 pub(super) fn arop<'a>(
@@ -62,8 +74,9 @@ pub(super) fn arop<'a>(
             charge(reply, 0, compared * wanted.len())?;
         }
         _ => {
-            Budget::default().spend(reply, range.len(), 0)?;
-            charge(reply, 0, values().map(work).sum())?;
+            let mut budget = Budget::default();
+            budget.spend(reply, range.len(), 0)?;
+            budget.spend(reply, 0, values().map(work).sum())?;
         }
     }
     let numbers = values().filter_map(number);

@@ -2,8 +2,9 @@
 
 use kvorum_protocol::resp::{Arguments, Reply};
 use regex_automata::meta::Regex;
+use regex_automata::nfa::thompson::WhichCaptures;
 use regex_syntax::ParserBuilder;
-use regex_syntax::hir::{Hir, HirKind};
+use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::read::{limit, put_pair};
 use super::{between, index, put_index};
@@ -18,9 +19,15 @@ use crate::table::spec::Answered;
 const PREDICATES_MAX: usize = 250;
 const REGEX_BYTES_MAX: usize = 2048;
 
-/// The highest [`weight`] of a regular expression. The library's own limits count bytes of memory,
-/// which could differ between the nodes that run a script.
+/// The highest [`weight`] of all regular expressions in a command. The library's own limits count
+/// bytes of memory, which could differ between the nodes that run a script.
 const REGEX_WEIGHT_MAX: usize = 1 << 14;
+
+/// The weight of a range of characters beyond ASCII, which becomes many sequences of bytes.
+const UNICODE_RANGE_WEIGHT: usize = 64;
+
+/// The memory in which the regular expressions of a command cache their states.
+const CACHE_BYTES: usize = 8 << 20;
 
 /// The work of compiling one unit of weight, in bytes that could be copied in the same time.
 const COMPILE_WORK: usize = 4 << 10;
@@ -30,6 +37,10 @@ fn weight(expression: &Hir) -> usize {
     let parts = expression.kind().subs().iter().map(weight).fold(1, usize::saturating_add);
     match expression.kind() {
         HirKind::Literal(literal) => literal.0.len(),
+        HirKind::Class(Class::Bytes(class)) => class.ranges().len().max(1),
+        HirKind::Class(Class::Unicode(class)) => {
+            class.ranges().len().max(1) * if class.is_ascii() { 1 } else { UNICODE_RANGE_WEIGHT }
+        }
         HirKind::Repetition(it) => parts.saturating_mul(it.max.unwrap_or(it.min).max(1) as usize),
         _ => parts,
     }
@@ -48,6 +59,8 @@ struct Search<'a> {
     tests: Vec<Test<'a>>,
     /// The work that the tests can take for each byte of a value.
     work: usize,
+    /// The weight of the regular expressions so far.
+    weight: usize,
     needs_all: bool,
     ignores_case: bool,
     has_values: bool,
@@ -75,13 +88,14 @@ impl<'a> Search<'a> {
             1..=PREDICATES_MAX => {}
             _ => return Err(Words("ERR too many predicates, maximum is 250")),
         }
+        let cache_bytes = CACHE_BYTES / predicates.len();
         for (name, text) in predicates {
             let (test, work) = match &*name {
                 b"EXACT" => (Test::Exact(text), 1),
                 b"MATCH" if search.ignores_case => (Test::Contains(text.to_ascii_lowercase()), 1),
                 b"MATCH" => (Test::Contains(text.to_vec()), 1),
                 b"GLOB" => (Test::Glob(text), text.len().max(1)),
-                _ => search.compile(text, reply)?,
+                _ => search.compile(text, cache_bytes, reply)?,
             };
             search.tests.push(test);
             search.work += work;
@@ -89,7 +103,12 @@ impl<'a> Search<'a> {
         Ok(search)
     }
 
-    fn compile(&self, pattern: &[u8], reply: &mut Reply<'_>) -> Checked<(Test<'a>, usize)> {
+    fn compile(
+        &mut self,
+        pattern: &[u8],
+        cache_bytes: usize,
+        reply: &mut Reply<'_>,
+    ) -> Checked<(Test<'a>, usize)> {
         const INVALID: &str = "ERR invalid regular expression";
         match pattern.len() {
             0 => return Err(Words("ERR regular expression is empty")),
@@ -106,11 +125,16 @@ impl<'a> Search<'a> {
         let pattern: String = pattern.iter().map(escape).collect();
         let expression = parser.parse(&pattern).map_err(|_| Words(INVALID))?;
         let weight = weight(&expression);
-        if weight > REGEX_WEIGHT_MAX {
-            return Err(Words("ERR regular expression is too complex; reduce its repetitions"));
+        self.weight = self.weight.saturating_add(weight);
+        if self.weight > REGEX_WEIGHT_MAX {
+            return Err(Words(
+                "ERR regular expression is too complex; use fewer repetitions or RE predicates",
+            ));
         }
         charge(reply, 0, weight * COMPILE_WORK)?;
-        let config = Regex::config().utf8_empty(false).nfa_size_limit(None);
+        // Each state of a search would have a position for every group.
+        let config = Regex::config().which_captures(WhichCaptures::Implicit).utf8_empty(false);
+        let config = config.nfa_size_limit(None).hybrid_cache_capacity(cache_bytes);
         let regex = Regex::builder().configure(config).build_from_hir(&expression);
         Ok((Test::Regex(regex.map_err(|_| Words(INVALID))?), weight))
     }

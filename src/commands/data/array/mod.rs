@@ -7,7 +7,7 @@ mod rows;
 
 use std::ops::RangeInclusive;
 
-use kvorum_collections::{ARRAY_INDEX_MAX, Array, ArrayMut, Collection, Kind};
+use kvorum_collections::{ARRAY_INDEX_MAX, Array, ArrayMut, Kind};
 use kvorum_protocol::resp::{Arguments, Reply, Version, parse_integer};
 
 pub(crate) use self::rows::ROWS;
@@ -131,12 +131,13 @@ fn arring<'a>(
     let size = size.ok_or(Words("ERR size must be positive"))?;
     let ring = array(keys, args.get(1))?;
     check_elements(args.from(3))?;
-    let resized = resize(ring, size, reply)?;
-    let last = update(keys, args.get(1), Kind::Array, "arring", |collection| {
-        if let Some(resized) = resized {
-            *collection = resized;
+    let kept = resize(ring, size, reply)?;
+    let last = change(keys, args.get(1), "arring", |ring| {
+        if let Some(kept) = kept {
+            ring.remove(0..=ARRAY_INDEX_MAX);
+            let count = set_all(ring, (0..).zip(kept.iter().rev().map(Vec::as_slice)));
+            ring.seek(count);
         }
-        let mut ring = collection.array_mut();
         let mut cursor = ring.view().cursor();
         for value in args.from(3) {
             ring.set(cursor % size, value);
@@ -149,13 +150,14 @@ fn arring<'a>(
     Ok(())
 }
 
-/// Rebuilds a ring that shrinks, or that grows after it has wrapped around. The result has the
-/// newest values up to the first gap, from index 0 on.
-fn resize(ring: Array<'_>, size: u64, reply: &mut Reply<'_>) -> Checked<Option<Collection>> {
+/// Returns the values to keep if a ring shrinks, or grows after it has wrapped around: those from
+/// the newest back to the first gap.
+fn resize(ring: Array<'_>, size: u64, reply: &mut Reply<'_>) -> Checked<Option<Vec<Vec<u8>>>> {
     let (end, cursor) = (ring.end(), ring.cursor());
     if size == end || size > end && !(1..end).contains(&cursor) {
         return Ok(None);
     }
+    charge(reply, ring.count(), 0)?;
     let newest = cursor.checked_sub(1).map_or(end - 1, |newest| newest % end);
     let values = ring.range(newest + 1..=end - 1).chain(ring.range(0..=newest));
     let indexes = (newest + 1..end).chain(0..=newest);
@@ -165,12 +167,9 @@ fn resize(ring: Array<'_>, size: u64, reply: &mut Reply<'_>) -> Checked<Option<C
             break;
         }
         charge(reply, SEARCH_VISITS, value.len())?;
-        kept.push(value);
+        kept.push(value.to_vec());
     }
-    let mut resized = Collection::new(Kind::Array);
-    let count = set_all(&mut resized.array_mut(), (0..).zip(kept.into_iter().rev()));
-    resized.array_mut().seek(count);
-    Ok(Some(resized))
+    Ok(Some(kept))
 }
 
 fn arseek<'a>(

@@ -6,7 +6,7 @@ use rustc_apfloat::ieee::X87DoubleExtended;
 use rustc_apfloat::{Float, Round, Status};
 
 /// Redis also rejects longer numbers.
-const WORD_BYTES_MAX: usize = 5 * 1024 - 1;
+pub(crate) const WORD_BYTES_MAX: usize = 5 * 1024 - 1;
 
 /// The most digits printed after the decimal point.
 const FRACTION_DIGITS: u32 = 17;

@@ -24,7 +24,8 @@ pub fn drawn(word: &str, random: &mut SmallRng) -> Option<Vec<u8>> {
         }
         "<slot>" => {
             "a,b,Ab,abc,,7,-3,12,1.5,-0.0,2.0,0.1,1e3,0x10,1e-5,1e30,9223372036854775807,\
-            inf,-inf,nan,\u{ff}\n,a value that is too long for the packed form of an array to hold it"
+            inf,-inf,nan,\u{ff}\n,\
+            a value that is too long for the packed form of an array to hold it"
         }
         "<regex>" => "a,^a.?$,B|7,[[:digit:]]+$,\\d\\.,(ab)+c,a{2},\u{ff}.,^$,[^a-c]",
         _ => return None,
@@ -75,7 +76,7 @@ fn writes_and_reads() {
             "SADD c 1",
             "TYPE <key>",
             "OBJECT ENCODING a",
-            "SORT a",
+            "SORT a [BY nosort] [STORE b]",
             "COPY a b REPLACE",
         ],
     );
@@ -105,7 +106,8 @@ fn searches_and_aggregates() {
             "ARSET a <index> <slot> <slot> <slot> [<slot>]*",
             "AROP <key> <index> <index> [SUM|MIN|MAX|AND|OR|XOR|USED|MATCH <slot>]",
             "AROP a <index> <index> [SUM|MIN|MAX|AND|OR|XOR]",
-            "ARGREP <key> [-|+|<index>] + MATCH <slot> [EXACT <slot>|NOCASE|AND|OR|LIMIT <integer>]*",
+            "ARGREP <key> [-|+|<index>] + MATCH <slot> \
+             [EXACT <slot>|NOCASE|AND|OR|LIMIT <integer>]*",
             "ARGREP a <index> - GLOB <pattern> [MATCH <slot>|NOCASE|AND|WITHVALUES]*",
             "ARGREP a - + RE <regex> [NOCASE] [WITHVALUES]",
         ],
@@ -154,10 +156,33 @@ fn regular_expressions_are_checked_and_bounded() {
         (&"(".repeat(2000), "invalid"),
         (&"a".repeat(2049), "too long"),
         ("((a{255}){255}){255}", "too complex"),
+        ("[acegikmo]{4000}", "too complex"),
+        ("(?u:.){1000}", "too complex"),
+        ("a{5000} RE b{5000}", "too complex"),
     ] {
         let reply = node.ask(0, &words(&format!("ARGREP a - + RE {pattern}")));
         assert!(reply.escape_ascii().to_string().contains(error), "{pattern}");
     }
+}
+
+#[test]
+fn the_work_of_arithmetic_is_bounded() {
+    let mut node = Node::new();
+    let mut sum = |value: &str| {
+        node.ask(0, &words(&format!("ARSET a 0{}", format!(" {value}").repeat(4000))));
+        node.ask(0, &words("AROP a 0 9999 SUM")).escape_ascii().to_string()
+    };
+    for costly in ["1e-4900", "1E+04900", &format!("0.{}", "1".repeat(4000))] {
+        assert!(sum(costly).contains("data to process"), "{costly:.9}");
+    }
+    assert!(sum("2.5e-1").contains("1000"));
+}
+
+#[test]
+fn sort_refuses_them() {
+    let mut node = Node::new();
+    node.ask(0, &words("ARSET a 0 x"));
+    assert!(node.ask(0, &words("SORT a BY nosort STORE b")).starts_with(b"-WRONGTYPE"));
 }
 
 #[test]

@@ -239,7 +239,10 @@ impl KeyspaceMut for Model {
             Some(other) => panic!("a {} is updated as a {}", other.type_name(), kind.name()),
             None => Collection::new(kind),
         };
+        let is_large = |collection: &Collection| matches!(collection, Collection::Large(_));
+        let was_large = is_large(&collection);
         change(&mut collection);
+        assert!(!was_large || is_large(&collection), "the store needs it to stay large");
         if collection.as_ref().is_empty() {
             self.remove(key);
         } else {

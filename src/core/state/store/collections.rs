@@ -1,4 +1,4 @@
-//! Writes hashes, sets, sorted sets, lists and streams.
+//! Writes hashes, sets, sorted sets, lists, arrays and streams.
 
 use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -28,7 +28,7 @@ impl Store {
     /// starts empty, and an empty collection is removed. Returns whether the key exists afterwards.
     ///
     /// # Panics
-    /// If the key has another type.
+    /// If the key has another type, or if `change` replaces a large collection with a packed one.
     pub fn update_collection(
         &mut self,
         hash: KeyHash,

@@ -155,7 +155,8 @@ impl Session {
         let mut pairs = reply.elements().iter();
         let rows = (0..count).map_while(|_| pairs.next()).map(|pair| {
             let index = index(pair);
-            json!([{ "bytes": encode(index.as_bytes()), "length": index.len() }, encode_start(pair.at(1))])
+            let index = json!({ "bytes": encode(index.as_bytes()), "length": index.len() });
+            json!([index, encode_start(pair.at(1))])
         });
         Ok((rows.collect(), pairs.next().map(index)))
     }
