@@ -111,7 +111,11 @@ impl Location {
             // The file usually does not exist.
             let _ = fs::remove_file(accept);
         }
-        log::info!("archiving to {}", self.directory().display());
+        let place = match self.state.is_separate {
+            true => "",
+            false => ", on the file system of the data or of /; if it has its own disk, mount that",
+        };
+        log::info!("archiving to {}{place}", self.directory().display());
         Ok(located)
     }
 

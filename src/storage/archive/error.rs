@@ -2,7 +2,7 @@
 
 use std::fmt;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use kvorum_core::ReplayError;
 
@@ -86,6 +86,15 @@ impl ArchiveError {
     }
 }
 
+/// Quotes a path for a shell, if that is necessary.
+fn shell_word(path: &Path) -> String {
+    let path = path.to_string_lossy();
+    match path.chars().all(|it| it.is_alphanumeric() || "/._-".contains(it)) {
+        true => path.into_owned(),
+        false => format!("'{}'", path.replace('\'', r"'\''")),
+    }
+}
+
 impl fmt::Display for ArchiveError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -95,9 +104,10 @@ impl fmt::Display for ArchiveError {
             ArchiveError::Absent { archive, accept } => write!(
                 f,
                 "this node's archive is not in {}; mount its disk, or accept the directory as it \
-                 is with: touch {}",
+                 is, which the node's user must own, with: mkdir -p {} && touch {}",
                 archive.display(),
-                accept.display()
+                shell_word(archive),
+                shell_word(accept)
             ),
             ArchiveError::Damaged { path, offset, fault } => {
                 write!(f, "{} is damaged at offset {offset}: {fault}", path.display())

@@ -3,6 +3,7 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use jiff::tz::offset;
@@ -10,6 +11,7 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{fails, succeeds, text, version, wait_until_archived, wal};
+use crate::support::child::Ends as _;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
 use crate::support::resp::Resp;
@@ -230,7 +232,7 @@ fn a_node_takes_snapshots_so_that_old_files_can_expire() {
 #[test]
 fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
     let temp = tempfile::tempdir().unwrap();
-    let (archive, disk) = (temp.path().join("archive"), temp.path().join("disk"));
+    let (archive, disk) = (temp.path().join("node's archive"), temp.path().join("disk"));
     // The log of a restored node does not reach back to version 1, so a new disk has a gap.
     let (backup, data) = (temp.path().join("backup"), temp.path().join("data"));
     succeeds(&["backup", text(&backup), "--servers", Server::start(&[]).address()]);
@@ -258,7 +260,9 @@ fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
     server.start_again();
     fails(&server);
     let log = server.terminate().stderr;
-    fs::write(log.split("touch ").nth(1).unwrap().lines().next().unwrap(), "").unwrap();
+    fs::remove_dir(&archive).unwrap();
+    let remedy = log.split("with: ").nth(1).unwrap().lines().next().unwrap();
+    assert!(Command::new("sh").args(["-c", remedy]).output_in_time().unwrap().status.success());
     for _ in 0..2 {
         server.start_again();
         assert_eq!(server.text().ask("SET k 2"), "OK");
