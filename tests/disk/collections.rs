@@ -341,3 +341,17 @@ fn release_0_1_2_gets_only_backups_that_it_can_restore() {
     let message = String::from_utf8_lossy(&refused.stderr);
     assert!(!refused.status.success() && message.contains("upgrade the command line"), "{message}");
 }
+
+#[test]
+fn a_released_entry_has_no_consumer_after_an_import() {
+    let line = concat!(
+        r#"{"key":"s","offset":0,"total":4,"stream":["#,
+        r#"{"last_id":"1-0","entries_added":1,"max_deleted_id":"0-0"},"#,
+        r#"{"id":"1-0","fields":[["f","v"]]},{"group":"g","last_delivered_id":"1-0"},"#,
+        r#"{"group":"g","pending":"1-0","deliveries":3}]}"#,
+        "\n"
+    );
+    let setup = Setup::new(&[]);
+    assert_eq!(setup.import(line), "imported 1 pairs\n");
+    assert_eq!(setup.output("export -"), line);
+}

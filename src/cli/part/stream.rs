@@ -17,6 +17,8 @@ pub(super) enum StreamElement {
     Group(Words),
     Consumer(Words),
     Pending(Words),
+    /// A pending entry without a consumer.
+    Released(Words),
 }
 
 /// Builds arguments from the fields of an object.
@@ -95,6 +97,11 @@ impl StreamElement {
             return arguments.finish().map(Self::Metadata);
         }
         arguments = arguments.field("group", bytes)?;
+        if !object.contains_key("consumer") && object.contains_key("pending") {
+            arguments = arguments.word("FAIL").word("IDS").word("1").field("pending", id)?;
+            arguments = arguments.option("RETRYCOUNT", "deliveries", number)?;
+            return arguments.word("FORCE").finish().map(Self::Released);
+        }
         if !object.contains_key("consumer") {
             arguments = arguments.field("last_delivered_id", id)?;
             arguments = arguments.option("ENTRIESREAD", "entries_read", number)?;
@@ -120,6 +127,7 @@ impl StreamElement {
             Self::Group(words) => ("XGROUP CREATE", words),
             Self::Consumer(words) => ("XGROUP CREATECONSUMER", words),
             Self::Pending(words) => ("XCLAIM", words),
+            Self::Released(words) => ("XNACK", words),
         }
     }
 

@@ -45,6 +45,10 @@ impl Names {
                     write!(out, r#","active_at_ms":{ms}"#)?;
                 }
             }
+            Part::Pending(pending) if pending.is_released() => {
+                self.write_group(pending.consumer.group, out)?;
+                write!(out, r#","pending":"{}","deliveries":{}"#, pending.id, pending.deliveries)?;
+            }
             Part::Pending(pending) => {
                 self.write_consumer(pending.consumer, out)?;
                 write!(out, r#","pending":"{}""#, pending.id)?;
