@@ -34,6 +34,7 @@ pub(in crate::cli) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error
     let options = ExportOptions {
         replaces: flags.following.replace,
         ignores_memory_max: flags.ignore_memory_max,
+        skips_unsupported: flags.skip_unsupported,
     };
     let (client, stop) = (flags.client.client()?, stop_on_signal()?);
     let mut printed: Option<(ExportStatus, Instant)> = None;

@@ -22,6 +22,7 @@ pub(in crate::cli) fn destination(
         both.map_err(|error| failed(redis::Error::from(error)))?
     };
     Destination::connect(endpoint, groups.as_ref(), usage, flags.overwrite, flags.ignore_memory_max)
+        .map(|redis| redis.skipping_unsupported(flags.skip_unsupported))
         .map_err(failed)
 }
 

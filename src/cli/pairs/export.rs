@@ -30,7 +30,7 @@ use crate::snapshot::{Export, Reader, Verified, verify_backup};
 /// unless --include-leased is given.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
-/// what that file cannot represent.
+/// what that file cannot represent. Arrays need --redis-version 8.8.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ExportFlags {
     #[command(flatten)]
@@ -50,6 +50,9 @@ pub(in crate::cli) struct ExportFlags {
     /// Omit expires_at_ms, for programs that reject this field
     #[arg(long)]
     pub(super) no_expiry: bool,
+    /// With --format rdb or --to, leave out the arrays that a Redis before 8.8 cannot store
+    #[arg(long, conflicts_with = "finish")]
+    pub(in crate::cli) skip_unsupported: bool,
     /// The file to write, which must not exist; - for standard output
     #[arg(required_unless_present_any = ["to", "finish"])]
     #[arg(conflicts_with_all = ["overwrite", "RemoteFlags"])]

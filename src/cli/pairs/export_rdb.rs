@@ -48,6 +48,14 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
             Exported::Function(code) => writer.function(code),
             Exported::Key { database, name, expires_at, value } => {
                 let loss = writer.key(database, name, expires_at, value);
+                if loss == Some(Loss::Arrays) && !flags.skip_unsupported {
+                    let what = format!(
+                        "key {} of database {database} is an array, which needs Redis 8.8; use \
+                         --redis-version 8.8, or --skip-unsupported to export the rest",
+                        Name(name)
+                    );
+                    return Err(Error::Migration(what.into()));
+                }
                 if let Some(loss) = loss {
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;
                 }

@@ -33,6 +33,7 @@ pub struct Destination {
     evictions: Evictions,
     dialect: Dialect,
     has_field_ttls: bool,
+    skips_unsupported: bool,
     /// The commands for each database. The second word of each is its key.
     queued: BTreeMap<u8, Vec<Words>>,
     queued_bytes: usize,
@@ -79,10 +80,17 @@ impl Destination {
             evictions,
             dialect,
             has_field_ttls,
+            skips_unsupported: false,
             queued: BTreeMap::new(),
             queued_bytes: 0,
             losses: BTreeMap::new(),
         })
+    }
+
+    /// Sets whether the keys of a type that the destination lacks are left out, or cause an error.
+    #[must_use]
+    pub fn skipping_unsupported(self, skips_unsupported: bool) -> Destination {
+        Destination { skips_unsupported, ..self }
     }
 
     /// Loads a library of functions on each shard.
@@ -110,6 +118,11 @@ impl Destination {
         value: Value<'_>,
     ) -> Result<(), Error> {
         if self.omits(value) {
+            if !self.skips_unsupported {
+                let cause = "it is an array, which needs Redis 8.8; upgrade the destination, or \
+                             use --skip-unsupported to export the rest";
+                return Err(not_stored(database, name, cause));
+            }
             self.count_loss(Loss::Arrays, name);
             return Ok(());
         }
@@ -237,7 +250,7 @@ fn not_stored(database: u8, key: &[u8], cause: &str) -> Error {
     Error::fatal(format!("cannot store key {} of database {database}: {cause}", quoted(key)))
 }
 
-/// Adds the step that helps to an error reply, for a cause that the user was not permitted to check.
+/// Adds the step that helps to an error reply, for a cause that the user may not check.
 fn with_remedy(text: &str) -> String {
     let remedy = match text.split(' ').next() {
         Some("NOREPLICAS") => LIFT_FENCE,

@@ -27,17 +27,26 @@ fn arrays_are_imported_verified_and_exported() {
     let directory = tempfile::tempdir().unwrap();
     let lines = directory.path().join("lines");
     Ran::of(spawn(server.address(), &["export", text(&lines)])).line();
-    assert_eq!(import(&copy, &[], &lines).line(), "imported 3 keys");
+    assert_eq!(import(&copy, &[], &lines).line(), "imported 3 pairs");
     assert!(contents(&mut connect(copy.address())) == expected);
 
     let loaded = Source::loading(&redis, &export(&server, &["--redis-version", "8.8"]).stdout);
     assert!(contents(&mut loaded.client()) == expected);
-    let older = export(&server, &[]);
+    let refused = directory.path().join("refused");
+    Ran::of(spawn(server.address(), &["export", "--format=rdb", text(&refused)])).fails(&[
+        "is an array",
+        "--redis-version 8.8",
+        "--skip-unsupported",
+    ]);
+    assert!(!refused.exists());
+    let older = export(&server, &["--skip-unsupported"]);
     older.warns("arrays are left out, because they need Redis 8.8");
     let older = Source::loading("redis-server", &older.stdout);
     assert_eq!(ask::<u8>(&mut older.client(), "DBSIZE"), 1);
     let url = format!("redis://{}", older.redis.address());
-    let pushed = Ran::of(spawn(server.address(), &["export", "--to", &url, "--overwrite"]));
+    let push = ["export", "--to", &url, "--overwrite", "--skip-unsupported"];
+    Ran::of(spawn(server.address(), &push[..4])).fails(&["is an array", push[4]]);
+    let pushed = Ran::of(spawn(server.address(), &push));
     assert!(pushed.stderr.contains("arrays are left out"), "{}", pushed.stderr);
     assert_eq!(pushed.line(), "exported 1 key");
 

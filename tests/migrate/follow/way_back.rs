@@ -212,6 +212,9 @@ fn an_array_that_redis_cannot_store_is_named_and_leaves_no_earlier_value() {
     let large = format!("ARINSERT large {}; ", "x".repeat(400_000)).repeat(3);
     run(server.address(), "MULTI; DEL small large; ARSET small 0 a; EXEC");
     run(server.address(), &format!("{large}PING"));
+    exporter.end().expect(1, "is an array").expect(1, "--skip-unsupported");
+    let mut exporter =
+        Importer::export(server.address(), &format!("{} --skip-unsupported", redis.url));
     exporter.wait_for("arrays are left out");
     wait_for_redis(server.address(), &redis);
     assert_eq!(redis.run("EXISTS small large"), ":0");

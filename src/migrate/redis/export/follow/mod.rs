@@ -60,6 +60,8 @@ pub struct ExportOptions {
     pub replaces: bool,
     /// Exports although Redis may run out of memory or evict keys.
     pub ignores_memory_max: bool,
+    /// Leaves out the keys of a type that Redis lacks, instead of failing.
+    pub skips_unsupported: bool,
 }
 
 /// The progress of [`export_changes`].
@@ -165,6 +167,7 @@ impl Export<'_> {
         let groups = Groups::of(self.client)?;
         let (usage, ignores) = (Usage::of(&groups)?, self.options.ignores_memory_max);
         let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
+        redis.skips_unsupported = self.options.skips_unsupported;
         let mut guard = Guard::new(&mut redis.nodes)?;
         let mut feeds = self.open_feeds(&groups, &mut redis, guard.seen)?;
         guard::disconnect_other_exports(&mut redis.nodes)?;
