@@ -67,7 +67,7 @@ pub(in crate::cli) struct ImportFlags {
 impl ImportFlags {
     pub(in crate::cli) fn mode(&self) -> Mode {
         match (self.dry_run, self.keep_existing) {
-            (true, _) => Mode::DryRun,
+            (true, keeps_existing) => Mode::DryRun { keeps_existing },
             (false, true) => Mode::KeepExisting,
             (false, false) => Mode::Overwrite,
         }

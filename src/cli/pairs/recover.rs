@@ -12,7 +12,7 @@ use kvorum_collections::CollectionRef;
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::matches;
 use kvorum_commands::rdb::{self, Dialect};
-use kvorum_migrate::files::{Bytes, Name};
+use kvorum_migrate::files::{Bytes, Name, Record};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
 use kvorum_protocol::command::TransactionBuilder;
@@ -74,7 +74,7 @@ pub(in crate::cli) struct RecoverFlags {
     /// List what would change, without writing
     #[arg(long)]
     dry_run: bool,
-    /// List and skip the keys that exceed the cluster's limits
+    /// List and skip the keys and libraries that the cluster would reject
     #[arg(long)]
     skip_unsupported: bool,
     /// Recover even if the keys do not seem to fit in the server's --memory-max
@@ -108,12 +108,18 @@ pub(in crate::cli) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     };
     let groups = groups.map_err(|error| failed(TargetError::Call(error)))?;
     let connect = |mode| Target::connect(groups.clone()).map(|it| it.with_mode(mode));
-    let rehearsal = connect(Mode::DryRun).map_err(failed)?;
+    let mut rehearsal =
+        connect(Mode::DryRun { keeps_existing: !flags.overwrite }).map_err(failed)?;
+    rehearsal.rehearse(false).map_err(failed)?;
     rehearsal.check_writable().map_err(failed)?;
     let (mut counts, libraries) = plan(flags, &mut source, rehearsal)?;
     if !flags.dry_run {
         let mode = if flags.overwrite { Mode::Overwrite } else { Mode::KeepExisting };
-        counts = store(flags, &mut source, connect(mode).map_err(failed)?)?;
+        let mut target = connect(mode).map_err(failed)?;
+        if flags.skip_unsupported {
+            target.rehearse(false).map_err(failed)?;
+        }
+        counts = store(flags, &mut source, target)?;
     }
     let verb = if flags.dry_run { "would recover" } else { "recovered" };
     let mut line = format!("{verb} {}", counted(counts.keys - counts.kept_keys, "key", "keys"));
@@ -201,16 +207,21 @@ impl Source {
     }
 }
 
-/// Passes a key to the target. Returns the reason if the key is unsupported.
-fn put(
-    target: &mut Target,
-    (database, name, expires_at): (u8, &[u8], Option<u64>),
-    value: Value<'_>,
-) -> Result<Option<target::Error>, Error> {
-    let (payload, _) = rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit");
-    let Err(error) = target.restore(database, name, expires_at, &payload) else { return Ok(None) };
-    let is_unsupported = matches!(&error, target::Error::File(it) if it.is_unsupported());
-    if is_unsupported { Ok(Some(error)) } else { Err(failed(error)) }
+/// Passes a key or a library to the target. Returns the reason if it is unsupported.
+fn put(target: &mut Target, exported: &Exported<'_>) -> Result<Option<target::Error>, Error> {
+    let stored = match *exported {
+        Exported::Function(code) => {
+            target.record(Record::Function { offset: 0, code: code.to_vec() })
+        }
+        Exported::Key { database, name, expires_at, value } => {
+            let dumped = rdb::dump(value, Dialect::Redis8_8, usize::MAX).expect("it has no limit");
+            target.restore(database, name, expires_at, &dumped.0)
+        }
+    };
+    match stored {
+        Err(error) if !error.is_unsupported() => Err(failed(error)),
+        stored => Ok(stored.err()),
+    }
 }
 
 /// The keys of one group that are to be looked up.
@@ -258,33 +269,37 @@ fn plan(
         }
         Ok::<(), Error>(())
     };
+    let (mut has_match, mut has_other_libraries) = (false, false);
     let omitted = source.each_value(flags, &mut |exported| {
-        let (database, name, expires_at, value) = match exported {
-            Exported::Key { database, name, expires_at, value } => {
-                (database, name, expires_at, value)
-            }
-            Exported::Function(code) => {
-                libraries.push(library_name(code));
-                return Ok(());
-            }
-        };
-        if let Some(error) = put(&mut target, (database, name, expires_at), value)? {
+        if matches!(exported, Exported::Function(_)) && !flags.selects_libraries() {
+            has_other_libraries = true;
+            return Ok(());
+        }
+        has_match = true;
+        if let Some(error) = put(&mut target, &exported)? {
             if !flags.skip_unsupported {
-                let what = format!("{error}; raise the limit, or use --skip-unsupported");
+                let what = format!("{error}; use --skip-unsupported to recover the rest");
                 return Err(Error::Migration(what.into()));
             }
             warn(format_args!("skipped: {error}"));
             return Ok(());
         }
+        let (database, name, value) = match exported {
+            Exported::Key { database, name, value, .. } => (database, name, value),
+            Exported::Function(code) => {
+                libraries.push(library_name(code));
+                return Ok(());
+            }
+        };
         let group = groups.position(name);
         let lookups = &mut lookups[group];
         lookups.reads.call(database, [&b"EXISTS"[..], name].into_iter());
         lookups.keys.push((database, name.to_vec(), memory_bytes(name, value)));
         if lookups.reads.bytes() >= LOOKUP_BYTES { look_up(group, lookups) } else { Ok(()) }
     })?;
+    target.flush().map_err(failed)?;
     lookups.iter_mut().enumerate().try_for_each(|(group, lookups)| look_up(group, lookups))?;
-    if !flags.selects_libraries() && !libraries.is_empty() {
-        libraries.clear();
+    if has_other_libraries {
         warn("the source also has function libraries; select them with --functions");
     }
     for name in libraries.iter().filter(|_| flags.dry_run) {
@@ -295,6 +310,14 @@ fn plan(
     }
     out.flush()?;
     warn_of(flags, &omitted);
+    if (flags.has_filter() || flags.functions)
+        && !has_match
+        && omitted.expired + omitted.leased == 0
+    {
+        let what = "nothing in the source matches the selection; check --key, --database and \
+                    --functions, or list the source with --dry-run --overwrite alone";
+        return Err(Error::Migration(what.into()));
+    }
     for memory in target.capacity().limited().iter().filter(|_| !flags.ignore_memory_max) {
         let free = memory.max.saturating_sub(memory.used);
         let needed = lookups[memory.position].missing_bytes;
@@ -341,17 +364,15 @@ fn library_name(code: &[u8]) -> String {
 
 fn store(flags: &RecoverFlags, source: &mut Source, mut target: Target) -> Result<Counts, Error> {
     let (mut progress, mut keys) = (Progress::new("recover", "keys"), 0);
-    let stored = source.each_value(flags, &mut |exported| match exported {
-        Exported::Function(code) if flags.selects_libraries() => {
-            target.function(0, code).map_err(failed)
+    let stored = source.each_value(flags, &mut |exported| {
+        match exported {
+            Exported::Function(_) if !flags.selects_libraries() => return Ok(()),
+            Exported::Function(_) => {}
+            Exported::Key { .. } => keys += 1,
         }
-        Exported::Function(_) => Ok(()),
-        Exported::Key { database, name, expires_at, value } => {
-            keys += 1;
-            progress.at(keys, None);
-            // The first pass has reported the unsupported keys.
-            put(&mut target, (database, name, expires_at), value).map(drop)
-        }
+        progress.at(keys, None);
+        // The first pass has reported what is unsupported.
+        put(&mut target, &exported).map(drop)
     });
     let stored = stored.and_then(|_| {
         target

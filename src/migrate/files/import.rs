@@ -12,7 +12,7 @@ use std::{fmt, io};
 use kvorum_protocol::Limits;
 use kvorum_protocol::cluster_version::NEWEST;
 
-use super::loader::{Loader, admit, cluster_version, functions};
+use super::loader::{Loader, admit, rehearsal_for};
 use super::pass::{Need, Notice, Pass};
 use super::probe::Probe;
 use super::rehearsal::Rehearsal;
@@ -181,8 +181,10 @@ impl Import<'_> {
     }
 
     fn rehearsal(&self, target: Option<&Target>) -> Rehearsal {
-        let kept = target.filter(|_| !self.options.replaces).and_then(functions);
-        Rehearsal::new(target.map_or(NEWEST, cluster_version), self.limits, kept.as_deref())
+        match target {
+            Some(target) => rehearsal_for(target, self.options.replaces),
+            None => Rehearsal::new(NEWEST, self.limits, None),
+        }
     }
 
     fn check_files(
@@ -192,6 +194,7 @@ impl Import<'_> {
         let (is_aof, groups) = (self.files.has_manifest, self.groups.clone());
         let mut pass = Pass::new(is_aof, None, groups, self.options, self.limits);
         pass.rehearsal = Some(self.rehearsal(target));
+        pass.keeps_existing = target.is_some_and(|target| target.mode.keeps_existing());
         pass.probe = target.map(|target| Probe::new(&target.groups().clients()[0]));
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
@@ -246,10 +249,11 @@ impl Import<'_> {
         let is_aof = checked.map_or(self.files.has_manifest, |summary| summary.is_aof);
         let may_skip = checked.is_none_or(|summary| summary.unsupported > 0);
         let rehearsal = may_skip.then(|| self.rehearsal(Some(target)));
+        let keeps_existing = target.mode.keeps_existing();
         let loader = Loader::new(target, self.options);
         let groups = self.groups.clone();
         let mut pass = Pass::new(is_aof, Some(loader), groups, self.options, self.limits);
-        pass.rehearsal = rehearsal;
+        (pass.rehearsal, pass.keeps_existing) = (rehearsal, keeps_existing);
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));
@@ -302,7 +306,7 @@ impl Import<'_> {
                 (self.notify)(Event::Warning(format!("skipping {}: {dropped}", shown(&path))));
             }
         }
-        let probed = pass.probe.as_mut().map_or(Ok(()), Probe::flush);
+        let probed = pass.probe.as_mut().map_or(Ok(()), Probe::flush).map_err(Failure::from);
         let stored = pass.loader.as_mut().map_or(Ok(()), Loader::flush);
         probed.and(stored).map_err(|failure| failure.at(&path))
     }
@@ -313,9 +317,12 @@ impl Import<'_> {
         for later in &mut self.files.members[at + 1..] {
             is_followed |= !later.input()?.look_ahead(1).is_empty();
         }
-        let remedy = if is_followed {
+        let remedy = if is_followed && at + 1 < self.files.members.len() {
             "valid data seems to follow, so copy it again, or cut it at this offset with head -c, \
-             remove any later files from its manifest, and use --allow-truncated"
+             remove the later files from its manifest, and use --allow-truncated"
+        } else if is_followed {
+            "valid data seems to follow, so copy it again, or cut it at this offset with head -c \
+             and use --allow-truncated"
         } else if !self.options.allows_truncated {
             "copy it again, or use --allow-truncated to import the data before this offset"
         } else {

@@ -15,6 +15,7 @@ use kvorum_protocol::cluster_version::{ETCD, NEWEST};
 use super::Record;
 use super::import::{Failure, Options};
 use super::probe::Probe;
+use super::rehearsal::Rehearsal;
 use crate::redis::replay::call_bytes;
 use crate::target::{Batch, Target, TargetError};
 
@@ -49,7 +50,7 @@ enum State {
 type Flush = &'static [&'static [u8]];
 
 /// Returns the lowest cluster version of the groups. A user without `INFO` cannot read it.
-pub(super) fn cluster_version(target: &Target) -> u16 {
+fn cluster_version(target: &Target) -> u16 {
     let versions = target.groups().clients().iter().filter_map(|client| {
         let status = client.status(&client.leader().ok()??).ok()?;
         status.split(' ').find_map(|field| field.strip_prefix("cluster_version=")?.parse().ok())
@@ -58,10 +59,16 @@ pub(super) fn cluster_version(target: &Target) -> u16 {
 }
 
 /// Returns the target's `FUNCTION DUMP`, if it has libraries and the user may read them.
-pub(super) fn functions(target: &Target) -> Option<Vec<u8>> {
+fn functions(target: &Target) -> Option<Vec<u8>> {
     let dump = target.groups().clients()[0].command(&["FUNCTION", "DUMP"]).ok()?;
     let (content, _) = kvorum_commands::rdb::unseal(dump.as_bytes()?).ok()?;
     dump.as_bytes().filter(|_| !content.is_empty()).map(Vec::from)
+}
+
+/// Returns a rehearsal with the target's libraries, unless the import `replaces` them.
+pub(super) fn rehearsal_for(target: &Target, replaces: bool) -> Rehearsal {
+    let kept = if replaces { None } else { functions(target) };
+    Rehearsal::new(cluster_version(target), target.limits(), kept.as_deref())
 }
 
 /// Checks the rules that differ between an RDB file and an AOF. Returns the flushes to begin with.
@@ -105,7 +112,7 @@ pub(super) fn admit(
     } else if options.replaces && functions(target).is_some() {
         probe.require(libraries)?;
     }
-    probe.flush().map(|()| flushes)
+    Ok(probe.flush().map(|()| flushes)?)
 }
 
 impl<'t> Loader<'t> {

@@ -11,6 +11,7 @@
 //! | `manifest`, `source` | the files of an `appendonlydir`, gzip, and recognizing a format |
 //! | `import`, `pass`, `loader` | checks the files, and then stores them |
 //! | `rehearsal`, `probe` | find the commands that the target would reject or deny |
+//! | `checker` | the same checks for a running Redis or a backup |
 //! | `tail` | the end of a file after a crash |
 //! | `estimate` | the memory that a key will take |
 //! | `writer` | writes an RDB file |
@@ -19,6 +20,7 @@
 //! command at a time, and the consumer groups of one stream.
 
 mod aof;
+mod checker;
 mod commands;
 mod error;
 mod estimate;
@@ -39,6 +41,7 @@ mod value;
 mod writer;
 
 pub use aof::{AofReader, Command};
+pub(crate) use checker::Checker;
 pub use error::FileError;
 pub use error::Name;
 pub use import::{Bytes, Event, ImportError, Options, import};

@@ -1,6 +1,8 @@
 //! One pass over the files of an import, which either checks them or stores them.
 
+use kvorum_collections::Kind;
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 
 use super::commands::{convert, now_ms};
 use super::error::{FileError, Problem};
@@ -12,9 +14,11 @@ use super::routing::route;
 use super::source::START_BYTES;
 use super::tail::Cut;
 use super::value::Measured;
-use super::{Input, Key, Large, RdbReader, Record, Replay, Size, Value, Write, estimate, rdb};
+use super::{
+    Input, Key, Large, Name, RdbReader, Record, Replay, Size, Small, Value, Write, estimate, rdb,
+};
 use crate::groups::Groups;
-use crate::target::commands_of;
+use crate::target::{commands_of, is_name_conflict};
 
 /// The length of the random marker that follows a diskless transfer, which `redis-cli --rdb -`
 /// cannot remove from its output.
@@ -70,6 +74,8 @@ pub(super) struct Pass<'t> {
     pub(super) rehearsal: Option<Rehearsal>,
     /// `None` unless the pass checks a target.
     pub(super) probe: Option<Probe>,
+    /// Whether the target keeps its keys and libraries.
+    pub(super) keeps_existing: bool,
     /// `None` if there is no target.
     groups: Option<Groups>,
     options: Options,
@@ -95,6 +101,7 @@ impl<'t> Pass<'t> {
             loader,
             rehearsal: None,
             probe: None,
+            keeps_existing: false,
             groups,
             options,
             limits,
@@ -130,47 +137,81 @@ impl<'t> Pass<'t> {
     /// Checks that the target would accept a command.
     fn rehearse(&mut self, database: u8, words: &[&[u8]]) -> Result<(), Problem> {
         let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
-        rehearsal.run(database, words).map_err(|reason| {
-            let name = words[0].to_ascii_uppercase();
-            Problem::Unsupported(format!("{reason}, so {} would fail", name.escape_ascii()))
-        })
+        match rehearsal.run(database, words) {
+            Err(reason) if !(self.keeps_existing && is_name_conflict(&reason)) => {
+                let name = words[0].to_ascii_uppercase();
+                let name = name.escape_ascii();
+                Err(Problem::Unsupported(format!("{reason}, so {name} would fail")))
+            }
+            _ => Ok(()),
+        }
     }
 
     fn require(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
-        self.probe.as_mut().map_or(Ok(()), |probe| probe.require(words))
+        Ok(self.probe.as_mut().map_or(Ok(()), |probe| probe.require(words))?)
+    }
+
+    /// Checks that the target would load a library, or keep its own.
+    pub(super) fn check_function(&mut self, offset: u64, code: &[u8]) -> Result<(), Failure> {
+        let words: &[&[u8]] = match self.keeps_existing {
+            true => &[b"FUNCTION", b"LOAD", code],
+            false => &[b"FUNCTION", b"LOAD", b"REPLACE", code],
+        };
+        self.rehearse(0, words).map_err(|problem| FileError::at(offset, problem))?;
+        self.require(words)
     }
 
     /// Checks the commands that store a key. A large value is left unread.
-    fn rehearse_key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
+    pub(super) fn rehearse_key(&mut self, key: &Key<'_>) -> Result<(), Failure> {
         let Some(rehearsal) = &mut self.rehearsal else { return Ok(()) };
         if !self.summary.is_aof || matches!(key.value, Value::Large(_)) {
             rehearsal.forget_keys();
         }
+        let (&Key { offset, database, expires_at, .. }, version) = (key, rehearsal.version());
+        let failed =
+            |problem| FileError { offset, key: Some((database.into(), key.name.clone())), problem };
         let value = match &key.value {
+            Value::Small(Small { size: Size { kind: Kind::Array, .. }, .. })
+            | Value::Large(Large { kind: Kind::Array, .. })
+                if version < RELEASE_0_1_3 =>
+            {
+                let what = format!(
+                    "an array needs cluster version {RELEASE_0_1_3}, and the target has {version}"
+                );
+                return Err(failed(Problem::Unsupported(what)).into());
+            }
             Value::String(string) if rehearsal.is_complete => Value::String(string.clone()),
             Value::Small(small) => Value::Small(*small),
             _ => return Ok(()),
         };
-        let (&Key { offset, database, expires_at, .. }, mut result) = (key, Ok(()));
+        let mut result = Ok(());
         let copy = Key { offset, database, name: key.name.clone(), expires_at, value };
         commands_of(copy, self.limits, &mut |words| {
             if result.is_ok() {
                 result = self.rehearse(database, words);
             }
         })?;
-        let key = || Some((database.into(), key.name.clone()));
-        Ok(result.map_err(|problem| FileError { offset, key: key(), problem })?)
+        Ok(result.map_err(failed)?)
     }
 
     /// Reads a key's value, checks the permissions to store it, and returns its memory.
-    fn check_key(&mut self, key: Key<'_>) -> Result<u64, Failure> {
+    pub(super) fn check_key(&mut self, key: Key<'_>) -> Result<u64, Failure> {
         let Key { offset, database, name, expires_at, value } = key;
         let mut check = |value: Value<'_>| {
+            let is_large = matches!(value, Value::Large(_));
             let (key, mut permitted) =
                 (Key { offset, database, name: name.clone(), expires_at, value }, Ok(()));
             commands_of(key, self.limits, &mut |words| {
                 if permitted.is_ok() {
                     permitted = self.require(words);
+                }
+                // The groups of a large stream come last in the input, too late to skip the key.
+                if is_large
+                    && words[0] == b"RESTORE"
+                    && let Some(Err(reason)) = self.rehearsal.as_mut().map(|it| it.run(0, words))
+                {
+                    let what = format!("key {}: {reason}; upgrade the target", Name(&name));
+                    permitted = Err(Failure::Refused(what));
                 }
             })?;
             permitted
@@ -192,10 +233,15 @@ impl<'t> Pass<'t> {
             }
         };
         // An upload to a temporary key checks that key, which counts as WATCH.
-        if let Some(probe) = self.probe.as_mut().filter(|_| is_large && !self.summary.is_aof)
-            && probe.permits(&[b"RENAME", &name, &name])?
-        {
-            probe.require(&[b"WATCH", &name])?;
+        if let Some(probe) = self.probe.as_mut().filter(|_| is_large && !self.summary.is_aof) {
+            if self.keeps_existing {
+                probe.require(&[b"RENAMENX", &name, &name])?;
+                probe.require(&[b"PERSIST", &name])?;
+                probe.require(&[b"PEXPIRE", &name, b"1"])?;
+            }
+            if self.keeps_existing || probe.permits(&[b"RENAME", &name, &name])? {
+                probe.require(&[b"WATCH", &name])?;
+            }
         }
         Ok(bytes)
     }
@@ -214,9 +260,7 @@ impl<'t> Pass<'t> {
             Record::Key(key) => return self.key(key),
             Record::Unsupported(error) => return Err(error.into()),
             Record::Function { offset, ref code } => {
-                let words = [&b"FUNCTION"[..], b"LOAD", b"REPLACE", code];
-                self.rehearse(0, &words).map_err(|problem| FileError::at(offset, problem))?;
-                self.require(&words)?;
+                self.check_function(offset, code)?;
                 self.summary.libraries += 1;
             }
             Record::Aux { ref name, ref value } => match &name[..] {

@@ -8,7 +8,6 @@ use kvorum_commands::Observed;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::resp::Args;
 
-use super::import::Failure;
 use crate::target::TargetError;
 
 /// The size at which the queued commands are sent.
@@ -38,7 +37,7 @@ impl Probe {
     }
 
     /// Requires the permission for a command. The error may come only with [`Self::flush`].
-    pub(super) fn require(&mut self, words: &[&[u8]]) -> Result<(), Failure> {
+    pub(super) fn require(&mut self, words: &[&[u8]]) -> Result<(), TargetError> {
         let mut args = Args::new();
         words.iter().for_each(|word| args.add(&word[..word.len().min(ARGUMENT_BYTES)]));
         let name = Observed::new(args.of(&[])).name().unwrap_or_default();
@@ -63,10 +62,10 @@ impl Probe {
         if self.queued.bytes() < QUEUED_BYTES_MAX { Ok(()) } else { self.flush() }
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+    pub(super) fn flush(&mut self) -> Result<(), TargetError> {
         let queued = std::mem::take(&mut self.queued);
         self.denial(&queued)?.map_or(Ok(()), |denial| {
-            Err(Failure::Refused(format!("{denial}; grant the permission with ACL SETUSER")))
+            Err(TargetError::Refused(format!("{denial}; grant the permission with ACL SETUSER")))
         })
     }
 

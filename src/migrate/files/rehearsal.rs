@@ -46,6 +46,10 @@ impl Rehearsal {
         rehearsal
     }
 
+    pub(super) fn version(&self) -> u16 {
+        self.state.metadata.version
+    }
+
     /// Continues without keys.
     pub(super) fn forget_keys(&mut self) {
         if self.is_complete {
@@ -56,7 +60,7 @@ impl Rehearsal {
     fn renew(&mut self) {
         let dump = self.apply(0, &[&[b"FUNCTION", b"DUMP"]]);
         let functions = dump.as_ref().and_then(Reply::as_bytes);
-        *self = Rehearsal::new(self.state.metadata.version, self.limits, functions);
+        *self = Rehearsal::new(self.version(), self.limits, functions);
         self.is_complete = false;
     }
 
@@ -70,7 +74,7 @@ impl Rehearsal {
         self.bytes += encoded.len();
         let (call, mut args) = (Call::written(&encoded), Args::new());
         check_call(call, &self.limits).map_err(|error| error.to_string())?;
-        let (needed, version) = (cluster_version_of(&Op::Call(call)), self.state.metadata.version);
+        let (needed, version) = (cluster_version_of(&Op::Call(call)), self.version());
         if needed > version {
             return Err(format!("it needs cluster version {needed}, and the target has {version}"));
         }

@@ -1,6 +1,7 @@
 //! The end of a file that a crash has cut off, and the evidence that an error is not at the end.
 
 use std::cell::RefCell;
+use std::collections::BTreeSet;
 use std::io::{self, BufRead as _, ErrorKind, Read};
 use std::rc::Rc;
 
@@ -82,10 +83,16 @@ impl Seen {
 
     /// Returns whether a command, or the end of an RDB file, follows the cut.
     pub(super) fn has_data_after(&self, cut: &Cut) -> bool {
-        let is_ended =
-            self.last.iter().nth_back(8) == Some(&opcode::END) && self.bytes > cut.at + 9;
+        let is_ended = self.last.last_chunk().is_some_and(is_end) && self.bytes > cut.at + 9;
         self.command.is_some_and(|at| at > cut.at) || cut.is_in_rdb && is_ended
     }
+}
+
+/// Returns whether these can be the last bytes of an RDB file. A checksum is zero or random, and
+/// fewer than one in a million has as few different bytes as a dense bitmap.
+fn is_end([opcode, checksum @ ..]: &[u8; 9]) -> bool {
+    let different = BTreeSet::from(*checksum).len();
+    *opcode == opcode::END && (*checksum == [0; 8] || different > 4)
 }
 
 fn is_command(bytes: &[u8]) -> bool {

@@ -15,7 +15,7 @@ use super::export::follow::check_unfollowed;
 use super::psync::{self, Snapshot, Sync};
 use super::topology::{Nodes, Shard, Topology};
 use super::{Endpoint, Error, Notify, Options};
-use crate::files::{Bytes, Input};
+use crate::files::{Bytes, Input, Record};
 use crate::groups::Groups;
 use crate::target::{self, Capacity, Counts, Mode, Target};
 
@@ -31,7 +31,7 @@ pub fn copy(
     notify: Notify<'_>,
     progress: &mut dyn FnMut(u64),
 ) -> Result<Counts, Error> {
-    let is_dry_run = options.mode == Mode::DryRun;
+    let is_dry_run = matches!(options.mode, Mode::DryRun { .. });
     let groups = if is_dry_run { Groups::of(client) } else { Groups::hold(client, notify) }?;
     let topology = survey(source, &groups, options)?;
     let mut target = Target::connect(groups.clone())?.with_mode(options.mode);
@@ -39,6 +39,9 @@ pub fn copy(
         check_unfollowed(&groups)?;
     } else {
         target.check_writable()?;
+    }
+    if is_dry_run || options.skips_unsupported {
+        target.rehearse(options.replaces)?;
     }
     let (mut keys, mut has_scanned, mut evicted) = (0, false, 0);
     let mut copied = || {
@@ -82,9 +85,17 @@ pub fn copy(
             );
         }
         let before = connection.info_number("stats", "evicted_keys")?;
-        scan::scan_and_dump(&mut connection, &mut target, &mut begin, &mut copied, &skips)?;
+        let ignores = options.ignores_memory_max;
+        scan::scan_and_dump(
+            &mut connection,
+            &mut target,
+            ignores,
+            &mut begin,
+            &mut copied,
+            &skips,
+        )?;
         begin()?;
-        copy_functions(&mut connection, shard, &mut target, notify)?;
+        copy_functions(&mut connection, shard, &mut target, notify, &skips)?;
         match before.zip(connection.info_number("stats", "evicted_keys")?) {
             Some((before, after)) => evicted = after.saturating_sub(before).saturating_add(evicted),
             None => notify(&format!("cannot check whether {shard} has evicted keys; grant +info")),
@@ -172,7 +183,7 @@ pub(super) fn skipper(options: Options, notify: Notify<'_>) -> impl Fn(&dyn Disp
     move |what| options.skips_unsupported.then(|| notify(&format!("skipped: {what}"))).is_some()
 }
 
-/// Deletes a group's keys and functions. An import that has followed a Redis cannot resume after it.
+/// Deletes a group's keys and functions. A followed import cannot resume after it.
 fn flush(client: &Client) -> Result<(), Error> {
     if target::is_following(client) {
         client.with(CallOptions::default()).command(&["IMPORT", "END"])?;
@@ -192,6 +203,7 @@ fn copy_functions(
     shard: &Shard,
     target: &mut Target,
     notify: Notify<'_>,
+    skips: &dyn Fn(&dyn Display) -> bool,
 ) -> Result<(), Error> {
     if !shard.has_functions {
         return Ok(());
@@ -202,7 +214,13 @@ fn copy_functions(
         ));
         return Ok(());
     };
-    Ok(libraries.iter().try_for_each(|(_, code)| target.function(0, code))?)
+    libraries.into_iter().try_for_each(|(_, code)| {
+        match target.record(Record::Function { offset: 0, code }) {
+            Err(error) if !error.is_unsupported() => Err(error.into()),
+            Err(error) if !skips(&error) => Err(Error::unsupported(&error)),
+            _ => Ok(()),
+        }
+    })
 }
 
 /// Returns the number of a database if kvorum has it.

@@ -4,8 +4,8 @@
 //! - [`follow`] copies it and then applies the replication stream, like a replica.
 //! - [`verify`] compares it with the data in kvorum.
 //! - [`switch`] stops its writers, and ends the import that follows it.
-//! - [`Destination`] writes keys to a Redis, and [`export_changes`] keeps it up to date. Nothing else
-//!   in this module changes the data of one.
+//! - [`Destination`] writes keys to a Redis, and [`export_changes`] keeps it up to date. Nothing
+//!   else in this module changes the data of one.
 
 mod connection;
 mod copy;

@@ -39,6 +39,8 @@ pub enum TargetError {
         /// The number of keys.
         keys: u64,
     },
+    /// A check has found that a write would fail, for this reason and with this remedy.
+    Refused(String),
     /// The input needs an empty target, but existing keys are to be kept.
     NeedsEmpty,
     /// The temporary file for a large stream failed.
@@ -68,6 +70,7 @@ impl fmt::Display for TargetError {
                 "{keys} keys were evicted{place} during the import, so data may be missing; raise \
                  --memory-max"
             ),
+            TargetError::Refused(what) => f.write_str(what),
             TargetError::NeedsEmpty => f.write_str(
                 "--keep-existing does not apply to an AOF, whose commands need an empty target; \
                  import an RDB file instead",
@@ -112,11 +115,22 @@ pub enum Error {
     Target(TargetError),
 }
 
+impl Error {
+    /// Returns whether the target cannot store one key or library, and can take the next.
+    #[must_use]
+    pub fn is_unsupported(&self) -> bool {
+        matches!(self, Error::File(cause) if cause.is_unsupported())
+    }
+}
+
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             // A payload of `DUMP` has no offset.
-            Error::File(error) => f.write_str(error.to_string().trim_start_matches("offset 0, ")),
+            Error::File(error) => {
+                let text = error.to_string();
+                f.write_str(text.trim_start_matches("offset 0, ").trim_start_matches("offset 0: "))
+            }
             Error::Target(error) => error.fmt(f),
         }
     }

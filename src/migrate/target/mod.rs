@@ -9,7 +9,7 @@
 //! | a large key | an [`Upload`] of parts | one part at a time |
 //! | commands | the caller's [`Batch`] | alone, after everything before it |
 //!
-//! Keys replace keys, or [keep](Mode) them, so an import that fails can be repeated. Commands cannot.
+//! Keys replace keys, or [keep](Mode) them, so a failed import can be repeated. Commands cannot.
 //!
 //! Each group of a sharded store has its own batches and its own order. A write to a slot that has
 //! left its group fails, so the caller [holds the moves](Groups::hold).
@@ -17,6 +17,7 @@
 mod batch;
 mod capacity;
 mod error;
+mod keys;
 mod parts;
 mod upload;
 mod writer;
@@ -30,12 +31,14 @@ use kvorum_protocol::resp::IMPORTING;
 pub use batch::Batch;
 pub use capacity::{Capacity, Memory, Usage};
 pub use error::{Error, TargetError, with_remedy};
+pub use keys::commands_of;
+use keys::{expire, single_command, single_size, split};
 pub(crate) use parts::{Part, Parts};
 pub use upload::{Add, Staging, Upload, UploadError};
 pub(crate) use upload::{TEMPORARY_TTL_MS, in_slot};
 use writer::Writer;
 
-use crate::files::{Input, Key, Name, RdbReader, Record, Value};
+use crate::files::{Checker, Input, Key, Name, RdbReader, Record, Value};
 use crate::groups::{Groups, if_permitted};
 
 /// The bytes that a request may need beside its commands, or beside one key and its value.
@@ -48,8 +51,17 @@ pub enum Mode {
     Overwrite,
     /// They are stored only if their names are unused, which is checked atomically for each.
     KeepExisting,
-    /// They are checked against the limits, and nothing is written.
-    DryRun,
+    /// They are checked, and nothing is written.
+    DryRun {
+        /// Whether the real run has [`Mode::KeepExisting`].
+        keeps_existing: bool,
+    },
+}
+
+impl Mode {
+    pub(crate) fn keeps_existing(self) -> bool {
+        matches!(self, Mode::KeepExisting | Mode::DryRun { keeps_existing: true })
+    }
 }
 
 /// The numbers of keys and libraries that a [`Target`] has received.
@@ -72,7 +84,8 @@ pub struct Target {
     /// The beginning of every batch.
     empty: Batch,
     warnings: Vec<String>,
-    mode: Mode,
+    pub(crate) mode: Mode,
+    checker: Option<Box<Checker>>,
     /// Without the keys that the writers have kept.
     counts: Counts,
 }
@@ -86,13 +99,32 @@ impl Target {
         let (capacity, empty) = (Capacity::of(&groups)?, Batch::default());
         let writers = groups.clients().iter().map(|client| Writer::new(client, &empty)).collect();
         let (mode, counts) = (Mode::Overwrite, Counts::default());
-        Ok(Target { groups, writers, capacity, empty, warnings: Vec::new(), mode, counts })
+        Ok(Target {
+            groups,
+            writers,
+            capacity,
+            empty,
+            warnings: Vec::new(),
+            mode,
+            checker: None,
+            counts,
+        })
     }
 
     /// Sets the mode, which is [`Mode::Overwrite`] at first.
     #[must_use]
     pub fn with_mode(self, mode: Mode) -> Target {
         Target { mode, ..self }
+    }
+
+    /// From now on, reports the keys and libraries that the groups would reject as unsupported. A
+    /// dry run also checks the permissions, including those for the flush if the caller `replaces`.
+    ///
+    /// # Errors
+    /// A request failed or is denied.
+    pub fn rehearse(&mut self, replaces: bool) -> Result<(), TargetError> {
+        self.checker = Some(Box::new(Checker::new(self, replaces)?));
+        Ok(())
     }
 
     /// Checks without a write that no import follows a Redis.
@@ -175,12 +207,9 @@ impl Target {
     pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
         let has_expired = || key.expires_at.is_some_and(|at| at <= unix_time_ms());
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
+        self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key))?;
         match self.mode {
-            Mode::DryRun => {
-                if let Value::Large(large) = key.value {
-                    large.read(|_| Ok::<_, Error>(()))?;
-                }
-            }
+            Mode::DryRun { .. } => self.checker.as_mut().map_or(Ok(()), |it| it.check_key(key))?,
             // Storing such a key could only delete an existing one.
             Mode::KeepExisting if is_empty || has_expired() => return Ok(()),
             _ => self.store(key)?,
@@ -233,9 +262,7 @@ impl Target {
         let mut conflict = None;
         for writer in &mut self.writers {
             match writer.flush() {
-                Err(TargetError::Command { message, .. })
-                    if message.ends_with("already exists") =>
-                {
+                Err(TargetError::Command { message, .. }) if is_name_conflict(&message) => {
                     conflict = Some(message);
                 }
                 result => result?,
@@ -251,7 +278,7 @@ impl Target {
     }
 
     fn submit_to_all(&mut self, offset: u64, words: &[&[u8]]) -> Result<(), TargetError> {
-        if self.mode == Mode::DryRun {
+        if matches!(self.mode, Mode::DryRun { .. }) {
             return Ok(());
         }
         let mut batch = self.batch();
@@ -266,7 +293,10 @@ impl Target {
     pub fn record(&mut self, record: Record<'_>) -> Result<(), Error> {
         match record {
             Record::Key(key) => self.key(key),
-            Record::Function { offset, code } => Ok(self.function(offset, &code)?),
+            Record::Function { offset, code } => {
+                self.checker.as_mut().map_or(Ok(()), |checker| checker.function(offset, &code))?;
+                Ok(self.function(offset, &code)?)
+            }
             // The commands after the file may call these scripts by their digests.
             Record::Aux { name, value } if name == b"lua" => {
                 Ok(self.submit_to_all(0, &[b"SCRIPT", b"LOAD", &value])?)
@@ -288,8 +318,9 @@ impl Target {
     /// Waits until all writes are acknowledged or have failed.
     ///
     /// # Errors
-    /// A write failed.
+    /// A write failed, or would be denied.
     pub fn flush(&mut self) -> Result<(), TargetError> {
+        self.checker.as_deref_mut().map_or(Ok(()), Checker::flush)?;
         let results: Vec<_> = self.writers.iter_mut().map(Writer::flush).collect();
         results.into_iter().collect()
     }
@@ -347,6 +378,11 @@ pub(crate) fn is_following(client: &Client) -> bool {
     names.any(|name| name.starts_with(FOLLOWED_PREFIX.as_bytes()))
 }
 
+/// Returns whether an error of `FUNCTION LOAD` means that a name is in use.
+pub(crate) fn is_name_conflict(message: &str) -> bool {
+    message.ends_with("already exists")
+}
+
 fn unix_time_ms() -> u64 {
     let time = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
@@ -377,84 +413,8 @@ pub fn flush_commands(client: &Client) -> Result<Vec<&'static [&'static [u8]]>, 
     Ok(commands)
 }
 
-/// Returns the size of the command that stores a key, and that of its content, if one suffices.
-fn single_size(key: &Key<'_>, limits: Limits) -> Option<(usize, usize)> {
-    match &key.value {
-        Value::String(string) => {
-            let bytes = key.name.len() + string.len();
-            let fits = string.len() <= limits.value_bytes_max
-                && bytes + REQUEST_OVERHEAD_BYTES <= limits.request_bytes_max();
-            fits.then_some((bytes, bytes))
-        }
-        // It has at most a quarter of the smallest request, and so has a batch that is not full.
-        Value::Small(small) => Some((0, usize::try_from(small.size.bytes).ok()?)),
-        Value::Large(_) => None,
-    }
-}
-
-/// Adds the command that stores a string or a small collection, and that `keeps` an existing key.
-fn single_command(key: &Key<'_>, keeps: bool, add: Add<'_>) {
-    let expires_at = key.expires_at.map(|at| at.to_string());
-    match (&key.value, expires_at.as_deref().map(str::as_bytes)) {
-        (Value::String(string), None) if keeps => add(&[b"SET", &key.name, string, b"NX"]),
-        (Value::String(string), Some(at)) if keeps => {
-            add(&[b"SET", &key.name, string, b"NX", b"PXAT", at]);
-        }
-        (Value::Small(small), at) if keeps => {
-            add(&[b"RESTORE", &key.name, at.unwrap_or(b"0"), &small.payload(), b"ABSTTL"]);
-        }
-        (Value::String(string), None) => add(&[b"SET", &key.name, string]),
-        (Value::String(string), Some(at)) => add(&[b"SET", &key.name, string, b"PXAT", at]),
-        (Value::Small(small), at) if !small.size.is_empty() => {
-            let at = at.unwrap_or(b"0");
-            add(&[b"RESTORE", &key.name, at, &small.payload(), b"REPLACE", b"ABSTTL"]);
-        }
-        _ => add(&[b"DEL", &key.name]),
-    }
-}
-
-/// Passes on the parts of a large value. Returns the number of pending entries that it loses.
-fn split(
-    name: &[u8],
-    value: Value<'_>,
-    limits: Limits,
-    take: &mut dyn FnMut(&Part) -> Result<(), TargetError>,
-) -> Result<usize, Error> {
-    let parts = Parts::new(name, limits, take);
-    match value {
-        Value::String(string) => Ok(parts.string(&string).map(|()| 0)?),
-        Value::Large(collection) => parts.collection(collection),
-        Value::Small(_) => unreachable!("a small collection needs one command"),
-    }
-}
-
-fn expire(key: &[u8], expires_at: Option<u64>, add: Add<'_>) {
-    if let Some(at) = expires_at {
-        add(&[b"PEXPIREAT", key, at.to_string().as_bytes()]);
-    }
-}
-
-/// Adds commands that store a key in place, and that each fit in a request. Returns the number of
-/// pending entries that they lose.
-///
-/// # Errors
-/// A large value cannot be read.
-pub fn commands_of(key: Key<'_>, limits: Limits, add: Add<'_>) -> Result<usize, Error> {
-    if single_size(&key, limits).is_some() {
-        single_command(&key, false, add);
-        return Ok(0);
-    }
-    add(&[b"DEL", &key.name]);
-    let lost = split(&key.name, key.value, limits, &mut |part| {
-        part.commands(&key.name, add);
-        Ok(())
-    })?;
-    expire(&key.name, key.expires_at, add);
-    Ok(lost)
-}
-
 /// Stores an RDB file. `observe` sees each record first, and returns false to skip it. It also sees
-/// a large key that turns out to be unsupported a second time, as such.
+/// a key or a library that turns out to be unsupported a second time, as such.
 ///
 /// # Errors
 /// The file is invalid, a record is unsupported and not skipped, or a write failed.
@@ -465,9 +425,9 @@ pub fn load(
 ) -> Result<(), Error> {
     let mut reader = RdbReader::open(input)?.with_limits(target.limits());
     while let Some(record) = reader.next()? {
-        let is_key = matches!(record, Record::Key(_));
+        let is_new = !matches!(record, Record::Unsupported(_));
         match if observe(&record) { target.record(record) } else { Ok(()) } {
-            Err(Error::File(error)) if is_key && error.is_unsupported() => {
+            Err(Error::File(error)) if is_new && error.is_unsupported() => {
                 let record = Record::Unsupported(error);
                 if observe(&record) { target.record(record) } else { Ok(()) }
             }

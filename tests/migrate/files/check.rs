@@ -72,6 +72,7 @@ fn a_file_is_imported_as_far_as_it_is_whole_unless_data_follows() {
     for file in [
         cut.to_vec(),
         [cut, zeros].concat(),
+        [cut, &[0xff; 20]].concat(),
         zipped[..zipped.len() / 2].to_vec(),
         [&log, zeros].concat(),
         [&log[..], &aof("MULTI; SET b 1"), b"junk\n"].concat(),
@@ -88,7 +89,8 @@ fn a_file_is_imported_as_far_as_it_is_whole_unless_data_follows() {
         [&log[..], b"*2\r\n$3\r\nDEL\r\n$999\r\nb\r\n", &log].concat(),
         [cut, &saved[1100..]].concat(),
     ] {
-        import_file(&server, &flag, &file).fails(&["valid data seems to follow", "nothing was"]);
+        let remedy = "head -c and use --allow-truncated; nothing was";
+        import_file(&server, &flag, &file).fails(&["valid data seems to follow", remedy]);
     }
 
     let directory = tempfile::tempdir().unwrap();

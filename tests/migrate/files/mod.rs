@@ -5,9 +5,11 @@ mod arrays;
 mod check;
 mod contents;
 mod data;
+mod dry_run;
 mod export;
 mod large;
 mod rdb;
+mod scan;
 
 use std::fs;
 use std::io::Write as _;

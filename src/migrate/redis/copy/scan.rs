@@ -11,7 +11,7 @@ use super::check_database;
 use crate::files::Bytes;
 use crate::redis::connection::{Connection, unix_time_ms};
 use crate::redis::{Error, quoted};
-use crate::target::{self, Target};
+use crate::target::Target;
 
 /// The bounds on the replies of one pipeline. The lower one fits in the buffer that Redis has
 /// allocated for each connection anyway.
@@ -29,6 +29,7 @@ const SMALL_KEY_BYTES: u64 = 64 << 10;
 pub(super) fn scan_and_dump(
     connection: &mut Connection,
     target: &mut Target,
+    ignores_memory_max: bool,
     begin: &mut dyn FnMut() -> Result<(), Error>,
     copied: &mut dyn FnMut(),
     skips: &dyn Fn(&dyn Display) -> bool,
@@ -37,6 +38,8 @@ pub(super) fn scan_and_dump(
         |what: &dyn Display| if skips(what) { Ok(()) } else { Err(Error::unsupported(what)) };
     let is_absolute = connection.has_command("PEXPIRETIME")?;
     let max = connection.info_number("memory", "maxmemory")?;
+    let policy = connection.info_text("memory", "maxmemory_policy")?;
+    let refuses_large = !ignores_memory_max && policy.is_none_or(|it| it != "noeviction");
     for number in connection.databases()? {
         let database = match check_database(number) {
             Ok(database) => database,
@@ -48,12 +51,12 @@ pub(super) fn scan_and_dump(
         let mut cursor = connection.select(number)?.then(|| "0".to_owned());
         while cursor.is_some() {
             let keys = connection.scan(&mut cursor)?;
-            for pipeline in pipelines(connection, &keys, max, &skip)? {
+            for pipeline in pipelines(connection, &keys, max, refuses_large, &skip)? {
                 dump(connection, &pipeline, is_absolute, &mut |key, expires_at, payload| {
                     begin()?;
                     match target.restore(database, key, expires_at, payload) {
                         Ok(()) => copied(),
-                        Err(error) if is_unsupported(&error) => skip(&error)?,
+                        Err(error) if error.is_unsupported() => skip(&error)?,
                         Err(error) => return Err(error.into()),
                     }
                     Ok(())
@@ -64,16 +67,13 @@ pub(super) fn scan_and_dump(
     Ok(())
 }
 
-fn is_unsupported(error: &target::Error) -> bool {
-    matches!(error, target::Error::File(cause) if cause.is_unsupported())
-}
-
-/// Divides keys into pipelines that fit in the free part of the source's `maxmemory`, and passes
-/// the keys that do not fit alone to `skip`.
+/// Divides keys into pipelines that fit in the free part of the source's `maxmemory`. A key that
+/// does not fit is read alone, or passed to `skip` if the caller `refuses_large`.
 fn pipelines<'k>(
     connection: &mut Connection,
     keys: &'k [Vec<u8>],
     maxmemory: Option<u64>,
+    refuses_large: bool,
     skip: &dyn Fn(&dyn Display) -> Result<(), Error>,
 ) -> Result<Vec<Vec<&'k [u8]>>, Error> {
     let free = match maxmemory {
@@ -89,11 +89,13 @@ fn pipelines<'k>(
     for (key, size) in keys.iter().zip(sizes(connection, keys)?) {
         // `DUMP` builds the payload, and then copies it into the reply.
         if let Some((size, free)) = size.zip(free)
+            && refuses_large
             && size > SMALL_KEY_BYTES.max(free / 2)
         {
             skip(&format_args!(
                 "key {} takes {}, but Redis at {} has only {} of its maxmemory free, so DUMP could \
-                 make it evict keys; raise its maxmemory, or import an RDB file",
+                 make it evict keys; raise its maxmemory, import an RDB file, or pass \
+                 --ignore-memory-max",
                 quoted(key),
                 Bytes(size),
                 connection.address,
