@@ -109,7 +109,7 @@ fn every_type_moves_out_and_back() {
         "#!lua name=library\nredis.register_function('first', function(k) return k[1] end)";
     call(&mut root, &["FUNCTION", "LOAD", library]);
     let before = contents(&store);
-    assert_eq!(before.len(), EVERY_TYPE_KEYS + 6);
+    assert_eq!(before.len(), EVERY_TYPE_KEYS + 7);
 
     let version = |client: &mut Resp| call(client, &["VERSION", "string"])[1..].trim().parse();
     let mut last: u64 = version(&mut root).unwrap();

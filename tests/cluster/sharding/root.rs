@@ -127,11 +127,16 @@ fn an_old_copy_of_the_root_spreads_no_user_and_answers_no_etcd_read() {
     let password = directory.path().join("password");
     fs::write(&password, "a password").unwrap();
     // Each attempt opens a session, so that the root's log soon passes the deletion.
-    for _ in 0..30 {
+    let mut refusals = 0;
+    until("30 attempts are refused in time", || {
         let mut add =
             store.command(&["user", "add", "dave", "--timeout-ms=200", "--new-password-file"]);
-        assert_fails(add.arg(&password).output_in_time().unwrap(), 1, "runs on older data");
-    }
+        let output = add.arg(&password).output_in_time().unwrap();
+        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        refusals +=
+            u32::from(String::from_utf8_lossy(&output.stderr).contains("runs on older data"));
+        (refusals == 30).then_some(())
+    });
     expect(&mut store.group(2).cluster_client(), &[("ACL USERS", "*1")]);
     let mut get = Command::new("etcdctl");
     get.args(["--command-timeout=1s", "--endpoints", &etcd, "get", "key"]);

@@ -133,6 +133,8 @@ fn normalize(command: &[Vec<u8>], reply: Vec<u8>) -> Vec<u8> {
     match (command[0].to_ascii_uppercase().as_slice(), &mut value) {
         // The remedy that this error names has grown with the releases of Redis.
         (_, Value::Error(text)) if text.starts_with("ERR Unbalanced") => text.truncate(14),
+        // A mistyped key has no entry in the future, so its id has each server's time.
+        (b"XADD", Value::Bulk(id)) if id.len() == 15 && id.starts_with(b"1") => id.truncate(1),
         (b"XINFO", _) => value = rounded(value),
         (b"XPENDING", Value::Array(rows)) if command.len() > 3 => {
             for row in rows {

@@ -298,7 +298,11 @@ impl Feed {
 
     pub(super) fn record_if_due(&mut self) -> Result<(), Error> {
         let interval = RECORD_INTERVALS[usize::from(!self.has_unrecorded_work)];
-        if self.recorded_at.elapsed() >= interval { self.record().map(drop) } else { Ok(()) }
+        // A copy that is reported as complete is not repeated after an interruption.
+        let has_copied = || Position::parse(&self.recorded).is_some_and(|it| it.stale != 0);
+        let is_due = self.recorded_at.elapsed() >= interval
+            || self.has_unrecorded_work && self.position.stale == 0 && has_copied();
+        if is_due { self.record().map(drop) } else { Ok(()) }
     }
 
     pub(super) fn set_counts(&mut self, counts: Counts) {
