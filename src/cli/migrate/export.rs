@@ -77,7 +77,13 @@ fn describe(status: &ExportStatus) -> String {
 
 /// Runs `kvorum export --finish`.
 pub(in crate::cli) fn finish(flags: &ExportFlags) -> Result<(), Error> {
-    let was_recorded = redis::finish_export(&flags.client.client()?).map_err(failed)?;
-    let line = if was_recorded { "finished the export" } else { "there is no export to finish" };
+    let was_in_sync = redis::finish_export(&flags.client.client()?).map_err(failed)?;
+    if was_in_sync == Some(false) {
+        warn(
+            "the export had not stopped in sync, so Redis may lack writes; check it with kvorum \
+             verify, and complete it with kvorum export --follow --replace",
+        );
+    }
+    let line = was_in_sync.map_or("there is no export to finish", |_| "finished the export");
     Ok(writeln!(io::stdout(), "{line}")?)
 }

@@ -63,7 +63,8 @@ pub(super) fn import(
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if name.contains(".incr.aof") || name.contains(".base.") {
         warn(format_args!(
-            "{name} is one file of an appendonlydir; name the directory to import all"
+            "importing only {name}, which is one file of an appendonlydir; name the directory to \
+             import all"
         ));
     }
     let mut target = match flags.client.client() {

@@ -259,7 +259,11 @@ fn plan(
         }
         let calls = groups.clients()[group].with(CallOptions::default());
         let replies = calls.read_each(&std::mem::take(&mut lookups.reads));
-        let replies = replies.map_err(|error| failed(TargetError::Call(error)))?;
+        let replies = replies.map_err(|error| {
+            let is_denied = matches!(error.cause(), client::Cause::Denied);
+            let remedy = if is_denied { ", or select the permitted keys with --key" } else { "" };
+            Error::Migration(format!("{}{remedy}", TargetError::Call(error)).into())
+        })?;
         for ((database, name, bytes), reply) in lookups.keys.drain(..).zip(replies) {
             let exists = reply == client::Value::Integer(1);
             lookups.missing_bytes += if exists { 0 } else { bytes };
@@ -270,12 +274,16 @@ fn plan(
         Ok::<(), Error>(())
     };
     let (mut has_match, mut has_other_libraries) = (false, false);
+    let mut unmatched: Vec<_> = flags.patterns.iter().map(|it| it.as_bytes()).collect();
     let omitted = source.each_value(flags, &mut |exported| {
         if matches!(exported, Exported::Function(_)) && !flags.selects_libraries() {
             has_other_libraries = true;
             return Ok(());
         }
         has_match = true;
+        if let Exported::Key { name, .. } = exported {
+            unmatched.retain(|pattern| !matches(pattern, name));
+        }
         if let Some(error) = put(&mut target, &exported)? {
             if !flags.skip_unsupported {
                 let what = format!("{error}; use --skip-unsupported to recover the rest");
@@ -317,6 +325,10 @@ fn plan(
         let what = "nothing in the source matches the selection; check --key, --database and \
                     --functions, or list the source with --dry-run --overwrite alone";
         return Err(Error::Migration(what.into()));
+    }
+    unmatched.iter().for_each(|it| warn(format_args!("--key {} selects no key", Name(it))));
+    if !has_match && unmatched.is_empty() {
+        warn("the source has no keys to recover; if it is an archive, choose an earlier point");
     }
     for memory in target.capacity().limited().iter().filter(|_| !flags.ignore_memory_max) {
         let free = memory.max.saturating_sub(memory.used);

@@ -13,6 +13,7 @@ use kvorum_protocol::limits::DATABASES;
 use super::connection::Connection;
 use super::export::follow::check_unfollowed;
 use super::psync::{self, Snapshot, Sync};
+use super::switch::check_unswitched;
 use super::topology::{Nodes, Shard, Topology};
 use super::{Endpoint, Error, Notify, Options};
 use crate::files::{Bytes, Input, Record};
@@ -39,6 +40,12 @@ pub fn copy(
         check_unfollowed(&groups)?;
     } else {
         target.check_writable()?;
+    }
+    let overwrites =
+        matches!(options.mode, Mode::Overwrite | Mode::DryRun { keeps_existing: false });
+    // The user may lack the permission to count the keys.
+    if overwrites && !matches!(target.keys(), Ok(0)) {
+        topology.shards.iter().try_for_each(|shard| check_unswitched(source, shard))?;
     }
     if is_dry_run || options.skips_unsupported {
         target.rehearse(options.replaces)?;

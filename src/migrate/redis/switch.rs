@@ -18,19 +18,24 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{Client, Value};
+use kvorum_protocol::shards::SLOTS;
 
-use super::connection::{Connection, Info};
+use super::connection::{Connection, Info, SILENCE_MAX};
 use super::follow::{ledger, only_owner};
 use super::topology::{Nodes, Shard, Topology};
 use super::verify::Verifier;
 use super::{Endpoint, Error, Notify, Stop, Summary};
 use crate::groups::Groups;
+use crate::target::in_slot;
 
 /// The time after which Redis ends the pause by itself.
 const PAUSE: Duration = Duration::from_secs(10);
 
 /// The pause that takes the place of a fence.
 const LONG_PAUSE: Duration = Duration::from_secs(24 * 60 * 60);
+
+/// A Redis counts as paused if it holds a write for this long.
+const PAUSED_MIN: Duration = Duration::from_secs(3);
 
 /// Redis refuses writes while it has fewer replicas than this setting asks for.
 const FENCE_SETTING: &str = "min-replicas-to-write";
@@ -106,9 +111,40 @@ pub fn switch(
     }
     result.map_err(|error| {
         let state =
-            if failures.is_empty() { "it accepts writes".into() } else { failures.join("; ") };
-        Error::fatal(format!("did not switch: {error}; keep using Redis: {state}"))
+            if failures.is_empty() { "it is unchanged".into() } else { failures.join("; ") };
+        Error::fatal(format!("did not switch: {error}; the applications stay on Redis: {state}"))
     })
+}
+
+/// Fails if a switch from this shard seems to be complete. kvorum may then have newer writes.
+pub(super) fn check_unswitched(source: &Endpoint, shard: &Shard) -> Result<(), Error> {
+    let node = &mut source.connect(&shard.address, &Arc::default())?;
+    let remedy = if is_fenced(node)? {
+        "CONFIG SET min-replicas-to-write 0"
+    } else if is_paused(node, shard)? {
+        "CLIENT UNPAUSE"
+    } else {
+        return Ok(());
+    };
+    Err(Error::fatal(format!(
+        "{shard} takes no writes, as after --switch, so kvorum may have newer data; if the switch \
+         was to this cluster, it is complete; to import this Redis again, first run {remedy} there"
+    )))
+}
+
+/// Returns whether `CLIENT PAUSE` holds the writes of a shard, which leaves the connection
+/// unusable. It also holds `PFCOUNT`, which changes nothing.
+pub(super) fn is_paused(node: &mut Connection, shard: &Shard) -> Result<bool, Error> {
+    let slot = (0..SLOTS).find(|slot| shard.slots.contains(*slot));
+    let name = || format!("kvorum-probe-{:016x}", rand::random::<u64>()).into_bytes();
+    let Some(key) = slot.and_then(|slot| in_slot(name(), slot)) else { return Ok(false) };
+    let start = Instant::now();
+    node.set_silence_max(PAUSED_MIN);
+    let reply = node.call(&[&b"PFCOUNT"[..], &key]);
+    node.set_silence_max(SILENCE_MAX);
+    reply
+        .map(|_| false)
+        .or_else(|error| (start.elapsed() >= PAUSED_MIN).then_some(true).ok_or(error))
 }
 
 /// Returns whether a switch has fenced a node, as far as the user may find out.
@@ -119,7 +155,9 @@ pub(super) fn is_fenced(node: &mut Connection) -> Result<bool, Error> {
 
 fn no_import(primaries: &[Primary<'_>]) -> Error {
     Error::fatal(match primaries.iter().find(|primary| primary.is_fenced) {
-        None => "no import is following a Redis; add --follow, or start one first".into(),
+        None => "no import is following a Redis; if an earlier --switch has succeeded, nothing is \
+                 left to do; otherwise add --follow, or start an import first"
+            .into(),
         Some(primary) => format!(
             "the import has ended, and since an earlier --switch, {} refuses writes and kvorum \
              accepts them; to use Redis again, run {}",

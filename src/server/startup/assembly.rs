@@ -88,6 +88,9 @@ impl Prepared {
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
         let archive = config.archive_dir.clone().map(|path| (path, archive));
+        if archive.is_none() {
+            crate::server::workers::archive_location::warn_if_abandoned(&*disk);
+        }
         let fsync = config.fsync;
         let is_tls_required = config.client_tls == TlsMode::Required;
         let audit = shared.audit.map(|file| AuditLog::new(file, config.audit_reads));

@@ -37,6 +37,17 @@ pub struct Location {
     saved: Option<State>,
 }
 
+/// Warns if the data directory `local` has had an archive, for a node that now has none.
+pub fn warn_if_abandoned(local: &dyn Disk) {
+    if local.read(STATE_NAME).is_ok() {
+        let record = local.path(STATE_NAME);
+        log::warn!(
+            "this node had an archive, but runs without --archive-dir; set it again, or delete {}",
+            record.display()
+        );
+    }
+}
+
 impl Location {
     /// Reads the record in the data directory `local`. Does not access the archive.
     #[must_use]

@@ -1,7 +1,7 @@
 //! Background threads. They perform I/O for the reactor and never touch the state machine.
 
 pub mod archive;
-mod archive_location;
+pub mod archive_location;
 pub mod snapshots;
 pub mod wal;
 pub mod watchdog;

@@ -30,6 +30,7 @@ fn a_switch_ends_the_running_import_and_only_kvorum_accepts_writes() {
         cli(target, &switch).expect(1, "CONFIG SET min-replicas-to-write 0");
         let again = format!("import --follow --switch --replace --from {}", source.url);
         cli(target, &again).expect(1, "kvorum may have newer data");
+        cli(target, &format!("import --from {}", source.url)).expect(1, "may have newer data");
         assert_eq!(run(target, "GET key"), "$1 3");
         assert_refuses_writes(&source.address, "-NOREPLICAS");
     }
@@ -43,7 +44,7 @@ fn after_a_switch_that_fails_the_source_continues() {
     importer.wait_for("in sync");
     let fails = |source: &Source, cause: &str| {
         let ran = cli(target, &format!("import --switch --from {}", source.url));
-        ran.expect(1, cause).expect(1, "keep using Redis: it accepts writes");
+        ran.expect(1, cause).expect(1, "stay on Redis: it is unchanged");
         source.run("INCR counter");
         assert_refuses_writes(target, "-READONLY");
     };
@@ -70,4 +71,17 @@ fn a_source_that_cannot_be_paused_is_switched_once_it_is_quiet() {
     let ran = cli(server.address(), &format!("import --follow --switch --from {}", source.url));
     ran.expect(0, "its writers must have stopped").expect(0, "will still accept writes");
     assert_eq!(run(server.address(), "INCR key"), ":2");
+}
+
+#[test]
+fn a_switch_that_has_left_a_pause_is_not_repeated() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    source.run("SET key 1; ACL SETUSER default -config");
+    let switch = format!("import --follow --switch --replace --from {}", source.url);
+    cli(server.address(), &switch).expect(0, "for 24 hours");
+    run(server.address(), "INCR key");
+    cli(server.address(), &switch).expect(1, "CLIENT UNPAUSE");
+    assert_eq!(run(server.address(), "GET key"), "$1 2");
+    cli(server.address(), &format!("verify --against redis://{}", server.address()))
+        .expect(1, "this cluster itself");
 }

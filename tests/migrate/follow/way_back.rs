@@ -221,6 +221,26 @@ fn a_redis_that_returns_with_keys_of_its_own_needs_replace() {
 }
 
 #[test]
+fn a_redis_that_restarts_while_kvorum_is_unreachable_needs_replace() {
+    let (server, mut redis) = (Server::start(&[]), Source::start(""));
+    run(server.address(), "MSET a 1 b 1 c 1");
+    let arguments = format!("{} --timeout-ms 2500", redis.url);
+    let mut exporter = Importer::export(server.address(), &arguments);
+    exporter.wait_for("in sync");
+    server.pause();
+    exporter.wait_for("connecting");
+    redis.run("SET a newer; SAVE");
+    redis.server.restart();
+    until("the export has seen the new Redis", || {
+        let has_ended = exporter.process.try_wait().unwrap().is_some();
+        (has_ended || calls(&redis, "command|list") > 0).then_some(())
+    });
+    server.resume();
+    assert_eq!(exporter.end().code, 1);
+    assert_eq!(redis.run("GET a"), "$5 newer");
+}
+
+#[test]
 fn a_paused_redis_is_named() {
     let (server, redis) = (Server::start(&[]), Source::start(""));
     redis.run("CLIENT PAUSE 60000 WRITE");
@@ -235,7 +255,7 @@ fn a_second_export_and_finish_stop_the_first() {
     let mut second = Importer::export(server.address(), &redis.url);
     first.end().expect(1, "taken over");
     second.wait_for("in sync");
-    cli(server.address(), "export --finish").expect(0, "finished the export");
+    cli(server.address(), "export --finish").expect(0, "finished the export").expect(0, "may lack");
     second.end().expect(1, "was finished");
     cli(server.address(), "export --finish").expect(0, "no export");
 }

@@ -1,28 +1,23 @@
 //! Checks that an export can succeed, and that it does not harm its destination. A check is skipped
 //! if the user lacks the permission for it.
 
-use std::time::{Duration, Instant};
-
 use kvorum_protocol::shards::SLOTS;
 
 use crate::files::Bytes;
 use crate::groups::{Groups, if_permitted};
 use crate::redis::Error;
-use crate::redis::connection::{Connection, SILENCE_MAX};
+use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::follow::ledger;
-use crate::redis::switch::is_fenced;
-use crate::redis::topology::{Nodes, Shard};
-use crate::target::{Usage, in_slot};
+use crate::redis::switch::{is_fenced, is_paused};
+use crate::redis::topology::Nodes;
+use crate::target::Usage;
 
 /// The remedy for a destination that is fenced.
 pub(super) const LIFT_FENCE: &str =
     "if kvorum import --switch has fenced it, run CONFIG SET min-replicas-to-write 0 there";
 
 const IS_REPLICA: &str = "is a replica; export to its primary, or run REPLICAOF NO ONE there";
-
-/// A destination counts as paused if it holds a write for this long.
-const PAUSE_MAX: Duration = Duration::from_secs(3);
 
 /// The memory that Redis is assumed to need for each byte of a command.
 const GROWTH: u64 = 2;
@@ -45,7 +40,13 @@ pub(in crate::redis) fn destination(
             let error = if is_demoted { Error::transient } else { Error::fatal };
             return Err(error(format!("{} {cause}", node.address)));
         }
-        check_unpaused(node, &nodes.topology.shards[at])?;
+        if is_paused(node, &nodes.topology.shards[at])? {
+            return Err(Error::transient(format!(
+                "{} holds all writes; if kvorum import --switch has paused it, run CLIENT KILL \
+                 TYPE normal there, which drops the waiting writes, and then CLIENT UNPAUSE",
+                node.address
+            )));
+        }
         let Some(max @ 1..) = node.info_number("memory", "maxmemory")? else { continue };
         let slots = (0..SLOTS).filter(|slot| nodes.topology.shards[at].slots.contains(*slot));
         let needed = usage.bytes.saturating_mul(slots.count() as u64) / u64::from(SLOTS);
@@ -113,24 +114,6 @@ fn unsuitable(
              setting, or MOVE the keys (Redis Cluster has only database 0)"
         )
     }))
-}
-
-/// Fails if `CLIENT PAUSE` holds the writes of a shard. It also holds `PFCOUNT`, which is harmless.
-fn check_unpaused(node: &mut Connection, shard: &Shard) -> Result<(), Error> {
-    let slot = (0..SLOTS).find(|slot| shard.slots.contains(*slot));
-    let name = || format!("kvorum-export-{:016x}", rand::random::<u64>()).into_bytes();
-    let Some(key) = slot.and_then(|slot| in_slot(name(), slot)) else { return Ok(()) };
-    let start = Instant::now();
-    node.set_silence_max(PAUSE_MAX);
-    let reply = node.call(&[&b"PFCOUNT"[..], &key]);
-    node.set_silence_max(SILENCE_MAX);
-    reply.map(drop).map_err(|error| match start.elapsed() < PAUSE_MAX {
-        true => error,
-        false => Error::transient(format!(
-            "{shard} holds all writes; if kvorum import --switch has paused it, run CLIENT KILL \
-             TYPE normal there, which drops the waiting writes, and then CLIENT UNPAUSE"
-        )),
-    })
 }
 
 fn evicted_keys(node: &mut Connection) -> Result<u64, Error> {

@@ -33,7 +33,7 @@ use kvorum_client::{CallOptions, Client};
 use super::connection::{STALE_AFTER, elements};
 use super::copy::survey;
 use super::export::follow::check_unfollowed;
-use super::switch::is_fenced;
+use super::switch::check_unswitched;
 use super::topology::{Nodes, Topology};
 use super::{Endpoint, Error, Notify, Options, Stop};
 use crate::groups::Groups;
@@ -100,7 +100,9 @@ pub fn follow(
     let topology = survey(source, &groups, options)?;
     check_target(client, options)?;
     check_unfollowed(&groups)?;
-    check_unswitched(source, client, &topology)?;
+    let recorded = ledger::recorded(client)?;
+    let mut new = topology.shards.iter().filter(|it| !recorded.contains_key(&ledger::name_of(it)));
+    new.try_for_each(|shard| check_unswitched(source, shard))?;
     if options.replaces {
         end_imports(client)?;
     }
@@ -173,21 +175,6 @@ fn check_target(client: &Client, options: Options) -> Result<(), Error> {
     Ok(())
 }
 
-/// Fails if a switch is complete. kvorum may have newer writes than its former source.
-fn check_unswitched(source: &Endpoint, client: &Client, topology: &Topology) -> Result<(), Error> {
-    let recorded = ledger::recorded(client)?;
-    for shard in topology.shards.iter().filter(|it| !recorded.contains_key(&ledger::name_of(it))) {
-        if is_fenced(&mut source.connect(&shard.address, &Arc::default())?)? {
-            return Err(Error::fatal(format!(
-                "{shard} refuses writes since an earlier --switch, so kvorum may have newer data; \
-                 if the switch was to this cluster, it is complete; to import this Redis again, \
-                 first run CONFIG SET min-replicas-to-write 0 there"
-            )));
-        }
-    }
-    Ok(())
-}
-
 /// Returns whether a full copy may delete keys. If not, all shards have a position from another
 /// address, which may be that of the source before a failover.
 fn may_replace(context: &Context<'_>) -> Result<bool, Error> {
@@ -210,7 +197,8 @@ fn may_replace(context: &Context<'_>) -> Result<bool, Error> {
 fn not_empty() -> Error {
     Error::fatal(
         "kvorum is not empty and has no import of this source to resume; following would delete \
-         its keys and functions, so use an empty cluster, or pass --replace",
+         its keys and functions, also those written since a switch; use an empty cluster, or pass \
+         --replace",
     )
 }
 

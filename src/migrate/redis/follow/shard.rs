@@ -146,7 +146,7 @@ impl<'a> Replica<'a> {
             Ok(resync) => resync,
             Err(error) => return End::Failed(error),
         };
-        self.announce(&offset, resync.as_ref(), resume.is_some());
+        self.announce(&offset, resync.as_ref(), resume.as_ref());
         (self.may_replace, self.has_attached) = (true, true);
         let (spool, progress) = (Spool::new(options.spool_bytes_max), self.progress);
         progress.set_committed((!is_full).then_some(offset.bytes));
@@ -164,15 +164,21 @@ impl<'a> Replica<'a> {
         })
     }
 
-    fn announce(&self, offset: &Offset, resync: Option<&Resync>, could_resume: bool) {
+    fn announce(&self, offset: &Offset, resync: Option<&Resync>, resume: Option<&Offset>) {
         let shard = &self.shard;
-        (self.context.notify)(&match (resync, could_resume) {
+        (self.context.notify)(&match (resync, resume) {
             (None, _) => format!("resuming {shard} at offset {}", offset.bytes),
-            (Some(_), false) => format!("copying {shard}"),
-            (Some(resync), true) => format!(
-                "{shard} cannot resume from the recorded offset, so its keys are {}copied again; a \
-                 larger repl-backlog-size on the source avoids this",
-                if resync.overwrites() { "" } else { "deleted and " }
+            (Some(_), None) => format!("copying {shard}"),
+            (Some(resync), Some(resume)) => format!(
+                "{shard} cannot resume from the recorded offset, so its keys are {}copied \
+                 again; {}",
+                if resync.overwrites() { "" } else { "deleted and " },
+                match resume.id == offset.id {
+                    true => "a larger repl-backlog-size on the source avoids this",
+                    false =>
+                        "it has a new replication ID, and any writes that it has lost in a \
+                              restart or a failover are removed from kvorum too",
+                }
             ),
         });
     }

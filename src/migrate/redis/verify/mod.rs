@@ -15,10 +15,11 @@ use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 
 use super::connection::{Connection, SCAN_COUNT, libraries, page};
+use super::copy::identities;
 use super::follow::ledger;
 use super::topology::Nodes;
 use super::{Endpoint, Error, Notify, Stop, Words, quoted, words};
-use crate::groups::Groups;
+use crate::groups::{Groups, if_permitted};
 use key::{Comparison, Dialect, Difference};
 
 /// The approximate size of the requests or replies of one round trip.
@@ -70,8 +71,14 @@ pub fn verify(
     notify: Notify<'_>,
     report: &mut dyn FnMut(&Summary, Option<&str>),
 ) -> Result<Summary, Error> {
-    let nodes = Nodes::connect(source)?;
+    let mut nodes = Nodes::connect(source)?;
     let (groups, stop) = (Groups::hold(client, notify)?, Stop::default());
+    let (own, first) = (if_permitted(identities(&groups))?, &mut nodes.connections[0]);
+    if own.zip(first.info_text("kvorum", "cluster_id")?).is_some_and(|(own, id)| own.contains(&id))
+    {
+        let cause = "is this cluster itself; check --against and --servers";
+        return Err(Error::fatal(format!("{} {cause}", first.address)));
+    }
     Verifier::new(nodes, &groups, &stop, report)?.compare_all()
 }
 

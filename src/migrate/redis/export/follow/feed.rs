@@ -25,7 +25,7 @@ const EVERYTHING: u32 = ((1 << DATABASES) - 1) | 1 << FUNCTIONS;
 /// How much of a group Redis has.
 #[derive(Clone, Debug)]
 pub(super) struct Position {
-    /// The process that has recorded it.
+    /// The process that has recorded it, or 0 if that has stopped in sync.
     pub(super) owner: u64,
     /// The id of a cluster of the store.
     pub(super) cluster: String,
@@ -309,8 +309,13 @@ impl Feed {
         self.has_unrecorded_work |= std::mem::replace(&mut self.position.counts, counts) != counts;
     }
 
+    pub(super) fn record_stop(&mut self, is_in_sync: bool) -> Result<(), Error> {
+        self.position.owner = if is_in_sync { 0 } else { self.position.owner };
+        self.record().map(drop)
+    }
+
     /// Records the position, and returns the index of that entry.
-    pub(super) fn record(&mut self) -> Result<u64, Error> {
+    fn record(&mut self) -> Result<u64, Error> {
         let new = self.position.to_string();
         let index = keep(&self.client, &self.recorded, &new, self.position.index)?;
         (self.recorded, self.recorded_at, self.has_unrecorded_work) = (new, Instant::now(), false);
@@ -360,17 +365,17 @@ pub(super) fn recorded(client: &Client) -> Result<String, Error> {
     Ok(String::from_utf8_lossy(reply.as_bytes().unwrap_or_default()).into_owned())
 }
 
-/// Removes a group's position, and returns whether it had one.
-pub(super) fn remove(client: &Client) -> Result<bool, Error> {
+/// Removes a group's position if it has one, and returns whether its export had stopped in sync.
+pub(super) fn remove(client: &Client) -> Result<Option<bool>, Error> {
     loop {
         let position = recorded(client)?;
         if position.is_empty() {
-            return Ok(false);
+            return Ok(None);
         }
         match keep(client, &position, "", 0) {
             // A running export has advanced it.
             Err(_) if recorded(client)? != position => {}
-            result => return result.map(|_| true),
+            result => return result.map(|_| Some(position.starts_with("0 "))),
         }
     }
 }

@@ -54,6 +54,9 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 /// It is safe to switch when kvorum has had no writes for this long.
 const IDLE_MIN: Duration = Duration::from_secs(2);
 
+/// While a request to kvorum takes this long, writes to Redis and its restart could go unnoticed.
+const UNWATCHED_MAX: Duration = Duration::from_secs(2);
+
 /// How long a stopping export sends the writes that kvorum already has.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -90,6 +93,8 @@ struct Export<'a> {
     owner: u64,
     /// The latest state of Redis; `None` until this process has recorded a position.
     seen: Option<Seen>,
+    /// Whether a request has taken [`UNWATCHED_MAX`] since those servers were last seen.
+    was_unwatched: bool,
     /// The kinds of loss that are reported.
     losses: BTreeSet<Loss>,
     status: ExportStatus,
@@ -111,8 +116,18 @@ pub fn export_changes(
 ) -> Result<ExportStatus, Error> {
     let status = ExportStatus { phase: Phase::Connecting, keys: 0, lag: Duration::ZERO };
     let (owner, seen, losses) = (rand::random(), None, BTreeSet::new());
-    let mut export =
-        Export { endpoint, client, options, stop, notify, owner, seen, losses, status };
+    let mut export = Export {
+        endpoint,
+        client,
+        options,
+        stop,
+        notify,
+        owner,
+        seen,
+        was_unwatched: false,
+        losses,
+        status,
+    };
     let mut last_error = None;
     loop {
         let error = match export.session(report) {
@@ -137,13 +152,14 @@ pub fn export_changes(
 }
 
 /// Removes the positions, which stops a running export and frees the journals. Returns whether
-/// there was one.
+/// the export had stopped in sync, or `None` if there was none.
 ///
 /// # Errors
 /// A request failed.
-pub fn finish_export(client: &Client) -> Result<bool, Error> {
+pub fn finish_export(client: &Client) -> Result<Option<bool>, Error> {
     let groups = Groups::of(client)?;
-    groups.clients().iter().try_fold(false, |any, client| Ok(feed::remove(client)? || any))
+    let removed = groups.clients().iter().map(feed::remove).collect::<Result<Vec<_>, _>>()?;
+    Ok(removed.into_iter().flatten().min())
 }
 
 /// Fails if a Redis follows the store. An import may replace all keys, and that Redis may be its
@@ -162,8 +178,9 @@ pub(in crate::redis) fn check_unfollowed(groups: &Groups) -> Result<(), Error> {
 impl Export<'_> {
     /// Follows over one set of connections, until the stop.
     fn session(&mut self, report: &mut dyn FnMut(&ExportStatus)) -> Result<(), Error> {
-        let groups = Groups::of(self.client)?;
-        let (usage, ignores) = (Usage::of(&groups)?, self.options.ignores_memory_max);
+        let (client, ignores) = (self.client, self.options.ignores_memory_max);
+        let groups = self.unwatched(|| Groups::of(client))?;
+        let usage = self.unwatched(|| Usage::of(&groups))?;
         let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
         redis.skips_unsupported = self.options.skips_unsupported;
         redis.sends_tallies = true;
@@ -181,7 +198,7 @@ impl Export<'_> {
             }
             let mut is_idle = true;
             for feed in &mut feeds {
-                let page = feed.read()?;
+                let page = self.unwatched(|| feed.read())?;
                 let seen = guard.look(&mut redis.nodes)?;
                 self.check_writers(&seen)?;
                 feed.set_counts(self.seen.insert(seen).total());
@@ -189,7 +206,7 @@ impl Export<'_> {
                 let applied = feed.apply(&page, &groups, &mut redis)?;
                 self.status.keys += applied.keys;
                 written_at = if applied.has_writes { Instant::now() } else { written_at };
-                feed.record_if_due()?;
+                self.unwatched(|| feed.record_if_due())?;
             }
             let losses = redis.losses.iter().filter(|(loss, _)| self.losses.insert(**loss));
             losses.for_each(|loss| (self.notify)(&describe_loss(loss)));
@@ -207,7 +224,8 @@ impl Export<'_> {
             };
             if stopped_at.is_some_and(|at| !goes_on(at)) {
                 redis.evictions.check(&mut redis.nodes)?.inspect(|line| (self.notify)(line));
-                return feeds.iter_mut().try_for_each(|feed| feed.record().map(drop));
+                let is_in_sync = self.status.phase >= Phase::InSync;
+                return feeds.iter_mut().try_for_each(|feed| feed.record_stop(is_in_sync));
             }
             report(&self.status);
             if feeds.iter().all(Feed::is_current) {
@@ -234,10 +252,16 @@ impl Export<'_> {
             return Err(feed::conflict(&recorded[0]));
         }
         let replaces = self.options.replaces && !has_started;
+        let restarted = |when: &str| {
+            format!("has restarted or was replaced while {when}, so it may have writes of its own")
+        };
         match root.filter(|_| !replaces) {
             _ if has_started => {
                 self.check_writers(seen)?;
                 for shard in self.seen.iter().flat_map(|before| seen.replaced_since(before)) {
+                    if self.was_unwatched {
+                        check_empty(&mut redis.nodes, &restarted("kvorum was unreachable"))?;
+                    }
                     check_resemblance(&mut redis.nodes.connections[shard], groups)?;
                 }
             }
@@ -247,9 +271,7 @@ impl Export<'_> {
                 }
             }
             Some(root) if root.address == *address => {
-                let cause = "has restarted or was replaced while no export ran, so it may have \
-                             writes of its own";
-                check_empty(&mut redis.nodes, cause)?;
+                check_empty(&mut redis.nodes, &restarted("no export ran"))?;
             }
             Some(Position { address, .. }) => {
                 return Err(Error::fatal(format!(
@@ -273,18 +295,26 @@ impl Export<'_> {
         Ok(feeds)
     }
 
-    fn check_writers(&self, seen: &Seen) -> Result<(), Error> {
-        match self.seen.as_ref().is_some_and(|before| seen.has_foreign_writes_since(before)) {
-            true => Err(self.end_for_writers()),
-            false => Ok(()),
+    /// Runs a request to kvorum, during which nothing watches Redis.
+    fn unwatched<T>(&mut self, request: impl FnOnce() -> T) -> T {
+        let (start, result) = (Instant::now(), request());
+        self.was_unwatched |= start.elapsed() >= UNWATCHED_MAX;
+        result
+    }
+
+    fn check_writers(&mut self, seen: &Seen) -> Result<(), Error> {
+        let Some(before) = &self.seen else { return Ok(()) };
+        if seen.has_foreign_writes_since(before) {
+            return Err(self.end_for_writers());
         }
+        self.was_unwatched = self.was_unwatched && !seen.replaced_since(before).is_empty();
+        Ok(())
     }
 
     /// Ends the export for good, so that a restart does not overwrite what another client wrote.
     fn end_for_writers(&self) -> Error {
-        if let Err(error) = finish_export(self.client) {
-            (self.notify)(&format!("{error}; run kvorum export --finish"));
-        }
+        // If this fails, a restart finds the same writes by the counts in the position.
+        let _ = finish_export(self.client);
         Error::fatal(format!(
             "another client has written to Redis at {}, so the export has ended and overwrites \
              nothing more; to discard these writes and follow again, pass --replace",
