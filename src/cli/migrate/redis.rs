@@ -88,6 +88,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         skips_unsupported: flags.skip_unsupported,
         ignores_memory_max: flags.ignore_memory_max,
         spool_bytes_max: flags.redis.spool_max,
+        switches: flags.redis.switch,
     };
     let notify = |line: &str| warn(line);
     let copy = |options| {

@@ -45,7 +45,7 @@ pub fn copy(
         matches!(options.mode, Mode::Overwrite | Mode::DryRun { keeps_existing: false });
     // The user may lack the permission to count the keys.
     if overwrites && !matches!(target.keys(), Ok(0)) {
-        topology.shards.iter().try_for_each(|shard| check_unswitched(source, shard))?;
+        topology.shards.iter().try_for_each(|shard| check_unswitched(source, shard, false))?;
     }
     if is_dry_run || options.skips_unsupported {
         target.rehearse(options.replaces)?;

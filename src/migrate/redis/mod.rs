@@ -45,6 +45,8 @@ pub struct Options {
     pub ignores_memory_max: bool,
     /// The size limit of each shard's temporary file in [`follow`].
     pub spool_bytes_max: u64,
+    /// Whether a [`switch`] ends the import once it is in sync.
+    pub switches: bool,
 }
 
 /// Receives a line that the user should read. It may be called from any thread.

@@ -117,11 +117,16 @@ pub fn switch(
 }
 
 /// Fails if a switch from this shard seems to be complete. kvorum may then have newer writes.
-pub(super) fn check_unswitched(source: &Endpoint, shard: &Shard) -> Result<(), Error> {
+/// A pause counts only if the caller `switches`: users also pause a Redis to copy it.
+pub(super) fn check_unswitched(
+    source: &Endpoint,
+    shard: &Shard,
+    switches: bool,
+) -> Result<(), Error> {
     let node = &mut source.connect(&shard.address, &Arc::default())?;
     let remedy = if is_fenced(node)? {
         "CONFIG SET min-replicas-to-write 0"
-    } else if is_paused(node, shard)? {
+    } else if switches && is_paused(node, shard)? {
         "CLIENT UNPAUSE"
     } else {
         return Ok(());

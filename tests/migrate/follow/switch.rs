@@ -85,3 +85,13 @@ fn a_switch_that_has_left_a_pause_is_not_repeated() {
     cli(server.address(), &format!("verify --against redis://{}", server.address()))
         .expect(1, "this cluster itself");
 }
+
+#[test]
+fn a_redis_whose_writers_the_user_has_paused_is_copied_and_followed() {
+    let (server, source) = (Server::start(&[]), Source::start(""));
+    run(server.address(), "SET key old");
+    source.run("SET key new; CLIENT PAUSE 600000 WRITE");
+    cli(server.address(), &format!("import --from {}", source.url)).expect(0, "imported 1 key");
+    assert_eq!(run(server.address(), "GET key"), "$3 new");
+    Importer::start(server.address(), &format!("{} --replace", source.url)).wait_for("in sync");
+}

@@ -40,13 +40,6 @@ pub(in crate::redis) fn destination(
             let error = if is_demoted { Error::transient } else { Error::fatal };
             return Err(error(format!("{} {cause}", node.address)));
         }
-        if is_paused(node, &nodes.topology.shards[at])? {
-            return Err(Error::transient(format!(
-                "{} holds all writes; if kvorum import --switch has paused it, run CLIENT KILL \
-                 TYPE normal there, which drops the waiting writes, and then CLIENT UNPAUSE",
-                node.address
-            )));
-        }
         let Some(max @ 1..) = node.info_number("memory", "maxmemory")? else { continue };
         let slots = (0..SLOTS).filter(|slot| nodes.topology.shards[at].slots.contains(*slot));
         let needed = usage.bytes.saturating_mul(slots.count() as u64) / u64::from(SLOTS);
@@ -114,6 +107,19 @@ fn unsuitable(
              setting, or MOVE the keys (Redis Cluster has only database 0)"
         )
     }))
+}
+
+/// Fails if `CLIENT PAUSE` holds the writes of a shard.
+pub(super) fn unpaused(nodes: &mut Nodes) -> Result<(), Error> {
+    for (node, shard) in nodes.connections.iter_mut().zip(&nodes.topology.shards) {
+        if is_paused(node, shard)? {
+            return Err(Error::transient(format!(
+                "{shard} holds all writes; if kvorum import --switch has paused it, run CLIENT \
+                 KILL TYPE normal there, which drops the waiting writes, and then CLIENT UNPAUSE"
+            )));
+        }
+    }
+    Ok(())
 }
 
 fn evicted_keys(node: &mut Connection) -> Result<u64, Error> {

@@ -102,7 +102,7 @@ pub fn follow(
     check_unfollowed(&groups)?;
     let recorded = ledger::recorded(client)?;
     let mut new = topology.shards.iter().filter(|it| !recorded.contains_key(&ledger::name_of(it)));
-    new.try_for_each(|shard| check_unswitched(source, shard))?;
+    new.try_for_each(|shard| check_unswitched(source, shard, options.switches))?;
     if options.replaces {
         end_imports(client)?;
     }

@@ -30,7 +30,7 @@ use kvorum_client::Client;
 use kvorum_commands::rdb::Loss;
 use kvorum_protocol::limits::DATABASES;
 
-use super::{Destination, describe_loss, is_empty};
+use super::{Destination, check, describe_loss, is_empty};
 use crate::groups::Groups;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
@@ -184,6 +184,7 @@ impl Export<'_> {
         let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
         redis.skips_unsupported = self.options.skips_unsupported;
         redis.sends_tallies = true;
+        check::unpaused(&mut redis.nodes)?;
         let guard = Guard::new(&mut redis.nodes)?;
         let seen = guard.look(&mut redis.nodes)?;
         let mut feeds = self.open_feeds(&groups, &mut redis, &seen)?;
