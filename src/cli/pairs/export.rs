@@ -30,7 +30,7 @@ use crate::snapshot::{Export, Reader, Verified, verify_backup};
 /// unless --include-leased is given.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
-/// what that file cannot represent. Arrays need --redis-version 8.8.
+/// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ExportFlags {
     #[command(flatten)]

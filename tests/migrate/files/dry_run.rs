@@ -4,7 +4,7 @@ use super::data::noise;
 use super::*;
 use crate::support::program;
 
-/// The same data in a Redis, an RDB file and a backup.
+/// A Redis, an RDB file and a backup that have equal data.
 struct Sources {
     redis: Source,
     /// The commands that copy each of them, and replace existing keys.

@@ -22,10 +22,13 @@ const RECORD_INTERVALS: [Duration; 2] = [Duration::from_millis(200), Duration::f
 /// All databases and the functions, as a set of [`Position::stale`].
 const EVERYTHING: u32 = ((1 << DATABASES) - 1) | 1 << FUNCTIONS;
 
+/// The owner of a position whose export has stopped in sync.
+const IN_SYNC: u64 = 0;
+
 /// How much of a group Redis has.
 #[derive(Clone, Debug)]
 pub(super) struct Position {
-    /// The process that has recorded it, or 0 if that has stopped in sync.
+    /// The process that has recorded it, or [`IN_SYNC`].
     pub(super) owner: u64,
     /// The id of a cluster of the store.
     pub(super) cluster: String,
@@ -310,7 +313,7 @@ impl Feed {
     }
 
     pub(super) fn record_stop(&mut self, is_in_sync: bool) -> Result<(), Error> {
-        self.position.owner = if is_in_sync { 0 } else { self.position.owner };
+        self.position.owner = if is_in_sync { IN_SYNC } else { self.position.owner };
         self.record().map(drop)
     }
 
@@ -375,7 +378,10 @@ pub(super) fn remove(client: &Client) -> Result<Option<bool>, Error> {
         match keep(client, &position, "", 0) {
             // A running export has advanced it.
             Err(_) if recorded(client)? != position => {}
-            result => return result.map(|_| Some(position.starts_with("0 "))),
+            result => {
+                let is_in_sync = Position::parse(&position).is_some_and(|it| it.owner == IN_SYNC);
+                return result.map(|_| Some(is_in_sync));
+            }
         }
     }
 }

@@ -181,8 +181,8 @@ impl Export<'_> {
         let (client, ignores) = (self.client, self.options.ignores_memory_max);
         let groups = self.unwatched(|| Groups::of(client))?;
         let usage = self.unwatched(|| Usage::of(&groups))?;
-        let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?;
-        redis.skips_unsupported = self.options.skips_unsupported;
+        let mut redis = Destination::connect(self.endpoint, Some(&groups), usage, true, ignores)?
+            .skipping_unsupported(self.options.skips_unsupported);
         redis.sends_tallies = true;
         check::unpaused(&mut redis.nodes)?;
         let guard = Guard::new(&mut redis.nodes)?;
@@ -259,10 +259,10 @@ impl Export<'_> {
         match root.filter(|_| !replaces) {
             _ if has_started => {
                 self.check_writers(seen)?;
+                if self.was_unwatched {
+                    check_empty(&mut redis.nodes, &restarted("kvorum was unreachable"))?;
+                }
                 for shard in self.seen.iter().flat_map(|before| seen.replaced_since(before)) {
-                    if self.was_unwatched {
-                        check_empty(&mut redis.nodes, &restarted("kvorum was unreachable"))?;
-                    }
                     check_resemblance(&mut redis.nodes.connections[shard], groups)?;
                 }
             }
