@@ -130,13 +130,14 @@ fn what_a_damaged_node_has_acknowledged_is_not_lost() {
 #[test]
 fn a_snapshot_that_the_log_begins_behind_is_damaged_and_a_peer_has_another() {
     let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min", "1mb"]);
-    let leader = cluster.leader();
-    let hurt = cluster.followers()[0];
     let servers = cluster.servers();
     let load = ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
     let mut bench = kvorum();
     bench.args(["bench", "--servers", &servers, "--set", "1", "--get", "0"]).args(load);
     assert!(bench.output().unwrap().status.success());
+    // The load may have caused an election.
+    let leader = cluster.leader();
+    let hurt = cluster.followers()[0];
     cluster.node(hurt).wait_for_status("log_from", |from| from > 1000);
     write_keys(&cluster, leader, 0, 20);
     cluster.wait_until_applied(&[1, 2, 3]);
