@@ -13,6 +13,7 @@ use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use support::child::Ends as _;
 use support::server::kvorum;
@@ -170,6 +171,9 @@ fn run(script: &str) -> Result<(), String> {
     if output.status.success() { Ok(()) } else { Err(format!("{said}{complaint}")) }
 }
 
+/// The commands keep their default timeouts, which they can exceed if all pages run at once.
+const CONCURRENT_PAGES: usize = 4;
+
 const ISOLATED: [&str; 5] = ["--map-root-user", "--net", "--pid", "--fork", "--kill-child"];
 
 fn is_ours(name: &std::ffi::OsStr) -> bool {
@@ -181,11 +185,15 @@ fn the_commands_run_as_they_stand() {
     if let Err(reason) = support::try_tool("unshare", &[&ISOLATED[..], &["true"]].concat()) {
         return support::skipped("the commands of the manual", &reason);
     }
-    let failures = std::thread::scope(|scope| {
-        let scripts = pages().into_iter().filter_map(|page| page.script());
-        let runs: Vec<_> = scripts.map(|script| scope.spawn(move || run(&script))).collect();
-        let ends = runs.into_iter().map(|run| run.join().expect("it reports"));
-        ends.filter_map(Result::err).collect::<Vec<_>>()
+    let scripts: Vec<_> = pages().into_iter().filter_map(|page| page.script()).collect();
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let taken = std::iter::from_fn(|| scripts.get(next.fetch_add(1, Ordering::Relaxed)));
+        taken.filter_map(|script| run(script).err()).collect::<Vec<_>>()
+    };
+    let failures: Vec<_> = std::thread::scope(|scope| {
+        let workers = [(); CONCURRENT_PAGES].map(|()| scope.spawn(work));
+        workers.into_iter().flat_map(|worker| worker.join().expect("it reports")).collect()
     });
     assert!(failures.is_empty(), "{}", failures.join("\n\n"));
 }
