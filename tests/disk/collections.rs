@@ -314,32 +314,39 @@ fn large_arrays_are_changed_in_place_and_replayed() {
     assert_eq!(setup.output("export -"), before);
 }
 
-#[test]
-fn release_0_1_2_gets_only_backups_that_it_can_restore() {
-    let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
-    let setup = Setup::new(&[]);
-    let backup = |name: &str| {
-        let mut command = Command::new(&old);
-        command.args(["backup", name, "--servers", setup.server.address()]);
-        command.current_dir(&setup.directory).output_in_time().unwrap()
-    };
-    setup.output("cli XADD s 1 f v");
-    setup.output("cli XGROUP CREATE s g 0");
-    setup.output("cli XREADGROUP GROUP g c STREAMS s >");
-    let mut client = Resp::connect(setup.server.address());
-    client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
-    client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
-    assert!(client.next().starts_with(':'));
-    assert!(backup("old").status.success());
-    setup.output("snapshot verify old");
-    let bytes = fs::read(setup.directory.path().join("old")).unwrap();
-    let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
-    assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
+mod previous_release {
+    use super::*;
 
-    setup.output("cli XNACK s g FAIL IDS 1 1-0");
-    let refused = backup("released");
-    let message = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && message.contains("upgrade the command line"), "{message}");
+    #[test]
+    fn release_0_1_2_gets_only_backups_that_it_can_restore() {
+        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let setup = Setup::new(&[]);
+        let backup = |name: &str| {
+            let mut command = Command::new(&old);
+            command.args(["backup", name, "--servers", setup.server.address()]);
+            command.current_dir(&setup.directory).output_in_time().unwrap()
+        };
+        setup.output("cli XADD s 1 f v");
+        setup.output("cli XGROUP CREATE s g 0");
+        setup.output("cli XREADGROUP GROUP g c STREAMS s >");
+        let mut client = Resp::connect(setup.server.address());
+        client.ask(&["CONFIG", "SET", "notify-keyspace-events", "KEag"]);
+        client.send(&["CHANGES", "KEEP", "", "exported-position", "0"]);
+        assert!(client.next().starts_with(':'));
+        assert!(backup("old").status.success());
+        setup.output("snapshot verify old");
+        let bytes = fs::read(setup.directory.path().join("old")).unwrap();
+        let has = |text: &str| bytes.windows(text.len()).any(|it| it == text.as_bytes());
+        assert!(has("eventsgKE") && !has("eventsgKEa") && !has("exported-position"));
+
+        setup.output("cli XNACK s g FAIL IDS 1 1-0");
+        let refused = backup("released");
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(
+            !refused.status.success() && message.contains("upgrade the command line"),
+            "{message}"
+        );
+    }
 }
 
 #[test]
