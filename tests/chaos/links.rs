@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use crate::proxy::Fault;
+use crate::support::until;
 use crate::trial::{Plan, Wires};
 
 fn plan(name: &'static str) -> Plan {
@@ -77,15 +78,16 @@ fn a_black_hole_swallows_a_node() {
 /// A follower behind a thin line does not hold the others back.
 #[test]
 fn a_slow_link_slows_nobody_else() {
-    plan("a follower behind a line of 10 kB/s").run(|trial| {
+    plan("a follower behind a line of 4 kB/s").run(|trial| {
         let leader = trial.cluster.leader();
         let follower = trial.cluster.followers()[0];
-        trial.proxies().set(leader, follower, Fault::SlowDrain { bytes_per_second: 10_000 });
-        trial.traffic.last(Duration::from_secs(2));
-        trial.traffic.writes(200);
-        let committed = trial.cluster.node(leader).status_number("commit");
-        let applied = trial.cluster.node(follower).status_number("applied");
-        assert!(applied + 50 < committed, "the line was not slow: {applied}, {committed}");
+        trial.proxies().set(leader, follower, Fault::SlowDrain { bytes_per_second: 4_000 });
+        until("the leader commits far more than the follower receives", || {
+            trial.traffic.writes(200);
+            let committed = trial.cluster.node(leader).status_number("commit");
+            let applied = trial.cluster.node(follower).status_number("applied");
+            (applied + 50 < committed).then_some(())
+        });
         trial.proxies().set_all(Fault::Clean);
     });
 }

@@ -92,7 +92,10 @@ fn a_follower_that_was_away_for_two_million_writes_gets_a_snapshot_under_load() 
     let sizes = ["--value-bytes", "16", "--requests", "1000000000"];
     let mut load = Load::start(&servers, &[&arguments[..], &sizes].concat());
     // The log goes on without it, but only after a while is nothing kept for it any more.
-    cluster.node(leader).wait_for_status("last", |last| last > gone_at + 2_000_000);
+    // Each step has its own time limit, because the whole takes minutes on a busy machine.
+    for written in (100_000..=2_000_000).step_by(100_000) {
+        cluster.node(leader).wait_for_status("last", |last| last > gone_at + written);
+    }
     cluster.node(leader).wait_for_status("log_from", |from| from > gone_at + 200_000);
     cluster.start_node(away);
     let node = cluster.node(away);
