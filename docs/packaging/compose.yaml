@@ -21,6 +21,8 @@ x-node: &node
     KVORUM_CLUSTER_SECRET_FILE: /run/secrets/cluster-secret
     KVORUM_PASSWORD_FILE: /run/secrets/default-password
     KVORUM_MEMORY_MAX: 768MiB
+    # Libraries that check the role can write through any node.
+    KVORUM_REPORT_ROLE: master
 
 services:
   kvorum-0:

@@ -100,6 +100,8 @@ spec:
             - { name: KVORUM_CLUSTER_SECRET_FILE, value: /run/secrets/kvorum/cluster-secret }
             - { name: KVORUM_PASSWORD_FILE, value: /run/secrets/kvorum/default-password }
             - { name: KVORUM_MEMORY_MAX, value: 1536MiB }
+            # Libraries that check the role can write through the Service.
+            - { name: KVORUM_REPORT_ROLE, value: master }
             # The Service needs time to stop sending new clients to a pod.
             - { name: KVORUM_SHUTDOWN_DELAY, value: 5s }
           ports:

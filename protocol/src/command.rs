@@ -296,6 +296,17 @@ impl<'a> Command<'a> {
             Op::Remove(_) | Op::Raise { .. } => Ok(()),
         }
     }
+
+    /// Whether it is short enough for one log entry.
+    #[inline]
+    #[must_use]
+    pub fn fits_in_entry(&self) -> bool {
+        let bytes_max = match self.op {
+            Op::Transaction(_) => crate::limits::TRANSACTION_ENTRY_BYTES_MAX,
+            _ => crate::limits::COMMAND_BYTES_MAX,
+        };
+        self.encoded_len() <= bytes_max
+    }
 }
 
 /// The key of an encoded command that is a SET.

@@ -15,7 +15,7 @@ pub const VALUE_BYTES_DEFAULT: usize = 8 << 20;
 /// The longest value that `--value-bytes-max` may allow.
 pub const VALUE_BYTES_MAX: usize = 64 << 20;
 
-/// The most bytes of one log command: the largest SET, or one atomic SET_MANY.
+/// The most bytes of a log command other than a transaction: the largest SET, or one SET_MANY.
 pub const COMMAND_BYTES_MAX: usize = VALUE_BYTES_MAX + KEY_BYTES_MAX + 64;
 
 /// The most keys in one GET_MANY, SET_MANY or DELETE_MANY.
@@ -54,8 +54,21 @@ pub const ETCD: u8 = DATABASES + 5;
 /// The number of databases in a store, including the internal ones.
 pub const DB_SLOTS: usize = ETCD as usize + 1;
 
-/// The most commands of one transaction: it is one entry of the log, applied at once.
+/// The most commands of one transaction before cluster version 9.
 pub const TRANSACTION_CALLS_MAX: usize = 1 << 17;
+
+/// The most commands of one transaction: it is one entry of the log, applied at once.
+pub const LARGE_TRANSACTION_CALLS_MAX: usize = 1 << 21;
+
+/// The default of `--transaction-bytes-max`.
+pub const TRANSACTION_BYTES_DEFAULT: usize = 128 << 20;
+
+/// The most bytes of queued commands that `--transaction-bytes-max` may allow.
+pub const TRANSACTION_BYTES_MAX: usize = 256 << 20;
+
+/// The most bytes of a transaction in the log, with its watched keys. Before cluster version 9,
+/// [`COMMAND_BYTES_MAX`] applies.
+pub const TRANSACTION_ENTRY_BYTES_MAX: usize = TRANSACTION_BYTES_MAX + (16 << 20);
 
 /// The memory of the script interpreter. Each buffer that a script fills outside of it, for a
 /// string, a command or the reply, has the same bound.
@@ -142,7 +155,7 @@ pub const REPEATED_PICKS_MAX: usize = 1 << 20;
 pub const BATCH_BYTES_SOFT: usize = 1 << 20;
 
 /// The most bytes of one sealed batch: a soft-full one plus the largest command.
-pub const BATCH_BYTES_MAX: usize = BATCH_BYTES_SOFT + COMMAND_BYTES_MAX + 4096;
+pub const BATCH_BYTES_MAX: usize = BATCH_BYTES_SOFT + TRANSACTION_ENTRY_BYTES_MAX + 4096;
 
 /// The most bytes that one reply may carry; a GET_MANY beyond it is refused.
 pub const REPLY_BYTES_MAX: usize = 128 << 20;
@@ -317,6 +330,7 @@ const _: () = assert!(RETIREMENT.as_millis() > MEMBERS_AGE_MAX.as_millis());
 const _: () = assert!(KEY_BYTES_MAX == u16::MAX as usize);
 const _: () = assert!(VALUE_BYTES_DEFAULT <= VALUE_BYTES_MAX);
 const _: () = assert!(COMMAND_BYTES_MAX >= 1 << 20);
+const _: () = assert!(COMMAND_BYTES_MAX <= TRANSACTION_BYTES_DEFAULT);
 const _: () = assert!(BATCH_BYTES_MAX < u32::MAX as usize / 4);
 const _: () = assert!(ADDRESS_BYTES_MAX <= u8::MAX as usize);
 const _: () = assert!(MEMBERS_MAX >= VOTERS_MAX as usize && MEMBERS_MAX <= u16::MAX as usize);

@@ -111,7 +111,7 @@ pub(crate) enum CommandError<'a> {
     /// A command that is not for transactions.
     NotInTransaction,
     /// More commands, bytes or watched keys than a transaction takes.
-    TransactionTooLarge,
+    TransactionTooLarge { limit: usize, unit: &'static str, remedy: &'static str },
     /// EXEC after a queued command was rejected.
     Aborted,
 }
@@ -272,11 +272,11 @@ impl CommandError<'_> {
             CommandError::NotInTransaction => {
                 b"ERR Command not allowed inside a transaction".into()
             }
-            CommandError::TransactionTooLarge => {
-                b"ERR the transaction is over the limits of size, watched keys or node-local \
-                  commands; nothing was applied; split it"
-                    .into()
-            }
+            CommandError::TransactionTooLarge { limit, unit, remedy } => format!(
+                "ERR the transaction is over the limit of {limit} {unit}; nothing was applied; \
+                 {remedy}"
+            )
+            .into(),
             CommandError::Aborted => {
                 b"EXECABORT Transaction discarded because of previous errors.".into()
             }

@@ -44,6 +44,7 @@ mod stats;
 mod table;
 mod words;
 
+pub use admin::client::describe_client;
 pub use admin::config::replicate_call;
 pub use admin::connection::{REDIS_VERSION, credentials};
 pub use admin::parameters::LocalSettings;
@@ -57,7 +58,7 @@ pub use connection::blocking::each_push;
 pub use connection::keyless::{may_need_all_keys, runs_keyless_script};
 pub use connection::pause::counts_as_write;
 pub use connection::push::Push;
-pub use connection::queue::LocalCommand;
+pub use connection::queue::{LocalCommand, TransactionLimits};
 pub use connection::routing::{Destination, Mode, SLOT_NOT_SERVED, reject_by_mode};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode, each_read_key};
@@ -98,6 +99,6 @@ pub use stats::spelled::{Spelled, command_of};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::traits::Role;
 pub use table::{
-    cluster_version_of, data_commands, first_key, likely_element, likely_read, reports_leader,
-    role_of,
+    cluster_version_of, data_commands, first_key, is_command, likely_element, likely_read,
+    reports_leader, role_of,
 };

@@ -16,13 +16,32 @@ pub struct SettingFlags {
     /// back to release 0.1.2 [default: none]
     #[arg(long, value_name = "N", help_heading = "Cluster")]
     pub hold_cluster_version: Option<String>,
+
+    /// Role that INFO, ROLE and HELLO report on the client port; with `master`, a library that
+    /// checks the role writes through any node [default: actual]
+    #[arg(long, value_name = "actual|master", help_heading = "Network")]
+    pub report_role: Option<String>,
+
+    /// Let clients of --sentinel-listen find the leader without authentication [default: false]
+    #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
+          default_missing_value = "true", help_heading = "Security")]
+    pub sentinel_anonymous: Option<String>,
+
+    /// Largest total size of the commands between MULTI and EXEC, at most 256mb [default: 128mb]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub transaction_bytes_max: Option<String>,
 }
 
 impl SettingFlags {
     /// Returns each setting's name in the file, and its values on the command line.
     pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
         let mut words = self.base.words();
-        words.push(("hold_cluster_version", self.hold_cluster_version.as_slice()));
+        words.extend([
+            ("hold_cluster_version", self.hold_cluster_version.as_slice()),
+            ("report_role", self.report_role.as_slice()),
+            ("sentinel_anonymous", self.sentinel_anonymous.as_slice()),
+            ("transaction_bytes_max", self.transaction_bytes_max.as_slice()),
+        ]);
         words
     }
 }

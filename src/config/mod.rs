@@ -27,7 +27,7 @@ pub use kvorum_storage::Fsync;
 pub use raw::RawConfig;
 pub use redact::redacted;
 pub use relaxed::Relaxed;
-pub use settings::Settings;
+pub use settings::{RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::is_wildcard;
 

@@ -1,6 +1,8 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
-use super::{CgroupLimits, Config, ConfigError, RawConfig, given, value};
+use kvorum_protocol::limits::{TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
+
+use super::{CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, given, size, value};
 
 /// All settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -10,6 +12,52 @@ pub struct Settings {
     pub base: Config,
     /// The cluster version does not rise above this one while this node is a member.
     pub hold_cluster_version: Option<u16>,
+    /// The settings for Redis clients.
+    pub redis: RedisSettings,
+}
+
+/// The settings for Redis clients that are newer than release 0.1.2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct RedisSettings {
+    /// Whether the client port of every node that forwards writes reports the role `master`.
+    pub reports_master: bool,
+    /// Whether the Sentinel port answers queries without authentication.
+    pub sentinel_anonymous: bool,
+    /// The limit on the commands of one transaction.
+    pub transaction_bytes_max: usize,
+}
+
+impl Default for RedisSettings {
+    fn default() -> RedisSettings {
+        let transaction_bytes_max = TRANSACTION_BYTES_DEFAULT;
+        RedisSettings { reports_master: false, sentinel_anonymous: false, transaction_bytes_max }
+    }
+}
+
+impl RedisSettings {
+    fn new(raw: &RawConfig, base: &Config) -> Result<RedisSettings, ConfigError> {
+        let reports_master = |word: &str| match word.to_ascii_lowercase().as_str() {
+            "master" if base.follower_writes == FollowerWrites::Redirect => {
+                Err("possible with --follower-writes redirect; use 'actual'".into())
+            }
+            "master" => Ok(true),
+            "actual" => Ok(false),
+            _ => Err("'actual' or 'master'".into()),
+        };
+        let is_anonymous = |word: &str| match value::boolean(word)? {
+            true if base.sentinel_port.is_none() => {
+                Err("possible without a Sentinel port; set --sentinel-listen".into())
+            }
+            is_anonymous => Ok(is_anonymous),
+        };
+        Ok(RedisSettings {
+            reports_master: given(raw, "report_role", reports_master)?.unwrap_or(false),
+            sentinel_anonymous: given(raw, "sentinel_anonymous", is_anonymous)?.unwrap_or(false),
+            transaction_bytes_max: size(raw, "transaction_bytes_max", TRANSACTION_BYTES_MAX)?
+                .unwrap_or(TRANSACTION_BYTES_DEFAULT),
+        })
+    }
 }
 
 impl Settings {
@@ -18,8 +66,10 @@ impl Settings {
     /// # Errors
     /// A value is invalid or conflicts with another.
     pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Settings, ConfigError> {
+        let base = Config::new(raw)?.within(raw, limits);
         Ok(Settings {
-            base: Config::new(raw)?.within(raw, limits),
+            redis: RedisSettings::new(raw, &base)?,
+            base,
             hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
                 .flatten(),
         })
@@ -28,6 +78,6 @@ impl Settings {
 
 impl From<Config> for Settings {
     fn from(base: Config) -> Settings {
-        Settings { base, hold_cluster_version: None }
+        Settings { base, hold_cluster_version: None, redis: RedisSettings::default() }
     }
 }

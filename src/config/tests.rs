@@ -160,7 +160,8 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
         let raw = raw(&[("config", file.path().to_str().unwrap())], &[]).unwrap();
         raw.get(key).unwrap().parse_all(|word| Ok(word.to_owned())).unwrap()
     };
-    let switches = "audit_reads repair_from_peers require_login spread_leaders \
+    let switches = "audit_reads repair_from_peers require_login sentinel_anonymous \
+                    spread_leaders \
                     tls_require_client_cert trace_peers";
     for key in switches.split(' ') {
         assert_eq!(given(&format!("{key} = true"), key), ["true"]);
@@ -478,5 +479,18 @@ fn the_id_of_a_host_is_its_ordinal_plus_one() {
     }
     for host in ["", "kvorum", "kvorum7", "kvorum-", "db.zone-7", "a-65535", "a-1x"] {
         assert!(value::id_of_host(host).unwrap_err().contains("such as kvorum-0"), "{host}");
+    }
+}
+
+#[test]
+fn a_setting_for_redis_clients_that_cannot_work_is_refused() {
+    for (environment, end) in [
+        (&[("KVORUM_REPORT_ROLE", "leader")][..], "'actual' or 'master'"),
+        (&[("KVORUM_REPORT_ROLE", "master"), ("KVORUM_FOLLOWER_WRITES", "redirect")], "'actual'"),
+        (&[("KVORUM_SENTINEL_ANONYMOUS", "true")], "set --sentinel-listen"),
+    ] {
+        let settings = Settings::new(&raw(&[], environment).unwrap(), CgroupLimits::default());
+        let line = settings.expect_err("must be refused").to_string();
+        assert!(line.contains(environment[0].0) && line.ends_with(end), "{line}");
     }
 }

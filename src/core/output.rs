@@ -48,8 +48,8 @@ pub struct TimedWrite {
     pub command: CommandNumber,
     /// The duration.
     pub took: Duration,
-    /// The connection that sent it to this node, if any.
-    pub connection: Option<u64>,
+    /// Its reply address, if a client of this node has sent it.
+    pub sender: Option<ReplyTo>,
     /// Its arguments, if it was slow.
     pub slow: Option<SlowCommand>,
 }

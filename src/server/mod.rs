@@ -8,6 +8,7 @@
 //! - `request`: the only path from a frontend to the core;
 //! - `auth`: authentication and permissions;
 //! - `pubsub`: watchers, subscribers and client-side cache tracking;
+//! - `presence`: the subscribers and blocked clients of the other members;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
 //! - `shards`: links to the other groups of a sharded store, and redirects to them;
@@ -35,6 +36,7 @@ mod frontends;
 mod listener;
 mod logging;
 mod peer;
+mod presence;
 mod pubsub;
 mod reactor;
 mod request;

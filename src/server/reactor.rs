@@ -223,6 +223,7 @@ impl Reactor {
     fn apply_committed(&mut self, events: &mut Events, now: &mut Now) -> Result<Halving, Fatal> {
         let halving = self.begin_group_commit(events, now)?;
         self.group.receive(now)?;
+        self.clients.receive_presence(now, &mut self.group);
         self.clients.receive_from_groups(now, &mut self.group);
         self.group.tick(now);
         if !self.group.node.leads() && !self.group.log.is_busy() {
@@ -265,6 +266,7 @@ impl Reactor {
         }
         self.group.skip_long_command(now);
         self.submit(now);
+        self.clients.send_presence(now, &mut self.group);
         self.group.flush_peers(now);
         Ok(())
     }

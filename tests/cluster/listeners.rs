@@ -42,12 +42,15 @@ fn an_isolated_node_closes_listeners_and_invalidates_caches_unless_they_accept_s
 }
 
 #[test]
-fn a_subscription_is_refused_by_a_node_that_finds_no_leader() {
-    let mut cluster = Cluster::prepare(3, 0, &["--quorum-timeout-ms", "200"]);
-    cluster.start_node(1);
-    let mut client = Resp::connect(cluster.address(1));
-    let reply = client.ask(&["SUBSCRIBE", "news"]).concat();
-    assert!(reply.starts_with("-TRYAGAIN"), "{reply}");
+fn a_subscription_fails_at_a_node_that_finds_no_leader() {
+    for (mode, error) in [("forward", None), ("redirect", Some("-TRYAGAIN"))] {
+        let flags = ["--quorum-timeout-ms", "200", "--follower-writes", mode];
+        let mut cluster = Cluster::prepare(3, 0, &flags);
+        cluster.start_node(1);
+        let mut client = Resp::connect(cluster.address(1));
+        client.send(&["SUBSCRIBE", "news"]);
+        assert_eq!(client.try_next().as_deref().and_then(|it| it.split(' ').next()), error);
+    }
 }
 
 #[test]

@@ -17,6 +17,7 @@ mod membership;
 mod messages;
 mod milestones;
 mod monitoring;
+mod one_server;
 mod peer_port;
 mod peer_tls;
 mod revocation;

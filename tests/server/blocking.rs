@@ -216,7 +216,7 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
     let mut half_closed = node.server.raw();
     half_closed.send((spell(&["BLPOP", "k", "0"]) + &spell(&["SET", "later", "1"])).as_bytes());
     half_closed.finish();
-    assert_eq!(half_closed.rest(), b"-UNBLOCKED the connection is closing\r\n");
+    assert_eq!(half_closed.rest(), b"");
 
     let mut killed = node.block("BLPOP k 0");
     assert_eq!(node.ask("CLIENT KILL TYPE normal"), ":1 ");
@@ -263,16 +263,28 @@ fn a_wait_ends_with_its_permission() {
     assert!(reply.starts_with("-NOPERM "), "{reply}");
     assert_eq!(node.blocked(), 1);
     node.ask("ACL DELUSER worker");
-    assert_eq!(b.next(), "-UNBLOCKED the connection is closing ");
     assert_eq!(b.try_next(), None);
 }
 
 #[test]
-fn a_stopping_node_answers_its_blocked_clients() {
+fn a_stopping_node_closes_its_blocked_clients_without_an_error() {
     let mut node = Node::start(&[]);
     let mut client = node.block("BLPOP k 0");
     node.server.terminate();
-    assert_eq!(client.next(), "-UNBLOCKED the connection is closing ");
+    assert_eq!(client.try_next(), None);
+}
+
+#[test]
+fn the_slow_log_has_a_pop_that_was_served_after_a_wait() {
+    let mut node = Node::start(&[]);
+    node.ask("CONFIG SET slowlog-log-slower-than 0");
+    let mut client = node.connect();
+    ask(&mut client, "CLIENT SETNAME worker");
+    node.block_on(&mut client, "BLPOP k 0");
+    node.ask("RPUSH k a");
+    assert_eq!(client.next(), popped("k", "a"));
+    let log = node.ask("SLOWLOG GET 2");
+    assert!(log.contains("*3 $5 BLPOP $1 k $1 0 $1") && log.contains("$6 worker"), "{log}");
 }
 
 #[test]

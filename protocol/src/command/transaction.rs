@@ -11,8 +11,11 @@
 //! ```
 
 use super::call::Call;
+use super::{HEADER_BYTES, SESSION_BYTES};
 use crate::error::DecodeError;
-use crate::limits::{CHECKS_MAX, DATABASES, TRANSACTION_CALLS_MAX};
+use crate::limits::{
+    CHECKS_MAX, COMMAND_BYTES_MAX, DATABASES, LARGE_TRANSACTION_CALLS_MAX, TRANSACTION_CALLS_MAX,
+};
 use crate::types::LogIndex;
 
 /// A precondition on one key.
@@ -61,8 +64,8 @@ impl<'a> Transaction<'a> {
         for _ in 0..2 {
             let calls;
             (calls, rest) = take_count(rest)?;
-            if calls > TRANSACTION_CALLS_MAX {
-                let limit = TRANSACTION_CALLS_MAX;
+            if calls > LARGE_TRANSACTION_CALLS_MAX {
+                let limit = LARGE_TRANSACTION_CALLS_MAX;
                 return Err(DecodeError::TooLarge { what: "commands of a transaction", limit });
             }
             for _ in 0..calls {
@@ -78,6 +81,15 @@ impl<'a> Transaction<'a> {
     #[must_use]
     pub fn as_bytes(&self) -> &'a [u8] {
         self.bytes
+    }
+
+    /// Whether it exceeds the limits from before cluster version 9.
+    #[must_use]
+    pub fn is_large(&self) -> bool {
+        // Each command takes several bytes, so a short transaction needs no count.
+        let has_many = |holds| self.calls(holds).len() > TRANSACTION_CALLS_MAX;
+        self.bytes.len() + HEADER_BYTES + SESSION_BYTES > COMMAND_BYTES_MAX
+            || self.bytes.len() > TRANSACTION_CALLS_MAX && (has_many(true) || has_many(false))
     }
 
     /// Returns the preconditions.

@@ -57,7 +57,7 @@ impl Forward {
         let start = frame::begin(out, kind::FORWARD, 0);
         put(out, [self.term.0, self.origin, self.first]);
         for command in &self.commands {
-            let length = u32::try_from(command.len()).expect("bounded by COMMAND_BYTES_MAX");
+            let length = u32::try_from(command.len()).expect("it fits in a log entry");
             out.extend_from_slice(&length.to_le_bytes());
             out.extend_from_slice(command);
         }

@@ -87,6 +87,7 @@ pub mod kind {
     pub const KEYS_READ: u8 = 0x26;
     pub const FORWARD: u8 = 0x27;
     pub const FORWARD_REPORT: u8 = 0x28;
+    pub const PRESENCE: u8 = 0x29;
 
     pub const DURABLE: u8 = 0x20;
 }
@@ -115,6 +116,7 @@ pub fn frame_bytes(input: &[u8], phase: Phase) -> Result<Option<usize>, DecodeEr
         (Phase::Handshake, kind::HELLO..=kind::REFUSED) => HANDSHAKE_FRAME_BYTES_MAX,
         (Phase::Open, kind::APPEND | kind::FORWARD) => PEER_FRAME_BYTES_MAX,
         (Phase::Open, kind::FORWARD_REPORT) => super::forward::REPORT_BYTES_MAX,
+        (Phase::Open, kind::PRESENCE) => super::PRESENCE_BYTES_MAX,
         (Phase::Open, kind::SNAPSHOT_CHUNK) => SNAPSHOT_HEAD_BYTES + SNAPSHOT_CHUNK_BYTES_MAX,
         (Phase::Open, kind::PUBLISH_REQUEST) => PUBLISH_HEAD_BYTES + FORWARDED_BYTES_MAX,
         (Phase::Open, kind::KEYS_READ) => KEYS_READ_HEAD_BYTES + 4 * REPORTED_READS_MAX,

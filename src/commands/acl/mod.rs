@@ -21,6 +21,7 @@ pub use crate::data::leases::owners::uses_leases;
 pub use denials::{Context, Denials};
 pub use etcd::{EtcdGrants, EtcdUse};
 pub use requests::in_name_of;
+pub use sentinel::is_sentinel_query;
 pub(super) use user::modifier_version;
 pub use user::{ModifierError, User};
 

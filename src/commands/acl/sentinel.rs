@@ -1,4 +1,5 @@
-//! Lets a user that may run `INFO`, which shows the same addresses, be a Sentinel client.
+//! The permissions of Sentinel clients. A user that may run `INFO`, which shows the same addresses,
+//! may be one.
 
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
@@ -23,12 +24,39 @@ const EVENTS: [&str; 12] = [
     "+replica-reconf-done",
 ];
 
+/// The commands with which a library finds the leader, besides `SENTINEL` and subscriptions.
+const QUERIES: [&str; 9] = [
+    "client|getname",
+    "client|id",
+    "client|setinfo",
+    "client|setname",
+    "info",
+    "ping",
+    "punsubscribe",
+    "role",
+    "unsubscribe",
+];
+
+/// Whether `--sentinel-anonymous` allows a command on a Sentinel port. It allows only the
+/// subscriptions of libraries, so that an anonymous client cannot fill the memory with names.
+#[must_use]
+pub fn is_sentinel_query(args: Arguments<'_>) -> bool {
+    resolve(args).is_ok_and(|row| match row.name {
+        "subscribe" | "psubscribe" => args.from(1).all(|word| word == b"*" || is_event(word)),
+        "sentinel|failover" => false,
+        name => row.parent_name() == Some("sentinel") || QUERIES.contains(&name),
+    })
+}
+
+fn is_event(word: &[u8]) -> bool {
+    EVENTS.iter().any(|event| event.as_bytes() == word)
+}
+
 impl User {
     /// Whether a command that the user's rules deny only finds or follows the leader. A rule that
     /// denies `SENTINEL` or the subcommand by name still holds.
     pub(super) fn permits_discovery(&self, row: &CommandSpec, args: Arguments<'_>) -> bool {
         if row.parent_name() != Some("sentinel") {
-            let is_event = |word: &[u8]| EVENTS.iter().any(|event| event.as_bytes() == word);
             return self.may_subscribe(row, args) && args.from(1).all(is_event);
         }
         let is_refused = self.denies_by_name("sentinel") || self.denies_by_name(row.name);

@@ -3,9 +3,10 @@
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
 
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
-use kvorum_protocol::shards::{SLOTS, hash_slot};
+use kvorum_protocol::shards::{ROOT, SLOTS, hash_slot};
 
 use super::command::help;
 use super::lifecycle::ADMIN;
@@ -13,6 +14,7 @@ use super::replication::host_and_port;
 use crate::command_error::CommandError;
 use crate::connection::routing::Mode;
 use crate::stats::cluster_view::{ClusterNode, ClusterView};
+use crate::stats::topology::redis_id_in;
 use crate::table::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
@@ -116,6 +118,13 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: in_cluster_mode!(my_id),
         summary: "Returns the id of this node.",
         about: CLUSTER,
+    },
+    CommandSpec {
+        name: "cluster|myshardid",
+        arity: 2,
+        run: in_cluster_mode!(my_shard_id),
+        summary: "Returns the id of this node's group.",
+        about: About { since: "7.2.0", cluster_version: RELEASE_0_1_3, ..CLUSTER },
     },
     CommandSpec {
         name: "cluster|keyslot",
@@ -306,6 +315,13 @@ fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
 
 pub(super) fn my_id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     context.reply.bulk(ClusterView::new(context.facts).my_id.as_bytes());
+    Ok(())
+}
+
+/// The id is that of the group's member 0, which never exists.
+fn my_shard_id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    let group = (context.facts.topology)().map.map_or(ROOT, |map| map.own);
+    context.reply.bulk(redis_id_in(group, context.facts.cluster.cluster_id.0, 0).as_bytes());
     Ok(())
 }
 

@@ -119,6 +119,9 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     },
 ];
 
+const USE_ACL: &str = "passwords are replicated; use `ACL SETUSER default resetpass >PASSWORD`, \
+                       or `ACL SETUSER default nopass` to remove it";
+
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
 fn get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let mut settings = settings(context.facts);
@@ -143,6 +146,9 @@ fn set<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     let settings = settings(context.facts);
     let (mut names, mut changes) = (Vec::new(), Vec::new());
     for (name, value) in args.pairs_from(2) {
+        if is(name, "requirepass") {
+            return Err(CommandError::NoSetting { name, why: USE_ACL });
+        }
         let setting = settings.iter().find(|(known, _)| is(name, known));
         let (known, present) = setting.ok_or(CommandError::UnknownSetting(name))?;
         if names.contains(known) {
@@ -303,7 +309,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
     };
     let slower_than = facts.slow_log.threshold_us;
     let slower_than = slower_than.map_or_else(|| "-1".to_owned(), |us| us.to_string());
-    let leader = facts.cluster.leader.filter(|leader| leader.node_id != facts.cluster.node_id);
+    let leader = facts.cluster.leader.filter(|_| !facts.is_master);
     let leader = leader.map(|leader| host_and_port(leader.address));
     let leader = leader.map_or_else(String::new, |(host, port)| format!("{host} {port}"));
     let read_only = if facts.forwarded_writes.is_some() { "no" } else { "yes" };

@@ -9,7 +9,7 @@ use crate::connection::routing::Mode;
 use crate::connection::{ConnectionState, Name, check_name};
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
-use crate::stats::facts::{Facts, NodeRole};
+use crate::stats::facts::Facts;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, StateHandler,
@@ -287,7 +287,7 @@ fn print_hello(facts: &Facts<'_>, reply: &mut Reply<'_>) {
     reply.bulk(facts.mode.word().as_bytes());
     if has_role {
         reply.bulk(b"role");
-        reply.bulk(if facts.cluster.role == NodeRole::Leader { b"master" } else { b"replica" });
+        reply.bulk(if facts.is_master { b"master" } else { b"replica" });
     }
     reply.bulk(b"modules");
     reply.array(0);

@@ -1,7 +1,7 @@
 //! Pub/sub commands. Each message is a log entry, so all nodes deliver messages to their
 //! subscribers in the same order.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 
 use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{CHANNEL_PATTERN_BYTES_MAX, KEY_BYTES_MAX};
@@ -9,13 +9,11 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::command::help;
 use crate::command_error::CommandError;
-use crate::connection::ConnectionState;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::dispatch::After;
 use crate::effects::ServerEffect;
 use crate::glob;
 use crate::keyspace::KeyspaceMut;
-use crate::stats::facts::ClientFacts;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
@@ -186,21 +184,21 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "pubsub|channels",
         arity: -2,
         run: Handler::Barrier(|args, context| channels(SubscriptionKind::Channel, args, context)),
-        summary: "Returns the channels that have subscribers on this node.",
+        summary: "Returns the channels that have subscribers.",
         about: About { arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numsub",
         arity: -2,
         run: Handler::Barrier(|args, context| numsub(SubscriptionKind::Channel, args, context)),
-        summary: "Returns the number of each channel's subscribers on this node.",
+        summary: "Returns the number of each channel's subscribers.",
         about: About { arguments: &[optional(many(CHANNEL))], ..REPORT },
     },
     CommandSpec {
         name: "pubsub|numpat",
         arity: 2,
         run: Handler::Barrier(numpat),
-        summary: "Returns the number of subscribed patterns on this node.",
+        summary: "Returns the number of subscribed patterns.",
         about: About { arguments: &[], ..REPORT },
     },
     CommandSpec {
@@ -209,7 +207,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(|args, context| {
             channels(SubscriptionKind::ShardChannel, args, context)
         }),
-        summary: "Returns the shard channels that have subscribers on this node.",
+        summary: "Returns the shard channels that have subscribers.",
         about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..REPORT },
     },
     CommandSpec {
@@ -218,7 +216,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         run: Handler::Barrier(|args, context| {
             numsub(SubscriptionKind::ShardChannel, args, context)
         }),
-        summary: "Returns the number of each shard channel's subscribers on this node.",
+        summary: "Returns the number of each shard channel's subscribers.",
         about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..REPORT },
     },
     CommandSpec {
@@ -252,8 +250,8 @@ fn spublish<'a>(
     send(true, args, keys, reply)
 }
 
-/// The number of receivers differs between nodes, but an entry's reply must be deterministic. The
-/// node replaces the 0 with its own count if the client sent the command on its own.
+/// Subscribers are not replicated, and an entry's reply must be deterministic. The client's node
+/// replaces the 0 with the count, except in a script.
 fn send<'a>(
     is_sharded: bool,
     args: Arguments<'a>,
@@ -352,26 +350,17 @@ fn confirm(
     context.reply.unsigned(context.session.subscription_count(kind) as u64);
 }
 
-/// Calls `each` for the session of every RESP connection of this node.
-fn each_session(context: &CommandContext<'_>, each: &mut dyn FnMut(&ConnectionState)) {
-    each(context.session);
-    (context.facts.other_clients)(&mut |_: ClientFacts<'_>, session: &ConnectionState| {
-        each(session)
-    });
-}
-
-/// Returns this node's subscribed channels or patterns, with their subscriber counts.
-fn subscriber_counts(
+/// Returns the channels or patterns that have subscribers, and that `selects` accepts.
+fn subscribed(
     kind: SubscriptionKind,
     context: &CommandContext<'_>,
-) -> BTreeMap<Vec<u8>, u64> {
-    let mut subscriber_counts = BTreeMap::new();
-    each_session(context, &mut |session| {
-        for name in session.subscriptions(kind) {
-            *subscriber_counts.entry(name.to_vec()).or_default() += 1;
-        }
+    selects: impl Fn(&[u8]) -> bool,
+) -> BTreeSet<Vec<u8>> {
+    let mut names = BTreeSet::new();
+    (context.facts.each_subscription)(kind, &mut |name| {
+        names.extend(selects(name).then(|| name.to_vec()));
     });
-    subscriber_counts
+    names
 }
 
 /// `PUBSUB CHANNELS [pattern]`.
@@ -383,10 +372,10 @@ fn channels<'a>(
     if args.len() > 3 {
         return Err(CommandError::SubcommandArity { subcommand: args.get(1), command: "PUBSUB" });
     }
-    let mut names = subscriber_counts(kind, context);
-    names.retain(|name, _| args.from(2).all(|pattern| glob::matches(pattern, name)));
+    let names =
+        subscribed(kind, context, |name| args.from(2).all(|pattern| glob::matches(pattern, name)));
     context.reply.array(names.len());
-    names.keys().for_each(|name| context.reply.bulk(name));
+    names.iter().for_each(|name| context.reply.bulk(name));
     Ok(())
 }
 
@@ -396,24 +385,16 @@ fn numsub<'a>(
     args: Arguments<'a>,
     context: &mut CommandContext<'_>,
 ) -> Answered<'a> {
-    let mut counts = vec![0; args.len() - 2];
-    each_session(context, &mut |session| {
-        if session.subscription_count(kind) > 0 {
-            for (count, name) in counts.iter_mut().zip(args.from(2)) {
-                *count += u64::from(session.has_subscribed(kind, name));
-            }
-        }
-    });
-    context.reply.array(2 * counts.len());
-    for (name, count) in args.from(2).zip(counts) {
+    context.reply.array(2 * (args.len() - 2));
+    for name in args.from(2) {
         context.reply.bulk(name);
-        context.reply.unsigned(count);
+        context.reply.unsigned((context.facts.subscribers)(kind, name));
     }
     Ok(())
 }
 
 fn numpat<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let patterns = subscriber_counts(SubscriptionKind::Pattern, context).len();
+    let patterns = subscribed(SubscriptionKind::Pattern, context, |_| true).len();
     context.reply.unsigned(patterns as u64);
     Ok(())
 }

@@ -7,7 +7,6 @@ use crate::command_error::CommandError;
 use crate::connection::routing::Mode;
 use crate::data::requests::number;
 use crate::dispatch::{Action, Wait};
-use crate::stats::facts::NodeRole;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument,
@@ -139,7 +138,7 @@ fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
         reply.bulk((context.facts.topology)().name.as_bytes());
         return Ok(());
     }
-    if cluster.role == NodeRole::Leader {
+    if context.facts.is_master {
         reply.array(3);
         reply.bulk(b"master");
         reply.unsigned(cluster.commit.0);

@@ -6,7 +6,6 @@ use kvorum_protocol::resp::Arguments;
 use super::command::help;
 use super::lifecycle::{ADMIN, HOST, PORT};
 use crate::command_error::CommandError;
-use crate::stats::facts::NodeRole;
 use crate::table::flag::Flag::{
     Admin, AllowBusy, Asking, DenyOom, Loading, MovableKeys, NoAsyncLoading, NoMulti, NoScript,
     Stale, Write,
@@ -195,10 +194,9 @@ fn migrated_keys(args: Arguments<'_>) -> Option<usize> {
     (6..args.len()).find(|at| is(args.get(*at), "KEYS")).map(|at| at + 1)
 }
 
-/// `REPLICAOF NO ONE` succeeds on the leader, which already is what the command asks for.
+/// `REPLICAOF NO ONE` succeeds on a master, which already is what the command asks for.
 fn replica_of<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    let is_leader = context.facts.cluster.role == NodeRole::Leader;
-    if !(is_leader && is(args.get(1), "NO") && is(args.get(2), "ONE")) {
+    if !(context.facts.is_master && is(args.get(1), "NO") && is(args.get(2), "ONE")) {
         return Err(CommandError::Words(
             "ERR REPLICAOF is not supported: the voters elect the leader; add a replica with \
              `kvorum member add`, or send FAILOVER to the leader",

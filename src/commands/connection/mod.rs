@@ -14,7 +14,7 @@ use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
 
 use crate::command_error::CommandError;
-use crate::connection::queue::{Exec, LocalCommand, Queue};
+use crate::connection::queue::{Exec, LocalCommand, Queue, TransactionLimits};
 use crate::connection::routing::Mode;
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
@@ -213,11 +213,6 @@ impl ConnectionState {
         has_listened
     }
 
-    pub(crate) fn has_subscribed(&self, kind: SubscriptionKind, name: &[u8]) -> bool {
-        let subscriptions = self.subscriptions.as_ref();
-        subscriptions.is_some_and(|subscriptions| subscriptions.of(kind).contains(name))
-    }
-
     /// Returns the subscription count that Redis reports for this kind.
     pub(crate) fn subscription_count(&self, kind: SubscriptionKind) -> usize {
         self.subscriptions.as_ref().map_or(0, |subscriptions| subscriptions.count(kind))
@@ -279,7 +274,10 @@ impl ConnectionState {
         self.queue.as_ref().and_then(|queue| queue.count())
     }
 
-    pub(crate) fn queued_bytes(&self) -> usize {
+    /// Returns the size of the queued commands.
+    #[inline]
+    #[must_use]
+    pub fn queued_bytes(&self) -> usize {
         self.queue.as_ref().map_or(0, |queue| queue.bytes())
     }
 
@@ -297,6 +295,11 @@ impl ConnectionState {
 
     pub(crate) fn begin_transaction(&mut self) -> Result<(), CommandError<'static>> {
         self.queue.get_or_insert_default().begin(self.database)
+    }
+
+    /// Sets the limits of the open transaction.
+    pub fn limit_transaction(&mut self, limits: TransactionLimits) {
+        self.queue.iter_mut().for_each(|queue| queue.limits = limits);
     }
 
     pub(crate) fn queue<'a>(
@@ -405,6 +408,13 @@ impl ConnectionState {
     #[must_use]
     pub fn name(&self) -> &str {
         self.name_of(Name::Connection)
+    }
+
+    /// Whether the client has identified its library by this name. Releases from before
+    /// `CLIENT SETINFO` put it into the connection's name.
+    #[must_use]
+    pub fn uses_library(&self, library: &str) -> bool {
+        self.name_of(Name::Library).starts_with(library) || self.name().contains(library)
     }
 
     pub(crate) fn name_of(&self, which: Name) -> &str {

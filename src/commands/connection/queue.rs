@@ -5,7 +5,10 @@ use std::collections::VecDeque;
 
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::{CHECKS_MAX, Limits, TRANSACTION_CALLS_MAX};
+use kvorum_protocol::limits::{
+    CHECKS_MAX, LARGE_TRANSACTION_CALLS_MAX, Limits, TRANSACTION_BYTES_DEFAULT,
+    TRANSACTION_CALLS_MAX,
+};
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
 use kvorum_protocol::types::LogIndex;
@@ -17,6 +20,52 @@ use crate::table::spec::{CommandSpec, StateHandler};
 
 /// The most node-local commands in one transaction. Each can take as long as `CLIENT LIST`.
 const LOCAL_COMMANDS_MAX: usize = 256;
+
+/// The limits of a transaction that depend on its node.
+#[derive(Clone, Copy, Debug)]
+pub struct TransactionLimits {
+    /// `--transaction-bytes-max`.
+    pub bytes_max: usize,
+    /// The size for which the node has memory now.
+    pub memory_bytes: usize,
+    /// Whether the limits from before cluster version 9 apply too.
+    pub has_old_members: bool,
+}
+
+impl Default for TransactionLimits {
+    fn default() -> TransactionLimits {
+        let bytes_max = TRANSACTION_BYTES_DEFAULT;
+        TransactionLimits { bytes_max, memory_bytes: bytes_max, has_old_members: false }
+    }
+}
+
+impl TransactionLimits {
+    /// Checks the size and the number of commands that a transaction would have.
+    fn check(
+        self,
+        bytes: usize,
+        calls: usize,
+        limits: &Limits,
+    ) -> Result<(), CommandError<'static>> {
+        const UPGRADE: &str = "split it, or upgrade all members to cluster version 9";
+        const MEMORY: &str = "the memory for open transactions is short; split it, try again later, \
+                              or raise the memory limit of the user, the address or the container";
+        let old = |limit| if self.has_old_members { limit } else { usize::MAX };
+        let limits = [
+            (bytes, self.bytes_max, "bytes", "split it, or raise --transaction-bytes-max"),
+            (calls, LARGE_TRANSACTION_CALLS_MAX, "commands", "split it"),
+            (bytes, old(limits.request_bytes_max()), "bytes", UPGRADE),
+            (calls, old(TRANSACTION_CALLS_MAX), "commands", UPGRADE),
+            (bytes, self.memory_bytes, "bytes", MEMORY),
+        ];
+        match limits.into_iter().find(|(amount, limit, ..)| amount > limit) {
+            Some((_, limit, unit, remedy)) => {
+                Err(CommandError::TransactionTooLarge { limit, unit, remedy })
+            }
+            None => Ok(()),
+        }
+    }
+}
 
 /// A queued command such as `INFO`, whose result differs between nodes. It is not part of the log
 /// entry: the client's node executes it after the other commands of the transaction.
@@ -57,6 +106,7 @@ pub(crate) struct Queue {
     /// The database that becomes selected if the pending `EXEC` executes. The other fields are
     /// empty while this is set.
     chosen: Option<u8>,
+    pub(crate) limits: TransactionLimits,
 }
 
 #[derive(Debug, Default)]
@@ -168,12 +218,12 @@ impl Queue {
         }
         let transaction = &mut commands.transaction;
         let bytes = args.from(0).map(|argument| argument.len() + 4).sum::<usize>();
-        if transaction.calls() >= TRANSACTION_CALLS_MAX
-            || state.is_none() && commands.local.len() >= LOCAL_COMMANDS_MAX
-            || transaction.bytes() + commands.local_bytes + bytes > limits.request_bytes_max()
-        {
-            return Err(CommandError::TransactionTooLarge);
+        if state.is_none() && commands.local.len() >= LOCAL_COMMANDS_MAX {
+            let (limit, unit) = (LOCAL_COMMANDS_MAX, "node-local commands");
+            return Err(CommandError::TransactionTooLarge { limit, unit, remedy: "split it" });
         }
+        let total = transaction.bytes() + commands.local_bytes + bytes;
+        self.limits.check(total, transaction.calls() + 1, limits)?;
         if bytes > limits.key_bytes_max.min(limits.value_bytes_max) {
             let mut call = Vec::new();
             Call::encode(commands.database, args.from(0), &mut call);

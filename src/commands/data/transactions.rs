@@ -1,7 +1,7 @@
 //! Transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
 use kvorum_protocol::command::{Call, Command, Op};
-use kvorum_protocol::limits::Limits;
+use kvorum_protocol::limits::{CHECKS_MAX, Limits};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
 
@@ -156,7 +156,8 @@ fn watch<'a>(
         return Err(CommandError::WatchInMulti);
     }
     if !session.may_watch(args.len() - 1) {
-        return Err(CommandError::TransactionTooLarge);
+        let (limit, unit) = (CHECKS_MAX, "watched keys");
+        return Err(CommandError::TransactionTooLarge { limit, unit, remedy: "split it" });
     }
     scratch.clear();
     Call::encode(session.database(), args.from(0), scratch);

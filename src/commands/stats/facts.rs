@@ -2,6 +2,7 @@
 //! connections.
 
 use kvorum_protocol::notices::Notices;
+use kvorum_protocol::peer::NamedClient;
 use kvorum_protocol::{NodeId, cluster_version};
 
 use super::commands::CommandStats;
@@ -12,6 +13,7 @@ use crate::acl::Denials;
 use crate::admin::parameters::LocalSettings;
 use crate::connection::ConnectionState;
 use crate::connection::routing::Mode;
+use crate::connection::subscriptions::SubscriptionKind;
 use crate::effects::LogLevel;
 use crate::keyspace::KeyCount;
 
@@ -56,6 +58,14 @@ pub struct Facts<'a> {
     pub client: ClientFacts<'a>,
     /// Calls its argument once for every other RESP connection, in any order.
     pub other_clients: ClientVisitor<'a>,
+    /// Visits the named clients of the other members, unless the port presents one node.
+    pub remote_clients: RemoteClientVisitor<'a>,
+    /// Returns the number of subscribers to a name, on the nodes that the port presents.
+    pub subscribers: &'a dyn Fn(SubscriptionKind, &[u8]) -> u64,
+    /// Visits the names that have subscribers on those nodes, possibly more than once.
+    pub each_subscription: SubscriptionVisitor<'a>,
+    /// Whether the port reports the role `master`.
+    pub is_master: bool,
     /// The node's view of the cluster.
     pub cluster: ClusterFacts<'a>,
     /// Returns the cluster version.
@@ -122,13 +132,19 @@ pub struct UserFacts<'a> {
 /// Visits connections; see [`Facts::other_clients`].
 pub type ClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(ClientFacts<'_>, &ConnectionState));
 
+/// Visits connections; see [`Facts::remote_clients`].
+pub type RemoteClientVisitor<'a> = &'a dyn Fn(&mut dyn FnMut(&NamedClient));
+
+/// Visits channels or patterns; see [`Facts::each_subscription`].
+pub type SubscriptionVisitor<'a> = &'a dyn Fn(SubscriptionKind, &mut dyn FnMut(&[u8]));
+
 /// Visits keys; see [`Facts::each_key`].
 pub type KeyVisitor<'a> = &'a dyn Fn(u8, &mut dyn FnMut(&[u8]));
 
 /// One connection.
 #[derive(Clone, Copy, Debug)]
 pub struct ClientFacts<'a> {
-    /// The connection id, which the process never reuses.
+    /// The connection id, which is unique in the cluster while its node runs.
     pub id: u64,
     /// The authenticated user.
     pub user: &'a str,

@@ -7,7 +7,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
 use super::commands::CommandUse;
-use super::facts::{Facts, Fsync, NodeRole};
+use super::facts::{Facts, Fsync};
 use crate::admin::connection::REDIS_VERSION;
 use crate::admin::replication::host_and_port;
 use crate::admin::sentinel::other_sentinels;
@@ -189,7 +189,7 @@ fn stats(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
 
 fn replication(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     let cluster = &facts.cluster;
-    if cluster.role == NodeRole::Leader {
+    if facts.is_master {
         write!(text, "role:master\r\n")?;
     } else {
         let (host, port) = cluster.leader.map_or(("", 0), |leader| host_and_port(leader.address));

@@ -14,7 +14,7 @@ pub(crate) mod key_spec;
 pub(crate) mod spec;
 pub(crate) mod traits;
 
-use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3};
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::{Args, Arguments};
 
@@ -256,12 +256,19 @@ pub fn cluster_version_of(op: &Op<'_>) -> u16 {
     };
     let options = match *op {
         Op::Call(call) => of_options(call),
+        Op::Transaction(transaction) if transaction.is_large() => Some(RELEASE_0_1_3),
         Op::Transaction(transaction) => {
             transaction.calls(true).chain(transaction.calls(false)).filter_map(of_options).max()
         }
         _ => None,
     };
     op.cluster_version().max(options.unwrap_or(0))
+}
+
+/// Whether a command has this name.
+#[must_use]
+pub fn is_command(name: &[u8]) -> bool {
+    command(name).is_some()
 }
 
 /// Returns the role of the command with this name, without regard to its subcommands.

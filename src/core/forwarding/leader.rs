@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::limits::{COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, Limits};
+use kvorum_protocol::limits::{FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
@@ -191,7 +191,5 @@ fn is_valid(command: &Command<'_>) -> bool {
     };
     // A request of the etcd keyspace is checked where it is applied.
     let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
-    is_of_client
-        && command.encoded_len() <= COMMAND_BYTES_MAX
-        && (is_etcd || command.check(&Limits::MAX).is_ok())
+    is_of_client && command.fits_in_entry() && (is_etcd || command.check(&Limits::MAX).is_ok())
 }

@@ -4,11 +4,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use kvorum_protocol::cluster_version::{FORWARDING, RELEASE_0_1_3};
-use kvorum_protocol::limits::{
-    APPEND_BYTES_SOFT, COMMAND_BYTES_MAX, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX,
-};
+use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
-use kvorum_protocol::{Command, LogIndex, NodeId, Quorum, SessionSequence, Term};
+use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Term};
 
 use super::leader::refusal_of;
 use crate::authorization::Principal;
@@ -246,8 +244,14 @@ impl Node {
             Err(refusal) => return WriteOutcome::Refused(refusal),
         };
         let session = Some(SessionSequence { session: 0, sequence: 0 });
-        if (Command { session, ..*command }).encoded_len() > COMMAND_BYTES_MAX {
+        if !(Command { session, ..*command }).fits_in_entry() {
             return WriteOutcome::Refused(Refusal::RequestTooLarge);
+        }
+        // An older leader would close the connection at such a frame.
+        if matches!(command.op, Op::Transaction(transaction) if transaction.is_large())
+            && !self.supports(RELEASE_0_1_3)
+        {
+            return WriteOutcome::Refused(Refusal::OldMembers);
         }
         if self.pending.forwarding.writes.is_full() {
             return WriteOutcome::Later;
@@ -389,11 +393,11 @@ impl Node {
         }
     }
 
-    /// Returns the connection of this node that has sent the entry being applied, if any.
-    pub(crate) fn sender_of(&self, index: LogIndex, role: Match) -> Option<u64> {
+    /// Returns the reply address of the entry being applied, if a client of this node has sent it.
+    pub(crate) fn sender_of(&self, index: LogIndex, role: Match) -> Option<ReplyTo> {
         match role {
-            Match::Own => Some(self.pending.forwarding.writes.queue.front()?.to?.connection),
-            _ => self.pending.writes.connection_of(index),
+            Match::Own => self.pending.forwarding.writes.queue.front()?.to,
+            _ => self.pending.writes.sender_of(index),
         }
     }
 

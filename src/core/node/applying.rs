@@ -143,12 +143,12 @@ impl Node {
     fn end_timing(&mut self, entry: &Entry<'_>, role: Match, began: Instant) -> TimedWrite {
         let took = self.applying.stopwatch.end(entry.index.0, began);
         let request = Request::Write(entry.command);
-        let connection = self.sender_of(entry.index, role);
+        let sender = self.sender_of(entry.index, role);
         let is_slow = self.applying.slow_from.is_some_and(|threshold| took >= threshold);
         // SLOWLOG needs no permission for the etcd keyspace, so it must not show its data.
         let is_slow = is_slow && !matches!(entry.command.op, Op::Call(call) if call.is_etcd());
-        let slow = connection.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
-        TimedWrite { command: command_of(&request), took, connection, slow }
+        let slow = sender.filter(|_| is_slow).and_then(|_| SlowCommand::of_request(&request));
+        TimedWrite { command: command_of(&request), took, sender, slow }
     }
 
     /// Returns the record of the commands that scripts have called.
@@ -219,7 +219,11 @@ impl Node {
                     let suspect = || Suspect {
                         index: entry.index,
                         command: entry.command,
-                        connection: this.pending.writes.connection_of(entry.index),
+                        connection: this
+                            .pending
+                            .writes
+                            .sender_of(entry.index)
+                            .map(|to| to.connection),
                     };
                     let outcome = crash::applying(&suspect, || apply(&mut this.state, time, entry));
                     if this.is_midway() {
@@ -229,7 +233,7 @@ impl Node {
                         out.timed.push(this.end_timing(entry, role, began));
                     }
                     if this.script_trace().has_open_calls() {
-                        let connection = this.sender_of(entry.index, role);
+                        let connection = this.sender_of(entry.index, role).map(|to| to.connection);
                         this.script_trace().end_request(connection);
                     }
                     inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));

@@ -149,11 +149,11 @@ impl PendingWrites {
         }
     }
 
-    /// Returns the connection that waits for the entry at `index`, which is the next to be applied.
-    pub fn connection_of(&self, index: LogIndex) -> Option<u64> {
+    /// Returns the reply address of the entry at `index`, which is the next to be applied.
+    pub fn sender_of(&self, index: LogIndex) -> Option<ReplyTo> {
         let others = self.others.iter().filter_map(|queue| queue.writes.get(queue.applied));
         let write = self.common.front().into_iter().chain(others).find(|it| it.index == index)?;
-        Some(write.to.connection)
+        Some(write.to)
     }
 
     /// Returns the number of pending writes.

@@ -7,7 +7,7 @@
 
 use kvorum_commands::{cluster_version_of, is_forwardable, may_begin_import};
 use kvorum_protocol::cluster_version::FORWARDING;
-use kvorum_protocol::limits::{BATCH_BYTES_SOFT, COMMAND_BYTES_MAX};
+use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
 
 use crate::authorization::{Principal, changes_users};
@@ -31,8 +31,6 @@ const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
 
 /// Maximum number of pending `WAIT` and `WAITAOF` requests across all connections.
 const PENDING_WAITS_MAX: usize = 1 << 16;
-
-const _: () = assert!(COMMAND_BYTES_MAX < u32::MAX as usize);
 
 impl Node {
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
@@ -204,7 +202,7 @@ impl Node {
         }
         let quorum = options.quorum.unwrap_or(self.config.write_quorum);
         let voters = self.quorum_size(quorum)?;
-        if command.encoded_len() > COMMAND_BYTES_MAX {
+        if !command.fits_in_entry() {
             return Err(Refusal::RequestTooLarge);
         }
         if command.session.is_some_and(SessionSequence::is_forwarded) {

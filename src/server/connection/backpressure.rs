@@ -60,11 +60,8 @@ impl Connection {
 
     /// Returns the next step for an idle connection.
     pub(super) fn idle_step(&self) -> Next {
-        if self.stall_checks < STALL_CHECKS_MAX && self.awaits_client() {
-            Next::AwaitClient
-        } else {
-            Next::Wait
-        }
+        let can_stall = self.stall_checks < STALL_CHECKS_MAX && self.awaits_client();
+        if can_stall || self.frontend.is_collecting() { Next::AwaitClient } else { Next::Wait }
     }
 
     /// Returns the unsent bytes above which the connection pauses. A stalled client's replies may

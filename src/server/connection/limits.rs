@@ -82,6 +82,9 @@ pub struct BufferTotals {
     bytes: usize,
     /// The part of `bytes` that is buffered because clients do not read.
     unread_bytes: usize,
+    /// The commands of open transactions. Their limit is separate from that of other input, and an
+    /// eighth of it, because a transaction is copied several times on its way into the store.
+    queued_bytes: usize,
 }
 
 impl BufferTotals {
@@ -92,6 +95,7 @@ impl BufferTotals {
             input_max: config.client_input_bytes_max,
             bytes: 0,
             unread_bytes: 0,
+            queued_bytes: 0,
         }
     }
 
@@ -119,6 +123,13 @@ impl BufferTotals {
         inbox_bytes + client.memory_left().map_or(left, |own| own.min(left))
     }
 
+    /// Returns the size to which the memory allows this client's transaction to grow. `counted` is
+    /// its size at the last update.
+    pub fn transaction_bytes_max(&self, client: &ClientState, counted: usize) -> usize {
+        let left = (self.input_max / 8).saturating_sub(self.queued_bytes.saturating_sub(counted));
+        client.memory_left().map_or(left, |own| own.min(left))
+    }
+
     /// Whether this client must read all its replies before it is served.
     #[inline]
     pub(super) fn has_no_capacity_for(&self, client: &ClientState) -> bool {
@@ -136,6 +147,7 @@ pub(super) struct Usage {
     /// The buffer sizes at the last update.
     bytes: usize,
     unread_bytes: usize,
+    queued_bytes: usize,
 }
 
 impl Connection {
@@ -149,15 +161,20 @@ impl Connection {
     pub fn update_totals(&mut self, server: &mut ServerContext) {
         let (bytes, unread_bytes) = (self.buffer_bytes(), self.unread_bytes());
         let before =
-            std::mem::replace(&mut self.usage, Usage { bytes, unread_bytes, received: 0, sent: 0 });
+            std::mem::replace(&mut self.usage, Usage { bytes, unread_bytes, ..Usage::default() });
         server.counters.input_bytes += before.received as u64;
         server.counters.output_bytes += before.sent as u64;
         let totals = &mut server.buffers;
         totals.bytes = totals.bytes + bytes - before.bytes;
         totals.unread_bytes = totals.unread_bytes + unread_bytes - before.unread_bytes;
+        totals.queued_bytes -= before.queued_bytes;
         self.client.count_buffers(bytes);
         match &mut self.frontend {
-            Frontend::Resp(resp) => resp.report_errors(&mut server.observers.commands),
+            Frontend::Resp(resp) => {
+                resp.report_errors(&mut server.observers.commands);
+                self.usage.queued_bytes = resp.count_queued_bytes();
+                totals.queued_bytes += self.usage.queued_bytes;
+            }
             Frontend::Etcd(etcd) => {
                 let held = etcd.held_bytes();
                 self.count_calls(held, &mut server.buffers);
@@ -195,5 +212,6 @@ impl Connection {
     pub fn remove_from_totals(&self, server: &mut ServerContext) {
         server.buffers.bytes -= self.usage.bytes;
         server.buffers.unread_bytes -= self.usage.unread_bytes;
+        server.buffers.queued_bytes -= self.usage.queued_bytes;
     }
 }

@@ -276,7 +276,7 @@ impl Connection {
         };
         match filled {
             Err(_) => return Next::Drop,
-            Ok(Filled::Nothing) if !self.frontend.is_etcd() => {}
+            Ok(Filled::Nothing) if !self.frontend.is_etcd() && !self.frontend.is_collecting() => {}
             Ok(Filled::Shared(input)) => {
                 let served = self.dispatch(turn, input, pool);
                 self.note_progress(served.consumed);
@@ -319,7 +319,7 @@ impl Connection {
         let mut skipped = 0;
         if self.frontend.is_undetected() {
             let (socket, out) = (self.stream.socket(), self.outbox.buffer(pool));
-            match self.frontend.detect(self.client.peer, socket, turn.server, input, out) {
+            match self.frontend.detect(&self.client, socket, turn, (input, self.input_ended), out) {
                 Ok(consumed) => skipped = consumed,
                 Err(served) => return served,
             }
@@ -425,6 +425,13 @@ impl Connection {
     /// under an earlier leader.
     pub fn note_forwarded_write(&mut self, index: LogIndex) {
         self.client.last_write = index;
+    }
+
+    /// Releases the output and the request that wait for a [round](crate::server::presence).
+    pub fn end_round(&mut self, round: u64) {
+        if self.client.round.take_if(|awaited| *awaited == round).is_some() {
+            self.end_backlog();
+        }
     }
 
     /// Allows a backlogged request to be retried.

@@ -15,7 +15,8 @@ impl Connection {
     /// Sends as much as the socket accepts. Returns the next step if the send budget is spent or
     /// the socket has failed.
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {
-        if self.writable && (self.outbox.len() > 0 || self.stream.wants_write()) {
+        let is_held = self.client.round.is_some();
+        if self.writable && !is_held && (self.outbox.len() > 0 || self.stream.wants_write()) {
             let buffered = self.stream.unsent_bytes();
             let sent = self.outbox.send(&mut self.stream, SEND_BUDGET_BYTES);
             let written = self.outbox.take_written();

@@ -57,6 +57,11 @@ impl Discovery {
         !node.is_alone() && (now >= self.next_check || node.leader() != known)
     }
 
+    /// Returns the leader at the last check, or else the last one before it.
+    pub fn last_leader(&self) -> Option<NodeId> {
+        self.last_leader
+    }
+
     /// Whether this node had no leader at the last check.
     pub fn is_leaderless(&self) -> bool {
         self.leaderless_since.is_some()

@@ -1,14 +1,14 @@
 //! Detects a connection's protocol from its first bytes.
 
-use std::net::SocketAddr;
-
 use kvorum_protocol::binary::{PREFACE, decode_preface};
+use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::text::{self, LineError};
 use kvorum_protocol::{ErrorCode, Limits};
 use mio::net::TcpStream;
 
+use super::piped::{COLLECTED_BYTES_MAX, Lines, Verdict};
 use super::{BinaryFrontend, Frontend, Port, TextFrontend};
-use crate::server::request::{Pause, Served, ServerContext};
+use crate::server::request::{ClientState, Pause, Served, Turn};
 
 /// Inline commands that load balancers send to probe a Redis server, alone or after a PING.
 const PROBES: [&[u8]; 3] = [b"PING", b"INFO", b"ROLE"];
@@ -30,33 +30,35 @@ enum Detected {
 
 impl Frontend {
     /// Selects the protocol from the first input, and answers a probe or a preface in `out`.
-    /// Returns the number of bytes that precede the first request.
+    /// Returns the number of bytes that precede the first request. `has_ended` means that no more
+    /// input follows.
     ///
     /// # Errors
     /// More input is needed, or the preface is invalid.
     #[cold]
     pub fn detect(
         &mut self,
-        peer: SocketAddr,
+        client: &ClientState,
         socket: &TcpStream,
-        server: &mut ServerContext,
-        input: &[u8],
+        turn: &mut Turn<'_>,
+        (input, has_ended): (&[u8], bool),
         out: &mut Vec<u8>,
     ) -> Result<usize, Served> {
-        let mut consumed = 0;
-        while let Frontend::Undetected { pinged, mode } = *self {
+        let (mut consumed, now, limits) = (0, turn.now.monotonic, turn.server.limits());
+        while let Frontend::Undetected { pinged, mode, ref mut lines } = *self {
+            let resp = || Frontend::new(Port::Resp(mode), client.peer, socket);
             let rest = &input[consumed..];
             let need = |at_least| Err(Served { consumed, pause: Pause::NeedMore { at_least } });
             if rest.is_empty() {
                 return need(1);
             }
-            match detect(rest, pinged, &server.limits()) {
+            match detect(rest, pinged, &limits) {
                 Detected::NeedMore => return need(rest.len() + 1),
                 Detected::Ping => {
-                    server.counters.requests += 1;
+                    turn.server.counters.requests += 1;
                     out.extend_from_slice(b"+PONG\r\n");
                     consumed += b"PING\r\n".len();
-                    *self = Frontend::Undetected { pinged: true, mode };
+                    *self = Frontend::Undetected { pinged: true, mode, lines: None };
                 }
                 Detected::Binary => {
                     let Some(preface) = decode_preface(rest).transpose() else {
@@ -66,8 +68,20 @@ impl Frontend {
                     consumed += preface.map_err(|_| Served { consumed, pause: Pause::Close })?;
                     *self = Frontend::Binary(BinaryFrontend::default());
                 }
-                Detected::Text => *self = Frontend::Text(TextFrontend::new()),
-                Detected::Resp => *self = Frontend::new(Port::Resp(mode), peer, socket),
+                Detected::Text => {
+                    let bytes_max = match client.access.needs_login() {
+                        true => BYTES_BEFORE_LOGIN_MAX / 2,
+                        false => turn.server.buffers.inbox_bytes_max(client, 0),
+                    };
+                    let ends = (rest.len() >= bytes_max.min(COLLECTED_BYTES_MAX), has_ended);
+                    let lines = lines.get_or_insert_with(|| Box::new(Lines::new(now)));
+                    *self = match lines.judge(now, rest, ends, &limits) {
+                        Verdict::Open => return need(rest.len() + 1),
+                        Verdict::Text => Frontend::Text(TextFrontend::new()),
+                        Verdict::Resp => resp(),
+                    };
+                }
+                Detected::Resp => *self = resp(),
             }
         }
         Ok(consumed)

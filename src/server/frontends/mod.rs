@@ -8,6 +8,7 @@
 mod binary;
 mod detect;
 pub mod etcd;
+mod piped;
 mod resp;
 mod text;
 
@@ -36,10 +37,11 @@ const KEPT_LIST_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub enum Frontend {
     /// The protocol is not detected yet. `pinged` means that only a `PING\r\n` has arrived.
-    /// `mode` applies if the protocol is RESP.
+    /// `mode` applies if the protocol is RESP. `lines` is set while plain lines are collected.
     Undetected {
         pinged: bool,
         mode: Mode,
+        lines: Option<Box<piped::Lines>>,
     },
     Binary(BinaryFrontend),
     Text(TextFrontend),
@@ -243,9 +245,11 @@ impl Frontend {
         match port {
             Port::Etcd => Frontend::Etcd(Box::new(EtcdFrontend::new(peer, socket))),
             Port::Main | Port::Local => {
-                Frontend::Undetected { pinged: false, mode: Mode::Standalone }
+                Frontend::Undetected { pinged: false, mode: Mode::Standalone, lines: None }
             }
-            Port::MainInClusterMode => Frontend::Undetected { pinged: false, mode: Mode::Cluster },
+            Port::MainInClusterMode => {
+                Frontend::Undetected { pinged: false, mode: Mode::Cluster, lines: None }
+            }
             Port::Resp(mode) => Frontend::Resp(Box::new(RespFrontend::new(mode, peer, socket))),
         }
     }
@@ -264,6 +268,12 @@ impl Frontend {
     #[inline]
     pub fn is_undetected(&self) -> bool {
         matches!(self, Frontend::Undetected { .. })
+    }
+
+    /// Whether the detection of the protocol also advances without input.
+    #[inline]
+    pub fn is_collecting(&self) -> bool {
+        matches!(self, Frontend::Undetected { lines: Some(_), .. })
     }
 
     /// Formats the error for a connection that is rejected before its first request, whose `first`

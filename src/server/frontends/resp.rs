@@ -7,11 +7,13 @@ mod errors;
 mod lookahead;
 mod modes;
 mod observation;
+mod receivers;
 mod transaction;
 
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd as _;
 
+use kvorum_commands::acl::is_sentinel_query;
 use kvorum_commands::{
     Action, CommandNumber, CommandStats, ConnectionState, Mode, Push, Role, SubscriptionKind, Wait,
     code_of_refusal, counts_as_write, dispatch, role_of,
@@ -38,6 +40,7 @@ pub use lookahead::Lookahead;
 use errors::{Errors, may_have_errors};
 use lookahead::DecodedCommand;
 use modes::error_in_mode;
+use receivers::Receivers;
 use transaction::{OpenExec, encode_reply};
 
 /// How a GET begins.
@@ -69,6 +72,11 @@ pub struct RespFrontend {
     catch_up: CatchUp,
     /// Whether the only pending reply, if there is one, is that of a blocking command.
     is_blocked: bool,
+    /// Whether the current `CLIENT LIST` has asked the other members for their clients.
+    has_asked_members: bool,
+    receivers: Receivers,
+    /// The size of the open transaction in the server's totals.
+    counted_queue_bytes: usize,
 }
 
 impl Protocol for RespFrontend {
@@ -165,9 +173,13 @@ impl Protocol for RespFrontend {
         tag: u32,
         mut response: &Response<'_>,
         item: Option<&Item>,
-        _: LogIndex,
+        applied: LogIndex,
         out: &mut Replies<'_>,
     ) {
+        if let Some(reply) = self.receivers.fill_in(tag, response) {
+            let response = Response::Reply { version: applied, reply: &reply };
+            return self.complete(tag, &response, item, applied, out);
+        }
         let RespFrontend { replies, state, catch_up, exec, errors, is_blocked, .. } = self;
         catch_up.on_response(response);
         if may_have_errors(response) {
@@ -262,6 +274,9 @@ impl RespFrontend {
             queued_bytes: 0,
             catch_up: CatchUp::Idle,
             is_blocked: false,
+            has_asked_members: false,
+            receivers: Receivers::default(),
+            counted_queue_bytes: 0,
         }
     }
 
@@ -290,6 +305,13 @@ impl RespFrontend {
     #[inline]
     pub fn report_errors(&mut self, stats: &mut CommandStats) {
         self.errors.report(stats);
+    }
+
+    /// Returns the size of the open transaction, which the caller adds to the server's totals.
+    #[inline]
+    pub fn count_queued_bytes(&mut self) -> usize {
+        self.counted_queue_bytes = self.state.queued_bytes();
+        self.counted_queue_bytes
     }
 
     /// Decodes the command at the front of the input.
@@ -329,9 +351,15 @@ impl RespFrontend {
         let limits = turn.server.limits();
         let refusal = match self.state.mode() {
             Mode::Sentinel if client.may_follow_sentinel(args) => None,
+            Mode::Sentinel if turn.server.redis.sentinel_anonymous && is_sentinel_query(args) => {
+                None
+            }
             _ => client.authorize(turn, args, self.state.is_in_transaction()),
         };
         let refusal = refusal.as_ref();
+        if self.state.is_in_transaction() {
+            self.limit_transaction(client, turn);
+        }
         let is_routed = self.state.mode() != Mode::Standalone && refusal.is_none();
         let action = match is_routed && self.reject_by_mode(client, turn, args, &mut reply) {
             true => Action::Reply,
@@ -357,7 +385,7 @@ impl RespFrontend {
             }
             Action::Request { request, shape: Shape::Receivers(_) } => {
                 let is_sharded = role_of(args.get(0)) == Role::PublishesToShard;
-                let count = turn.pubsub.subscribers.receivers(args.get(1), is_sharded);
+                let count = self.count_receivers(turn, args.get(1), is_sharded);
                 self.request(client, turn, &request, None, Shape::Receivers(count), out)
             }
             Action::Request { request, shape: Shape::Written | Shape::Read }

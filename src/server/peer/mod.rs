@@ -15,6 +15,7 @@ mod log_throttle;
 mod moves;
 mod outbox;
 mod peers;
+mod presence;
 mod resolve;
 mod roster;
 mod route;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_protocol::peer::wire::{self, Frame};
-use kvorum_protocol::peer::{Lane, Message, Reason, Rejection, Secret};
+use kvorum_protocol::peer::{Lane, Message, Presence, Reason, Rejection, Secret};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 use mio::event::Event;
 use mio::{Registry, Token, Waker};
@@ -133,7 +133,9 @@ pub struct Peers {
     /// Links with pending events, each at most once.
     queue: VecDeque<u64>,
     /// Links with unsent output, each at most once.
-    dirty: Vec<u64>,
+    pub(super) dirty: Vec<u64>,
+    /// The presence frames of this turn, each with its sender and its link.
+    pub(super) presence: Vec<(NodeId, u64, Presence)>,
     pub(super) log_throttle: LogThrottle,
 }
 
@@ -187,6 +189,7 @@ impl Peers {
             links_made: 0,
             queue: VecDeque::new(),
             dirty: Vec::new(),
+            presence: Vec::new(),
             log_throttle: LogThrottle::default(),
         })
     }
@@ -382,6 +385,10 @@ impl Peers {
             return Err(End::Malformed(kvorum_protocol::DecodeError::Invalid("direction")));
         };
         let from = caller.member;
+        if let Some(presence) = Presence::decode_frame(frame)? {
+            self.presence.push((from, link.id, presence));
+            return Ok(());
+        }
         match wire::decode(frame)? {
             Frame::Message(message) => {
                 if self.trace {
@@ -540,7 +547,7 @@ impl Peers {
     }
 }
 
-fn mark_dirty(link: &mut Link, dirty: &mut Vec<u64>) {
+pub(super) fn mark_dirty(link: &mut Link, dirty: &mut Vec<u64>) {
     if !link.dirty {
         link.dirty = true;
         dirty.push(link.id);

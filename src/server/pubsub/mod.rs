@@ -104,7 +104,7 @@ impl PubSub {
     /// Returns the next timer deadline.
     #[inline]
     pub fn deadline(&self) -> Instant {
-        self.watchers.deadline()
+        self.watchers.deadline().min(self.subscribers.presence.deadline())
     }
 
     /// Resumes a connection's paused watches if its client has read enough.

@@ -1,7 +1,7 @@
 //! Delivers pushes to connections: watch events, pub/sub messages, invalidations and `MONITOR`
 //! output.
 
-use kvorum_commands::{Mode, Push};
+use kvorum_commands::{ConnectionState, Push};
 use kvorum_protocol::{KeyChange, Response};
 
 use super::Fanout;
@@ -134,9 +134,9 @@ impl<'a> PushSender<'a> {
         self.connections.get_mut(id).is_some_and(|connection| connection.is_open())
     }
 
-    /// Returns the mode of a RESP connection, unless it is gone.
-    pub(super) fn mode(&mut self, id: u64) -> Option<Mode> {
-        Some(self.connections.get_mut(id)?.frontend().resp()?.state().mode())
+    /// Returns the state of a RESP connection, unless it is gone.
+    pub(super) fn state(&mut self, id: u64) -> Option<&ConnectionState> {
+        Some(self.connections.get_mut(id)?.frontend().resp()?.state())
     }
 
     /// Schedules a connection to be closed.

@@ -12,6 +12,7 @@ use super::PushSender;
 use super::frames::{Fanout, OpenBuffers};
 use crate::core::state::history::Notification;
 use crate::server::discovery;
+use crate::server::presence::Presence;
 
 /// The subscribers by channel name or pattern.
 type Listeners = HashMap<Arc<[u8]>, Recipients>;
@@ -44,6 +45,10 @@ pub struct Subscribers {
     connections: HashMap<u64, Names>,
     /// Approximate memory of all subscriptions.
     bytes: usize,
+    /// The subscribers on Sentinel ports. They receive no published messages, and are not counted.
+    sentinel_clients: HashSet<u64>,
+    /// The subscriber counts of all members.
+    pub presence: Presence,
 }
 
 impl Subscribers {
@@ -80,7 +85,7 @@ impl Subscribers {
     }
 
     /// Adds a subscription that the connection does not have yet.
-    pub fn add(&mut self, id: u64, kind: SubscriptionKind, name: Box<[u8]>) {
+    pub fn add(&mut self, id: u64, mode: Mode, kind: SubscriptionKind, name: Box<[u8]>) {
         let listeners = self.of_mut(kind);
         let name = match listeners.get_key_value(&*name) {
             Some((name, _)) => Arc::clone(name),
@@ -88,6 +93,11 @@ impl Subscribers {
         };
         listeners.entry(Arc::clone(&name)).or_default().ids.push(id);
         self.bytes += kind.weight(&name);
+        if mode == Mode::Sentinel {
+            self.sentinel_clients.insert(id);
+        } else {
+            self.presence.count_subscriber(kind, &name, true);
+        }
         let is_new = self.connections.entry(id).or_default().insert((kind, name));
         assert!(is_new, "the frontend filters duplicate subscriptions");
     }
@@ -97,16 +107,20 @@ impl Subscribers {
         let Some(names) = self.connections.get_mut(&id) else { return };
         let key = (kind, name.into());
         let was_subscribed = names.remove(&key);
-        if names.is_empty() {
-            self.connections.remove(&id);
-        }
+        let was_last = names.is_empty();
         if was_subscribed {
             self.remove_name(id, kind, &key.1);
         }
+        if was_last {
+            self.remove_all(id);
+        }
     }
 
-    fn remove_name(&mut self, id: u64, kind: SubscriptionKind, name: &[u8]) {
+    fn remove_name(&mut self, id: u64, kind: SubscriptionKind, name: &Arc<[u8]>) {
         self.bytes -= kind.weight(name);
+        if !self.sentinel_clients.contains(&id) {
+            self.presence.count_subscriber(kind, name, false);
+        }
         let listeners = self.of_mut(kind);
         let ids = &mut listeners.get_mut(name).expect("the name has subscribers").ids;
         ids.swap_remove(ids.iter().position(|other| *other == id).expect("it is subscribed"));
@@ -120,21 +134,7 @@ impl Subscribers {
         for (kind, name) in self.connections.remove(&id).into_iter().flatten() {
             self.remove_name(id, kind, &name);
         }
-    }
-
-    /// Returns the number of local deliveries of a message on this channel.
-    pub fn receivers(&self, channel: &[u8], is_sharded: bool) -> u32 {
-        if self.is_empty() {
-            return 0;
-        }
-        let kind =
-            if is_sharded { SubscriptionKind::ShardChannel } else { SubscriptionKind::Channel };
-        let mut count = self.of(kind).get(channel).map_or(0, |all| all.ids.len());
-        if !is_sharded {
-            let patterns = self.patterns.iter().filter(|(pattern, _)| matches(pattern, channel));
-            count += patterns.map(|(_, all)| all.ids.len()).sum::<usize>();
-        }
-        u32::try_from(count).unwrap_or(u32::MAX)
+        self.sentinel_clients.remove(&id);
     }
 
     /// Delivers a published message or a keyspace notification from the history.
@@ -178,14 +178,19 @@ impl Subscribers {
     }
 
     /// Delivers one of Sentinel's events. On a client port, the pattern `*` does not match it,
-    /// because that subscriber expects the messages of its application.
+    /// because that subscriber expects the messages of its application. Lettuce is the exception:
+    /// it follows a failover only through that pattern.
     pub fn announce(&self, event: &discovery::Event, sender: &mut PushSender<'_>) {
         let (channel, message) = (event.channel.as_bytes(), event.message.as_bytes());
         let mut send = |recipients: &Recipients, push: Push<'_>| {
             let matches_all = matches!(push, Push::PatternMessage { pattern: b"*", .. });
             for id in &recipients.ids {
-                let mode = sender.mode(*id);
-                if mode == Some(Mode::Sentinel) || mode == Some(Mode::Standalone) && !matches_all {
+                let receives = sender.state(*id).is_some_and(|state| match state.mode() {
+                    Mode::Sentinel => true,
+                    Mode::Standalone => !matches_all || state.uses_library("Lettuce"),
+                    Mode::Cluster => false,
+                });
+                if receives {
                     sender.push(*id, &push);
                 }
             }

@@ -4,6 +4,7 @@ mod acceptor;
 mod blocked;
 mod draining;
 mod etcd;
+mod presence;
 mod read_ahead;
 mod retry_queue;
 mod sentinel;
@@ -72,6 +73,10 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
+
+/// The node's id is above these bits of a `CLIENT ID`, so that an id that reaches another node
+/// through a load balancer names no connection there. An id stays below 2^53.
+const CLIENT_ID_BITS: u32 = 37;
 
 /// All client connections, and the state that they share.
 pub struct Clients {
@@ -192,8 +197,9 @@ impl Clients {
             // The client has already disconnected, as health probes do.
             return Ok(());
         }
-        let ServerContext { counters, admission, users, .. } = &mut self.server;
+        let ServerContext { counters, admission, users, config, .. } = &mut self.server;
         counters.connections += 1;
+        let number = u64::from(config.id.0 - 1) << CLIENT_ID_BITS | counters.connections;
         let admitted = self.connections.len() - self.connections.surplus();
         let (quota, rejection) = admission.admit(peer.ip(), admitted, now);
         if let Some(reason) = rejection {
@@ -205,7 +211,7 @@ impl Clients {
         }
         self.connections.insert(|id| {
             let access = users.anonymous_access();
-            let mut client = ClientState::new(id, counters.connections, peer, now, access);
+            let mut client = ClientState::new(id, number, peer, now, access);
             client.address_quota = quota;
             Connection::new(stream, port, client, rejection)
         })
@@ -452,9 +458,10 @@ impl Clients {
     /// Records the durations of applied writes in the statistics and the slow log.
     #[inline]
     pub fn note_applied(&mut self, now: &Now, timed: &mut Vec<TimedWrite>) {
-        for TimedWrite { command, took, connection, slow } in timed.drain(..) {
+        for TimedWrite { command, took, sender, slow } in timed.drain(..) {
             self.server.observers.commands.time(command, Work::Apply, took);
-            let connection = connection.and_then(|id| self.connections.get_mut(id));
+            let id = sender.map(|to| self.server.waiters.connection_of(to));
+            let connection = id.and_then(|id| self.connections.get_mut(id));
             let resp = connection.and_then(|connection| connection.frontend().resp());
             let names = resp.map_or(["", ""], |resp| resp.slow_log_names());
             self.server.control.slow_log.note(took, now.wall_ms / 1000, || slow, names);
@@ -534,8 +541,9 @@ impl Clients {
             }
             can_time_out |= connection.can_time_out();
             let must_serve = connection.check_stall();
-            can_stall |= must_serve == Some(false);
-            must_serve == Some(true)
+            let is_detecting = connection.frontend().is_collecting();
+            can_stall |= must_serve == Some(false) || is_detecting;
+            must_serve == Some(true) || is_detecting
         });
         timed_out.into_iter().for_each(|id| self.remove(id));
         if can_stall {

@@ -9,7 +9,7 @@ use kvorum_protocol::{ClusterId, Limits, NodeId};
 
 use super::blocking::Waiters;
 use super::control::Control;
-use crate::config::Config;
+use crate::config::{Config, RedisSettings};
 use crate::core::Instant;
 use crate::server::auth::Users;
 use crate::server::connection::{Admission, BufferTotals, ClientTls};
@@ -29,6 +29,8 @@ use crate::wal::Identity;
 pub struct ServerContext {
     /// The settings that INFO and CONFIG GET show.
     pub config: Config,
+    /// The further settings for Redis clients.
+    pub redis: RedisSettings,
     /// 40 hexadecimal digits, drawn at start.
     pub run_id: String,
     /// This node's client address, with the actual port.
@@ -82,6 +84,7 @@ impl ServerContext {
             advertises_local_address: crate::config::is_wildcard(&address),
             shards: Shards::new(&address),
             address,
+            redis: RedisSettings::default(),
             is_reachable: false,
             resp_port: None,
             discovery: Discovery::default(),

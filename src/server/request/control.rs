@@ -3,7 +3,9 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use kvorum_commands::{EvictionPolicy, LocalSettings, LogLevel, ServerEffect, Setting, SlowLog};
+use kvorum_commands::{
+    EvictionPolicy, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
+};
 use log::LevelFilter;
 use signal_hook::consts::SIGTERM;
 
@@ -92,10 +94,13 @@ impl Control {
 /// # Errors
 /// [`Pause::Close`] if the command kills its own connection.
 pub fn apply_effect(
-    client: &ClientState,
+    client: &mut ClientState,
+    mode: Mode,
     turn: &mut Turn<'_>,
     effect: ServerEffect,
 ) -> Result<(), Pause> {
+    let changes_counts =
+        matches!(effect, ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..));
     match effect {
         ServerEffect::Kill(numbers) => {
             let others = turn.clients.iter();
@@ -158,7 +163,7 @@ pub fn apply_effect(
         ServerEffect::Subscribe(kind, names) => {
             turn.pubsub.hold_history(turn.node);
             let subscribers = &mut turn.pubsub.subscribers;
-            names.into_iter().for_each(|name| subscribers.add(client.id, kind, name));
+            names.into_iter().for_each(|name| subscribers.add(client.id, mode, kind, name));
         }
         ServerEffect::Unsubscribe(kind, names) => {
             let subscribers = &mut turn.pubsub.subscribers;
@@ -167,7 +172,7 @@ pub fn apply_effect(
         ServerEffect::Track(Some(tracking)) => {
             turn.pubsub.hold_history(turn.node);
             let others = turn.clients.iter();
-            let clients = others.map(Connection::client).chain([client]);
+            let clients = others.map(Connection::client).chain([&*client]);
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);
@@ -184,6 +189,9 @@ pub fn apply_effect(
             turn.pubsub.subscribers.remove_all(client.id);
             turn.pubsub.trackers.disable(client.id);
         }
+    }
+    if changes_counts && mode == Mode::Standalone {
+        client.await_members(turn, false);
     }
     Ok(())
 }

@@ -68,7 +68,7 @@ pub struct RequestOptions {
 pub struct ClientState {
     /// The connection id: a generation and a slot. It repeats only after 2^32 connections.
     pub id: u64,
-    /// The `CLIENT ID`, counted from 1.
+    /// The `CLIENT ID`, which is unique in the cluster.
     pub number: u64,
     /// The client's address.
     pub peer: SocketAddr,
@@ -96,6 +96,8 @@ pub struct ClientState {
     pub routing: Routing,
     /// Whether it has requested data without routing by slot.
     pub has_used_data: bool,
+    /// The [round](crate::server::presence) until whose end its output is held.
+    pub round: Option<u64>,
     /// Its identity and permissions.
     pub access: Access,
     /// The handle on its address's quota. `None` without per-address limits.
@@ -132,6 +134,7 @@ impl ClientState {
             forwards: false,
             routing: Routing::Resp,
             has_used_data: false,
+            round: None,
             access,
             address_quota: None,
             password_check: None,
@@ -514,6 +517,13 @@ impl ClientState {
     #[inline]
     pub fn awaits_large_replies(&self) -> bool {
         self.waiting_bytes > OUTBOX_BYTES_SOFT
+    }
+
+    /// Holds its output until the other members have this node's subscribers. With
+    /// `wants_clients`, they also list their named clients.
+    pub fn await_members(&mut self, turn: &mut Turn<'_>, wants_clients: bool) {
+        let deadline = turn.now.monotonic.after(turn.node.config().election_timeout);
+        self.round = turn.pubsub.subscribers.presence.begin_round(self.id, deadline, wants_clients);
     }
 
     /// Delays the next request until all earlier ones are answered.

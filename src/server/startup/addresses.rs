@@ -47,14 +47,15 @@ impl Addresses {
 
 impl ServerContext {
     /// Prepares to serve a client. A single node with several addresses has none that suits every
-    /// client, so `address` becomes the local address of this connection.
+    /// client, so `address` takes the local host of this connection. It keeps the client port.
     #[inline]
     pub fn serve_at(&mut self, client: &TcpStream) {
         if self.advertises_local_address
             && let Ok(local) = client.local_addr()
+            && let Ok(own) = self.address.parse::<SocketAddr>()
         {
             // Give an IPv4 client an IPv4 address, even on a dual-stack `[::]` socket.
-            self.address = SocketAddr::new(local.ip().to_canonical(), local.port()).to_string();
+            self.address = SocketAddr::new(local.ip().to_canonical(), own.port()).to_string();
         }
     }
 }

@@ -3,13 +3,14 @@
 use kvorum_commands::keyspace::{KeyCount, Keyspace};
 use kvorum_commands::{
     ClientFacts, ConnectionState, EvictionPolicy, Facts, LogLevel, Mode, SocketFacts,
-    SubscriptionKind, UserFacts, cached_scripts,
+    SubscriptionKind, UserFacts, cached_scripts, describe_client,
 };
 use kvorum_protocol::NodeId;
 use kvorum_protocol::facts::{
-    ClusterFacts, Fsync, LeaderFacts, ReplicaFacts, ServerFacts, StatsFacts,
+    ClusterFacts, Fsync, LeaderFacts, NodeRole, ReplicaFacts, ServerFacts, StatsFacts,
 };
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::peer::NamedClient;
 use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
@@ -58,10 +59,19 @@ pub fn with_facts<R>(
     for bytes in [&mut stats.used_memory, &mut stats.used_memory_peak, &mut stats.buffer_memory] {
         *bytes += READ_BUFFER_BYTES as u64;
     }
+    let (presence, is_one_server) = (&turn.pubsub.subscribers.presence, mode == Mode::Standalone);
+    let is_anonymous = mode == Mode::Sentinel && turn.server.redis.sentinel_anonymous;
     with_cluster(turn, mode, |cluster| {
         visit(&Facts {
             client: client_facts(client, addresses, socket, turn),
             other_clients: &others,
+            remote_clients: &|visit| {
+                presence.named_clients().filter(|_| is_one_server).for_each(visit)
+            },
+            subscribers: &|kind, name| presence.subscribers(kind, name, is_one_server),
+            each_subscription: &|kind, visit| presence.names(kind, is_one_server).for_each(visit),
+            is_master: cluster.role == NodeRole::Leader
+                || is_one_server && forwards && turn.server.redis.reports_master,
             cluster: *cluster,
             versions: &|| turn.node.version_facts(),
             mode,
@@ -72,7 +82,7 @@ pub fn with_facts<R>(
             databases: &databases,
             users: UserFacts {
                 login,
-                needs_login: client.access.needs_login(),
+                needs_login: client.access.needs_login() && !is_anonymous,
                 default_is_open: turn.server.users.allows_anonymous(),
                 has: &|name| turn.server.users.has(name),
                 denials: &turn.server.users.denials,
@@ -92,6 +102,21 @@ pub fn with_facts<R>(
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })
+}
+
+/// Calls `visit` for each RESP connection that has a name, except on Sentinel ports.
+pub fn each_named_client(turn: &Turn<'_>, mut visit: impl FnMut(NamedClient)) {
+    for connection in turn.clients.iter().filter(|connection| connection.is_open()) {
+        let Some(resp) = connection.frontend().resp() else { continue };
+        let (state, addresses) = (resp.state(), [resp.peer_address(), resp.local_address()]);
+        if !state.name().is_empty() && state.mode() != Mode::Sentinel {
+            let facts =
+                client_facts(connection.client(), addresses, connection.socket_facts(), turn);
+            let mut line = String::new();
+            describe_client(&mut line, &facts, state);
+            visit(NamedClient { id: facts.id, is_subscribed: state.is_subscribed(), line });
+        }
+    }
 }
 
 fn log_level() -> LogLevel {

@@ -14,4 +14,4 @@ pub mod report;
 pub mod status;
 
 pub use counters::Counters;
-pub use facts::{client_address, with_facts};
+pub use facts::{client_address, each_named_client, with_facts};

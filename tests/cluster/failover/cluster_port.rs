@@ -193,3 +193,15 @@ fn the_log_has_the_current_addresses_of_the_current_members() {
     assert_contains(&ask(&mut client, "CLUSTER INFO"), "cluster_known_nodes:1\r\n");
     assert_eq!(ask(&mut client, "INCR k"), ":1", "it serves the request whichever node leads");
 }
+
+#[test]
+fn the_members_of_a_group_share_a_shard_id_and_count_only_their_own_subscribers() {
+    let nodes = Nodes::start(&[]);
+    let [mut first, mut second] = [1, 2].map(|id| nodes.cluster_client(id));
+    let id = ask(&mut first, "CLUSTER MYSHARDID");
+    assert!(id.starts_with("$40 ") && id != ask(&mut first, "CLUSTER MYID"), "{id}");
+    assert_eq!(ask(&mut second, "CLUSTER MYSHARDID"), id);
+    let mut subscriber = Resp::connect(nodes.cluster.address(1));
+    ask(&mut subscriber, "SUBSCRIBE news");
+    assert_eq!([first, second].map(|mut it| ask(&mut it, "PUBLISH news m")), [":1", ":0"]);
+}

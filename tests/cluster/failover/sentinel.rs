@@ -68,7 +68,7 @@ fn a_sentinel_port_serves_no_data() {
     assert_eq!(ask(&mut sentinel, MASTER), master_at(server.address()));
     assert_contains(&ask(&mut sentinel, "SENTINEL failover mymaster"), "-NOGOODSLAVE ");
     ask(&mut sentinel, "PSUBSCRIBE *");
-    ask(&mut client, "PUBLISH channel message");
+    assert_eq!(ask(&mut client, "PUBLISH channel message"), ":0");
     assert_eq!(sentinel.heard(), [""; 0]);
 }
 
@@ -99,6 +99,33 @@ fn a_user_that_may_run_info_is_a_sentinel_client() {
     ] {
         let permitted = [server.address(), &address].map(|port| ask_as(rules, port, command));
         assert_eq!(permitted, [at_client_port, at_sentinel_port], "{rules} {command}");
+    }
+}
+
+#[test]
+fn a_single_node_on_a_wildcard_address_names_its_client_port() {
+    let [own, sentinel] = [(); 2].map(|()| free_address());
+    let [listen, sentinel_listen] = [&own, &sentinel].map(|it| format!("0.0.0.0:{}", port(it)));
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--listen", &listen, "--sentinel-listen", &sentinel_listen];
+    let _server = Server::try_start_at_home(data.path(), &flags).unwrap();
+    assert_eq!(ask(&mut Resp::connect(&sentinel), MASTER), master_at(&own));
+}
+
+#[test]
+fn an_anonymous_client_may_only_ask_and_only_on_request() {
+    for is_anonymous in [false, true] {
+        let (address, flag) = (free_address(), format!("--sentinel-anonymous={is_anonymous}"));
+        let server = Server::start(&["--sentinel-listen", &address, "--require-login", &flag]);
+        let is_allowed =
+            |address, line| !ask(&mut Resp::connect(address), line).starts_with("-NOAUTH");
+        for line in [MASTER, "HELLO 3", "PING", "CLIENT SETNAME app", "SUBSCRIBE +switch-master"] {
+            assert_eq!(is_allowed(&address, line), is_anonymous, "{line}");
+            assert!(!is_allowed(server.address(), line), "{line}");
+        }
+        for line in ["SENTINEL failover mymaster", "CLIENT LIST", "CLIENT PAUSE 1", "SUBSCRIBE a"] {
+            assert!(!is_allowed(&address, line), "{line}");
+        }
     }
 }
 

@@ -43,8 +43,7 @@ fn assert_only_redirects(store: &Store) {
             let errors =
                 Resp::connect(group.cluster_port(id)).ask(&["INFO", "errorstats"]).concat();
             // Libraries probe for optional commands, and send a script's digest before its text.
-            // UNBLOCKED is the reply to a blocked client that has closed its connection.
-            let expected = ["MOVED:", "ERR:", "NOSCRIPT:", "UNBLOCKED:"];
+            let expected = ["MOVED:", "ERR:", "NOSCRIPT:"];
             let mut codes = errors.split("errorstat_").skip(1);
             assert!(codes.all(|code| expected.iter().any(|it| code.starts_with(it))), "{errors}");
         }

@@ -210,6 +210,10 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
         settings: &Default::default(),
         bind: "",
         forwarded_writes: None,
+        remote_clients: &|_| {},
+        subscribers: &|_, _| 0,
+        each_subscription: &|_, _| {},
+        is_master: true,
         other_clients: &nobody,
         versions: &Default::default,
         cluster: ClusterFacts {

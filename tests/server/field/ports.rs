@@ -219,6 +219,25 @@ fn files_of_redis_commands_go_to_the_port_for_resp() {
     assert_eq!(text.ask("GET quoted"), "VALUE \"v\"");
 }
 
+#[test]
+fn a_piped_file_of_redis_commands_is_not_read_as_text() {
+    let server = Server::start(&[]);
+    let (port, mut text) = (server.address().rsplit_once(':').unwrap().1, server.text());
+    let many: String = (0..50_000).map(|n| format!("SET k{n} v EX 1000\n")).collect();
+    for file in ["SET session v EX 1000\r\nHSET h f 1\r\n", &(many + "SET session v EX 1000")] {
+        let output = pipe(port, file);
+        assert!(String::from_utf8_lossy(&output.stdout).contains("errors: 0"), "{output:?}");
+        assert_eq!(text.ask("GET session"), "VALUE v");
+        assert_eq!(text.ask("DELETE session"), "OK");
+    }
+    // A text client waits for its reply, or closes its side.
+    assert_eq!(server.text().ask("SET waits v EX 1000"), "OK");
+    let mut closes = server.raw();
+    closes.send(b"SET closes v NX\nGET closes\nGET waits\n");
+    closes.finish();
+    assert_eq!(closes.rest(), b"OK\nVALUE v NX\nVALUE v EX 1000\n");
+}
+
 /// One that never reads, and sends for ever, beside one that is good.
 #[test]
 fn whoever_leaves_too_much_unread_is_closed_and_nobody_else_feels_it() {

@@ -60,10 +60,9 @@ fn no_command_ends_the_server_in_any_state_of_a_connection() {
                 client.finish();
                 let replies = client.rest();
                 // The end of the input ends the wait of a blocking command, and its connection.
-                let was_blocked = name.starts_with('b')
-                    && replies.ends_with(b"-UNBLOCKED the connection is closing\r\n");
-                let is_over = name == "quit" || state == ["QUIT"] || was_blocked;
                 let is_answered = replies.ends_with(b"\r\n$7\r\nthe-end\r\n");
+                let may_block = ["bl", "br", "bz"].iter().any(|prefix| name.starts_with(prefix));
+                let is_over = name == "quit" || state == ["QUIT"] || may_block && !is_answered;
                 let replies = replies.escape_ascii();
                 assert!(is_answered != is_over, "{line} behind {state:?}: {replies}");
             }

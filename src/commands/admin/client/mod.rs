@@ -102,7 +102,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         name: "client|list",
         arity: -2,
         run: Handler::Barrier(list),
-        summary: "Lists the node's RESP connections, one per line.",
+        summary: "Lists the node's RESP connections, and the named ones of other nodes.",
         about: About {
             flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
             categories: &["@admin", "@slow", "@dangerous", "@connection"],
@@ -184,7 +184,7 @@ fn id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
 
 fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
     let mut text = String::new();
-    push_line(&mut text, &context.facts.client, context.session);
+    describe_client(&mut text, &context.facts.client, context.session);
     context.reply.verbatim(&text);
     Ok(())
 }
@@ -194,12 +194,18 @@ fn list<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
     let filter = Filter::read(args)?;
     let mut text = String::new();
     let mut visit = |client: ClientFacts<'_>, session: &ConnectionState| {
-        if filter.takes(client.id, session) {
-            push_line(&mut text, &client, session);
+        if filter.takes(client.id, session.is_subscribed()) {
+            describe_client(&mut text, &client, session);
         }
     };
     visit(context.facts.client, context.session);
     (context.facts.other_clients)(&mut visit);
+    // Job queues find their workers by name, whichever node those have reached.
+    (context.facts.remote_clients)(&mut |client| {
+        if filter.takes(client.id, client.is_subscribed) {
+            text.push_str(&client.line);
+        }
+    });
     context.reply.verbatim(&text);
     Ok(())
 }
@@ -244,19 +250,19 @@ impl Filter {
         Err(CommandError::Syntax)
     }
 
-    fn takes(&self, id: u64, session: &ConnectionState) -> bool {
+    fn takes(&self, id: u64, is_subscribed: bool) -> bool {
         match self {
             Filter::All => true,
-            Filter::Subscribed(is) => *is == session.is_subscribed(),
+            Filter::Subscribed(is) => *is == is_subscribed,
             Filter::None => false,
             Filter::Ids(ids) => ids.binary_search(&id).is_ok(),
         }
     }
 }
 
-/// One line of `name=value` pairs. Parsers expect exactly the fields of Redis, so those of buffers
-/// that kvorum does not have are 0.
-fn push_line(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
+/// Appends a connection's line of `CLIENT LIST`. Parsers expect exactly the fields of Redis, so
+/// those of buffers that kvorum does not have are 0.
+pub fn describe_client(text: &mut String, client: &ClientFacts<'_>, session: &ConnectionState) {
     let ClientFacts { id, user, address, local_address, age_s, idle_s, is_blocked, .. } = client;
     let SocketFacts { descriptor, input_bytes, output_bytes, memory_bytes } = client.socket;
     let mode = session.tracking().map(|tracking| tracking.mode);

@@ -5,7 +5,7 @@ use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::bits::{offset, offset_of_field};
+use super::bits::{offset, readable_bits};
 use super::options::word;
 use super::value;
 use super::{READ, WRITE};
@@ -107,7 +107,7 @@ struct Operation {
 }
 
 impl Field {
-    fn read<'a>(kind: &'a [u8], place: &[u8]) -> Result<Field, CommandError<'a>> {
+    fn read<'a>(kind: &'a [u8], place: &[u8], limit: usize) -> Result<Field, CommandError<'a>> {
         let no_type = CommandError::Words(
             "ERR Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported \
              but i64 is.",
@@ -121,8 +121,8 @@ impl Field {
         let bits = bits.filter(|bits| (1..=if is_signed { 64 } else { 63 }).contains(bits));
         let bits = bits.ok_or(no_type)?;
         let offset = match place {
-            [b'#', number @ ..] => offset_of_field(number, bits as usize)?,
-            place => offset(place)?,
+            [b'#', number @ ..] => offset(number, bits as usize, limit)?,
+            place => offset(place, 1, limit)?,
         };
         Ok(Field { offset, bits, is_signed })
     }
@@ -191,7 +191,8 @@ impl Field {
     }
 }
 
-fn operations(args: Arguments<'_>) -> Result<Vec<Operation>, CommandError<'_>> {
+/// Parses the operations, whose offsets must be below `limit`.
+fn operations(args: Arguments<'_>, limit: usize) -> Result<Vec<Operation>, CommandError<'_>> {
     let (mut operations, mut overflow) = (Vec::new(), Overflow::Wrap);
     let mut words = args.from(2);
     while let Some(word) = words.next() {
@@ -211,7 +212,7 @@ fn operations(args: Arguments<'_>) -> Result<Vec<Operation>, CommandError<'_>> {
             _ => return Err(CommandError::Syntax),
         };
         let (kind, place) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
-        let field = Field::read(kind, place)?;
+        let field = Field::read(kind, place, limit)?;
         let action = match make {
             Some(make) => make(integer(words.next().unwrap_or_default())?),
             None => Action::Get,
@@ -226,7 +227,7 @@ fn bitfield_ro<'a>(
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let operations = operations(args)?;
+    let operations = operations(args, readable_bits(keys))?;
     if operations.iter().any(|operation| !matches!(operation.action, Action::Get)) {
         return Err(CommandError::Words("ERR BITFIELD_RO only supports the GET subcommand"));
     }
@@ -241,7 +242,7 @@ fn bitfield<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let (key, operations) = (args.get(1), operations(args)?);
+    let (key, operations) = (args.get(1), operations(args, readable_bits(keys))?);
     let length = value(key, keys)?.len();
     let mut has_grown = false;
     let writes = operations.iter().filter(|operation| !matches!(operation.action, Action::Get));

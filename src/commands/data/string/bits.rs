@@ -126,17 +126,24 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 const NO_OFFSET: CommandError<'static> =
     CommandError::Words("ERR bit offset is not an integer or out of range");
 
-/// Parses a bit offset, which must lie within the maximum value size.
-pub(crate) fn offset(word: &[u8]) -> Result<usize, CommandError<'static>> {
-    let offset = integer(word).ok().and_then(|offset| usize::try_from(offset).ok());
-    offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or(NO_OFFSET)
+/// The number of bits that Redis can address: those of 512 MiB.
+const REDIS_BITS: usize = 1 << 32;
+
+/// Returns the limit for the offset of a read. Bits beyond the longest value are 0.
+pub(crate) fn readable_bits(keys: &dyn Keyspace) -> usize {
+    if keys.cluster_version() >= RELEASE_0_1_3 { REDIS_BITS } else { 8 * VALUE_BYTES_MAX }
 }
 
-/// Parses the index of a field that is `bits` wide, and returns its bit offset.
-pub(crate) fn offset_of_field(word: &[u8], bits: usize) -> Result<usize, CommandError<'static>> {
+/// Parses a number of fields that are `width` bits wide, and returns their bits. The result must be
+/// below `limit`.
+pub(crate) fn offset(
+    word: &[u8],
+    width: usize,
+    limit: usize,
+) -> Result<usize, CommandError<'static>> {
     let number = integer(word).ok().and_then(|number| usize::try_from(number).ok());
-    let offset = number.and_then(|number| number.checked_mul(bits));
-    offset.filter(|offset| offset / 8 < VALUE_BYTES_MAX).ok_or(NO_OFFSET)
+    let offset = number.and_then(|number| number.checked_mul(width));
+    offset.filter(|offset| *offset < limit).ok_or(NO_OFFSET)
 }
 
 /// Bits past the end are 0.
@@ -153,7 +160,7 @@ fn setbit<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let (key, offset) = (args.get(1), offset(args.get(2))?);
+    let (key, offset) = (args.get(1), offset(args.get(2), 1, 8 * VALUE_BYTES_MAX)?);
     let is_set = match integer(args.get(3)) {
         Ok(0) => false,
         Ok(1) => true,
@@ -172,7 +179,7 @@ fn setbit<'a>(
 }
 
 fn getbit<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
-    let offset = offset(args.get(2))?;
+    let offset = offset(args.get(2), 1, readable_bits(keys))?;
     reply.unsigned(u64::from(bit(value(args.get(1), keys)?, offset)));
     Ok(())
 }

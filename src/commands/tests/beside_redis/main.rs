@@ -286,6 +286,21 @@ fn deadlines_of_one_duration_are_compared_as_in_redis() {
     }
 }
 
+#[test]
+fn bits_are_read_at_any_offset_that_redis_accepts() {
+    let commands = [
+        "SET k v",
+        "GETBIT k 4294967295",
+        "GETBIT k 4294967296",
+        "BITFIELD_RO k GET u8 4294967288 GET i64 #67108863",
+        "BITFIELD_RO k GET u8 #536870912",
+        "BITFIELD k GET u8 4294967295 SET u8 0 1",
+    ];
+    if let Some(found) = difference(&mut Redis::start(), "2", &commands.map(words), Hooks::NONE) {
+        panic!("{found}");
+    }
+}
+
 /// The log and snapshots hold no longer one.
 #[test]
 fn no_command_makes_a_value_longer_than_any() {

@@ -16,6 +16,10 @@ use kvorum_protocol::{ClusterId, LogIndex, NodeId, Notices, Quorum, Term};
 pub fn facts() -> Facts<'static> {
     Facts {
         client: client(7),
+        remote_clients: &|_| {},
+        subscribers: &|_, _| 0,
+        each_subscription: &|_, _| {},
+        is_master: true,
         other_clients: &|visit| visit(client(8), &ConnectionState::default()),
         versions: &|| VersionFacts {
             in_effect: 8,

@@ -54,6 +54,15 @@ impl RespFrontend {
         {
             return Ok(());
         }
+        if self.state.mode() == Mode::Standalone && lists_clients(args) {
+            if !std::mem::replace(&mut self.has_asked_members, true) {
+                client.await_members(turn, true);
+            }
+            if client.round.is_some() {
+                return Err(Pause::Backlog);
+            }
+            self.has_asked_members = false;
+        }
         let login = match credentials(args) {
             Some((user, password)) => {
                 Some(client.log_in(turn, user, password.0).ok_or(Pause::Password)?)
@@ -115,7 +124,7 @@ impl RespFrontend {
                 out.truncate(start);
                 self.replicate_settings(client, turn, settings, out)
             }
-            After::Effect(effect) => apply_effect(client, turn, effect),
+            After::Effect(effect) => apply_effect(client, mode, turn, effect),
             After::Snapshot => {
                 turn.group.save_snapshot();
                 Ok(())
@@ -170,6 +179,8 @@ impl RespFrontend {
                 Err(Pause::Replies)
             }
             Step::Retry => Err(Pause::Backlog),
+            // Redis never refuses a subscription, so libraries retry only after a close.
+            Step::Refuse if client.forwards => Err(Pause::Close),
             Step::Refuse => {
                 let error = Response::Error { code: ErrorCode::NoLeader, message: NOT_CAUGHT_UP };
                 encode(out, self.state.version(), Shape::Read, &error);
@@ -221,11 +232,15 @@ impl RespFrontend {
         });
         self.replies.settle_command(outcome, (version, Shape::Written), self.state.command())?;
         if outcome == Outcome::Waiting {
-            apply_effect(client, turn, ServerEffect::Configure(own))
+            apply_effect(client, self.state.mode(), turn, ServerEffect::Configure(own))
         } else {
             Ok(())
         }
     }
+}
+
+fn lists_clients(args: Arguments<'_>) -> bool {
+    role_of(args.get(0)) == Role::Client && args.get(1).eq_ignore_ascii_case(b"LIST")
 }
 
 /// Whether a command subscribes or unsubscribes.

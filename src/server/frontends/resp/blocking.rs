@@ -5,7 +5,7 @@ use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 
 use super::RespFrontend;
 use crate::server::connection::Replies;
-use crate::server::request::blocking::may_wait;
+use crate::server::request::blocking::{is_outage, may_wait};
 use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
@@ -37,9 +37,14 @@ impl RespFrontend {
         let level = (shape == Shape::Read && self.state.is_read_only()).then_some(Quorum::Count(1));
         let options =
             RequestOptions { level, command, is_authorized: true, ..RequestOptions::default() };
+        let mut closes = false;
         let outcome = client.execute(turn, tag, request, &options, |refusal, _| {
-            version.inspect(|version| encode(out, *version, shape, refusal));
+            closes = is_outage(refusal);
+            version.filter(|_| !closes).inspect(|version| encode(out, *version, shape, refusal));
         });
+        if closes {
+            return Err(Pause::Close);
+        }
         if outcome == Outcome::Waiting {
             self.is_blocked = true;
             client.pause_until_answered();

@@ -4,7 +4,8 @@
 //! some stays in the input while its request runs. When the response has arrived, the connection
 //! executes them, and merges their replies into it.
 
-use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand};
+use kvorum_commands::{CommandNumber, ConnectionState, LocalCommand, TransactionLimits};
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, encode};
 use kvorum_protocol::{LogIndex, Request, Response};
@@ -13,6 +14,9 @@ use super::RespFrontend;
 use super::errors::may_have_errors;
 use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 use crate::server::stats::observers::observe_request;
+
+/// A transaction gets one more quorum timeout for each of this many bytes.
+const BYTES_PER_TIMEOUT: usize = 16 << 20;
 
 /// An `EXEC` whose node-local commands have yet to run.
 #[derive(Debug)]
@@ -23,6 +27,16 @@ pub struct OpenExec {
 }
 
 impl RespFrontend {
+    /// Sets the limits for the next command of an open transaction.
+    pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &Turn<'_>) {
+        let memory = turn.server.buffers.transaction_bytes_max(client, self.counted_queue_bytes);
+        self.state.limit_transaction(TransactionLimits {
+            bytes_max: turn.server.redis.transaction_bytes_max,
+            memory_bytes: memory.max(turn.server.limits().request_bytes_max()),
+            has_old_members: !turn.node.supports(RELEASE_0_1_3),
+        });
+    }
+
     /// Executes `EXEC` or `WATCH`, which change the connection's state.
     pub(super) fn transaction(
         &mut self,
@@ -44,6 +58,8 @@ impl RespFrontend {
             let (local, reply) = (self.state.local_commands().to_vec(), Vec::new());
             self.exec = Some(Box::new(OpenExec { local, reply }));
         }
+        let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
+        let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
         let RespFrontend { replies, state, exec, errors, .. } = self;
         let emit = |response: &Response<'_>, _: Option<&_>| {
             if shape == Shape::Exec {
@@ -55,14 +71,15 @@ impl RespFrontend {
             replies.reply(out, |out| encode_reply(state, exec, version, shape, response, out));
         };
         // Authorize `EXEC` again: permissions may have changed since its commands were queued.
-        let options =
-            RequestOptions { is_authorized: shape == Shape::Watch, ..RequestOptions::default() };
+        let is_authorized = shape == Shape::Watch;
+        let options = RequestOptions { is_authorized, timeout, ..RequestOptions::default() };
         let outcome = client.execute(turn, tag, request, &options, emit);
         match (shape, outcome) {
             (Shape::Watch, Outcome::Later) => self.state.unwatch_last(),
             (Shape::Exec, Outcome::Answered | Outcome::Waiting) => {
                 if outcome == Outcome::Waiting {
                     self.state.end_transaction();
+                    self.note_messages(turn, tag, request);
                 }
                 if turn.server.observers.sees_all() {
                     // Report its commands, and then the `EXEC` itself, as Redis does.

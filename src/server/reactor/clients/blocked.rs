@@ -1,19 +1,21 @@
 //! Answers [blocked commands](crate::server::request::blocking).
 
 use kvorum_commands::each_read_key;
-use kvorum_protocol::{ErrorCode, Response};
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
 
 use super::Clients;
 use crate::core::{Answer, Node, Now, Output, Refusal, Reply};
-use crate::server::request::blocking::{self, Blocked, End};
+use crate::server::request::blocking::{self, Blocked, End, is_outage};
 use crate::server::shards::refusal_response;
 use crate::server::stats::latencies::reason_of;
+
+/// Completes the request of a connection that is closed instead.
+const NO_REPLY: Response<'_> = Response::Reply { version: LogIndex(0), reply: b"" };
 
 const NULL: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 const UNBLOCKED_BY_ROLE: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance \
     state changed (master -> replica?)\r\n";
-const UNBLOCKED_BY_CLOSE: &[u8] = b"-UNBLOCKED the connection is closing\r\n";
 
 impl Clients {
     /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after
@@ -59,10 +61,10 @@ impl Clients {
                 End::Timeout => reply(NULL),
                 End::Reply(bytes) => reply(bytes),
                 End::Unblocked => reply(UNBLOCKED),
-                End::NotLeader if is_resp => reply(UNBLOCKED_BY_ROLE),
-                End::Closed if is_resp => {
+                End::NotLeader if is_resp && !blocked.forwards => reply(UNBLOCKED_BY_ROLE),
+                End::NotLeader | End::Closed if is_resp => {
                     connection.close();
-                    reply(UNBLOCKED_BY_CLOSE)
+                    NO_REPLY
                 }
                 End::NotLeader | End::Closed => {
                     let leader = node.leader().filter(|_| !node.leads());
@@ -85,9 +87,13 @@ impl Clients {
         self.answer(blocked, &refusal_response(refusal, routing, node, &mut text), node);
     }
 
-    fn answer(&mut self, blocked: &Blocked, response: &Response<'_>, node: &Node) {
+    fn answer(&mut self, blocked: &Blocked, mut response: &Response<'_>, node: &Node) {
         let Some(connection) = self.connections.mark_dirty(blocked.connection) else { return };
         self.server.latencies.refuse(reason_of(response));
+        if is_outage(response) && connection.frontend().resp().is_some() {
+            connection.close();
+            response = &NO_REPLY;
+        }
         connection.note_write(blocked.index);
         if blocked.is_tracked {
             // The change that ended the wait has invalidated the keys, which stopped their

@@ -1,5 +1,7 @@
 //! Passes the changes of the cluster on to Sentinel clients and cluster clients.
 
+use kvorum_commands::Mode;
+
 use super::{Clients, RETRIED_BYTES_MIN};
 use crate::core::Now;
 use crate::server::discovery;
@@ -18,6 +20,7 @@ impl Clients {
     #[cold]
     fn check_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
         let was_leaderless = self.server.discovery.is_leaderless();
+        let was_leader = self.server.discovery.last_leader() == Some(group.node.config().id);
         let events = discovery::check(&mut self.turn(now, group));
         if !events.is_empty() || was_leaderless && group.node.leader().is_some() {
             // Queries for the leader wait in the backlog, and so do writes during a transfer.
@@ -27,5 +30,22 @@ impl Clients {
         events.iter().for_each(|event| self.pubsub.subscribers.announce(event, &mut sender));
         let disconnected = sender.into_disconnected();
         self.disconnect(disconnected);
+        if group.is_leader() && !was_leader && !self.server.redis.reports_master {
+            self.close_clients_that_cache_roles();
+        }
+    }
+
+    /// StackExchange.Redis sends no write to a server that it knows as a replica. It reads the role
+    /// again when its connection closes, which Sentinel causes on a promoted server.
+    fn close_clients_that_cache_roles(&mut self) {
+        self.connections.enqueue_if(|connection| {
+            let state = connection.frontend().resp().map(|resp| resp.state());
+            let closes = state
+                .is_some_and(|it| it.mode() == Mode::Standalone && it.uses_library("SE.Redis"));
+            if closes {
+                connection.close();
+            }
+            closes
+        });
     }
 }

@@ -14,6 +14,7 @@ use kvorum_protocol::{Command, ErrorCode, LogIndex, Quorum, Read, Response, Sess
 
 use super::slots::foreign_slot;
 use super::source::{Source, Target, item, stream};
+use super::turns::next_ticket;
 use super::{Blocked, Waiters, is_suspended, reply_to};
 use crate::core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal};
 use crate::server::request::execute::{ClientState, Outcome, RequestOptions, waits};
@@ -23,6 +24,9 @@ use crate::server::stats::latencies::Group;
 
 /// The memory limit of all waiters together.
 const BYTES_MAX: usize = 256 << 20;
+
+const OVER_LIMIT: &str = "the blocked commands on this node have reached their memory limit of \
+                          256 MiB; wait on fewer keys, or try again later";
 
 /// The approximate memory of a waiter, and of each of its keys, beyond their bytes.
 const OVERHEAD_BYTES: usize = 512;
@@ -37,6 +41,16 @@ const POP_SESSION_WAIT_MAX: Duration = Duration::from_millis(SESSION_IDLE_MAX_MS
 /// Whether a call is valid and waits if it finds nothing, as `XREAD` does only with `BLOCK`.
 pub fn may_wait(call: Call<'_>) -> bool {
     matches!(blocking_of(Args::new().load(call)), Some(Ok(_)))
+}
+
+/// Whether a response reports that the cluster cannot serve a blocked command now.
+pub fn is_outage(response: &Response<'_>) -> bool {
+    use ErrorCode::{Busy, LeaderChanged, NoLeader, QuorumTimeout};
+    matches!(
+        response,
+        Response::Error { code: Busy | LeaderChanged | NoLeader | QuorumTimeout, message }
+            if *message != OVER_LIMIT
+    )
 }
 
 impl ClientState {
@@ -84,9 +98,7 @@ impl ClientState {
         let bytes = 3 * call.as_bytes().len()
             + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes);
         if turn.server.waiters.queues.bytes() + bytes > BYTES_MAX {
-            let message = "the blocked commands on this node have reached their memory limit of \
-                           256 MiB; wait on fewer keys, or try again later";
-            return Err(Response::Error { code: ErrorCode::Busy, message });
+            return Err(Response::Error { code: ErrorCode::Busy, message: OVER_LIMIT });
         }
         let wait_max = command.session.map_or(Duration::MAX, |name| wait_max(turn.node, name));
         let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
@@ -104,6 +116,7 @@ impl ClientState {
             access: self.access.without_quota(),
             is_tracked: false,
             is_read,
+            is_timed: turn.server.control.slow_log.times(options.command, call.len()),
             forwards,
             is_confirmed: false,
             call: call.as_bytes().into(),
@@ -115,9 +128,10 @@ impl ClientState {
         let stamp = server.latencies.stamp(if is_read { Group::Read } else { Group::Write });
         let waiters = &mut server.waiters;
         if waiters.is_empty() {
-            (waiters.position, waiters.leaderless_since) = (Some(node.here()), None);
+            (waiters.position, waiters.leaderless) = (Some(node.here()), None);
         }
-        let slot = waiters.queues.add(blocked, self.id, now.monotonic.after(wait), bytes);
+        let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(node));
+        let slot = waiters.queues.add(blocked, self.id, ticket, deadline, bytes);
         let asker = ReadContext {
             to: reply_to(slot, stamp, forwards),
             after: self.last_write.max(options.min_version),

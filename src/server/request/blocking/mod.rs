@@ -42,7 +42,10 @@
 //! The write of a [forwarding](crate::core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
 //! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
-//! flight after an election. Waiters are in order of arrival only within one node.
+//! flight after an election. The waiters of different nodes take [turns].
+//!
+//! Redis sends a blocked client no error because of an outage, and some workers exit at one. So a
+//! RESP connection is closed instead, and its library reconnects.
 //!
 //! # Sharding
 //!
@@ -60,6 +63,7 @@ mod queues;
 mod reads;
 mod slots;
 mod source;
+mod turns;
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -83,7 +87,7 @@ use crate::server::auth::Access;
 use crate::server::shards::is_fenced;
 use crate::server::stats::latencies::Group;
 
-pub use admission::may_wait;
+pub use admission::{is_outage, may_wait};
 pub use queues::End;
 use queues::{Queues, State};
 
@@ -92,6 +96,10 @@ pub const WAITERS: u64 = u64::MAX - 3;
 
 /// The retry interval of commands that the core cannot take now.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// A forwarding waiter outlasts this many quorum timeouts without a leader. A worker that
+/// reconnects sends other commands first, which would fail during the outage.
+const LEADERLESS_TIMEOUTS: u32 = 12;
 
 /// A blocking command and its reply address.
 #[derive(Debug)]
@@ -106,8 +114,10 @@ pub struct Blocked {
     pub is_tracked: bool,
     access: Access,
     is_read: bool,
+    /// Whether the slow log needs the duration of its entry.
+    is_timed: bool,
     /// Whether it waits on any node, and across a change of leader.
-    forwards: bool,
+    pub forwards: bool,
     /// Whether this node has caught up since the timeout.
     is_confirmed: bool,
     call: Rc<[u8]>,
@@ -147,8 +157,8 @@ pub struct Waiters {
     retry_at: Instant,
     /// Whether a waiter may depend on this node's leadership.
     needs_leadership: bool,
-    /// When this node lost its leader, while commands are blocked.
-    leaderless_since: Option<Instant>,
+    /// While there is no leader: the start of the current quorum timeout, and how many have passed.
+    leaderless: Option<(Instant, u32)>,
     /// Whether a slot may have moved since the waiters' keys were checked.
     have_slots_changed: bool,
     args: Args,
@@ -171,6 +181,14 @@ impl Waiters {
         self.queues.of_connection(connection).next().is_some()
     }
 
+    /// Returns the connection that a pending write belongs to, even if a waiter has submitted it.
+    pub fn connection_of(&self, to: ReplyTo) -> u64 {
+        match to.connection {
+            WAITERS => self.queues.request(to.tag as usize).connection,
+            connection => connection,
+        }
+    }
+
     /// Whether no command is blocked, and all replies are taken.
     #[inline]
     pub fn is_idle(&self) -> bool {
@@ -187,7 +205,7 @@ impl Waiters {
         } else if self.queues.has_ready() || !self.caught_up.is_empty() || self.have_slots_changed {
             self.retry_at
         } else {
-            self.queues.deadline().max(self.retry_at)
+            self.queues.deadline().min(self.queues.deferral_deadline()).max(self.retry_at)
         }
     }
 
@@ -327,20 +345,22 @@ impl Waiters {
         }
     }
 
-    /// Ends the waits that need a leader once this node has had none for the quorum timeout. Their
-    /// clients would take the silence for an absence of elements.
+    /// Ends the waits that need a leader once this node has had none for too long. Their clients
+    /// would take the silence for an absence of elements.
     fn end_if_isolated(&mut self, now: &Now, node: &Node) {
         if node.leader().is_some() {
-            self.leaderless_since = None;
+            self.leaderless = None;
             return;
         }
-        let since = *self.leaderless_since.get_or_insert(now.monotonic);
-        if now.monotonic.since(since) >= node.config().quorum_timeout {
-            self.leaderless_since = None;
-            let default = node.config().read_quorum;
-            self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read);
+        let (since, timeouts) = self.leaderless.get_or_insert((now.monotonic, 0));
+        if now.monotonic.since(*since) >= node.config().quorum_timeout {
+            (*since, *timeouts) = (now.monotonic, (*timeouts + 1) % LEADERLESS_TIMEOUTS);
+            let (default, ends_all) = (node.config().read_quorum, *timeouts == 0);
+            let ends = |blocked: &Blocked| ends_all || !blocked.forwards;
+            self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && ends(blocked));
             self.queues.end_if(&End::Refused(Refusal::NoLeader), |blocked| {
-                blocked.is_read && blocked.read_quorum.unwrap_or(default) != Quorum::Count(1)
+                let is_local = blocked.read_quorum.unwrap_or(default) == Quorum::Count(1);
+                blocked.is_read && !is_local && ends(blocked)
             });
         }
     }
@@ -357,7 +377,8 @@ impl Waiters {
     /// Runs the commands for which there are elements.
     fn run_ready(&mut self, now: &Now, node: &mut Node, stamp: u32) {
         while !is_suspended(node)
-            && let Some((slot, state)) = self.queues.next_ready(|source| source.supply(node))
+            && let Some((slot, state)) =
+                self.queues.next_ready(now.monotonic, |source| source.supply(node))
         {
             let loss = self.queues.sources(slot).find_map(|source| source.loss(node));
             if let Some(error) = loss {
@@ -385,7 +406,12 @@ impl Waiters {
         let to = reply_to(slot, stamp, blocked.forwards);
         let principal = blocked.access.principal();
         match node.write_as(now, to, &blocked.command(), &blocked.options, principal) {
-            WriteOutcome::Waiting(index) => blocked.index = index,
+            WriteOutcome::Waiting(index) => {
+                blocked.index = index;
+                if blocked.is_timed {
+                    node.time_entry(index);
+                }
+            }
             WriteOutcome::Forwarded => {}
             WriteOutcome::Later => return false,
             WriteOutcome::Refused(refusal) => {
@@ -450,6 +476,7 @@ pub fn advance(server: &mut ServerContext, now: &Now, node: &mut Node) {
     for slot in std::mem::take(&mut waiters.caught_up) {
         waiters.start(slot, now, node, stamp);
     }
+    waiters.queues.end_deferrals(now.monotonic);
     waiters.run_ready(now, node, stamp);
     while let Some(slot) = waiters.queues.next_timeout(now.monotonic) {
         waiters.time_out(slot, now, node, stamp);

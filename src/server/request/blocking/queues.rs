@@ -12,6 +12,7 @@ use kvorum_collections::Kind;
 use slab::Slab;
 
 use super::source::{Source, Target};
+use super::turns::TURN_WAIT_MAX;
 use crate::core::{Instant, Refusal};
 
 /// A [`Source`] that its queue and its waiters share.
@@ -58,6 +59,8 @@ struct Waiter<T> {
     connection: u64,
     /// Its position in the order of arrival.
     arrival: u64,
+    /// Its position among the waiters of [all nodes](super::turns).
+    ticket: u64,
     deadline: Instant,
     /// Its keys, without duplicates.
     names: Box<[Name]>,
@@ -67,15 +70,17 @@ struct Waiter<T> {
     bytes: usize,
 }
 
-/// The waiters of one [`Source`]. Each is either in `waiting` or counted in `in_flight`.
+/// The waiters of one [`Source`]. Each is either in `waiting` or in `in_flight`.
 #[derive(Debug, Default)]
 struct Queue {
     /// Slots by order of arrival.
     waiting: BTreeMap<u64, usize>,
-    /// The number of waiters that await a reply from the core. Each may take an element.
-    in_flight: usize,
+    /// The waiters that await a reply from the core, likewise. Each may take an element.
+    in_flight: BTreeMap<u64, usize>,
     /// The number of elements in admitted pushes that no pop follows yet.
     expected: usize,
+    /// Until when its elements are left for the clients of other nodes.
+    deferred_until: Option<Instant>,
 }
 
 /// All waiters, each with a request of type `T`. A waiter is identified by its slot.
@@ -91,6 +96,12 @@ pub struct Queues<T> {
     deadlines: BTreeSet<(Instant, usize)>,
     /// Requests that have ended without an element, and are not answered yet.
     ended: Vec<(T, End)>,
+    /// The oldest ticket of each other member that has waiters.
+    rivals: HashMap<Source, Box<[u64]>>,
+    /// The queues that are checked again at the end of a deferral.
+    deferred: BTreeSet<(Instant, Name)>,
+    /// The queues that have gained or lost a waiter, possibly repeated.
+    changed: Vec<Name>,
     arrivals: u64,
     bytes: usize,
     /// The number of waiters that are catching up.
@@ -107,6 +118,9 @@ impl<T> Default for Queues<T> {
             by_connection: BTreeSet::new(),
             deadlines: BTreeSet::new(),
             ended: Vec::new(),
+            rivals: HashMap::new(),
+            deferred: BTreeSet::new(),
+            changed: Vec::new(),
             arrivals: 0,
             bytes: 0,
             catching_up: 0,
@@ -168,13 +182,21 @@ impl<T> Queues<T> {
     }
 
     /// Adds a waiter of `bytes` bytes that is catching up, and returns its slot.
-    pub fn add(&mut self, request: T, connection: u64, deadline: Instant, bytes: usize) -> usize {
+    pub fn add(
+        &mut self,
+        request: T,
+        connection: u64,
+        ticket: u64,
+        deadline: Instant,
+        bytes: usize,
+    ) -> usize {
         self.arrivals += 1;
         self.catching_up += 1;
         self.bytes += bytes;
         self.by_connection.insert((connection, self.waiters.vacant_key()));
         let (arrival, names, state, end) = (self.arrivals, Box::default(), State::CatchingUp, None);
-        let waiter = Waiter { request, connection, arrival, deadline, names, state, end, bytes };
+        let waiter =
+            Waiter { request, connection, arrival, ticket, deadline, names, state, end, bytes };
         self.waiters.insert(waiter)
     }
 
@@ -194,6 +216,7 @@ impl<T> Queues<T> {
             });
             if queue.waiting.insert(waiter.arrival, slot).is_none() {
                 queue.mark_ready(&name, &mut self.ready);
+                self.changed.push(Rc::clone(&name));
                 names.push(name);
             }
         }
@@ -264,7 +287,11 @@ impl<T> Queues<T> {
 
     /// Returns the oldest waiter for which there is an element, and the state to run it in.
     /// `supply` returns how many waiters of a source the applied state can serve.
-    pub fn next_ready(&mut self, supply: impl Fn(&Source) -> usize) -> Option<(usize, State)> {
+    pub fn next_ready(
+        &mut self,
+        now: Instant,
+        supply: impl Fn(&Source) -> usize,
+    ) -> Option<(usize, State)> {
         while let Some((arrival, name)) = self.ready.pop_first() {
             let Some(queue) = self.queues.get_mut(&name) else { continue };
             let Some((&first, &slot)) = queue.waiting.first_key_value() else {
@@ -275,13 +302,31 @@ impl<T> Queues<T> {
                 self.ready.insert((first, name));
                 continue;
             }
-            let is_speculative = queue.expected > 0;
-            if is_speculative || supply(&name) > queue.in_flight {
-                queue.expected = queue.expected.saturating_sub(1);
-                // The queue stays ready for its next waiter, or for a retry of this one.
-                self.ready.insert((arrival, name));
-                return Some((slot, State::Running { is_speculative }));
+            let rivals = self.rivals.get(&name).into_iter().flatten();
+            let ahead = rivals.filter(|rival| **rival < self.waiters[slot].ticket).count();
+            if ahead > 0 {
+                queue.expected = 0;
             }
+            let is_speculative = queue.expected > 0;
+            let unclaimed = match is_speculative {
+                true => 1,
+                false => supply(&name).saturating_sub(queue.in_flight.len()),
+            };
+            if unclaimed == 0 {
+                queue.deferred_until = None;
+                continue;
+            }
+            if unclaimed <= ahead {
+                let until = *queue.deferred_until.get_or_insert(now.after(TURN_WAIT_MAX));
+                if now < until {
+                    self.deferred.insert((until, name));
+                    continue;
+                }
+            }
+            (queue.expected, queue.deferred_until) = (queue.expected.saturating_sub(1), None);
+            // The queue stays ready for its next waiter, or for a retry of this one.
+            self.ready.insert((arrival, name));
+            return Some((slot, State::Running { is_speculative }));
         }
         None
     }
@@ -316,6 +361,48 @@ impl<T> Queues<T> {
         std::mem::take(&mut self.ended)
     }
 
+    // Turns
+
+    /// Records the oldest ticket of each other member that has waiters for a source.
+    pub fn set_rivals(&mut self, source: Source, tickets: &[u64]) {
+        if let Some((name, queue)) = self.queues.get_key_value(&source) {
+            queue.mark_ready(name, &mut self.ready);
+        }
+        if tickets.is_empty() {
+            self.rivals.remove(&source);
+        } else {
+            self.rivals.insert(source, tickets.into());
+        }
+    }
+
+    /// Takes the sources that have gained or lost a waiter.
+    #[inline]
+    pub fn take_changed(&mut self) -> Vec<Rc<Source>> {
+        std::mem::take(&mut self.changed)
+    }
+
+    /// Returns the ticket of a source's oldest waiter, or 0. A waiter keeps its turn while its pop
+    /// is in flight, because the other nodes still see the element.
+    pub fn oldest_ticket(&self, source: &Source) -> u64 {
+        let Some(Queue { waiting, in_flight, .. }) = self.queues.get(source) else { return 0 };
+        let oldest = waiting.first_key_value().into_iter().chain(in_flight.first_key_value()).min();
+        oldest.map_or(0, |(_, slot)| self.waiters[*slot].ticket)
+    }
+
+    /// Returns when the next deferral ends.
+    pub fn deferral_deadline(&self) -> Instant {
+        self.deferred.first().map_or(Instant::NEVER, |(until, _)| *until)
+    }
+
+    /// Marks the queues as ready whose deferral has ended.
+    pub fn end_deferrals(&mut self, now: Instant) {
+        while self.deferral_deadline() <= now
+            && let Some((_, name)) = self.deferred.pop_first()
+        {
+            self.queues.get(&name).inspect(|queue| queue.mark_ready(&name, &mut self.ready));
+        }
+    }
+
     // Requests to the core
 
     /// Records that a waiting command now awaits a reply from the core.
@@ -326,7 +413,7 @@ impl<T> Queues<T> {
         for name in &waiter.names {
             let queue = self.queues.get_mut(name).expect("it has this waiter");
             queue.waiting.remove(&waiter.arrival);
-            queue.in_flight += 1;
+            queue.in_flight.insert(waiter.arrival, slot);
         }
     }
 
@@ -340,7 +427,7 @@ impl<T> Queues<T> {
         waiter.state = State::Waiting;
         for name in &waiter.names {
             let queue = self.queues.get_mut(name).expect("it has this waiter");
-            queue.in_flight -= 1;
+            queue.in_flight.remove(&waiter.arrival);
             queue.waiting.insert(waiter.arrival, slot);
             queue.mark_ready(name, &mut self.ready);
         }
@@ -371,10 +458,11 @@ impl<T> Queues<T> {
             let queue = self.queues.get_mut(name).expect("it has this waiter");
             if queue.waiting.remove(&waiter.arrival).is_none() {
                 // The pop may have left the element of this key to the next waiter.
-                queue.in_flight -= 1;
+                queue.in_flight.remove(&waiter.arrival);
                 queue.mark_ready(name, &mut self.ready);
             }
-            if queue.waiting.is_empty() && queue.in_flight == 0 {
+            self.changed.push(Rc::clone(name));
+            if queue.waiting.is_empty() && queue.in_flight.is_empty() {
                 self.queues.remove(name);
                 let of_key = self.by_key.get_mut(&name.key).expect("it lists every queue");
                 of_key.remove(name);
@@ -385,6 +473,7 @@ impl<T> Queues<T> {
         }
         if self.waiters.is_empty() {
             self.ready.clear();
+            self.deferred.clear();
         }
         waiter.request
     }

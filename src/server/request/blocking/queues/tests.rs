@@ -3,13 +3,16 @@ use super::*;
 /// Waiters whose request is a letter.
 type Letters = Queues<char>;
 
+/// The ticket of every waiter of this node.
+const TICKET: u64 = 5;
+
 fn list(key: &str) -> Source {
     Source { database: 0, key: key.as_bytes().into(), target: Target::List }
 }
 
 /// Adds a waiter on a connection of its own, which times out at instant 10.
 fn add(queues: &mut Letters, letter: char, keys: &[&str]) -> usize {
-    let slot = queues.add(letter, letter.into(), Instant(10), 100);
+    let slot = queues.add(letter, letter.into(), TICKET, Instant(10), 100);
     queues.enqueue(slot, keys.iter().map(|key| list(key)));
     slot
 }
@@ -20,7 +23,7 @@ fn pop(queues: &mut Letters, lengths: &[(&str, usize)]) -> String {
         lengths.iter().find(|(key, _)| list(key) == *source).map_or(0, |(_, len)| *len)
     };
     let mut letters = String::new();
-    while let Some((slot, state)) = queues.next_ready(len) {
+    while let Some((slot, state)) = queues.next_ready(Instant(0), len) {
         queues.begin(slot, state);
         letters.push(*queues.request(slot));
     }
@@ -114,11 +117,28 @@ fn an_ended_waiter_gets_no_pop_and_leaves_nothing_behind() {
 #[test]
 fn a_waiter_that_catches_up_does_not_count_or_time_out_and_keeps_its_end() {
     let mut queues = Letters::default();
-    let slot = queues.add('a', 1, Instant(10), 100);
+    let slot = queues.add('a', 1, TICKET, Instant(10), 100);
     assert_eq!((queues.len(), queues.next_timeout(Instant(10))), (0, None));
     queues.end(slot, End::Closed);
     assert!(!queues.has_ended(), "the core has yet to respond to its slot");
     queues.enqueue(slot, [list("k")].into_iter());
     assert_eq!(queues.take_ended(), [('a', End::Closed)]);
     assert_eq!((queues.len(), queues.has_key(b"k")), (0, false));
+}
+
+#[test]
+fn an_element_is_left_for_an_older_client_of_another_node_but_not_for_long() {
+    let mut queues = Letters::default();
+    add(&mut queues, 'a', &["k"]);
+    add(&mut queues, 'b', &["k"]);
+    queues.set_rivals(list("k"), &[TICKET - 1, TICKET + 1]);
+    queues.expect(0, b"k", Kind::List, 1);
+    assert_eq!(pop(&mut queues, &[("k", 1)]), "");
+    queues.note_change(0, b"k");
+    assert_eq!(pop(&mut queues, &[("k", 2)]), "a");
+    let until = queues.deferral_deadline();
+    assert!(until == Instant(0).after(TURN_WAIT_MAX) && !queues.has_ready());
+    queues.end_deferrals(until);
+    let next = queues.next_ready(until, |_| 2);
+    assert_eq!(next.map(|(slot, _)| *queues.request(slot)), Some('b'));
 }

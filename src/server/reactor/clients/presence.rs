@@ -1,0 +1,50 @@
+//! Connects [presence](crate::server::presence) to the peers, the waiters and the connections.
+
+use kvorum_protocol::peer::{NamedClient, PRESENCE_BYTES_MAX};
+
+use super::Clients;
+use crate::core::Now;
+use crate::server::presence::Topic;
+use crate::server::reactor::group::RaftGroup;
+use crate::server::stats::each_named_client;
+
+/// The lines of named clients fill half of a frame at most.
+const CLIENT_LINE_BYTES_MAX: usize = PRESENCE_BYTES_MAX / 2;
+
+impl Clients {
+    /// Applies the other members' frames, and resumes the connections whose round has ended.
+    #[inline]
+    pub fn receive_presence(&mut self, now: &Now, group: &mut RaftGroup) {
+        let presence = &mut self.pubsub.subscribers.presence;
+        if group.peers.is_none() && presence.is_idle() {
+            return;
+        }
+        presence.receive(now.monotonic, &group.node, group.peers.as_mut());
+        presence.take_changed_queues(|name, tickets| self.server.waiters.set_rivals(name, tickets));
+        while let Some((id, round)) = presence.end_round(now.monotonic) {
+            self.connections.enqueue(id).into_iter().for_each(|it| it.end_round(round));
+        }
+    }
+
+    /// Sends this turn's changes to the other members.
+    #[inline]
+    pub fn send_presence(&mut self, now: &Now, group: &mut RaftGroup) {
+        if group.peers.is_none() {
+            return self.server.waiters.forget_changed_tickets();
+        }
+        let presence = &mut self.pubsub.subscribers.presence;
+        let waiters = &mut self.server.waiters;
+        waiters.take_changed_tickets(|name, ticket| presence.set(Topic::Queue, name, ticket));
+        let (mut clients, mut bytes) = (Vec::new(), 0);
+        if presence.owes_clients() {
+            each_named_client(&self.turn(now, group), |client: NamedClient| {
+                bytes += client.line.len();
+                clients.extend((bytes <= CLIENT_LINE_BYTES_MAX).then_some(client));
+            });
+        }
+        if let Some(peers) = &mut group.peers {
+            let interval = group.node.config().election_timeout;
+            self.pubsub.subscribers.presence.send(now.monotonic, interval, &clients, peers);
+        }
+    }
+}
