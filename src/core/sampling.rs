@@ -77,9 +77,10 @@ impl Stopwatch {
 
     /// Marks an operation to be timed.
     pub fn mark(&mut self, number: u64) {
-        // Higher numbers belong to entries that a new leader has replaced.
-        while self.marked.pop_back_if(|last| *last >= number).is_some() {}
-        self.marked.push_back(number);
+        // A woken pop is marked before the push that precedes it in the log.
+        if let Err(position) = self.marked.binary_search(&number) {
+            self.marked.insert(position, number);
+        }
         self.next = self.next.min(number);
     }
 

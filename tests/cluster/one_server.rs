@@ -115,6 +115,9 @@ fn a_client_id_names_one_connection_in_the_cluster() {
     assert_eq!(ask(&mut clients[0], &list).trim(), "$0");
     ask(&mut clients[1], "CLIENT SETNAME worker");
     assert!(ask(&mut clients[0], &list).contains(" name=worker "));
+    ask(&mut clients[1], "CLIENT SETNAME renamed");
+    let replies = ["MULTI", &list, "EXEC"].map(|line| ask(&mut clients[0], line));
+    assert!(replies[2].contains(" name=renamed "), "{replies:?}");
     assert_eq!(ask(&mut clients[0], &format!("CLIENT KILL ID {} SKIPME no", ids[1])), ":0");
     let redirect = ask(&mut clients[0], &format!("CLIENT TRACKING ON REDIRECT {}", ids[2]));
     assert!(redirect.starts_with("-ERR "), "{redirect}");
@@ -176,6 +179,38 @@ fn a_worker_outlasts_an_outage_that_is_longer_than_the_quorum_timeout() {
 }
 
 #[test]
+fn the_library_of_rq_and_celery_gets_a_close_in_an_outage_once_it_has_workers() {
+    let mut cluster = start(&["--quorum-timeout-ms", "2000"]);
+    let [mut python, mut other] = [cluster.address(1); 2].map(Resp::connect);
+    ask(&mut python, "CLIENT SETINFO lib-name redis-py");
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    until("no leader", || (cluster.text(1).ask("WHO_IS_LEADER") == "NO_LEADER").then_some(()));
+    assert!(ask(&mut python, "SET k v").starts_with("-TRYAGAIN "));
+    let mut worker = Resp::connect(cluster.address(1));
+    ask(&mut worker, "CLIENT SETINFO lib-name redis-py");
+    worker.send(&["BRPOP", "jobs", "0"]);
+    assert_eq!(worker.try_next(), None);
+    python.send(&["SET", "k", "v"]);
+    python.send(&["PING"]);
+    assert_eq!(python.try_next(), None);
+    assert!(ask(&mut other, "SET k v").starts_with("-TRYAGAIN "));
+}
+
+#[test]
+fn a_pop_that_waits_for_its_write_quorum_still_delivers_its_element() {
+    let mut cluster = start(&["--write-quorum", "all", "--quorum-timeout-ms", "3000"]);
+    let (leader, away) = (cluster.leader(), cluster.followers()[0]);
+    let [mut client, mut worker] = [cluster.address(leader); 2].map(Resp::connect);
+    ask(&mut client, "LPUSH jobs a");
+    cluster.kill(away);
+    worker.send(&["BRPOP", "jobs", "0"]);
+    await_reply(&mut client, "LLEN jobs", ":0");
+    assert!(ask(&mut client, "SET k v").starts_with("-INDOUBT "));
+    cluster.start_node(away);
+    assert_eq!(worker.next(), "*2 $4 jobs $1 a ");
+}
+
+#[test]
 fn a_transaction_of_300_000_jobs_commits_through_a_follower() {
     const JOBS: usize = 300_000;
     let cluster = start(&PATIENT);
@@ -207,6 +242,16 @@ fn a_transaction_over_a_limit_gets_the_number_and_the_remedy() {
         assert!(replies[2].starts_with(&error) && replies[2].contains(remedy), "{replies:?}");
         assert!(replies[3].starts_with("-EXECABORT") && replies[4] == ":0", "{replies:?}");
     }
+}
+
+#[test]
+fn a_single_watch_of_too_many_keys_is_refused() {
+    let server = Server::start(&[]);
+    let mut client = Resp::connect(server.address());
+    let watch = (0..=65_536).fold("WATCH".to_owned(), |line, key| line + &format!(" {key}"));
+    let replies = [&watch, "MULTI", "SET k v", "EXEC"].map(|line| ask(&mut client, line));
+    assert!(replies[0].contains("over the limit of 65536 watched keys"), "{replies:?}");
+    assert_eq!(replies[3], "*1 +OK");
 }
 
 #[test]

@@ -103,6 +103,7 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("links", 2, Read, false, 6, &[]),
         entry("meet", -4, Read, false, 6, &[]),
         entry("myid", 2, Read, false, 6, &[]),
+        entry("myshardid", 2, Read, false, 9, &[]),
         entry("nodes", 2, Read, false, 6, &[]),
         entry("replicas", 3, Read, false, 6, &[]),
         entry("replicate", 3, Read, false, 6, &[]),

@@ -119,8 +119,8 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     },
 ];
 
-const USE_ACL: &str = "passwords are replicated; use `ACL SETUSER default resetpass >PASSWORD`, \
-                       or `ACL SETUSER default nopass` to remove it";
+const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`; if the nodes have a \
+                       --password-file, change that on every node instead, and send SIGHUP";
 
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
 fn get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {

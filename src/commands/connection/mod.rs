@@ -9,7 +9,7 @@ pub(crate) mod routing;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
-use kvorum_protocol::limits::{Limits, RESP_NAME_BYTES_MAX};
+use kvorum_protocol::limits::{CHECKS_MAX, Limits, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
 
@@ -378,7 +378,7 @@ impl ConnectionState {
     }
 
     pub(crate) fn may_watch(&self, keys: usize) -> bool {
-        self.queue.as_ref().is_none_or(|queue| queue.can_watch(keys))
+        self.queue.as_ref().map_or(0, |queue| queue.watched_keys()) + keys <= CHECKS_MAX
     }
 
     /// Records that the node accepted the `WATCH` in `args`.

@@ -6,8 +6,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::limits::{
-    CHECKS_MAX, LARGE_TRANSACTION_CALLS_MAX, Limits, TRANSACTION_BYTES_DEFAULT,
-    TRANSACTION_CALLS_MAX,
+    LARGE_TRANSACTION_CALLS_MAX, Limits, TRANSACTION_BYTES_DEFAULT, TRANSACTION_CALLS_MAX,
 };
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
@@ -48,8 +47,10 @@ impl TransactionLimits {
         limits: &Limits,
     ) -> Result<(), CommandError<'static>> {
         const UPGRADE: &str = "split it, or upgrade all members to cluster version 9";
-        const MEMORY: &str = "the memory for open transactions is short; split it, try again later, \
-                              or raise the memory limit of the user, the address or the container";
+        const MEMORY: &str = "the memory that open transactions share is used up; split it, retry \
+                              when others have ended, or raise a memory limit that applies: \
+                              --memory-per-user-max, --memory-per-address-max, or the container's \
+                              beyond --memory-max";
         let old = |limit| if self.has_old_members { limit } else { usize::MAX };
         let limits = [
             (bytes, self.bytes_max, "bytes", "split it, or raise --transaction-bytes-max"),
@@ -285,9 +286,8 @@ impl Queue {
         self.watched.truncate(self.watched.len() - keys);
     }
 
-    /// Whether `keys` more keys may be watched.
-    pub(crate) fn can_watch(&self, keys: usize) -> bool {
-        self.watched.len() + keys <= CHECKS_MAX
+    pub(crate) fn watched_keys(&self) -> usize {
+        self.watched.len()
     }
 
     /// Stores the versions for the oldest pending `WATCH`. Returns false for any other response,

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
-use kvorum_protocol::limits::{FORWARDING_BYTES_SOFT, Limits};
+use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
@@ -99,12 +99,18 @@ impl Node {
         }
         let repeated = usize::try_from(received - first).unwrap_or(usize::MAX);
         inject_bug!(self, AppendsRepeatedForward, repeated = 0);
+        let is_large = commands.iter().any(|command| command.len() > BATCH_BYTES_SOFT);
         for command in commands.into_iter().skip(repeated) {
             *queued_bytes += command.len();
             origin.queue.push_back(command);
         }
         self.update_read_time(now);
-        self.append_queued_writes(now);
+        if is_large {
+            // Checking it takes long, and the server can send keepalives only during a tick.
+            self.pending.forwarding.retry_at = self.now;
+        } else {
+            self.append_queued_writes(now);
+        }
     }
 
     /// Appends the queued writes of all origins, as far as the log has capacity.

@@ -167,8 +167,10 @@ impl Node {
         }
     }
 
+    /// Whether the next tick of this leader has forwarded writes to append.
     #[inline]
-    pub(crate) fn has_queued_writes(&self) -> bool {
+    #[must_use]
+    pub fn has_queued_writes(&self) -> bool {
         self.leading.as_ref().is_some_and(|leading| {
             leading.origins.has_queued()
                 || self.pending.forwarding.writes.may_send(self.raft.term())

@@ -82,8 +82,8 @@ pub struct BufferTotals {
     bytes: usize,
     /// The part of `bytes` that is buffered because clients do not read.
     unread_bytes: usize,
-    /// The commands of open transactions. Their limit is separate from that of other input, and an
-    /// eighth of it, because a transaction is copied several times on its way into the store.
+    /// The commands of open transactions. Their limit is separate from that of other input, and a
+    /// quarter of it, because a transaction is copied several times on its way into the store.
     queued_bytes: usize,
 }
 
@@ -126,7 +126,7 @@ impl BufferTotals {
     /// Returns the size to which the memory allows this client's transaction to grow. `counted` is
     /// its size at the last update.
     pub fn transaction_bytes_max(&self, client: &ClientState, counted: usize) -> usize {
-        let left = (self.input_max / 8).saturating_sub(self.queued_bytes.saturating_sub(counted));
+        let left = (self.input_max / 4).saturating_sub(self.queued_bytes.saturating_sub(counted));
         client.memory_left().map_or(left, |own| own.min(left))
     }
 

@@ -6,7 +6,7 @@ use std::net::Shutdown;
 use super::{CloseState, Connection, Next};
 use crate::core::Instant;
 use crate::server::connection::outbox::{OutboxPool, Sent};
-use crate::server::frontends::Protocol as _;
+use crate::server::frontends::{Frontend, Protocol as _};
 
 /// Bytes that one connection may send per turn.
 const SEND_BUDGET_BYTES: usize = 1 << 20;
@@ -84,6 +84,13 @@ impl Connection {
             self.close_state = CloseState::AfterReplies;
             self.unfinished_since = None;
         }
+    }
+
+    /// Like [`close`](Connection::close), but the requests that are pending get no reply.
+    #[cold]
+    pub fn close_without_replies(&mut self) {
+        self.frontend = Frontend::Abandoned;
+        self.close();
     }
 
     /// Whether it takes requests: neither the client nor the node has begun to close it.

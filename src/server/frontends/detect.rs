@@ -6,7 +6,8 @@ use kvorum_protocol::text::{self, LineError};
 use kvorum_protocol::{ErrorCode, Limits};
 use mio::net::TcpStream;
 
-use super::piped::{COLLECTED_BYTES_MAX, Lines, Verdict};
+use super::piped::{Lines, Verdict};
+use super::text::refuse_redis_commands;
 use super::{BinaryFrontend, Frontend, Port, TextFrontend};
 use crate::server::request::{ClientState, Pause, Served, Turn};
 
@@ -73,12 +74,18 @@ impl Frontend {
                         true => BYTES_BEFORE_LOGIN_MAX / 2,
                         false => turn.server.buffers.inbox_bytes_max(client, 0),
                     };
-                    let ends = (rest.len() >= bytes_max.min(COLLECTED_BYTES_MAX), has_ended);
                     let lines = lines.get_or_insert_with(|| Box::new(Lines::new(now)));
-                    *self = match lines.judge(now, rest, ends, &limits) {
+                    *self = match lines.judge(now, rest, (bytes_max, has_ended), &limits) {
                         Verdict::Open => return need(rest.len() + 1),
                         Verdict::Text => Frontend::Text(TextFrontend::new()),
                         Verdict::Resp => resp(),
+                        Verdict::Refused => {
+                            let error =
+                                refuse_redis_commands("quotes and options", turn.server.resp_port);
+                            out.extend_from_slice(error.as_bytes());
+                            *self = Frontend::Text(TextFrontend::new());
+                            return Err(Served { consumed: input.len(), pause: Pause::Close });
+                        }
                     };
                 }
                 Detected::Resp => *self = resp(),

@@ -3,14 +3,15 @@
 //! Both are plain lines, but `SET key value EX 100` has different meanings in them. redis-cli sends
 //! its file and then an `ECHO` in RESP, without waiting for replies. So a connection whose first
 //! lines could be such a file is not served until that `ECHO` arrives, or until the client pauses
-//! or closes, which only a text client does. A file that is too long for that is judged by its
-//! commands.
+//! or closes, which only a text client does. Input that goes on for too long is refused if it
+//! looks like such a file, so that nothing is stored with another meaning.
 
 use std::time::Duration;
 
 use kvorum_commands::is_command;
 use kvorum_protocol::limits::RESP_INLINE_BYTES_MAX;
-use kvorum_protocol::text::{self, Line, LineError};
+use kvorum_protocol::resp::{Args, split_inline};
+use kvorum_protocol::text::{self, Line};
 use kvorum_protocol::{Command, Limits, Op, Request};
 
 use crate::core::Instant;
@@ -21,14 +22,18 @@ const TRAILER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$20\r\n";
 /// A client that has sent nothing for this long waits for its replies.
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// The pause after a `SET` with Redis's options, which a text client is unlikely to send.
-const PAUSE_AFTER_OPTIONS: Duration = Duration::from_secs(1);
+/// The pause after lines that a text client is unlikely to send. It is shorter than `nc -w 1`.
+const LONG_PAUSE: Duration = Duration::from_millis(600);
 
-/// The input is judged by its commands after this many pauses' time, even if it continues.
+/// Input that continues is held for this many pauses' time.
 const PAUSES_MAX: u32 = 5;
 
-/// The most input that is collected from an authenticated client.
-pub const COLLECTED_BYTES_MAX: usize = 16 << 20;
+/// Lines that look like Redis's commands are held for one more second for each of this many bytes.
+const BYTES_PER_SECOND: usize = 1 << 20;
+
+/// The most input that is held, and the most if it looks like Redis's commands.
+const HELD_BYTES_MAX: usize = 16 << 20;
+const HELD_COMMAND_BYTES_MAX: usize = 256 << 20;
 
 /// The protocol of a connection that begins with plain lines.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,6 +42,8 @@ pub enum Verdict {
     Open,
     Text,
     Resp,
+    /// It looks like a file of Redis commands, but its end has not arrived.
+    Refused,
 }
 
 /// The evidence in the lines that have arrived.
@@ -74,13 +81,13 @@ impl Lines {
         }
     }
 
-    /// Judges the whole input so far. `is_last` means that no more of it will be collected, and
-    /// `has_ended` that the client has closed its side.
+    /// Judges the whole input so far. The connection can hold `bytes_max` of it, and `has_ended`
+    /// means that the client has closed its side.
     pub fn judge(
         &mut self,
         now: Instant,
         input: &[u8],
-        (is_last, has_ended): (bool, bool),
+        (bytes_max, has_ended): (usize, bool),
         limits: &Limits,
     ) -> Verdict {
         // The released refusal of this line stores nothing.
@@ -95,7 +102,7 @@ impl Lines {
             return Verdict::Resp;
         }
         for line in new.split_inclusive(|byte| *byte == b'\n') {
-            if line.len() > RESP_INLINE_BYTES_MAX {
+            if line.len() > RESP_INLINE_BYTES_MAX && !self.looks_like_redis() {
                 return Verdict::Text;
             }
             if !line.ends_with(b"\n") || TRAILER.starts_with(&input[self.scanned..]) {
@@ -106,21 +113,35 @@ impl Lines {
             }
             self.scanned += line.len();
         }
-        let is_redis = self.has_options || self.has_redis_command;
-        let could_be_file = is_redis || self.has_quotes || self.has_write && self.count > 1;
-        let pause = if self.has_options { PAUSE_AFTER_OPTIONS } else { PAUSE };
+        let is_redis = self.looks_like_redis();
+        let could_be_file = is_redis || self.has_write && self.count > 1;
+        let pause = if self.has_options || is_redis && self.count > 1 { LONG_PAUSE } else { PAUSE };
         if has_ended || self.count > 0 && !could_be_file || now.since(self.grew_at) >= pause {
-            Verdict::Text
-        } else if is_last || now.since(self.began_at) >= pause * PAUSES_MAX {
-            if is_redis { Verdict::Resp } else { Verdict::Text }
-        } else {
-            Verdict::Open
+            return Verdict::Text;
         }
+        let (mut held_max, mut time_max) = (HELD_BYTES_MAX, pause * PAUSES_MAX);
+        if is_redis {
+            held_max = HELD_COMMAND_BYTES_MAX;
+            time_max += Duration::from_secs((input.len() / BYTES_PER_SECOND) as u64);
+        }
+        if input.len() < bytes_max.min(held_max) && now.since(self.began_at) < time_max {
+            Verdict::Open
+        } else if self.has_options || is_redis && input.len() >= HELD_BYTES_MAX {
+            Verdict::Refused
+        } else {
+            Verdict::Text
+        }
+    }
+
+    fn looks_like_redis(&self) -> bool {
+        self.has_options || self.has_quotes || self.has_redis_command
     }
 
     /// Records a complete line. Returns true if no file of Redis commands would have it.
     fn is_text(&mut self, line: &[u8], limits: &Limits) -> bool {
-        let Some(verb) = words(line).next() else { return false };
+        let Some(verb) = line.split(u8::is_ascii_whitespace).find(|word| !word.is_empty()) else {
+            return false;
+        };
         let Ok(Some((parsed, _))) = text::parse(line, 0, limits) else { return true };
         self.count += 1;
         match parsed {
@@ -129,79 +150,85 @@ impl Lines {
             Ok(Line::Request(Request::Write(Command { op: Op::Set { value, .. }, .. }))) => {
                 self.has_write = true;
                 self.has_quotes |= matches!(value, [b'"' | b'\'', ..]);
-                self.has_options |= ends_with_options(value);
+                self.has_options |= has_options(value);
             }
             Ok(Line::Call(_)) => self.has_write = true,
-            Ok(_) | Err(LineError::TooLarge { .. }) => {}
             Err(_) if is_command(verb) && !text::is_http_request(line) => {
                 self.has_redis_command = true;
             }
-            Err(_) => return self.count == 1,
+            _ => {}
         }
         false
     }
 }
 
-fn words(line: &[u8]) -> impl DoubleEndedIterator<Item = &[u8]> {
-    line.split(u8::is_ascii_whitespace).filter(|word| !word.is_empty())
-}
-
-/// Whether the text after the key of a `SET` is a value and options to Redis.
-fn ends_with_options(value: &[u8]) -> bool {
+/// Whether the text after the key of a `SET` is a value and valid options to Redis.
+fn has_options(value: &[u8]) -> bool {
     let is_among = |word: &[u8], names: &[&str]| {
         names.iter().any(|name| word.eq_ignore_ascii_case(name.as_bytes()))
     };
-    let mut from_end = words(value).rev();
-    match (from_end.next(), from_end.next(), from_end.next()) {
-        (Some(last), Some(_), _) if is_among(last, &["NX", "XX", "KEEPTTL"]) => true,
-        (Some(last), Some(option), Some(_)) => {
-            last.iter().all(u8::is_ascii_digit) && is_among(option, &["EX", "PX", "EXAT", "PXAT"])
-        }
-        _ => false,
+    let mut args = Args::new();
+    if value.len() > RESP_INLINE_BYTES_MAX || split_inline(value, &mut args).is_err() {
+        return false;
     }
+    let mut options = args.of(value).from(0).skip(1).peekable();
+    let has_any = options.peek().is_some();
+    while let Some(option) = options.next() {
+        let is_valid = match is_among(option, &["EX", "PX", "EXAT", "PXAT"]) {
+            true => options.next().is_some_and(|time| time.iter().all(u8::is_ascii_digit)),
+            false => is_among(option, &["NX", "XX", "GET", "KEEPTTL"]),
+        };
+        if !is_valid {
+            return false;
+        }
+    }
+    has_any
 }
 
 #[cfg(test)]
 mod tests {
-    use super::Verdict::{Open, Resp, Text};
+    use super::Verdict::{Open, Refused, Resp, Text};
     use super::*;
 
-    /// Returns the verdicts at once, after a long pause, and if the input is too long to collect.
+    const UNLIMITED: (usize, bool) = (usize::MAX, false);
+
+    /// Returns the verdicts at once, after a long pause, and if no more input can be held.
     fn verdicts(input: &str) -> [Verdict; 3] {
-        let (start, limits) = (Instant::default(), Limits::default());
-        [(Duration::ZERO, false), (PAUSE_AFTER_OPTIONS, false), (Duration::ZERO, true)].map(
-            |(pause, is_last)| {
-                let mut lines = Lines::new(start);
-                match lines.judge(start, input.as_bytes(), (false, false), &limits) {
-                    Open => {
-                        lines.judge(start.after(pause), input.as_bytes(), (is_last, false), &limits)
-                    }
-                    verdict => verdict,
-                }
-            },
-        )
+        let (start, limits, input) = (Instant::default(), Limits::default(), input.as_bytes());
+        let later = start.after(LONG_PAUSE);
+        [(start, UNLIMITED), (later, UNLIMITED), (start, (0, false))].map(|(now, ends)| {
+            let mut lines = Lines::new(start);
+            match lines.judge(start, input, UNLIMITED, &limits) {
+                Open => lines.judge(now, input, ends, &limits),
+                verdict => verdict,
+            }
+        })
     }
 
     #[test]
     fn only_lines_that_could_be_a_file_of_redis_commands_wait() {
+        let long_line = format!("SET a v EX 1\nSET b {}\n", "x".repeat(RESP_INLINE_BYTES_MAX));
+        let many_quotes = format!("SET a \"{}\"\n", "x".repeat(1 << 14)).repeat(1 << 10);
         for (input, expected) in [
             ("SET a 1\n", [Text; 3]),
-            ("SET greeting hello world\r\n", [Text; 3]),
+            ("SET greeting love you xx\r\n", [Text; 3]),
             ("GET a\nGET b\n", [Text; 3]),
             ("SET a v EX 100\nQUIT\n", [Text; 3]),
             ("SET a 1\nSET b 2\nSTATUS\n", [Text; 3]),
             ("SET a \"v\"\r\n", [Text; 3]),
             ("GET / HTTP/1.1\r\n", [Text; 3]),
             ("nonsense\n", [Text; 3]),
-            ("SET a 1\nSET b 2\n", [Open, Text, Text]),
+            ("SET a 1\nSET b\n", [Open, Text, Text]),
             ("SET a \"v\"\n", [Open, Text, Text]),
             ("SET a", [Open, Text, Text]),
-            ("SET a v ex 100\n", [Open, Text, Resp]),
-            ("SET a v NX\n", [Open, Text, Resp]),
-            ("SET a 1\nHSET h f 1\n", [Open, Text, Resp]),
+            ("SET a 1\nHSET h f 1\n", [Open, Text, Text]),
+            ("SET a \"two words\" ex 100\n", [Open, Text, Refused]),
+            ("# comment\nSET a v NX\n", [Open, Text, Refused]),
+            (&long_line, [Open, Text, Refused]),
+            (&many_quotes, [Open, Text, Refused]),
             ("SET a 1\n\r\n*2\r\n$4\r\nECHO\r\n$20\r\n", [Resp; 3]),
         ] {
-            assert_eq!(verdicts(input), expected, "{input:?}");
+            assert_eq!(verdicts(input), expected, "{input:.40?}");
         }
     }
 
@@ -210,7 +237,7 @@ mod tests {
         let file = [b"SET a v EX 100\r\nHSET h f 1\r\n\r\n", TRAILER].concat();
         let (now, mut lines) = (Instant::default(), Lines::new(Instant::default()));
         for end in 1..=file.len() {
-            let verdict = lines.judge(now, &file[..end], (false, false), &Limits::default());
+            let verdict = lines.judge(now, &file[..end], UNLIMITED, &Limits::default());
             assert_eq!(verdict, if end < file.len() { Open } else { Resp }, "{end}");
         }
     }

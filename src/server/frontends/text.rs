@@ -121,7 +121,7 @@ impl TextFrontend {
                 }
             };
             if !std::mem::replace(&mut self.has_begun, true) && text::is_quoted_set(rest) {
-                let message = refuse_redis_commands(turn.server.resp_port);
+                let message = refuse_redis_commands("quotes", turn.server.resp_port);
                 self.replies.reply(out, |out| out.extend_from_slice(message.as_bytes()));
                 return Served { consumed: input.len(), pause: Pause::Close };
             }
@@ -226,13 +226,13 @@ impl TextFrontend {
 }
 
 /// Returns the error for a piped file of Redis commands, in RESP so that redis-cli shows it.
-fn refuse_redis_commands(resp_port: Option<u16>) -> String {
+pub(super) fn refuse_redis_commands(misread: &str, resp_port: Option<u16>) -> String {
     let where_to = resp_port.map_or_else(
         || "start the server with --resp-listen HOST:PORT and send them there".into(),
         |port| format!("send them to port {port}, which parses them as Redis does"),
     );
     format!(
-        "-ERR this looks like a file of Redis commands, and the quotes would be stored: \
+        "-ERR this looks like a file of Redis commands, and the {misread} would be stored: \
          {where_to}; nothing was applied\r\n"
     )
 }

@@ -397,6 +397,9 @@ impl Clients {
                 _ => out.response(&reply.answer, node.members()),
             };
             self.server.latencies.refuse(reason_of(&response));
+            if blocked::closes_for_outage(connection, &response, &self.server, node) {
+                connection.close_without_replies();
+            }
             let item = out.values.item(&reply.answer);
             connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
         }

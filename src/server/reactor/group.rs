@@ -239,7 +239,11 @@ impl RaftGroup {
 
     /// Runs the core's timers.
     pub fn tick(&mut self, now: &Now) {
-        self.node.tick(now);
+        if self.node.has_queued_writes() {
+            self.run_commands(|group| group.node.tick(now));
+        } else {
+            self.node.tick(now);
+        }
         if let Some(jump) = self.node.take_clock_jump() {
             log::warn!("{jump}");
         }

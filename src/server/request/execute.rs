@@ -520,8 +520,12 @@ impl ClientState {
     }
 
     /// Holds its output until the other members have this node's subscribers. With
-    /// `wants_clients`, they also list their named clients.
+    /// `wants_clients`, they also list their named clients. An open round is not extended, so that
+    /// a series of subscriptions cannot hold the output forever.
     pub fn await_members(&mut self, turn: &mut Turn<'_>, wants_clients: bool) {
+        if self.round.is_some() {
+            return;
+        }
         let deadline = turn.now.monotonic.after(turn.node.config().election_timeout);
         self.round = turn.pubsub.subscribers.presence.begin_round(self.id, deadline, wants_clients);
     }

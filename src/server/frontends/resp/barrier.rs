@@ -54,14 +54,8 @@ impl RespFrontend {
         {
             return Ok(());
         }
-        if self.state.mode() == Mode::Standalone && lists_clients(args) {
-            if !std::mem::replace(&mut self.has_asked_members, true) {
-                client.await_members(turn, true);
-            }
-            if client.round.is_some() {
-                return Err(Pause::Backlog);
-            }
-            self.has_asked_members = false;
+        if lists_clients(args) {
+            self.await_clients(client, turn)?;
         }
         let login = match credentials(args) {
             Some((user, password)) => {
@@ -162,6 +156,21 @@ impl RespFrontend {
         }
     }
 
+    /// Waits until the other members have listed their named clients, for `CLIENT LIST`.
+    pub(super) fn await_clients(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+    ) -> Result<(), Pause> {
+        if self.state.mode() == Mode::Standalone && client.round.is_none() {
+            if !self.has_asked_members {
+                client.await_members(turn, true);
+            }
+            self.has_asked_members = client.round.is_some();
+        }
+        if client.round.is_some() { Err(Pause::Backlog) } else { Ok(()) }
+    }
+
     /// Waits until the node has [caught up](crate::server::request::CatchUp). Returns false if the
     /// subscription is refused.
     fn await_catch_up(
@@ -239,7 +248,7 @@ impl RespFrontend {
     }
 }
 
-fn lists_clients(args: Arguments<'_>) -> bool {
+pub(super) fn lists_clients(args: Arguments<'_>) -> bool {
     role_of(args.get(0)) == Role::Client && args.get(1).eq_ignore_ascii_case(b"LIST")
 }
 

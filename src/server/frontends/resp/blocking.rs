@@ -5,7 +5,7 @@ use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 
 use super::RespFrontend;
 use crate::server::connection::Replies;
-use crate::server::request::blocking::{is_outage, may_wait};
+use crate::server::request::blocking::{REDIS_PY, is_outage, may_wait};
 use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
@@ -25,6 +25,7 @@ impl RespFrontend {
         if !may_wait(call) {
             return self.request(client, turn, request, None, shape, out);
         }
+        turn.server.waiters.has_python_workers |= self.state.uses_library(REDIS_PY);
         // The earlier commands decide whether this one waits.
         if !self.replies.is_empty() {
             return Err(Pause::Replies);

@@ -11,6 +11,7 @@ use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version, elements, en
 use kvorum_protocol::{LogIndex, Request, Response};
 
 use super::RespFrontend;
+use super::barrier::lists_clients;
 use super::errors::may_have_errors;
 use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 use crate::server::stats::observers::observe_request;
@@ -101,7 +102,11 @@ impl RespFrontend {
         args: Arguments<'_>,
         out: &mut Vec<u8>,
     ) -> Result<(), Pause> {
-        let exec = self.exec.take_if(|_| self.replies.is_empty()).ok_or(Pause::Replies)?;
+        let open = self.exec.as_ref().filter(|_| self.replies.is_empty()).ok_or(Pause::Replies)?;
+        if open.local.iter().any(|command| lists_clients(Args::new().load(command.call()))) {
+            self.await_clients(client, turn)?;
+        }
+        let exec = self.exec.take().expect("it was just checked");
         let (version, start, mut done) = (self.state.version(), out.len(), Ok(()));
         turn.server.scratch.reply.clear();
         if let Some(mut replies) = elements(&exec.reply) {

@@ -1,11 +1,13 @@
 //! Answers [blocked commands](crate::server::request::blocking).
 
-use kvorum_commands::each_read_key;
-use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use kvorum_commands::{Mode, each_read_key};
+use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 
 use super::Clients;
 use crate::core::{Answer, Node, Now, Output, Refusal, Reply};
-use crate::server::request::blocking::{self, Blocked, End, is_outage};
+use crate::server::connection::Connection;
+use crate::server::request::ServerContext;
+use crate::server::request::blocking::{self, Blocked, End, REDIS_PY, is_outage};
 use crate::server::shards::refusal_response;
 use crate::server::stats::latencies::reason_of;
 
@@ -16,6 +18,27 @@ const NULL: &[u8] = b"*-1\r\n";
 const UNBLOCKED: &[u8] = b"-UNBLOCKED client unblocked via CLIENT UNBLOCK\r\n";
 const UNBLOCKED_BY_ROLE: &[u8] = b"-UNBLOCKED force unblock from blocking operation, instance \
     state changed (master -> replica?)\r\n";
+
+/// Whether a connection is closed instead of getting this response, because it may belong to a
+/// worker that would exit at the error. A worker sends other commands between its pops, also on
+/// other connections, and it may not have reached this node before the outage.
+#[inline]
+pub(super) fn closes_for_outage(
+    connection: &Connection,
+    response: &Response<'_>,
+    server: &ServerContext,
+    node: &Node,
+) -> bool {
+    is_outage(response)
+        && node.leader().is_none()
+        && (server.waiters.has_python_workers || server.redis.reports_master)
+        && connection.client().forwards
+        && connection
+            .frontend()
+            .resp()
+            .map(|resp| resp.state())
+            .is_some_and(|state| state.mode() == Mode::Standalone && state.uses_library(REDIS_PY))
+}
 
 impl Clients {
     /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after
@@ -91,6 +114,16 @@ impl Clients {
         let Some(connection) = self.connections.mark_dirty(blocked.connection) else { return };
         self.server.latencies.refuse(reason_of(response));
         if is_outage(response) && connection.frontend().resp().is_some() {
+            if let Response::Error {
+                code: ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged, ..
+            } = response
+                && matches!(blocked.request(), Request::Write(_))
+            {
+                let peer = connection.client().peer;
+                log::warn!(
+                    "{peer}: closed: its pop was not confirmed, and may have taken an element"
+                );
+            }
             connection.close();
             response = &NO_REPLY;
         }

@@ -130,7 +130,7 @@ impl ClientState {
         if waiters.is_empty() {
             (waiters.position, waiters.leaderless) = (Some(node.here()), None);
         }
-        let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(node));
+        let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
         let slot = waiters.queues.add(blocked, self.id, ticket, deadline, bytes);
         let asker = ReadContext {
             to: reply_to(slot, stamp, forwards),

@@ -23,7 +23,7 @@
 //! | `Waiting` | another [`End`] | its reply |
 //! | `Running` | timeout or another `End` | the end is recorded |
 //! | `Running` | an element or an error | that reply, even if an end is recorded |
-//! | `Running` | a null | the recorded end, or `Waiting` in its former position |
+//! | `Running` | a null, or no leader to forward to | the recorded end, or `Waiting` in its former position |
 //! | `Confirming` | the read succeeds | a null |
 //! | `Confirming` | the read fails | [`End::NotLeader`] |
 //!
@@ -72,7 +72,7 @@ use kvorum_commands::each_push;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
 use kvorum_protocol::{
-    Command, LogIndex, Op, Quorum, Read, Request, Response, SessionSequence, What,
+    Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response, SessionSequence, What,
 };
 
 use super::catch_up::barrier_read;
@@ -93,6 +93,9 @@ use queues::{Queues, State};
 
 /// The connection id under which the core replies to waiters. No connection has this id.
 pub const WAITERS: u64 = u64::MAX - 3;
+
+/// The library of RQ and Celery, whose workers exit at `TRYAGAIN` but reconnect after a close.
+pub const REDIS_PY: &str = "redis-py";
 
 /// The retry interval of commands that the core cannot take now.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -161,6 +164,8 @@ pub struct Waiters {
     leaderless: Option<(Instant, u32)>,
     /// Whether a slot may have moved since the waiters' keys were checked.
     have_slots_changed: bool,
+    /// Whether a redis-py client has sent a blocking command since the node started.
+    pub has_python_workers: bool,
     args: Args,
 }
 
@@ -324,6 +329,10 @@ impl Waiters {
             Response::Reply { reply: [b'-', error @ ..], .. } => {
                 is_speculative && error.starts_with(WRONG_TYPE.as_bytes())
             }
+            // The pop was not applied, so the client keeps waiting for a leader.
+            Response::Error { code: ErrorCode::NoLeader, .. } => {
+                blocked.forwards && !blocked.is_read
+            }
             _ => false,
         };
         if found_nothing && self.queues.request(slot).session.is_none() {
@@ -405,7 +414,12 @@ impl Waiters {
         }
         let to = reply_to(slot, stamp, blocked.forwards);
         let principal = blocked.access.principal();
-        match node.write_as(now, to, &blocked.command(), &blocked.options, principal) {
+        let mut options = blocked.options;
+        if blocked.forwards && node.leader().is_some() {
+            // A pop that times out may have taken an element, which no client would get.
+            options.timeout.get_or_insert(node.config().quorum_timeout * LEADERLESS_TIMEOUTS);
+        }
+        match node.write_as(now, to, &blocked.command(), &options, principal) {
             WriteOutcome::Waiting(index) => {
                 blocked.index = index;
                 if blocked.is_timed {

@@ -83,6 +83,21 @@ struct Queue {
     deferred_until: Option<Instant>,
 }
 
+/// The waiters that other members have for a [`Source`].
+#[derive(Debug, Default)]
+struct Rivals {
+    /// The oldest ticket of each member.
+    tickets: Box<[u64]>,
+    /// The tickets up to this one have missed their turn, and are not awaited again.
+    missed: u64,
+}
+
+impl Rivals {
+    fn older_than(&self, ticket: u64) -> impl Iterator<Item = u64> {
+        self.tickets.iter().copied().filter(move |rival| self.missed < *rival && *rival < ticket)
+    }
+}
+
 /// All waiters, each with a request of type `T`. A waiter is identified by its slot.
 #[derive(Debug)]
 pub struct Queues<T> {
@@ -96,8 +111,7 @@ pub struct Queues<T> {
     deadlines: BTreeSet<(Instant, usize)>,
     /// Requests that have ended without an element, and are not answered yet.
     ended: Vec<(T, End)>,
-    /// The oldest ticket of each other member that has waiters.
-    rivals: HashMap<Source, Box<[u64]>>,
+    rivals: HashMap<Source, Rivals>,
     /// The queues that are checked again at the end of a deferral.
     deferred: BTreeSet<(Instant, Name)>,
     /// The queues that have gained or lost a waiter, possibly repeated.
@@ -302,8 +316,8 @@ impl<T> Queues<T> {
                 self.ready.insert((first, name));
                 continue;
             }
-            let rivals = self.rivals.get(&name).into_iter().flatten();
-            let ahead = rivals.filter(|rival| **rival < self.waiters[slot].ticket).count();
+            let (rivals, ticket) = (self.rivals.get_mut(&name), self.waiters[slot].ticket);
+            let ahead = rivals.as_ref().map_or(0, |rivals| rivals.older_than(ticket).count());
             if ahead > 0 {
                 queue.expected = 0;
             }
@@ -316,12 +330,13 @@ impl<T> Queues<T> {
                 queue.deferred_until = None;
                 continue;
             }
-            if unclaimed <= ahead {
+            if let Some(rivals) = rivals.filter(|_| unclaimed <= ahead) {
                 let until = *queue.deferred_until.get_or_insert(now.after(TURN_WAIT_MAX));
                 if now < until {
                     self.deferred.insert((until, name));
                     continue;
                 }
+                rivals.missed = rivals.older_than(ticket).min().unwrap_or_default();
             }
             (queue.expected, queue.deferred_until) = (queue.expected.saturating_sub(1), None);
             // The queue stays ready for its next waiter, or for a retry of this one.
@@ -371,7 +386,7 @@ impl<T> Queues<T> {
         if tickets.is_empty() {
             self.rivals.remove(&source);
         } else {
-            self.rivals.insert(source, tickets.into());
+            self.rivals.entry(source).or_default().tickets = tickets.into();
         }
     }
 

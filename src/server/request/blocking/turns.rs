@@ -1,6 +1,6 @@
 //! Lets the clients of all nodes take turns at a queue.
 //!
-//! A waiter's *ticket* is the applied index at its arrival, followed by its node's id. Each node
+//! A waiter's *ticket* is the time of its arrival, followed by its node's id. Each node
 //! shares the oldest ticket of each queue through [presence](crate::server::presence). A node
 //! leaves one element for each member with an older ticket, but only for [`TURN_WAIT_MAX`], in case
 //! that member has failed. Tickets affect only fairness: the log decides who gets an element.
@@ -12,14 +12,14 @@ use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::Waiters;
 use super::source::{Source, Target};
-use crate::core::Node;
+use crate::core::{Node, Now};
 
 /// How long an element is left for a client of another node.
 pub(super) const TURN_WAIT_MAX: Duration = Duration::from_millis(200);
 
 /// Returns the ticket of a waiter that arrives now. It is never 0.
-pub(super) fn next_ticket(node: &Node) -> u64 {
-    node.applied().0 << 16 | u64::from(node.config().id.0)
+pub(super) fn next_ticket(now: &Now, node: &Node) -> u64 {
+    now.wall_ms << 16 | u64::from(node.config().id.0)
 }
 
 impl Waiters {

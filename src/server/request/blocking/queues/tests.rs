@@ -141,4 +141,5 @@ fn an_element_is_left_for_an_older_client_of_another_node_but_not_for_long() {
     queues.end_deferrals(until);
     let next = queues.next_ready(until, |_| 2);
     assert_eq!(next.map(|(slot, _)| *queues.request(slot)), Some('b'));
+    assert_eq!(pop(&mut queues, &[("k", 2)]), "b", "the other client has missed its turn");
 }
