@@ -77,7 +77,7 @@ fn all_nodes_bring_all_messages_in_one_order_also_without_their_leader() {
     let told: Vec<_> = publishers.into_iter().map(|thread| thread.join().unwrap()).collect();
     let new_leader = cluster.leader();
     let mut last = Resp::connect(cluster.address(new_leader));
-    assert_eq!(last.ask(&["PUBLISH", "all", "end"]), [":1 "]);
+    assert_eq!(last.ask(&["PUBLISH", "all", "end"]), [":3 "]);
     let heard: Vec<Vec<String>> = listeners.iter_mut().map(hear_all).collect();
     assert!(heard.iter().all(|other| *other == heard[0]), "in one order");
     for (published, unknown) in told {

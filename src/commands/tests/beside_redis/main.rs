@@ -154,6 +154,8 @@ const BITS: &[&str] = &[
     "SETBIT <key> <bit> 1",
     "SETBIT <key> <bit> <integer>",
     "GETBIT <key> <bit>",
+    "SETBIT <key> 536870912 1",
+    "SETBIT <key> 4294967295 1",
     "BITCOUNT <key>",
     "BITCOUNT <key> <small> <small> [BYTE|BIT]",
     "BITCOUNT <key> <integer> <integer> [BYTE|BIT]",
@@ -296,7 +298,9 @@ fn bits_are_read_at_any_offset_that_redis_accepts() {
         "BITFIELD_RO k GET u8 #536870912",
         "BITFIELD k GET u8 4294967295 SET u8 0 1",
     ];
-    if let Some(found) = difference(&mut Redis::start(), "2", &commands.map(words), Hooks::NONE) {
+    let mut redis = Redis::start();
+    assert_eq!(redis.ask(&words("CONFIG SET proto-max-bulk-len 512mb")), b"+OK\r\n");
+    if let Some(found) = difference(&mut redis, "2", &commands.map(words), Hooks::NONE) {
         panic!("{found}");
     }
 }

@@ -59,6 +59,7 @@ impl RespFrontend {
             let (local, reply) = (self.state.local_commands().to_vec(), Vec::new());
             self.exec = Some(Box::new(OpenExec { local, reply }));
         }
+        let is_large = self.state.queued_bytes() >= BYTES_PER_TIMEOUT;
         let timeouts = u32::try_from(self.state.queued_bytes() / BYTES_PER_TIMEOUT).ok();
         let timeout = timeouts.map(|more| turn.node.config().quorum_timeout * (1 + more));
         let RespFrontend { replies, state, exec, errors, .. } = self;
@@ -81,6 +82,10 @@ impl RespFrontend {
                 if outcome == Outcome::Waiting {
                     self.state.end_transaction();
                     self.note_messages(turn, tag, request);
+                    if is_large {
+                        // The next command would time out while it waits for this one.
+                        client.pause_until_answered();
+                    }
                 }
                 if turn.server.observers.sees_all() {
                     // Report its commands, and then the `EXEC` itself, as Redis does.

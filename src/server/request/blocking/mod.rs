@@ -23,7 +23,7 @@
 //! | `Waiting` | another [`End`] | its reply |
 //! | `Running` | timeout or another `End` | the end is recorded |
 //! | `Running` | an element or an error | that reply, even if an end is recorded |
-//! | `Running` | a null, or no leader to forward to | the recorded end, or `Waiting` in its former position |
+//! | `Running` | a null, or no leader | the recorded end, or `Waiting` in its former position |
 //! | `Confirming` | the read succeeds | a null |
 //! | `Confirming` | the read fails | [`End::NotLeader`] |
 //!
