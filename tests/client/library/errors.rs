@@ -46,7 +46,11 @@ fn a_quorum_that_is_not_there_leaves_the_outcome_open() {
     cluster.kill(cluster.followers()[0]);
     let left = cluster.running().next().unwrap();
     until("nobody leads", || (cluster.node(left).status("leader") == "none").then_some(()));
-    let error = client.with(within(Duration::from_millis(300))).set("k", "3").unwrap_err();
+    // If the deadline passes while a retry is unanswered, the client cannot promise that.
+    let error = until("every attempt is answered in time", || {
+        let error = client.with(within(Duration::from_millis(300))).set("k", "3").unwrap_err();
+        (error.cause() != &Cause::Timeout).then_some(error)
+    });
     assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::NoLeader));
     let local = CallOptions {
         read_quorum: Some(Quorum::Count(1)),
