@@ -30,6 +30,15 @@ pub struct SettingFlags {
     /// Largest total size of the commands between MULTI and EXEC, at most 256mb [default: 128mb]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub transaction_bytes_max: Option<String>,
+
+    /// Largest write of an etcd client, at most 32mb, like --max-request-bytes [default: 1536kb]
+    #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
+    pub etcd_request_bytes_max: Option<String>,
+
+    /// Most operations in a branch of an etcd transaction, at most 32768, like --max-txn-ops
+    /// [default: 128]
+    #[arg(long, value_name = "N", help_heading = "Memory and keys")]
+    pub etcd_txn_ops_max: Option<String>,
 }
 
 impl SettingFlags {
@@ -41,6 +50,8 @@ impl SettingFlags {
             ("report_role", self.report_role.as_slice()),
             ("sentinel_anonymous", self.sentinel_anonymous.as_slice()),
             ("transaction_bytes_max", self.transaction_bytes_max.as_slice()),
+            ("etcd_request_bytes_max", self.etcd_request_bytes_max.as_slice()),
+            ("etcd_txn_ops_max", self.etcd_txn_ops_max.as_slice()),
         ]);
         words
     }
@@ -291,9 +302,9 @@ pub struct ServeFlags {
     #[arg(long, value_name = "MS", help_heading = "Memory and keys")]
     pub history_ms: Option<String>,
 
-    /// Age at which the history of the etcd keyspace is compacted, such as 10m or 2h; off leaves
-    /// compaction to the clients [default: 1h]
-    #[arg(long, value_name = "TIME|off", help_heading = "Memory and keys")]
+    /// Age at which the history of the etcd keyspace is compacted, such as 10m or 2h; auto compacts
+    /// it at 1 GiB, and off leaves compaction to the clients [default: auto]
+    #[arg(long, value_name = "TIME|auto|off", help_heading = "Memory and keys")]
     pub etcd_compaction_retention: Option<String>,
 
     /// Maximum number of client connections [default: 10000]

@@ -27,7 +27,7 @@ pub use kvorum_storage::Fsync;
 pub use raw::RawConfig;
 pub use redact::redacted;
 pub use relaxed::Relaxed;
-pub use settings::{RedisSettings, Settings};
+pub use settings::{EtcdSettings, RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::is_wildcard;
 
@@ -54,8 +54,8 @@ const HISTORY_BYTES_DEFAULT: usize = 32 << 20;
 /// The longest time, in milliseconds, that the history may be set to: a year.
 const HISTORY_MS_MAX: u64 = 365 * 86_400_000;
 
-/// The default age at which the etcd history is compacted.
-const ETCD_RETENTION_DEFAULT: Duration = Duration::from_hours(1);
+/// By default, the etcd history is compacted by size and not by age.
+const ETCD_RETENTION_DEFAULT: Duration = Duration::MAX;
 
 /// The default time that the archive covers.
 const ARCHIVE_RETENTION_DEFAULT: Duration = Duration::from_hours(7 * 24);
@@ -185,7 +185,8 @@ pub struct Config {
     pub history_bytes: usize,
     /// The maximum age of the watch history, if limited.
     pub history_ms: Option<u64>,
-    /// The age at which the etcd history is compacted. `None` switches automatic compaction off.
+    /// The age at which the etcd history is compacted. `None` switches automatic compaction off,
+    /// and [`Duration::MAX`] compacts by size.
     pub etcd_compaction_retention: Option<Duration>,
     /// The log growth that triggers a snapshot, as a percentage of the data size.
     pub snapshot_log_percent: u64,

@@ -1,8 +1,11 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
+use kvorum_etcd::limits::Limits;
 use kvorum_protocol::limits::{TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
-use super::{CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, given, size, value};
+use super::{
+    CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, given, number, size, value,
+};
 
 /// All settings of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -14,6 +17,42 @@ pub struct Settings {
     pub hold_cluster_version: Option<u16>,
     /// The settings for Redis clients.
     pub redis: RedisSettings,
+    /// The settings for etcd clients.
+    pub etcd: EtcdSettings,
+}
+
+/// The settings for etcd clients that are newer than release 0.1.2.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct EtcdSettings {
+    /// The limit on an encoded write.
+    pub request_bytes_max: usize,
+    /// The limit on the operations in a branch of a transaction.
+    pub txn_ops_max: usize,
+}
+
+impl Default for EtcdSettings {
+    fn default() -> EtcdSettings {
+        let Limits { request_bytes, txn_ops } = Limits::DEFAULT;
+        EtcdSettings { request_bytes_max: request_bytes, txn_ops_max: txn_ops }
+    }
+}
+
+impl EtcdSettings {
+    fn new(raw: &RawConfig) -> Result<EtcdSettings, ConfigError> {
+        let (default, max) = (Limits::DEFAULT, Limits::MAX);
+        let ops = number(raw, "etcd_txn_ops_max", default.txn_ops as u64, max.txn_ops as u64)?;
+        Ok(EtcdSettings {
+            request_bytes_max: size(raw, "etcd_request_bytes_max", max.request_bytes)?
+                .unwrap_or(default.request_bytes),
+            txn_ops_max: usize::try_from(ops).expect("it is at most a usize"),
+        })
+    }
+
+    /// Returns them in the form that the keyspace checks.
+    pub(crate) fn limits(self) -> Limits {
+        Limits { request_bytes: self.request_bytes_max, txn_ops: self.txn_ops_max }
+    }
 }
 
 /// The settings for Redis clients that are newer than release 0.1.2.
@@ -69,6 +108,7 @@ impl Settings {
         let base = Config::new(raw)?.within(raw, limits);
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
+            etcd: EtcdSettings::new(raw)?,
             base,
             hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
                 .flatten(),
@@ -78,6 +118,7 @@ impl Settings {
 
 impl From<Config> for Settings {
     fn from(base: Config) -> Settings {
-        Settings { base, hold_cluster_version: None, redis: RedisSettings::default() }
+        let (redis, etcd) = Default::default();
+        Settings { base, hold_cluster_version: None, redis, etcd }
     }
 }

@@ -54,7 +54,7 @@ fn the_defaults_are_those_of_the_contract() {
         unix_socket_mode: 0o600,
         etcd_port: None,
         console_listen: None,
-        etcd_compaction_retention: Some(Duration::from_hours(1)),
+        etcd_compaction_retention: Some(Duration::MAX),
         archive_dir: None,
         archive_retention: Duration::from_hours(7 * 24),
         cluster_port: None,

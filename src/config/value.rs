@@ -111,7 +111,8 @@ pub(super) fn retention_or_off(word: &str) -> Result<Option<Duration>, String> {
     match word {
         // etcd switches automatic compaction off with 0.
         "off" | "0" => Ok(None),
-        _ => retention(word).map(Some).map_err(|accepted| format!("'off' or {accepted}")),
+        "auto" => Ok(Some(Duration::MAX)),
+        _ => retention(word).map(Some).map_err(|accepted| format!("'auto', 'off' or {accepted}")),
     }
 }
 

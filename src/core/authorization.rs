@@ -169,13 +169,16 @@ impl Node {
             return Err(Refusal::Busy);
         }
         let is_default = name == DEFAULT.as_bytes();
+        let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
         let is_permitted = match self.state.store.item(USERS, name) {
             None => is_default,
+            // A role may have changed, which the member checks as below.
+            Some(item) if is_etcd && !User::parse(item.value()).etcd().roles().is_empty() => false,
             Some(item) if item.version() == version => true,
             // The user was deleted or disabled since.
             Some(item) if item.created() > version && version > LogIndex(0) => false,
             // An etcd token ends with its password. The member checks it, and repeats the write.
-            Some(_) if matches!(command.op, Op::Call(call) if call.is_etcd()) => false,
+            Some(_) if is_etcd => false,
             Some(item) => {
                 let user = User::parse(item.value());
                 let is_authenticated = match authentication {

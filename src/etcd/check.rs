@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
-use crate::limits::{TXN_DEPTH_MAX, TXN_OPS_MAX, TXN_TOTAL_OPS_MAX};
+use crate::limits::{Limits, TXN_DEPTH_MAX};
 use crate::messages::{
     Operation, PutRequest, RangeRequest, RequestOp, SortOrder, SortTarget, TxnRequest,
 };
@@ -31,8 +31,8 @@ pub(crate) fn put(request: &PutRequest) -> Result<(), Error> {
 }
 
 /// Checks a transaction. No path through it may put a key twice, or both put and delete it.
-pub(crate) fn txn(request: &TxnRequest) -> Result<(), Error> {
-    operations(request, TXN_OPS_MAX, 1, &mut 0)?;
+pub(crate) fn txn(request: &TxnRequest, limits: Limits) -> Result<(), Error> {
+    operations(request, limits.txn_ops, 1, &mut limits.txn_total_ops())?;
     Writes::of_txn(request).map(drop)
 }
 
@@ -40,19 +40,19 @@ fn operations(
     request: &TxnRequest,
     ops_max: usize,
     depth: usize,
-    total: &mut usize,
+    total_left: &mut usize,
 ) -> Result<(), Error> {
     let TxnRequest { compare, success, failure } = request;
     let ops = compare.len().max(success.len()).max(failure.len());
-    *total += compare.len() + success.len() + failure.len();
-    let fits = ops <= ops_max && depth <= TXN_DEPTH_MAX && *total <= TXN_TOTAL_OPS_MAX;
-    require(fits, Error::TooManyOps)?;
+    let total = compare.len() + success.len() + failure.len();
+    require(ops <= ops_max && depth <= TXN_DEPTH_MAX && total <= *total_left, Error::TooManyOps)?;
+    *total_left -= total;
     compare.iter().try_for_each(|compare| key(&compare.key))?;
     success.iter().chain(failure).try_for_each(|op| match &op.request {
         Some(Operation::Range(request)) => range(request),
         Some(Operation::Put(request)) => put(request),
         Some(Operation::DeleteRange(request)) => key(&request.key),
-        Some(Operation::Txn(request)) => operations(request, ops_max - ops, depth + 1, total),
+        Some(Operation::Txn(request)) => operations(request, ops_max - ops, depth + 1, total_left),
         None => Err(Error::KeyNotFound),
     })
 }

@@ -3,7 +3,7 @@
 use std::fmt;
 
 /// A gRPC status code.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(u8)]
 pub enum Code {
     /// Success.
@@ -105,6 +105,23 @@ errors! {
     27 ElectionNoLeader Unknown "election: no leader",
     28 MissingLeaderKey Unknown "\"leader\" field must be provided",
     29 SessionExpired Unknown "mutex: session is expired",
+    35 NotLeader FailedPrecondition "etcdserver: not leader",
+    36 BadLeaderTransferee FailedPrecondition "etcdserver: bad leader transferee",
+    37 MemberNotFound NotFound "etcdserver: member not found",
+    38 MemberNotLearner FailedPrecondition "etcdserver: can only promote a learner member",
+    39 LearnerNotReady FailedPrecondition
+        "etcdserver: can only promote a learner member which is in sync with leader",
+    40 UserExists FailedPrecondition "etcdserver: user name already exists",
+    41 UserNotFound FailedPrecondition "etcdserver: user name not found",
+    42 RoleExists FailedPrecondition "etcdserver: role name already exists",
+    43 RoleNotFound FailedPrecondition "etcdserver: role name not found",
+    44 RoleEmpty InvalidArgument "etcdserver: role name is empty",
+    45 RoleNotGranted FailedPrecondition "etcdserver: role is not granted to the user",
+    46 PermissionNotGiven InvalidArgument "etcdserver: permission not given",
+    47 PermissionNotGranted FailedPrecondition "etcdserver: permission is not granted to the role",
+    48 RootUserNotFound FailedPrecondition "etcdserver: root user does not exist",
+    49 RootRoleNotFound FailedPrecondition "etcdserver: root user does not have root role",
+    50 InvalidAuthManagement InvalidArgument "etcdserver: invalid auth management",
     // The remaining errors are kvorum's own.
     30 Malformed InvalidArgument "kvorum: the request is not a valid protobuf message",
     31 ResponseTooLarge ResourceExhausted

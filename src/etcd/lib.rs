@@ -17,6 +17,7 @@ mod write;
 pub use error::{Code, Error};
 pub use key_range::KeyRange;
 pub use keyspace::{
-    Change, Keyspace, LeaseTime, Restore, Scan, Stats, Storage, StorageMut, View, Writer,
+    Change, KeyCounter, Keyspace, LeaseTime, Restore, Scan, Stats, Storage, StorageMut, Totals,
+    View, Writer, counts_repetitions,
 };
 pub use write::{Write, decode_reply};

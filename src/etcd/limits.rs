@@ -1,18 +1,60 @@
 //! The limits of the etcd keyspace. Those of writes decide the outcome of log entries, so they can
 //! only change with a cluster version.
 
-/// The most bytes of an encoded request, as in etcd.
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+
+/// The default limit on an encoded request, as in etcd.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
 
-/// The most bytes of one batch of an import. The largest key fits with its metadata.
+/// The default limit on one batch of an import. The largest key fits with its metadata.
 pub const IMPORT_BYTES_MAX: usize = 2 << 20;
 
-/// The most comparisons of a transaction, or operations of a branch, as in etcd. A nested
-/// transaction gets the remainder of its parent.
-pub const TXN_OPS_MAX: usize = 128;
+/// The limits that a node's settings can change. The node that receives a request checks them. An
+/// entry is checked only against the highest ones of its cluster version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Limits {
+    /// The most bytes of an encoded write.
+    pub request_bytes: usize,
+    /// The most comparisons of a transaction, or operations of a branch. A nested transaction gets
+    /// the remainder of its parent.
+    pub txn_ops: usize,
+}
 
-/// The most comparisons and operations of a transaction, including all nested ones.
-pub const TXN_TOTAL_OPS_MAX: usize = 4096;
+impl Default for Limits {
+    fn default() -> Limits {
+        Limits::DEFAULT
+    }
+}
+
+impl Limits {
+    /// The defaults of etcd, and the highest limits before cluster version 9.
+    pub const DEFAULT: Limits = Limits { request_bytes: REQUEST_BYTES_MAX, txn_ops: 128 };
+
+    /// The highest limits.
+    pub const MAX: Limits = Limits { request_bytes: 32 << 20, txn_ops: 32_768 };
+
+    /// Returns the part of these limits that a cluster version supports.
+    #[must_use]
+    pub fn in_version(self, cluster_version: u16) -> Limits {
+        let max = if cluster_version < RELEASE_0_1_3 { Limits::DEFAULT } else { Limits::MAX };
+        Limits {
+            request_bytes: self.request_bytes.min(max.request_bytes),
+            txn_ops: self.txn_ops.min(max.txn_ops),
+        }
+    }
+
+    /// Returns the most bytes of any message, such as a batch of an import.
+    #[must_use]
+    pub fn message_bytes(self) -> usize {
+        IMPORT_BYTES_MAX + self.request_bytes.saturating_sub(REQUEST_BYTES_MAX)
+    }
+
+    /// Returns the most comparisons and operations of a transaction, including all nested ones.
+    #[must_use]
+    pub fn txn_total_ops(self) -> usize {
+        (4 * self.txn_ops).max(4096)
+    }
+}
 
 /// The most levels of transactions.
 pub const TXN_DEPTH_MAX: usize = 16;

@@ -1,15 +1,16 @@
 //! The requests that change the keyspace, and their form in a log entry and in its reply.
 
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 use prost::Message;
 
 use crate::Error;
 use crate::check::{self, require};
-use crate::limits::{IMPORT_BYTES_MAX, RENEWALS_MAX, REQUEST_BYTES_MAX};
+use crate::limits::{Limits, RENEWALS_MAX};
 use crate::messages::{
-    CompactionRequest, DeleteRangeRequest, ImportRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PurgeRequest, PutRequest, RenewRequest, TxnRequest,
+    Candidacy, CompactionRequest, DeleteRangeRequest, ImportRequest, LeaseGrantRequest,
+    LeaseRevokeRequest, PurgeRequest, PutRequest, RenewRequest, TxnRequest,
 };
 
 /// The first byte of a reply that holds a response. Any other is the number of an [`Error`].
@@ -69,6 +70,10 @@ writes! {
     Import(ImportRequest) b"etcd.import",
     /// Frees compacted history. Only the leader appends it.
     Purge(PurgeRequest) b"etcd.purge",
+    /// Executes the transaction of a Lock or a Campaign, and counts a repetition if it fails.
+    Enter(TxnRequest) b"etcd.enter",
+    /// Undoes an [`Enter`](Write::Enter) whose call is canceled.
+    Withdraw(Candidacy) b"etcd.withdraw",
 }
 
 impl Write {
@@ -76,25 +81,28 @@ impl Write {
     ///
     /// # Errors
     /// The error with which etcd refuses the request.
-    pub fn check(&self) -> Result<(), Error> {
+    pub fn check(&self, limits: Limits) -> Result<(), Error> {
         match self {
             Write::Put(request) => check::put(request)?,
             Write::DeleteRange(request) => check::key(&request.key)?,
-            Write::Txn(request) => check::txn(request)?,
+            Write::Txn(request) | Write::Enter(request) => check::txn(request, limits)?,
             Write::Renew(request) => {
                 require(request.leases.len() <= RENEWALS_MAX, Error::RequestTooLarge)?;
             }
             _ => {}
         }
         let is_import = matches!(self, Write::Import(_));
-        let bytes_max = if is_import { IMPORT_BYTES_MAX } else { REQUEST_BYTES_MAX };
+        let bytes_max = if is_import { limits.message_bytes() } else { limits.request_bytes };
         require(self.encoded_len() <= bytes_max, Error::RequestTooLarge)
     }
 
     /// Whether the request may need free memory.
     #[must_use]
     pub fn may_grow(&self) -> bool {
-        matches!(self, Write::Put(_) | Write::Txn(_) | Write::Grant(_) | Write::Import(_))
+        matches!(
+            self,
+            Write::Put(_) | Write::Txn(_) | Write::Grant(_) | Write::Import(_) | Write::Enter(_)
+        )
     }
 
     /// Encodes the command of the log entry into `scratch`.
@@ -103,16 +111,19 @@ impl Write {
         Command::new(Op::Call(Call::encode_etcd(name, &message, scratch)))
     }
 
-    /// Decodes and validates the call of a log entry.
+    /// Decodes the call of a log entry, and validates it by the rules of a cluster version.
     ///
     /// # Errors
     /// The call is no valid request.
-    pub fn decode(call: Call<'_>) -> Result<Write, Error> {
+    pub fn decode(call: Call<'_>, cluster_version: u16) -> Result<Write, Error> {
+        let limits = Limits::MAX.in_version(cluster_version);
         let mut arguments = call.iter();
         let (name, message) = arguments.next().zip(arguments.next()).ok_or(Error::Malformed)?;
-        require(message.len() <= IMPORT_BYTES_MAX, Error::RequestTooLarge)?;
+        require(message.len() <= limits.message_bytes(), Error::RequestTooLarge)?;
         let write = Write::decode_message(name, message).ok_or(Error::Malformed)?;
-        write.check().map(|()| write)
+        let is_newer = matches!(write, Write::Enter(_) | Write::Withdraw(_));
+        require(cluster_version >= RELEASE_0_1_3 || !is_newer, Error::Malformed)?;
+        write.check(limits).map(|()| write)
     }
 }
 

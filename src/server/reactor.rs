@@ -103,13 +103,14 @@ impl Reactor {
     /// # Errors
     /// A system call fails.
     pub fn new(parts: Parts) -> io::Result<Reactor> {
-        let Parts { listeners, server, group, signals, responder } = parts;
+        let Parts { listeners, mut server, group, signals, responder } = parts;
         let poller = Poller::new(WAKER)?;
         let (registry, waker) = (poller.registry(), poller.waker());
         registry.register(&mut SourceFd(&signals.descriptor()), SIGNALS, Interest::READABLE)?;
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
+        server.etcd.iter_mut().for_each(|etcd| etcd.set_sync_times(group.log.sync_times()));
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
             responder.begin(Arc::clone(waker), group.log.sync_times(), signals.activity());

@@ -7,11 +7,11 @@ mod upgrade;
 
 use std::time::Duration;
 
-use kvorum::core::{Node, Now, Options, Output, Record, ReplyTo, WriteOutcome};
+use kvorum::core::{Node, NodeConfig, Now, Options, Output, Record, ReplyTo, WriteOutcome};
 use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};
 use kvorum_protocol::{Command, LogIndex, Lsn, Op};
 
-use super::model::start;
+use super::model::{start, start_with};
 
 /// A lone node with a disk that keeps everything.
 pub struct World {
@@ -62,7 +62,12 @@ impl World {
     }
 
     pub fn restart(&mut self) {
-        self.node = start(&self.records);
+        self.restart_with(self.node.config().clone());
+    }
+
+    /// Restarts the node with another configuration.
+    pub fn restart_with(&mut self, config: NodeConfig) {
+        self.node = start_with(config, &self.records);
         self.settle();
         assert!(self.node.is_ready());
     }

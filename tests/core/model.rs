@@ -517,6 +517,16 @@ fn follow(log: &mut LogState, record: &Record) {
 
 /// A lone voter that has read this log.
 pub fn start(records: &[(Lsn, Record)]) -> Node {
+    let members = MemberList::lone(NodeId(1), "localhost:6379").unwrap();
+    let config = NodeConfig {
+        quorum_timeout: Duration::from_secs(2),
+        ..NodeConfig::new(NodeId(1), members)
+    };
+    start_with(config, records)
+}
+
+/// Like [`start`], with another configuration.
+pub fn start_with(config: NodeConfig, records: &[(Lsn, Record)]) -> Node {
     let mut recovery = Recovery::new(1).of(NodeId(1));
     for (lsn, record) in records {
         match record {
@@ -530,11 +540,6 @@ pub fn start(records: &[(Lsn, Record)]) -> Node {
             }
         }
     }
-    let members = MemberList::lone(NodeId(1), "localhost:6379").unwrap();
-    let config = NodeConfig {
-        quorum_timeout: Duration::from_secs(2),
-        ..NodeConfig::new(NodeId(1), members)
-    };
     Node::new(config, recovery, 1 << 40)
 }
 

@@ -5,8 +5,9 @@ use std::process::Command;
 use kvorum_etcd::messages::RangeRequest;
 use serde_json::Value;
 
-use crate::harness::{Kvorum, Process, Unary as _, get_from, output};
-use crate::support::until;
+use crate::harness::{Kvorum, Process, Unary as _, delete, get, get_from, output, put};
+use crate::support::child::Ends as _;
+use crate::support::{server, until};
 
 /// Builds a command from words that are separated by spaces.
 pub fn etcdctl(endpoints: &str, words: &str) -> Command {
@@ -14,6 +15,132 @@ pub fn etcdctl(endpoints: &str, words: &str) -> Command {
     command.args(["--dial-timeout=60s", "--command-timeout=60s", "--endpoints", endpoints]);
     command.args(words.split(' '));
     command
+}
+
+/// Runs a command that must fail, and asserts a part of its error.
+#[track_caller]
+fn fails(endpoints: &str, words: &str, part: &str) {
+    let output = etcdctl(endpoints, words).output_in_time().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && error.contains(part), "{words}: {error}");
+}
+
+#[test]
+fn a_saved_snapshot_is_a_backup() {
+    let (kvorum, directory) = (Kvorum::start(3), tempfile::tempdir().unwrap());
+    let (file, value) = (directory.path().join("snapshot.db"), "v".repeat(1_000_000));
+    let client = kvorum.client(kvorum.cluster.leader());
+    for (key, value) in [("deleted", ""), ("k", "old"), ("k", &value)] {
+        put(key, value).send(&client);
+    }
+    delete("deleted").send(&client);
+    let follower = kvorum.endpoint(kvorum.cluster.followers()[0]);
+    output(etcdctl(follower, "snapshot save").arg(&file));
+    let summary = output(server::kvorum().args(["snapshot", "verify"]).arg(&file));
+    assert!(summary.ends_with(" etcd_keys=1 etcd_revision=5\n"), "{summary}");
+    for source in [["--from", file.to_str().unwrap()], ["--servers", &kvorum.cluster.servers()]] {
+        let export = server::kvorum().args(["export", "-"]).args(source).output_in_time().unwrap();
+        let warning = String::from_utf8_lossy(&export.stderr);
+        assert!(export.status.success() && warning.contains("omits the etcd"), "{warning}");
+    }
+    let mut restored = Kvorum::prepare(1, &[]);
+    restored.cluster.restore(server::kvorum(), &file, &[]);
+    let read = until("it serves", || get("k").try_send(&restored.client(1)).ok());
+    assert!(read.kvs[0].value == value);
+}
+
+#[test]
+fn hashes_leadership_and_members() {
+    let mut kvorum = Kvorum::start(3);
+    let hashes = |flags: &str| {
+        let json = output(&mut etcdctl(&kvorum.urls(), &format!("endpoint hashkv -w json{flags}")));
+        let mut hashes: Vec<Value> = serde_json::from_str(&json).unwrap();
+        hashes.dedup_by_key(|it| it["HashKV"]["hash"].clone());
+        assert_eq!(hashes.len(), 1, "{json}");
+        hashes[0]["HashKV"]["hash"].as_u64()
+    };
+    let [first, second] = ["a", "b"].map(|value| {
+        put("k", value).send(&kvorum.client(1));
+        hashes("")
+    });
+    assert!(first != second && hashes(" --rev=2") == first);
+
+    let target = kvorum.cluster.followers()[0];
+    fails(&kvorum.urls(), "move-leader 9", "bad leader transferee");
+    output(&mut etcdctl(&kvorum.urls(), &format!("move-leader {target}")));
+    assert_eq!(kvorum.cluster.leader(), target);
+
+    // A follower passes the changes on, even its own removal.
+    let [member, other] = kvorum.cluster.followers()[..] else { panic!("two followers") };
+    let (endpoint, servers) = (kvorum.endpoint(member).to_owned(), kvorum.cluster.servers());
+    output(server::kvorum().args(["member", "demote", &other.to_string(), "--servers", &servers]));
+    fails(&endpoint, "member remove 9", "member not found");
+    fails(&endpoint, &format!("member promote {target}"), "can only promote a learner member");
+    kvorum.cluster.kill(other);
+    // The leader notices the closed connection before it commits this write.
+    put("k", "c").send(&kvorum.client(member));
+    fails(&endpoint, &format!("member promote {other}"), "in sync with leader");
+    kvorum.cluster.start_node(other);
+    until("the learner is promoted", || {
+        let promoted = etcdctl(&endpoint, &format!("member promote {other}")).output_in_time();
+        promoted.unwrap().status.success().then_some(())
+    });
+    assert!(
+        output(&mut etcdctl(&endpoint, &format!("member remove {member}"))).contains("removed")
+    );
+    let list = output(&mut etcdctl(kvorum.endpoint(target), "member list"));
+    assert_eq!(list.matches(", false").count(), 2, "{list}");
+}
+
+#[test]
+fn users_roles_and_authentication() {
+    let kvorum = Kvorum::start(3);
+    let at = kvorum.endpoint(kvorum.cluster.followers()[0]);
+    let run = |words: &str| output(&mut etcdctl(at, words));
+    let root = |words: &str| run(&format!("--user=root:r {words}"));
+    fails(at, "auth enable", "root user does not exist");
+    run("user add root:r");
+    fails(at, "user add root:other", "user name already exists");
+    assert_eq!(root("put k v"), "OK\n", "users are restricted only from now on");
+    // As with etcd, a warning that authentication is not enabled follows.
+    assert!(run("--user=ada:a put k v").starts_with("OK\n"), "and need not exist until then");
+    run("auth enable");
+    fails(at, "get k", "user name is empty");
+
+    root("user add ada:a");
+    fails(at, "--user=root:r user grant-role ada app", "role name not found");
+    root("role add app");
+    root("role grant-permission app readwrite /app/ --prefix");
+    root("user grant-role ada app");
+    assert_eq!(run("--user=ada:a put /app/k v"), "OK\n");
+    fails(at, "--user=ada:a put /other v", "permission denied");
+    fails(at, "--user=ada:a user grant-role ada root", "permission denied");
+    let directory = tempfile::tempdir().unwrap();
+    let save = format!("--user=ada:a snapshot save {}/file", directory.path().display());
+    fails(at, &save, "permission denied");
+    fails(at, "--user=root:r role grant-permission app read a c", "one key or one prefix");
+    fails(at, "--user=root:r user delete root", "invalid auth management");
+    assert_eq!(
+        (root("user list"), root("role list")),
+        ("ada\nroot\n".into(), "app\nroot\n".into())
+    );
+    assert_eq!(run("--user=ada:a user get ada"), "User: ada\nRoles: app\n");
+    assert_eq!(root("role get app").matches("[/app/, /app0) (prefix /app/)").count(), 2);
+
+    root("role grant-permission app read /app/ --prefix");
+    fails(at, "--user=ada:a put /app/k v", "permission denied");
+    assert_eq!(run("--user=ada:a get /app/k"), "/app/k\nv\n");
+    root("role revoke-permission app /app/ --prefix");
+    fails(at, "--user=ada:a get /app/k", "permission denied");
+    root("role delete app");
+    assert_eq!(root("user get ada"), "User: ada\nRoles:\n");
+    root("user delete ada");
+    fails(at, "--user=ada:a get /app/k", "authentication failed");
+
+    root("auth disable");
+    assert_eq!(run("put k v"), "OK\n");
+    output(server::kvorum().args(["set", "redis", "key", "--servers", &kvorum.cluster.servers()]));
+    fails(at, "auth enable", "kvorum user set default off");
 }
 
 #[test]

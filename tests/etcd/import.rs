@@ -1,11 +1,13 @@
 //! `kvorum import --from etcd://`, with a real etcd as the source.
 
+mod snapshot;
+
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
 
 use kvorum_etcd::Error as EtcdError;
 use kvorum_etcd::messages::*;
-use kvorum_migrate::etcd::{Client, Endpoints, ImportError, Options, Summary};
+use kvorum_migrate::etcd::{Client, Endpoints, ImportError, Options, Running, Summary};
 
 use crate::etcdctl::etcdctl;
 use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch, output, put};
@@ -26,10 +28,14 @@ fn fill(client: &Client) {
     delete("key/007").send(client);
 }
 
-/// Runs the command, and returns its exit code and all that it has printed.
 fn import(servers: &str, url: &str, flags: &[&str]) -> (i32, String) {
+    run_import(servers, &[&["--from", url], flags].concat())
+}
+
+/// Runs the command, and returns its exit code and all that it has printed.
+fn run_import(servers: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = server::kvorum();
-    command.args(["import", "--timeout-ms=60000", "--servers", servers, "--from", url]).args(flags);
+    command.args(["import", "--timeout-ms=60000", "--servers", servers]).args(arguments);
     let output = command.output_in_time().unwrap();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     (output.status.code().unwrap(), text)
@@ -98,9 +104,8 @@ fn import_with(
     let endpoints = |addresses| Endpoints::new(addresses, Options::default(), None, || ());
     let (source, target) = (endpoints(vec![etcd.endpoint.clone()]), endpoints(ports.to_vec()));
     let mut interfere = Some(interfere);
-    kvorum_migrate::etcd::import(source, target, false, |_, _| {
-        interfere.take().map_or((), |it| it())
-    })
+    let progress = |_, _| interfere.take().map_or((), |it| it());
+    kvorum_migrate::etcd::import(&mut Running::open(source)?, target, false, progress, &mut |_| ())
 }
 
 #[test]
@@ -129,6 +134,38 @@ fn a_failed_import_leaves_a_target_that_refuses_clients_until_the_next_one() {
     let target = kvorum.client(kvorum.cluster.leader());
     assert_eq!(all_keys(&target), expected);
     assert_eq!(LeaseLeasesRequest {}.send(&target).leases, []);
+}
+
+#[test]
+fn keys_above_the_limits_of_the_target_are_listed() {
+    let etcd = Etcd::start_with(|_| vec!["--max-request-bytes=80000000".into()]);
+    let (source, kvorum) = (etcd.client(), Kvorum::start(1));
+    let url = format!("etcd://{}", etcd.endpoint);
+    let run = |flags: &[&str]| import(&kvorum.cluster.servers(), &url, flags);
+    // The second value exceeds the client's usual limit for a response.
+    for (key, len) in [("a", 3_000_000), ("b", 65 << 20), ("c", 1_800_000), ("d", 1)] {
+        put(key, &"v".repeat(len)).send(&source);
+    }
+    let outcome = run(&["--dry-run"]);
+    assert_exit(outcome.clone(), 1, "\"b\" cannot be imported: it needs a request of 68157");
+    assert_exit(outcome, 1, "2 keys are too large to import; shorten or delete the keys above");
+
+    delete("b").send(&source);
+    for outcome in [run(&["--dry-run"]), run(&[])] {
+        for part in [
+            "\"a\" cannot be imported: it needs a request of 30000",
+            "\"c\" cannot be written again: it needs a request of 1800007 bytes",
+            "1 key is too large to import; start all nodes with --etcd-request-bytes-max 3MiB",
+        ] {
+            assert_exit(outcome.clone(), 1, part);
+        }
+    }
+
+    delete("a").send(&source);
+    let warning = "limit of 1572864 bytes; start all nodes with --etcd-request-bytes-max 2MiB";
+    assert_exit(run(&["--dry-run"]), 0, warning);
+    assert_exit(run(&[]), 0, warning);
+    assert!(all_keys(&kvorum.client(1)) == all_keys(&source));
 }
 
 #[test]

@@ -6,6 +6,7 @@ mod harness;
 mod import;
 mod port;
 mod programs;
+mod robustness;
 mod watches;
 
 use kvorum_test_support as support;

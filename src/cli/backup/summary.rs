@@ -16,7 +16,7 @@ pub(in crate::cli) fn verify_file(file: &Path) -> Result<Vec<Verified>, Snapshot
 
 /// Prints one line for each snapshot.
 pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
-    for Verified { summary, map, .. } in snapshots {
+    for Verified { summary, map, etcd, .. } in snapshots {
         let Summary { index, term, keys, sessions, bytes, cluster, cluster_version } = summary;
         let cluster = format!("{:016x}", cluster.0);
         let mut text = format!(
@@ -31,6 +31,10 @@ pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> 
             let (group, slots) = (map.own, map.slots_of(map.own).len());
             text += &format!(" group={group} slots={slots}");
             (object["group"], object["slots"]) = (group.into(), slots.into());
+        }
+        if let Some(kvorum_etcd::Totals { keys, revision }) = *etcd {
+            text += &format!(" etcd_keys={keys} etcd_revision={revision}");
+            (object["etcd_keys"], object["etcd_revision"]) = (keys.into(), revision.into());
         }
         json.print(text, &object)?;
     }

@@ -1,8 +1,10 @@
-//! `kvorum import --from etcd://`.
+//! `kvorum import` of a running etcd or of its snapshot file.
 
+use std::fs::File;
 use std::io::{self, Write as _};
+use std::path::Path;
 
-use kvorum_migrate::etcd::{self, Endpoints, Options, Summary};
+use kvorum_migrate::etcd::{self, Endpoints, Options, Running, SnapshotFile, Source, Summary};
 use kvorum_protocol::shards::ROOT;
 use kvorum_tls::ClientFiles;
 
@@ -18,14 +20,14 @@ use crate::client::Login;
 /// The scheme of a URL, and its default port.
 pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
 
-/// The flags of `kvorum import` for a running etcd.
+/// The flags of `kvorum import` for etcd.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Importing from a running etcd")]
+#[command(next_help_heading = "Importing from etcd")]
 pub(in crate::cli) struct EtcdFlags {
     /// Comma-separated etcd ports of kvorum, as HOST:PORT [default: those that --servers report]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = address)]
-    #[arg(requires = "from", conflicts_with = "file")]
-    etcd_servers: Vec<String>,
+    #[arg(conflicts_with = "finish")]
+    pub(in crate::cli) etcd_servers: Vec<String>,
 }
 
 fn address(word: &str) -> Result<String, &'static str> {
@@ -35,25 +37,54 @@ fn address(word: &str) -> Result<String, &'static str> {
     is_valid.then(|| word.to_owned()).ok_or("expected HOST:PORT")
 }
 
-pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+pub(super) fn import_running(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    check_flags(flags)?;
+    let (source, target) = (source(flags, url)?, target(flags)?);
+    import(flags, &mut Running::open(source).map_err(failed)?, target)
+}
+
+pub(in crate::cli) fn import_file(
+    flags: &ImportFlags,
+    path: &Path,
+    file: File,
+) -> Result<(), Error> {
+    check_flags(flags)?;
+    let mut source = SnapshotFile::open(path, file, &mut warning).map_err(failed)?;
+    import(flags, &mut source, target(flags)?)
+}
+
+fn check_flags(flags: &ImportFlags) -> Result<(), Error> {
+    if flags.keep_existing {
+        let reason = "an import from etcd needs an empty etcd keyspace; omit the flag";
+        return Err(Error::Usage(invalid("--keep-existing", reason)));
+    }
     let unsupported = [
         ("--follow", flags.redis.follow),
         ("--scan", flags.redis.scan),
         ("--replace", flags.replace),
         ("--skip-unsupported", flags.skip_unsupported),
+        ("--allow-truncated", flags.allow_truncated),
     ];
     if let Some((flag, _)) = unsupported.into_iter().find(|&(_, is_set)| is_set) {
         return Err(Error::Usage(invalid(flag, "it does not apply to an import from etcd")));
     }
-    let (source, target) = (source(flags, url)?, target(flags)?);
+    Ok(())
+}
+
+fn warning(line: &str) {
+    warn(format_args!("warning: {line}"));
+}
+
+fn import(flags: &ImportFlags, source: &mut dyn Source, target: Endpoints) -> Result<(), Error> {
     let mut progress = Progress::new("import", "keys");
-    let summary = etcd::import(source, target, flags.dry_run, |at, of| progress.at(at, Some(of)));
+    let report = |at, of| progress.at(at, Some(of));
+    let summary = etcd::import(source, target, flags.dry_run, report, &mut warning);
     let Summary { revision, final_revision, keys, bytes, leases } = summary.map_err(failed)?;
     progress.end();
     if final_revision != revision {
-        warn(format!(
-            "warning: etcd advanced from revision {revision} to {final_revision} during the copy, \
-             and those changes are missing; for a complete copy, stop its clients first"
+        warning(&format!(
+            "etcd advanced from revision {revision} to {final_revision} during the copy, and \
+             those changes are missing; for a complete copy, stop its clients first"
         ));
     }
     let verb = if flags.dry_run { "would import" } else { "imported" };

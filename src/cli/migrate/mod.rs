@@ -1,4 +1,4 @@
-//! The commands that work with a running Redis or etcd, or with its configuration.
+//! The commands that work with a running Redis or etcd, a `redis.conf` or an etcd snapshot.
 
 pub(super) mod config;
 pub(super) mod etcd;
@@ -13,7 +13,7 @@ use super::pairs::ImportFlags;
 /// Runs `kvorum import --from URL`.
 pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
-    if is_etcd { etcd::import(flags, url) } else { redis::import(flags, url) }
+    if is_etcd { etcd::import_running(flags, url) } else { redis::import(flags, url) }
 }
 
 fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {

@@ -7,7 +7,7 @@ use std::time::{Instant, SystemTime};
 use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{ErrorCode, LogTimeMs};
+use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
 
 use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, warn};
@@ -22,12 +22,14 @@ use crate::cli::snapshot::FileOfDisk;
 use crate::client::{Connection, Reply, RequestId, Value};
 use crate::snapshot::{Export, Reader, Verified, verify_backup};
 
+const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
+
 /// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
 ///
 /// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
 /// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
 /// in "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
-/// unless --include-leased is given.
+/// unless --include-leased is given. The etcd keyspace is always omitted.
 ///
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
 /// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
@@ -215,9 +217,15 @@ fn download(
             let Reply::Value { value, .. } = reply else { return None };
             Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
         });
-        let Value::Bytes(lines) = part.map_err(lost)? else { return Ok(()) };
+        let Value::Bytes(lines) = part.map_err(lost)? else { break };
         output.write_lines(&lines)?;
     }
+    // Only an empty export asks, because a user without `+info` would fill the ACL log.
+    let mut status = || connection.call(RequestHead::default(), &Request::Status, flags.deadline());
+    if output.pairs == 0 && matches!(status(), Ok(Reply::Status(line)) if line.contains(" etcd=")) {
+        warn(OMITS_ETCD);
+    }
+    Ok(())
 }
 
 /// A verified backup file.
@@ -285,6 +293,9 @@ impl Snapshot {
 
 /// Exports a backup file.
 fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
+    if snapshot.groups.iter().any(|group| group.etcd.is_some()) {
+        warn(OMITS_ETCD);
+    }
     let (now, mut lines) = (snapshot.now, Vec::new());
     snapshot.each_group(|reader, _, release| {
         let mut export = Export::new(reader, options, now)?;

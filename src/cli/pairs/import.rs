@@ -15,7 +15,7 @@ use crate::cli::migrate::redis::RedisFlags;
 use crate::cli::migrate::remote::RemoteFlags;
 use crate::cli::servers::{ClientFlags, invalid};
 
-/// Import keys from JSON, from Redis's RDB and AOF files, or from a running server
+/// Import keys from JSON, from the files of Redis or etcd, or from a running server
 ///
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
@@ -26,7 +26,8 @@ use crate::cli::servers::{ClientFlags, invalid};
 /// then applies each write, while kvorum refuses other writes. --switch performs the cutover. The
 /// import never changes the source's data.
 ///
-/// From a running etcd, it copies the keys and leases at one revision into an empty etcd keyspace.
+/// From a running etcd, or from an uncompressed file of `etcdctl snapshot save`, it copies the keys
+/// and leases at one revision into an empty etcd keyspace.
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct ImportFlags {
     #[command(flatten)]
@@ -45,11 +46,12 @@ pub(in crate::cli) struct ImportFlags {
     pub(in crate::cli) skip_unsupported: bool,
     /// Import an RDB file or an AOF that a crash has cut off, as far as it is whole
     #[arg(long)]
-    pub(super) allow_truncated: bool,
+    pub(in crate::cli) allow_truncated: bool,
     /// Import even if the keys do not seem to fit in the server's --memory-max
     #[arg(long)]
     pub(in crate::cli) ignore_memory_max: bool,
-    /// An RDB file, an AOF, an appendonlydir or a JSON file; - for standard input
+    /// An RDB file, an AOF, an appendonlydir, a JSON file or an etcd snapshot; - for standard
+    /// input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
     /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], or etcd[s]://
@@ -81,12 +83,8 @@ impl ImportFlags {
 }
 
 pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
-    let is_etcd = flags.from.as_ref().is_some_and(|it| it.to_lowercase().starts_with("etcd"));
-    if flags.keep_existing && (flags.replace || is_etcd) {
-        let reason = match flags.replace {
-            true => "--replace deletes all existing keys; choose one of the two",
-            false => "an import from etcd needs an empty etcd keyspace; omit the flag",
-        };
+    if flags.keep_existing && flags.replace {
+        let reason = "--replace deletes all existing keys; choose one of the two";
         return Err(Error::Usage(invalid("--keep-existing", reason)));
     }
     let path = match (&flags.file, &flags.from) {
@@ -96,6 +94,10 @@ pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
     };
     let meter = Meter::default();
     match Opened::open(path, meter.counter()).map_err(|error| Error::Migration(error.into()))? {
+        Opened::Etcd(file) => migrate::etcd::import_file(flags, path, file),
+        _ if !flags.etcd.etcd_servers.is_empty() => {
+            Err(Error::Usage(invalid("--etcd-servers", "the file is not an etcd snapshot")))
+        }
         Opened::Redis(files) => import_redis::import(flags, path, files, &meter),
         Opened::Other(_) if flags.replace => Err(Error::Usage(clap::Error::raw(
             ErrorKind::ArgumentConflict,

@@ -148,10 +148,13 @@ fn each_action(command: Command<'_>, args: &mut Args, visit: Visit<'_>) -> io::R
 
 /// Calls `visit` for each operation of an etcd request that can change keys or their history.
 fn each_etcd_action(call: Call<'_>, visit: Visit<'_>) -> io::Result<()> {
-    let name = match EtcdWrite::decode(call) {
+    let name = match EtcdWrite::decode(call, kvorum_protocol::cluster_version::NEWEST) {
         Ok(EtcdWrite::Put(request)) => return visit(&Action::etcd_put(&request)),
         Ok(EtcdWrite::DeleteRange(request)) => return visit(&Action::etcd_delete(&request)),
-        Ok(EtcdWrite::Txn(request)) => return each_txn_action(&request, visit),
+        Ok(EtcdWrite::Txn(request) | EtcdWrite::Enter(request)) => {
+            return each_txn_action(&request, visit);
+        }
+        Ok(EtcdWrite::Withdraw(_)) => "etcd|withdraw",
         Ok(EtcdWrite::Compact(_)) => "etcd|compact",
         Ok(EtcdWrite::Revoke(_)) => "etcd|revoke",
         Ok(EtcdWrite::Import(_)) => "etcd|import",

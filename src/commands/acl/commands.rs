@@ -8,7 +8,7 @@ use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{DEFAULT, User, categories_in, modifier_version};
+use super::{DEFAULT, ROLE_PREFIX, User, categories_in, modifier_version};
 use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::data::leases::owners::Owned;
@@ -332,8 +332,23 @@ fn delete_users<'a>(
     within(keys, USERS, |users| {
         removed = args.from(2).filter(|name| users.remove(name)).count();
     });
+    let roles = args.from(2).filter_map(|name| name.strip_prefix(ROLE_PREFIX.as_bytes()));
+    revoke_roles(keys, &roles.collect::<Vec<_>>());
     reply.unsigned(removed as u64);
     Ok(())
+}
+
+/// Revokes deleted roles, so that a later role of the same name has no users.
+fn revoke_roles(keys: &mut dyn KeyspaceMut, roles: &[&[u8]]) {
+    if roles.is_empty() {
+        return;
+    }
+    for name in names(keys) {
+        let mut user = user_of(keys, &name).expect("it is listed");
+        if roles.iter().filter(|role| user.revoke_role(role)).count() > 0 {
+            within(keys, USERS, |users| users.set(&name, &user.rules(), None));
+        }
+    }
 }
 
 fn list<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

@@ -3,8 +3,19 @@
 //! The rules mirror those for Redis keys: `etcd~pattern`, `etcd%R~pattern`, `etcd%W~pattern` and
 //! `resetetcd`. A pattern is a key, or a prefix followed by `*`. etcd's requests name ranges of
 //! keys, and only for such patterns can a check decide whether they cover a range.
+//!
+//! From cluster version 9 on, `etcd!pattern` removes a pattern, and `etcd+role` and `etcd-role`
+//! grant and revoke a role. A role is a disabled user, whose patterns its users have too.
+//! `etcdauth` marks a user that etcd's tools have created: as in etcd, it is restricted only once
+//! authentication is required.
 
 use super::user::ModifierError;
+
+/// The start of the name of the user that stores a role.
+pub const ROLE_PREFIX: &str = "etcd-role:";
+
+/// The role that has all keys, even without a user that stores it.
+pub const ROOT_ROLE: &str = "root";
 
 /// The start of each rule that adds a pattern.
 const RULE_PREFIX: &[u8] = b"etcd";
@@ -20,7 +31,7 @@ pub enum EtcdUse {
 
 /// The permissions for one key, or for all keys with a prefix.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Grant {
+pub struct Grant {
     start: Box<[u8]>,
     is_prefix: bool,
     reads: bool,
@@ -28,7 +39,47 @@ struct Grant {
 }
 
 impl Grant {
-    fn allows(&self, usage: EtcdUse) -> bool {
+    /// Returns the grant for the `key` and `range_end` of a request, if a pattern can express them.
+    #[must_use]
+    pub fn of_range(key: &[u8], range_end: &[u8], reads: bool, writes: bool) -> Option<Grant> {
+        let start = if key == [0] && range_end == [0] { &[] } else { key };
+        let grants =
+            [false, true].map(|is_prefix| Grant { start: start.into(), is_prefix, reads, writes });
+        let grant = grants.into_iter().find(|grant| grant.range().1 == range_end)?;
+        (start.iter().all(is_literal) && !grant.pattern().is_empty()).then_some(grant)
+    }
+
+    /// Returns its keys as the `key` and `range_end` of a request.
+    #[must_use]
+    pub fn range(&self) -> (&[u8], Vec<u8>) {
+        let range_end = if self.is_prefix { self.end().unwrap_or(vec![0]) } else { Vec::new() };
+        (if self.start.is_empty() { &[0] } else { &self.start }, range_end)
+    }
+
+    fn pattern(&self) -> Vec<u8> {
+        [&self.start[..], if self.is_prefix { b"*" } else { b"" }].concat()
+    }
+
+    /// Returns the modifier that adds it.
+    #[must_use]
+    pub fn rule(&self) -> Vec<u8> {
+        let sign: &[u8] = match (self.reads, self.writes) {
+            (true, true) => b"~",
+            (true, false) => b"%R~",
+            (false, _) => b"%W~",
+        };
+        [RULE_PREFIX, sign, &self.pattern()].concat()
+    }
+
+    /// Returns the modifier that removes its pattern.
+    #[must_use]
+    pub fn removal(&self) -> Vec<u8> {
+        [RULE_PREFIX, b"!", &self.pattern()].concat()
+    }
+
+    /// Whether it permits an operation.
+    #[must_use]
+    pub fn allows(&self, usage: EtcdUse) -> bool {
         if usage == EtcdUse::Read { self.reads } else { self.writes }
     }
 
@@ -46,21 +97,95 @@ impl Grant {
     }
 }
 
+fn is_literal(byte: &u8) -> bool {
+    *byte > b' ' && !b"*?[\\".contains(byte)
+}
+
+/// Returns the character after the prefix of a modifier.
+fn sign_of(word: &[u8]) -> Option<u8> {
+    let (start, rest) = word.split_at_checked(RULE_PREFIX.len())?;
+    rest.first().copied().filter(|_| start.eq_ignore_ascii_case(RULE_PREFIX))
+}
+
 /// The etcd keys that a user may read and write. The default allows nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct EtcdGrants(Vec<Grant>);
+pub struct EtcdGrants {
+    grants: Vec<Grant>,
+    /// In order. Their keys count only in the result of [`with_roles`](EtcdGrants::with_roles).
+    roles: Vec<String>,
+    /// `etcdauth`.
+    pub(super) awaits_auth: bool,
+}
 
 impl EtcdGrants {
     /// Returns the permission to read and write all keys.
     pub(super) fn all() -> EtcdGrants {
-        EtcdGrants(vec![Grant { start: [].into(), is_prefix: true, reads: true, writes: true }])
+        let all = Grant { start: [].into(), is_prefix: true, reads: true, writes: true };
+        EtcdGrants { grants: vec![all], ..EtcdGrants::default() }
+    }
+
+    /// Returns the permissions, without those of the roles.
+    #[must_use]
+    pub fn grants(&self) -> &[Grant] {
+        &self.grants
+    }
+
+    /// Returns the names of the roles, in order.
+    #[must_use]
+    pub fn roles(&self) -> &[String] {
+        &self.roles
+    }
+
+    /// Whether the user acts as `default` while that serves anonymous clients the whole keyspace.
+    #[must_use]
+    pub fn awaits_auth(&self) -> bool {
+        self.awaits_auth
+    }
+
+    /// Adds the permissions of the roles. `of_user` returns those of the user with a name.
+    #[must_use]
+    pub fn with_roles<'a>(&self, of_user: impl Fn(&str) -> Option<&'a EtcdGrants>) -> EtcdGrants {
+        if self.roles.iter().any(|role| role == ROOT_ROLE) {
+            return EtcdGrants::all();
+        }
+        let mut all = self.clone();
+        for role in self.roles.iter().filter_map(|role| of_user(&[ROLE_PREFIX, role].concat())) {
+            all.grants.extend_from_slice(&role.grants);
+        }
+        all
     }
 
     /// Whether a modifier of `ACL SETUSER` is meant to add a pattern.
     pub(super) fn is_rule(word: &[u8]) -> bool {
-        word.split_at_checked(RULE_PREFIX.len()).is_some_and(|(start, rest)| {
-            start.eq_ignore_ascii_case(RULE_PREFIX) && matches!(rest, [b'~' | b'%', ..])
-        })
+        matches!(sign_of(word), Some(b'~' | b'%'))
+    }
+
+    /// Whether a modifier is meant to remove a pattern, or to grant or revoke a role.
+    pub(super) fn is_change(word: &[u8]) -> bool {
+        matches!(sign_of(word), Some(b'!' | b'+' | b'-'))
+    }
+
+    /// Applies a modifier for which [`is_change`](EtcdGrants::is_change) holds.
+    pub(super) fn change(&mut self, word: &[u8]) -> Result<(), ModifierError> {
+        let operand = &word[RULE_PREFIX.len() + 1..];
+        if operand.is_empty() || operand.iter().any(|byte| *byte <= b' ') {
+            return Err(ModifierError::Syntax);
+        }
+        match sign_of(word) {
+            Some(b'!') => self.grants.retain(|grant| grant.pattern() != operand),
+            Some(b'-') => _ = self.revoke_role(operand),
+            _ => {
+                let role = str::from_utf8(operand).map_err(|_| ModifierError::Syntax)?;
+                if let Err(at) = self.roles.binary_search_by(|other| other.as_str().cmp(role)) {
+                    self.roles.insert(at, role.to_owned());
+                }
+            }
+        }
+        Ok(())
+    }
+
+    pub(super) fn revoke_role(&mut self, role: &[u8]) -> bool {
+        self.roles.extract_if(.., |other| other.as_bytes() == role).count() > 0
     }
 
     /// Applies a modifier for which [`is_rule`](EtcdGrants::is_rule) holds.
@@ -75,47 +200,43 @@ impl EtcdGrants {
         let pattern = &word[tilde + 1..];
         let (start, is_prefix) =
             pattern.strip_suffix(b"*").map_or((pattern, false), |it| (it, true));
-        let is_literal = |byte: &u8| *byte > b' ' && !b"*?[\\".contains(byte);
         if pattern.is_empty() || !start.iter().all(is_literal) {
             return Err(ModifierError::EtcdPattern);
         }
-        match self.0.iter_mut().find(|it| *it.start == *start && it.is_prefix == is_prefix) {
+        match self.grants.iter_mut().find(|it| *it.start == *start && it.is_prefix == is_prefix) {
             Some(it) => (it.reads, it.writes) = (it.reads | reads, it.writes | writes),
-            None => self.0.push(Grant { start: start.into(), is_prefix, reads, writes }),
+            None => self.grants.push(Grant { start: start.into(), is_prefix, reads, writes }),
         }
         Ok(())
     }
 
     /// Returns the modifiers that recreate the permissions.
     pub(super) fn rules(&self) -> impl Iterator<Item = Vec<u8>> {
-        self.0.iter().map(|grant| {
-            let sign: &[u8] = match (grant.reads, grant.writes) {
-                (true, true) => b"~",
-                (true, false) => b"%R~",
-                (false, _) => b"%W~",
-            };
-            let star: &[u8] = if grant.is_prefix { b"*" } else { b"" };
-            [RULE_PREFIX, sign, &grant.start, star].concat()
-        })
+        let roles = self.roles.iter().map(|role| [RULE_PREFIX, b"+", role.as_bytes()].concat());
+        self.grants
+            .iter()
+            .map(Grant::rule)
+            .chain(roles)
+            .chain(self.awaits_auth.then(|| b"etcdauth".into()))
     }
 
     /// Whether at least one key is granted for `usage`.
     #[must_use]
     pub fn permit_any(&self, usage: EtcdUse) -> bool {
-        self.0.iter().any(|grant| grant.allows(usage))
+        self.grants.iter().any(|grant| grant.allows(usage))
     }
 
     /// Whether the whole keyspace is granted for `usage`.
     #[must_use]
     pub fn permit_all(&self, usage: EtcdUse) -> bool {
-        self.0.iter().any(|grant| grant.allows(usage) && grant.start.is_empty())
+        self.grants.iter().any(|grant| grant.allows(usage) && grant.start.is_empty())
     }
 
     /// Whether every key of a range is granted for `usage`. As in etcd's requests, an empty
     /// `range_end` selects `key` alone, and a single zero byte selects all keys from `key` on.
     #[must_use]
     pub fn permit(&self, usage: EtcdUse, key: &[u8], range_end: &[u8]) -> bool {
-        let find = |key: &[u8]| self.0.iter().find(|it| it.allows(usage) && it.contains(key));
+        let find = |key: &[u8]| self.grants.iter().find(|it| it.allows(usage) && it.contains(key));
         let mut next = find(key);
         // Adjacent grants may cover a range together. Each step passes the end of one of them.
         while let Some(grant) = next.filter(|_| !range_end.is_empty()) {
@@ -156,6 +277,38 @@ mod tests {
         }
         assert!(!user.etcd().permit_all(Read));
         assert_eq!(User::parse(&user.rules()), user);
+    }
+
+    #[test]
+    fn roles_add_their_patterns_from_cluster_version_9_on() {
+        let role = User::parse(b"etcd%R~a* etcd~b etcd~c etcd!b");
+        let mut user = User::parse(b"on etcd+web etcd+app etcd+app etcd+gone etcd-gone");
+        assert_eq!(user.etcd().roles(), ["app", "web"]);
+        assert_eq!(User::parse(&user.rules()), user);
+        let all = user.etcd().with_roles(|name| (name == "etcd-role:app").then(|| role.etcd()));
+        assert_eq!([b"a", b"b", b"c"].map(|key| all.permit(Read, key, b"")), [true, false, true]);
+        assert!(!user.etcd().permit_any(Read));
+        assert_eq!(user.change_in(b"etcd+root", ETCD), Err(ModifierError::Syntax));
+        assert_eq!(user.change(b"etcd+a b"), Err(ModifierError::Syntax));
+        user.change(b"etcd+root").unwrap();
+        assert!(user.etcd().with_roles(|_| None).permit_all(Write));
+    }
+
+    #[test]
+    fn only_keys_and_prefixes_become_patterns() {
+        for (key, range_end, rule) in [
+            ("a", "", Some("etcd~a")),
+            ("/a/", "/a0", Some("etcd~/a/*")),
+            ("\0", "\0", Some("etcd~*")),
+            ("a", "c", None),
+            ("a", "\0", None),
+            ("a*", "", None),
+            ("", "", None),
+        ] {
+            let grant = super::Grant::of_range(key.as_bytes(), range_end.as_bytes(), true, true);
+            assert_eq!(grant.as_ref().map(super::Grant::rule), rule.map(Vec::from), "{key:?}");
+            grant.inspect(|it| assert_eq!(it.range(), (key.as_bytes(), range_end.into())));
+        }
     }
 
     #[test]

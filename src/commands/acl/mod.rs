@@ -19,7 +19,7 @@ mod user;
 
 pub use crate::data::leases::owners::uses_leases;
 pub use denials::{Context, Denials};
-pub use etcd::{EtcdGrants, EtcdUse};
+pub use etcd::{EtcdGrants, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE};
 pub use requests::in_name_of;
 pub use sentinel::is_sentinel_query;
 pub(super) use user::modifier_version;

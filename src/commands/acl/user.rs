@@ -154,6 +154,10 @@ impl User {
             _ if is("reset") => *self = User::default(),
             _ if cluster_version >= ETCD && is("resetetcd") => self.etcd = EtcdGrants::default(),
             _ if cluster_version >= ETCD && EtcdGrants::is_rule(word) => self.etcd.add(word)?,
+            _ if cluster_version >= RELEASE_0_1_3 && is("etcdauth") => self.etcd.awaits_auth = true,
+            _ if cluster_version >= RELEASE_0_1_3 && EtcdGrants::is_change(word) => {
+                self.etcd.change(word)?;
+            }
             [b'#', hash @ ..] => {
                 let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
                 let hash = hash.ok_or(ModifierError::Hash)?;
@@ -229,6 +233,17 @@ impl User {
     #[must_use]
     pub fn etcd(&self) -> &EtcdGrants {
         &self.etcd
+    }
+
+    /// Returns whether any rule concerns Redis commands, keys or channels.
+    #[must_use]
+    pub fn has_redis_rules(&self) -> bool {
+        self.root.text() != Selector::default().text() || !self.others.is_empty()
+    }
+
+    /// Revokes an etcd role, and returns whether the user had it.
+    pub(super) fn revoke_role(&mut self, role: &[u8]) -> bool {
+        self.etcd.revoke_role(role)
     }
 
     /// Returns whether the user is enabled.
@@ -352,13 +367,17 @@ fn is_hash(word: &str) -> bool {
 }
 
 /// Whether a command affects other users although it names no key: an import can delete all keys,
-/// a step can replace the users, and a member's token key can sign an etcd token for any user.
+/// a step can replace the users, a member's token key can sign an etcd token for any user, and a
+/// record can remove a member.
 #[inline]
 fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
     match row.name {
         "import|advance" | "import|end" | "import|flushslots" | "import|prune" => true,
         "shard|step" | "shard|piece" => true,
-        "config|record" => args.len() > 2 && args.get(2).starts_with(b"token-key:"),
+        "config|record" => {
+            args.len() > 2
+                && (args.get(2).starts_with(b"token-key:") || args.get(2) == b"member-change")
+        }
         _ => false,
     }
 }

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -41,6 +41,10 @@ pub enum Record {
     Transfer,
     /// The key with which a member signs the tokens of etcd clients.
     TokenKey(NodeId),
+    /// The last request for a membership change that a member has passed to the leader.
+    MemberChange,
+    /// The reason why the leader has refused such a request.
+    MemberRefusal,
 }
 
 impl Record {
@@ -56,13 +60,19 @@ impl Record {
         match name.split_once(':') {
             Some(("addresses", member)) => Some(Record::Addresses(NodeId(member.parse().ok()?))),
             Some(("token-key", member)) => Some(Record::TokenKey(NodeId(member.parse().ok()?))),
-            _ => (name == "transfer").then_some(Record::Transfer),
+            _ => [Record::Transfer, Record::MemberChange, Record::MemberRefusal]
+                .into_iter()
+                .find(|record| record.to_string() == name),
         }
     }
 
     /// Returns the cluster version that the record needs, beyond that of the command.
     fn version(self) -> u16 {
-        if matches!(self, Record::TokenKey(_)) { ETCD } else { COMMANDS }
+        match self {
+            Record::Addresses(_) | Record::Transfer => COMMANDS,
+            Record::TokenKey(_) => ETCD,
+            Record::MemberChange | Record::MemberRefusal => RELEASE_0_1_3,
+        }
     }
 }
 
@@ -73,6 +83,8 @@ impl fmt::Display for Record {
             Record::Addresses(member) => write!(f, "addresses:{}", member.0),
             Record::Transfer => f.write_str("transfer"),
             Record::TokenKey(member) => write!(f, "token-key:{}", member.0),
+            Record::MemberChange => f.write_str("member-change"),
+            Record::MemberRefusal => f.write_str("member-refusal"),
         }
     }
 }

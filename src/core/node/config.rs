@@ -51,9 +51,11 @@ pub struct NodeConfig {
     pub history_bytes: usize,
     /// Maximum age of the watch history, in log time.
     pub history_ms: Option<u64>,
-    /// The age at which the history of the etcd keyspace is compacted. `None` also switches off
-    /// compaction under memory pressure.
+    /// The age at which the history of the etcd keyspace is compacted. [`Duration::MAX`] selects
+    /// compaction by size instead. `None` also switches off compaction under memory pressure.
     pub etcd_retention: Option<Duration>,
+    /// The size at which that history is compacted, if it has no retention by age.
+    pub etcd_history_bytes_max: u64,
     /// Bytes of applied batches that stay in memory for members that lag a little.
     pub log_cache_bytes: usize,
     /// The leader's heartbeat interval.
@@ -94,7 +96,8 @@ impl NodeConfig {
             evict: Evict::None,
             history_bytes: HISTORY_BYTES_DEFAULT,
             history_ms: None,
-            etcd_retention: Some(Duration::from_hours(1)),
+            etcd_retention: Some(Duration::MAX),
+            etcd_history_bytes_max: 1 << 30,
             log_cache_bytes: HISTORY_BYTES_DEFAULT,
             heartbeat: Duration::from_millis(50),
             election_timeout: Duration::from_millis(300),

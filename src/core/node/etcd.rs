@@ -9,12 +9,26 @@ use crate::injected_bugs::inject_bug;
 use crate::output::{Refusal, ReplyTo};
 use crate::time::Now;
 
+/// The most memory for compacted history that this node's readers need.
+const RETAINED_BYTES_MAX: u64 = 128 << 20;
+
+/// That memory is also limited to this fraction of `--memory-max`.
+const RETAINED_PART: u64 = 8;
+
 impl Node {
     /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
     #[inline]
     #[must_use]
     pub fn etcd(&self) -> Option<View<'_>> {
         (!self.is_loading()).then(|| self.state.etcd())
+    }
+
+    /// Keeps the history from `revision` on for the readers on this node, even if it is compacted.
+    /// Returns whether another call would release more of the older history.
+    pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
+        let part = self.config.memory_max.map_or(u64::MAX, |max| max / RETAINED_PART);
+        let bytes_max = usize::try_from(part.min(RETAINED_BYTES_MAX)).expect("it is small");
+        self.state.store.etcd.retain(revision, bytes_max)
     }
 
     /// Whether the etcd keyspace has ever been written to.

@@ -58,7 +58,7 @@ impl Node {
             return self.compactor.retry_at;
         }
         let aged_at = self.compactor.aged_at.max(self.compactor.retry_at);
-        self.config.etcd_retention.map_or(Instant::NEVER, |_| aged_at)
+        self.retention().map_or(Instant::NEVER, |_| aged_at)
     }
 
     /// Appends the next purge or compaction, if one is due.
@@ -91,24 +91,35 @@ impl Node {
         (etcd.needs_purge() || advances).then_some(PurgeRequest { count, advances })
     }
 
+    /// Returns the age at which the history is compacted, if there is one.
+    fn retention(&self) -> Option<Duration> {
+        self.config.etcd_retention.filter(|retention| *retention != Duration::MAX)
+    }
+
     /// Returns the revision that was current one retention ago, and schedules the next search.
     fn revision_for_age(&mut self) -> Option<i64> {
-        let retention = self.config.etcd_retention?;
+        let retention = self.retention()?;
         self.compactor.aged_at = self.now.after((retention / RETENTION_PART).max(INTERVAL_MIN));
         let time_ms = self.state.read_time.0.checked_sub(retention.as_millis().try_into().ok()?)?;
         self.state.etcd().revision_at(time_ms)
     }
 
-    /// Returns the middle of the history if memory is scarce, and the history holds enough of it to
-    /// matter. A cache that always fills the memory thus leaves watchers some history.
+    /// Returns the middle of the history if that is too large, or if memory is scarce and the
+    /// history holds enough of it to matter. A cache that always fills the memory thus leaves
+    /// watchers some history.
     fn revision_for_pressure(&self) -> Option<i64> {
-        let max = self.config.etcd_retention.and(self.config.memory_max)?;
+        self.config.etcd_retention?;
         let etcd = self.state.etcd();
         let (stats, compacted, revision) = (etcd.stats(), etcd.compacted(), etcd.revision());
-        let history_bytes_min = if self.is_out_of_memory() { 0 } else { margin(max) };
-        let helps = self.state.bytes() as u64 > max - max / PRESSURE_PART
-            && stats.bytes - stats.live_bytes > history_bytes_min
-            && compacted < revision;
-        helps.then(|| revision - (revision - compacted) / 2)
+        let history_bytes = stats.bytes - stats.live_bytes;
+        let relieves = |max: u64| {
+            let history_bytes_min = if self.is_out_of_memory() { 0 } else { margin(max) };
+            self.state.bytes() as u64 > max - max / PRESSURE_PART
+                && history_bytes > history_bytes_min
+        };
+        let is_too_large =
+            self.retention().is_none() && history_bytes > self.config.etcd_history_bytes_max;
+        let helps = is_too_large || self.config.memory_max.is_some_and(relieves);
+        (helps && compacted < revision).then(|| revision - (revision - compacted) / 2)
     }
 }

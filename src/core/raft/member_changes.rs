@@ -389,6 +389,12 @@ impl Node {
         self.membership.committed().1.is_retired(self.config.id)
     }
 
+    /// Whether this node has [retired](Node::retire), which its log may not show.
+    #[must_use]
+    pub fn is_retired(&self) -> bool {
+        self.raft.is_retired()
+    }
+
     /// Whether there is no other member.
     #[inline]
     #[must_use]

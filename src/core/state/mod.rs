@@ -22,6 +22,7 @@ pub(crate) mod shards;
 pub mod snapshot;
 pub mod store;
 
+pub use kvorum_etcd::counts_repetitions;
 use std::cell::Cell;
 
 use kvorum_commands::reach::Target;

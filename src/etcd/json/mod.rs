@@ -14,11 +14,9 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Value, json};
 
-pub(crate) use fields::{Enumeration, bytes, bytes_list, filters, integer, is_default, one_of};
+use crate::limits::Limits;
 
-/// The most values in one request, which bounds the memory of its parsed form. The largest flat
-/// transaction has about 5,000.
-const VALUES_MAX: usize = 16_384;
+pub(crate) use fields::{Enumeration, bytes, bytes_list, filters, integer, is_default, one_of};
 
 /// A message that has a JSON form.
 pub trait Json: Serialize + DeserializeOwned + Default {}
@@ -50,8 +48,8 @@ impl From<serde_json::Error> for Error {
 ///
 /// # Errors
 /// The body does not begin with a valid message.
-pub fn decode<M: Json>(body: &[u8]) -> Result<M, Error> {
-    match decode_next(body)? {
+pub fn decode<M: Json>(body: &[u8], limits: Limits) -> Result<M, Error> {
+    match decode_next(body, limits)? {
         Some((message, _)) => Ok(message),
         None if body.trim_ascii().is_empty() => Ok(M::default()),
         None => Err(Error("unexpected EOF".into())),
@@ -63,16 +61,19 @@ pub fn decode<M: Json>(body: &[u8]) -> Result<M, Error> {
 ///
 /// # Errors
 /// The bytes do not begin with a valid message.
-pub fn decode_next<M: Json>(bytes: &[u8]) -> Result<Option<(M, usize)>, Error> {
+pub fn decode_next<M: Json>(bytes: &[u8], limits: Limits) -> Result<Option<(M, usize)>, Error> {
+    // This bounds the memory of the parsed form. A flat transaction has up to 40 values for each
+    // operation of its longest branch.
+    let values_max = (48 * limits.txn_ops).max(16_384);
     // Every value but the first follows one of these bytes. Base64 has none of them.
     let mut separators = (0..).zip(bytes).filter(|(_, byte)| matches!(byte, b'{' | b'[' | b','));
-    let excess = separators.nth(VALUES_MAX).map(|(offset, _)| offset);
+    let excess = separators.nth(values_max).map(|(offset, _)| offset);
     let mut values = Deserializer::from_slice(&bytes[..excess.unwrap_or(bytes.len())]).into_iter();
     let mut value: Value = match values.next() {
         Some(Ok(value)) => value,
         Some(Err(error)) if !error.is_eof() => return Err(error.into()),
         _ if excess.is_none() => return Ok(None),
-        _ => return Err(Error(format!("the request has more than {VALUES_MAX} JSON values"))),
+        _ => return Err(Error(format!("the request has more than {values_max} JSON values"))),
     };
     if !value.is_object() {
         return Err(Error("the request is not a JSON object".into()));

@@ -1,6 +1,10 @@
 use super::*;
 use crate::messages::*;
 
+fn decode<M: Json>(body: &[u8]) -> Result<M, super::Error> {
+    super::decode(body, Limits::DEFAULT)
+}
+
 fn text(message: &impl Serialize) -> String {
     let mut body = Vec::new();
     encode(message, &mut body);
@@ -38,7 +42,7 @@ fn a_oneof_may_be_absent_or_zero_but_not_invalid() {
 #[test]
 fn invalid_requests_get_a_short_error() {
     let long = format!(r#"{{"sort_order":"{}"}}"#, "x".repeat(10_000));
-    let wide = format!(r#"{{"unknown":[{}0]}}"#, "0,".repeat(VALUES_MAX));
+    let wide = format!(r#"{{"unknown":[{}0]}}"#, "0,".repeat(16_384));
     let deep = r#"{"unknown":"#.repeat(1000);
     let short = ["{", "[]", "null", r#"{"key":1}"#, r#"{"limit":1.5}"#, r#"{"limit":"1e99"}"#];
     for body in short.into_iter().chain([&*long, &*wide, &*deep]) {
@@ -49,8 +53,8 @@ fn invalid_requests_get_a_short_error() {
 
 #[test]
 fn a_stream_is_decoded_one_complete_message_at_a_time() {
-    let next = |bytes| decode_next::<LeaseKeepAliveRequest>(bytes).unwrap();
-    let stream = "{\"ID\":5}\n".repeat(2 * VALUES_MAX);
+    let next = |bytes| decode_next::<LeaseKeepAliveRequest>(bytes, Limits::DEFAULT).unwrap();
+    let stream = "{\"ID\":5}\n".repeat(2 * 16_384);
     assert_eq!(next(stream.as_bytes()), Some((LeaseKeepAliveRequest { id: 5 }, 8)));
     (0..8).for_each(|length| assert_eq!(next(&stream.as_bytes()[..length]), None));
 }

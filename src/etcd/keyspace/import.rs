@@ -4,7 +4,9 @@
 //! are then stored as changes before that boundary, which no watcher can read. Until the last batch
 //! the keyspace refuses reads and writes, so that no client takes a part for the whole.
 
+use super::candidates::repetitions_name;
 use super::records::{ChangeId, Head, LeaseTime};
+use super::retained::Retained;
 use super::txn::Target as _;
 use super::view::signed;
 use super::{Change, Keyspace, Writer};
@@ -64,12 +66,18 @@ impl Writer<'_> {
     fn begin_import(&mut self, source: i64) {
         let Keyspace { head, index, leases, .. } = std::mem::take(self.keyspace);
         index.for_each(&mut |history| {
-            history.ids().for_each(|id| self.storage.remove_record(&id.name()));
+            for id in history.ids() {
+                let change = Change::read(self.storage, id);
+                let repetitions = repetitions_name(change.key, change.create_revision);
+                self.storage.remove_record(&repetitions);
+                self.storage.remove_record(&id.name());
+            }
         });
         leases.into_keys().for_each(|id| self.storage.remove_lease(id));
         let revision = head.revision.max(source) + 1;
         let head = Head { revision, compacted: revision, importing: source };
-        *self.keyspace = Keyspace { head, ..Keyspace::default() };
+        let retained = Retained::starting_at(revision);
+        *self.keyspace = Keyspace { head, retained, ..Keyspace::default() };
     }
 
     /// Stores a key, unless an earlier batch has stored it, or its lease has expired.

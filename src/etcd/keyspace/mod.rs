@@ -14,24 +14,30 @@
 //! # Compaction
 //! A compaction only moves the boundary. Later entries purge the values that were replaced before
 //! it, a bounded number at a time and in the order of their replacement, so that all nodes hold the
-//! same records.
+//! same records. A node keeps copies of those that its readers still need (`retained`).
 
+mod candidates;
 mod import;
 mod index;
 mod records;
 mod restore;
+mod retained;
 mod scan;
+mod totals;
 mod txn;
 mod view;
 mod writer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+pub use candidates::counts_repetitions;
 use index::{Index, Key};
 pub use records::{Change, LeaseTime, Storage, StorageMut};
 use records::{ChangeId, HEAD, Head};
 pub use restore::Restore;
+use retained::Retained;
 pub use scan::Scan;
+pub use totals::{KeyCounter, Totals};
 pub use view::View;
 pub use writer::Writer;
 
@@ -61,6 +67,7 @@ pub struct Keyspace {
     live_bytes: usize,
     /// The approximate size of the keys in the index.
     key_bytes: usize,
+    retained: Retained,
 }
 
 /// The size of the keyspace.
@@ -86,7 +93,7 @@ impl Keyspace {
         names: impl IntoIterator<Item = &'a [u8]>,
         leases: impl IntoIterator<Item = i64>,
     ) -> Option<Keyspace> {
-        let names = names.into_iter().filter(|name| *name != HEAD);
+        let names = names.into_iter().filter(|name| *name != HEAD && !counts_repetitions(name));
         let mut ids: Vec<ChangeId> = names.map(ChangeId::from_name).collect::<Option<_>>()?;
         ids.sort_unstable();
         let leases: BTreeMap<_, _> = leases.into_iter().map(|id| (id, BTreeSet::new())).collect();
@@ -94,7 +101,9 @@ impl Keyspace {
             return ids.is_empty().then(Keyspace::default);
         };
         let head = Head::decode(head).filter(|_| !leases.contains_key(&0))?;
-        let mut keyspace = Keyspace { head, is_used: true, leases, ..Keyspace::default() };
+        let retained = Retained::starting_at(head.compacted.max(0));
+        let mut keyspace =
+            Keyspace { head, is_used: true, leases, retained, ..Keyspace::default() };
         for id in ids {
             let change = Change::find(storage, id).filter(Change::is_valid)?;
             let previous = View::new(&keyspace, storage).get(change.key, i64::MAX);

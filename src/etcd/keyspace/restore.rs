@@ -22,16 +22,19 @@ impl Restore {
     pub fn read(&mut self, name: &[u8], record: &[u8]) {
         match ChangeId::from_name(name) {
             Some(id) => self.newest_change = self.newest_change.max(id.revision),
-            None => self.head = Head::decode(record),
+            None if name == HEAD => self.head = Head::decode(record),
+            None => {}
         }
+    }
+
+    pub(super) fn revision(&self) -> Option<i64> {
+        Some(self.head?.revision.max(self.newest_change))
     }
 
     /// Returns a head whose revision is higher by `margin`, or `None` if the keyspace is unused.
     #[must_use]
     pub fn head(&self, margin: u64) -> Option<Vec<u8>> {
-        let head = self.head?;
-        let revision = head.revision.max(self.newest_change).saturating_add_unsigned(margin);
-        let revision = revision.min(REVISION_MAX);
-        Some(Head { revision, compacted: revision, ..head }.encode())
+        let revision = self.revision()?.saturating_add_unsigned(margin).min(REVISION_MAX);
+        Some(Head { revision, compacted: revision, ..self.head? }.encode())
     }
 }

@@ -13,8 +13,12 @@ use super::view::signed;
 use super::{Change, View};
 use crate::check::{self, require};
 use crate::limits::{RANGE_BYTES_MAX, SLICE_BYTES_SOFT, SLICE_KEYS_MAX};
-use crate::messages::{KeyValue, RangeRequest, RangeResponse, SortOrder, SortTarget};
+use crate::messages::{
+    KeyValue, RangeRequest, RangeResponse, ResponseHeader, SortOrder, SortTarget,
+};
 use crate::{Error, KeyRange};
+
+const BUDGET: Budget = Budget { bytes: RANGE_BYTES_MAX, keys: usize::MAX };
 
 /// The value to sort by, as a number or as bytes, and a number that breaks ties.
 type Rank = (i64, Box<[u8]>, usize);
@@ -57,7 +61,28 @@ impl Scan {
     pub fn new(view: View<'_>, request: RangeRequest) -> Result<Scan, Error> {
         check::range(&request)?;
         view.require_complete()?;
-        Scan::with_budget(view, request, Budget { bytes: RANGE_BYTES_MAX, keys: usize::MAX })
+        Scan::with_budget(view, request, BUDGET)
+    }
+
+    /// Returns a scan of the same keys at the same revision, without a limit on their size.
+    #[must_use]
+    pub fn again(&self) -> Scan {
+        Scan {
+            is_visited: self.request.count_only,
+            request: self.request.clone(),
+            revision: self.revision,
+            summary: RangeResponse { header: ResponseHeader::at(0), ..RangeResponse::default() },
+            budget: Budget { bytes: usize::MAX, ..BUDGET },
+            resume: None,
+            matches: 0,
+            ranked: BTreeMap::new(),
+        }
+    }
+
+    /// Returns the revision that it reads.
+    #[must_use]
+    pub fn revision(&self) -> i64 {
+        self.revision
     }
 
     fn with_budget(view: View<'_>, request: RangeRequest, budget: Budget) -> Result<Scan, Error> {
@@ -120,9 +145,10 @@ impl Scan {
     /// encodings of all slices are the encoding of the whole response.
     ///
     /// # Errors
-    /// A compaction has passed the revision, or the response is too large.
+    /// The revision is compacted and not [retained](super::Keyspace::retain), or the response is
+    /// too large.
     pub fn next(&mut self, view: View<'_>) -> Result<RangeResponse, Error> {
-        require(self.revision >= view.compacted(), Error::Compacted)?;
+        require(self.revision >= view.oldest(), Error::Compacted)?;
         let mut slice = Slice::default();
         if !self.is_visited {
             self.visit(view, &mut slice)?;
@@ -132,7 +158,7 @@ impl Scan {
             && let Some(id) = self.pop_ranked(self.is_descending())
         {
             slice.keys += 1;
-            self.emit(Change::read(view.storage, id), &mut slice)?;
+            self.emit(view.find(id).expect("the revision is retained"), &mut slice)?;
         }
         let is_last = self.is_visited && self.ranked.is_empty();
         let rest = if is_last { std::mem::take(&mut self.summary) } else { Default::default() };
@@ -153,19 +179,18 @@ impl Scan {
             Some(resume) => range.start = resume,
             None => {}
         }
-        let flow =
-            view.keyspace.index.visit(range, self.revision, is_backwards, &mut |key, all| {
-                if slice.is_full() {
-                    self.resume = Some(key.clone());
-                    return ControlFlow::Break(Ok(false));
-                }
-                slice.keys += 1;
-                let Some(id) = all.at(self.revision) else { return ControlFlow::Continue(()) };
-                match self.take(Change::read(view.storage, id), slice) {
-                    Ok(true) => ControlFlow::Continue(()),
-                    ended => ControlFlow::Break(ended),
-                }
-            });
+        let flow = view.visit_values(range, self.revision, is_backwards, &mut |key, id| {
+            if slice.is_full() {
+                self.resume = Some(key.clone());
+                return ControlFlow::Break(Ok(false));
+            }
+            slice.keys += 1;
+            let Some(id) = id else { return ControlFlow::Continue(()) };
+            match self.take(view.find(id).expect("the revision is retained"), slice) {
+                Ok(true) => ControlFlow::Continue(()),
+                ended => ControlFlow::Break(ended),
+            }
+        });
         self.is_visited = self.resume.is_none();
         flow.break_value().transpose().map(drop)
     }

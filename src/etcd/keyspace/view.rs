@@ -7,6 +7,7 @@ use super::txn::{self, Budget};
 use super::{Change, Keyspace, Scan, Stats, Storage};
 use crate::Error;
 use crate::check::{self, require};
+use crate::limits::Limits;
 use crate::messages::{
     Event, EventType, LeaseLeasesResponse, LeaseStatus, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader, TxnRequest, TxnResponse,
@@ -48,6 +49,12 @@ impl<'a> View<'a> {
         self.keyspace.head.compacted.max(0)
     }
 
+    /// Whether a compaction has left values to purge.
+    #[must_use]
+    pub fn needs_purge(&self) -> bool {
+        self.keyspace.needs_purge()
+    }
+
     /// Returns the size of the keyspace.
     #[must_use]
     pub fn stats(&self) -> Stats {
@@ -59,7 +66,10 @@ impl<'a> View<'a> {
     }
 
     /// Fails while an import has loaded only some of the keys.
-    pub(super) fn require_complete(&self) -> Result<(), Error> {
+    ///
+    /// # Errors
+    /// [`Error::Importing`].
+    pub fn require_complete(&self) -> Result<(), Error> {
         require(self.keyspace.head.importing == 0, Error::Importing)
     }
 
@@ -80,8 +90,8 @@ impl<'a> View<'a> {
     ///
     /// # Errors
     /// The request is invalid, writes, or reads too much or a revision that cannot be read.
-    pub fn txn(&self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        check::txn(request)?;
+    pub fn txn(&self, request: &TxnRequest, limits: Limits) -> Result<TxnResponse, Error> {
+        check::txn(request, limits)?;
         self.require_complete()?;
         txn::execute(&mut { *self }, request, &mut Budget::of_txn())
     }
@@ -89,23 +99,23 @@ impl<'a> View<'a> {
     /// Returns the changes of a revision in order, starting at a position.
     ///
     /// # Errors
-    /// [`Error::Compacted`].
+    /// [`Error::Compacted`], if the revision is before the [oldest](View::oldest) one.
     pub fn changes(
         &self,
         revision: i64,
         from_position: u32,
     ) -> Result<impl Iterator<Item = Change<'a>> + use<'a>, Error> {
-        require(revision >= self.compacted(), Error::Compacted)?;
-        let storage = self.storage;
+        require(revision >= self.oldest(), Error::Compacted)?;
+        let view = *self;
         let ids = (from_position..u32::MAX).map(move |position| ChangeId { revision, position });
-        Ok(ids.map_while(move |id| Change::find(storage, id)))
+        Ok(ids.map_while(move |id| view.find(id)))
     }
 
     /// Returns the event of a change, with the previous value if `prev_kv` is set.
     #[must_use]
     pub fn event(&self, change: &Change<'_>, prev_kv: bool) -> Event {
         let kind = if change.is_deletion() { EventType::Delete } else { EventType::Put };
-        let previous = prev_kv.then(|| self.get(change.key, change.id.revision - 1)).flatten();
+        let previous = prev_kv.then(|| self.previous(change)).flatten();
         let prev_kv = previous.map(Change::to_key_value);
         Event { kind: kind.into(), kv: Some(change.to_key_value()), prev_kv }
     }
@@ -146,10 +156,12 @@ impl<'a> View<'a> {
         }
     }
 
-    /// Lists the leases in the order of their IDs.
+    /// Lists the leases in the order in which they expire, as etcd does.
     #[must_use]
     pub fn leases(&self) -> LeaseLeasesResponse {
-        let leases = self.keyspace.leases.keys().map(|&id| LeaseStatus { id }).collect();
+        let mut leases: Vec<_> =
+            self.keyspace.leases.keys().map(|&id| LeaseStatus { id }).collect();
+        leases.sort_by_cached_key(|lease| self.storage.lease(lease.id).map(|time| time.left_ms));
         LeaseLeasesResponse { header: self.header(), leases }
     }
 }

@@ -2,6 +2,7 @@
 
 use std::ops::ControlFlow;
 
+use super::candidates::repetitions_name;
 use super::index::Key;
 use super::records::{ChangeId, HEAD, LeaseTime};
 use super::txn::{self, Budget, Target};
@@ -51,7 +52,8 @@ impl<'a> Writer<'a> {
 
     fn execute(&mut self, write: &Write, reply: &mut Vec<u8>) -> Result<(), Error> {
         let budget = &mut Budget::of_txn();
-        if matches!(write, Write::Put(_) | Write::DeleteRange(_) | Write::Txn(_)) {
+        if matches!(write, Write::Put(_) | Write::DeleteRange(_) | Write::Txn(_) | Write::Enter(_))
+        {
             self.view().require_complete()?;
         }
         match write {
@@ -65,6 +67,11 @@ impl<'a> Writer<'a> {
             Write::Import(import) => encode_response(&self.import(import)?, reply),
             Write::Purge(purge) => {
                 self.purge(purge);
+                encode_response(&(), reply);
+            }
+            Write::Enter(txn) => encode_response(&self.enter(txn)?, reply),
+            Write::Withdraw(candidacy) => {
+                self.withdraw(candidacy);
                 encode_response(&(), reply);
             }
         }
@@ -92,7 +99,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Returns the ID of the change that holds a key's current value.
-    fn current(&self, key: &[u8]) -> Option<ChangeId> {
+    pub(super) fn current(&self, key: &[u8]) -> Option<ChangeId> {
         self.keyspace.index.get(key)?.current()
     }
 
@@ -117,7 +124,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Deletes a key that exists.
-    fn delete(&mut self, key: &[u8]) {
+    pub(super) fn delete(&mut self, key: &[u8]) {
         let change = Change::deletion(self.next_id(), self.storage.time_ms(), key);
         self.record(&change, self.current(key));
     }
@@ -145,8 +152,12 @@ impl<'a> Writer<'a> {
             let id = self.keyspace.replacing.pop_first().expect("there is a value to purge");
             let change = Change::read(self.storage, id);
             let replaced = self.keyspace.remove_oldest(self.storage, change.key);
+            self.keyspace.retained.add(self.storage, &change, replaced);
             if change.is_deletion() {
                 assert_eq!(self.keyspace.remove_oldest(self.storage, change.key), id);
+                let created = Change::read(self.storage, replaced).create_revision;
+                let repetitions = repetitions_name(change.key, created);
+                self.storage.remove_record(&repetitions);
                 self.storage.remove_record(&id.name());
             }
             self.storage.remove_record(&replaced.name());

@@ -1,4 +1,4 @@
-//! The supported messages of the Cluster, Maintenance and Auth services.
+//! The supported messages of the Cluster, Maintenance and health services.
 
 use super::ResponseHeader;
 use super::define::{enumerations, message, messages};
@@ -99,20 +99,64 @@ messages! {
         1 header: ResponseHeader,
     }
 
-    /// Exchanges a password for a token.
-    AuthenticateRequest {
-        /// The user's name.
-        1 name: string,
-        /// The password.
-        2 password: string,
+    /// Removes or promotes a member. The response is a [`MemberListResponse`].
+    MemberRequest {
+        /// The member's ID.
+        1 id as "ID": uint64,
     }
 
-    /// The response to an [`AuthenticateRequest`].
-    AuthenticateResponse {
+    /// Transfers leadership. The response is an [`EmptyResponse`].
+    MoveLeaderRequest {
+        /// The new leader's ID.
+        1 target_id as "targetID": uint64,
+    }
+
+    /// A response that only reports success.
+    EmptyResponse {
         /// The header.
         1 header: ResponseHeader,
-        /// The token for later calls.
-        2 token: string,
+    }
+
+    /// Computes a hash of all keys.
+    HashKvRequest {
+        /// The revision, or 0 for the current one.
+        1 revision: int64,
+    }
+
+    /// The response to a [`HashKvRequest`].
+    HashKvResponse {
+        /// The header.
+        1 header: ResponseHeader,
+        /// The hash.
+        2 hash: uint32,
+        /// The revision of the last compaction, or -1.
+        3 compact_revision: int64,
+        /// The revision whose keys are hashed.
+        4 hash_revision: int64,
+    }
+
+    /// One part of a snapshot.
+    SnapshotResponse {
+        /// The header.
+        1 header: ResponseHeader,
+        /// The length of the later parts, without the final checksum.
+        2 remaining_bytes: uint64,
+        /// The part.
+        3 blob: bytes,
+        /// The version of the API.
+        4 version: string,
+    }
+
+    /// A request of gRPC's health service.
+    HealthCheckRequest {
+        /// The service, or nothing for the whole server.
+        1 service: string,
+    }
+
+    /// The response to a [`HealthCheckRequest`].
+    HealthCheckResponse {
+        /// The number of a `ServingStatus`.
+        1 status: uint32,
     }
 }
 

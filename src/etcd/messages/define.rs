@@ -34,6 +34,7 @@ macro_rules! message {
         );
     };
     (@type [bool] $($field:tt)*) => { message!(@field bool [bool] [] $($field)*); };
+    (@type [uint32] $($field:tt)*) => { message!(@field u32 [uint32] [] $($field)*); };
     (@type [string] $($field:tt)*) => { message!(@field String [string] [] $($field)*); };
     (@type [int64] $($field:tt)*) => {
         message!(@field i64 [int64] ["crate::json::integer"] $($field)*);

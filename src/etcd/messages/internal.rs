@@ -59,4 +59,27 @@ messages! {
         /// frees the values that the revision has replaced when no write can, for lack of memory.
         2 advances: bool,
     }
+
+    /// The key of one call of Lock or Campaign.
+    Candidacy {
+        /// The key.
+        1 key: bytes,
+        /// The revision that has created it.
+        2 create_revision: int64,
+        /// Whether the key stays even without a call, because the client will repeat its call.
+        3 keeps_key: bool,
+    }
+
+    /// Asks a member for its limits.
+    LimitsRequest {}
+
+    /// The response to a [`LimitsRequest`].
+    LimitsResponse {
+        /// The header.
+        1 header: ResponseHeader,
+        /// The most bytes of an encoded write.
+        2 request_bytes_max: uint64,
+        /// The most bytes of an encoded [`ImportRequest`].
+        3 import_bytes_max: uint64,
+    }
 }

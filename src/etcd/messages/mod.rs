@@ -2,6 +2,7 @@
 //!
 //! Each message implements [`prost::Message`] for gRPC, and serde's traits for the JSON gateway.
 
+mod auth;
 mod cluster;
 mod concurrency;
 mod define;
@@ -10,6 +11,7 @@ mod kv;
 mod lease;
 mod watch;
 
+pub use auth::*;
 pub use cluster::*;
 pub use concurrency::*;
 pub use internal::*;

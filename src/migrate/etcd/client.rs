@@ -21,8 +21,8 @@ use prost::Message;
 
 use super::transport::Transport;
 
-/// The longest message that the client accepts.
-const RESPONSE_BYTES_MAX: usize = 64 << 20;
+/// The longest message that a new client accepts.
+pub(super) const RESPONSE_BYTES_DEFAULT: usize = 64 << 20;
 
 const PREFIX_BYTES: usize = 5;
 
@@ -85,7 +85,7 @@ impl fmt::Display for Error {
         match self {
             Error::Status { message, .. } => f.write_str(&message.replace(char::is_control, " ")),
             Error::Transport(error) => error.fmt(f),
-            Error::TooLarge => write!(f, "a response exceeds {} MiB", RESPONSE_BYTES_MAX >> 20),
+            Error::TooLarge => f.write_str("a response exceeds the client's size limit"),
             Error::TimedOut => f.write_str("no response within the timeout"),
         }
     }
@@ -132,6 +132,8 @@ pub struct Client {
     /// The scheme and the authority.
     origin: String,
     metadata: HeaderMap,
+    /// The longest message that later calls accept.
+    pub(super) response_bytes_max: usize,
 }
 
 impl Client {
@@ -147,7 +149,8 @@ impl Client {
         let timeout = options.timeout;
         let (transport, requests) = Transport::open(address, tls, Instant::now() + timeout)?;
         let shared = Shared { transport: Arc::new(Mutex::new(transport)), timeout };
-        Ok(Client { shared, requests, origin, metadata: HeaderMap::new() })
+        let (metadata, response_bytes_max) = (HeaderMap::new(), RESPONSE_BYTES_DEFAULT);
+        Ok(Client { shared, requests, origin, metadata, response_bytes_max })
     }
 
     /// Adds metadata to all later calls.
@@ -212,6 +215,7 @@ impl Client {
             outgoing,
             incoming: Incoming::Headers(response),
             received: BytesMut::new(),
+            response_bytes_max: self.response_bytes_max,
             flusher: Flusher(self.shared.clone()),
             messages: PhantomData,
         })
@@ -231,6 +235,7 @@ pub struct Call<Request, Response> {
     incoming: Incoming,
     /// Bytes of messages that were not returned yet.
     received: BytesMut,
+    response_bytes_max: usize,
     /// Declared after the stream's handles, because dropping those queues the cancellation.
     flusher: Flusher,
     messages: PhantomData<fn(Request) -> Response>,
@@ -281,7 +286,7 @@ impl<Request: Message, Response: Message + Default> Call<Request, Response> {
     /// The call failed. After [`Error::TimedOut`], it can still be used.
     pub fn receive(&mut self) -> Result<Option<Response>, Error> {
         loop {
-            if let Some(message) = unframe(&mut self.received)? {
+            if let Some(message) = unframe(&mut self.received, self.response_bytes_max)? {
                 return Response::decode(message).map(Some).map_err(Error::protocol);
             }
             let shared = &self.flusher.0;
@@ -327,13 +332,13 @@ fn frame(message: &impl Message) -> Result<Bytes, Error> {
 }
 
 /// Removes the first message from `received`, if it is complete.
-fn unframe(received: &mut BytesMut) -> Result<Option<Bytes>, Error> {
+fn unframe(received: &mut BytesMut, bytes_max: usize) -> Result<Option<Bytes>, Error> {
     let Some(&[is_compressed, a, b, c, d]) = received.first_chunk() else { return Ok(None) };
     let length = u32::from_be_bytes([a, b, c, d]) as usize;
     if is_compressed != 0 {
         return Err(Error::protocol("the server sent a compressed message"));
     }
-    if length > RESPONSE_BYTES_MAX {
+    if length > bytes_max {
         return Err(Error::TooLarge);
     }
     if received.len() < PREFIX_BYTES + length {
@@ -361,15 +366,15 @@ mod tests {
     #[test]
     fn a_message_is_returned_once_it_is_complete() {
         let mut received = BytesMut::from(&b"\0\0\0\0\x02a"[..]);
-        assert_eq!(unframe(&mut received).unwrap(), None);
+        assert_eq!(unframe(&mut received, 2).unwrap(), None);
         received.extend_from_slice(b"b\0");
-        assert_eq!(unframe(&mut received).unwrap().unwrap(), "ab");
+        assert_eq!(unframe(&mut received, 2).unwrap().unwrap(), "ab");
         assert_eq!(received, "\0");
     }
 
     #[test]
     fn an_oversized_message_is_refused_by_its_prefix() {
         let mut received = BytesMut::from(&b"\0\xff\xff\xff\xff"[..]);
-        assert!(matches!(unframe(&mut received), Err(Error::TooLarge)));
+        assert!(matches!(unframe(&mut received, RESPONSE_BYTES_DEFAULT), Err(Error::TooLarge)));
     }
 }

@@ -5,6 +5,7 @@ use std::time::Instant;
 use kvorum_etcd::{Code, Error as EtcdError};
 use prost::Message;
 
+use super::client::RESPONSE_BYTES_DEFAULT;
 use super::{Client, Error, Options};
 
 /// The members of an etcd or kvorum cluster, and a connection to one of them.
@@ -18,6 +19,8 @@ pub struct Endpoints {
     current: usize,
     client: Option<Client>,
     has_responded: bool,
+    /// The longest response that the next calls accept.
+    pub(super) response_bytes_max: usize,
 }
 
 impl Endpoints {
@@ -32,8 +35,16 @@ impl Endpoints {
         pause: fn(),
     ) -> Endpoints {
         assert!(!addresses.is_empty());
-        let (current, client, has_responded) = (0, None, false);
-        Endpoints { addresses, options, credentials, pause, current, client, has_responded }
+        Endpoints {
+            addresses,
+            options,
+            credentials,
+            pause,
+            current: 0,
+            client: None,
+            has_responded: false,
+            response_bytes_max: RESPONSE_BYTES_DEFAULT,
+        }
     }
 
     /// Returns the address of the latest attempt.
@@ -72,7 +83,8 @@ impl Endpoints {
         path: &str,
         request: &impl Message,
     ) -> Result<Response, Error> {
-        let client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        let mut client = self.client.take().map_or_else(|| self.connect(), Ok)?;
+        client.response_bytes_max = self.response_bytes_max;
         self.client.insert(client).call(path, request)
     }
 

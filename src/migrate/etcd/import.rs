@@ -1,4 +1,4 @@
-//! Copies the keys and leases of a running etcd into kvorum's etcd keyspace.
+//! Copies the keys and leases of an etcd into kvorum's etcd keyspace.
 //!
 //! 1. The first batch marks the target as importing. From then on the target refuses its clients,
 //!    so an import that stops at any point leaves nothing that looks complete. The next import
@@ -10,30 +10,62 @@
 //!
 //! Memory holds one page of keys, and the ids of the leases.
 
+use std::collections::BTreeSet;
 use std::{fmt, mem};
 
-use bytes::Bytes;
 use kvorum_etcd::Error as EtcdError;
-use kvorum_etcd::limits::IMPORT_BYTES_MAX;
 use kvorum_etcd::messages::{
     ImportRequest, ImportResponse, KeyValue, LeaseExpiry, LeaseGrantRequest, RangeResponse,
 };
 use prost::Message as _;
 
-use super::source::{RANGE, Source, count_keys};
+use super::sizes::{Sizes, keys_are};
+use super::source::{RANGE, count_keys};
 use super::{Endpoints, Error};
+use crate::files;
 
 /// A batch is sent before it exceeds this size. A larger key has a batch of its own.
 const BATCH_BYTES: usize = 512 << 10;
 
 /// An upper bound for the encoded size of a grant or an expiry, and for the framing of a key.
-const OVERHEAD_BYTES: usize = 40;
+pub(super) const OVERHEAD_BYTES: usize = 40;
 
 /// The TTL of every lease while the keys are copied: a year.
 const HELD_TTL: i64 = 365 * 86_400;
 
-/// The length of a key's beginning in an error.
-const KEY_BYTES_SHOWN: usize = 100;
+/// Receives each warning as one line.
+pub type Warn<'a> = &'a mut dyn FnMut(&str);
+
+/// The state that a [`Source`] reads.
+#[derive(Clone, Copy, Debug)]
+pub struct Origin {
+    /// The id of a running cluster.
+    pub cluster_id: Option<u64>,
+    /// The revision of all keys.
+    pub revision: i64,
+    /// The number of later revisions that clients may have seen, which the target must skip.
+    pub unknown_revisions: i64,
+    /// The number of keys at that revision.
+    pub keys: u64,
+}
+
+/// A cursor over the keys of one revision. Its methods fail if the source cannot be read.
+pub trait Source {
+    /// Returns the revision and its number of keys.
+    fn origin(&self) -> Origin;
+
+    /// Returns the ids of the current leases. Leases have no history.
+    fn lease_ids(&mut self) -> Result<BTreeSet<i64>, ImportError>;
+
+    /// Returns the next keys, or `None` after the last.
+    fn next_page(&mut self, warn: Warn<'_>) -> Result<Option<Vec<KeyValue>>, ImportError>;
+
+    /// Returns the granted and the remaining TTL of one of those leases, or zeros if it has ended.
+    fn ttls(&mut self, id: i64) -> Result<(i64, i64), ImportError>;
+
+    /// Returns the newest revision.
+    fn current_revision(&mut self) -> Result<i64, ImportError>;
+}
 
 /// The outcome of an import.
 #[derive(Debug, Default)]
@@ -56,11 +88,12 @@ pub struct Summary {
 pub enum ImportError {
     Source { address: String, error: Error },
     Target { address: String, error: Error },
+    File(files::ImportError),
     Compacted(i64),
     OtherCluster(String),
     SameCluster,
     NotEmpty,
-    KeyTooLarge { key: Bytes, bytes: usize },
+    KeysTooLarge { count: u64, remedy: String },
     Incomplete { expected: u64, found: u64 },
 }
 
@@ -80,10 +113,14 @@ impl fmt::Display for ImportError {
                 match error {
                     _ if is_denial(error) => f.write_str("; use --user with the rule etcd~*"),
                     _ if error.is(EtcdError::NoSpace) => f.write_str("; raise --memory-max"),
+                    _ if error.is(EtcdError::RequestTooLarge) => {
+                        f.write_str("; give all nodes the same --etcd-request-bytes-max")
+                    }
                     Error::Status { .. } => Ok(()),
                     _ => f.write_str("; check that port, or name it with --etcd-servers"),
                 }
             }
+            ImportError::File(error) => error.fmt(f),
             ImportError::Compacted(revision) => write!(
                 f,
                 "etcd compacted revision {revision} during the copy; stop its clients and its \
@@ -99,13 +136,9 @@ impl fmt::Display for ImportError {
                 "the target's etcd keyspace is not empty; delete its keys with `etcdctl del '' \
                  --from-key`, or import into a new cluster",
             ),
-            ImportError::KeyTooLarge { key, bytes } => write!(
-                f,
-                "the key {} has {bytes} bytes with its value, and the limit is {} MiB; shorten or \
-                 delete it",
-                key[..key.len().min(KEY_BYTES_SHOWN)].escape_ascii(),
-                IMPORT_BYTES_MAX >> 20
-            ),
+            ImportError::KeysTooLarge { count, remedy } => {
+                write!(f, "{} too large to import; {remedy}", keys_are(*count))
+            }
             ImportError::Incomplete { expected, found } => write!(
                 f,
                 "the copy has {found} keys instead of {expected}; check that no other import is \
@@ -128,14 +161,15 @@ fn is_denial(error: &Error) -> bool {
 /// # Errors
 /// The target is then unchanged, or refuses its clients until an import succeeds.
 pub fn import(
-    source: Endpoints,
+    source: &mut dyn Source,
     target: Endpoints,
     is_dry_run: bool,
     mut progress: impl FnMut(u64, u64),
+    warn: Warn<'_>,
 ) -> Result<Summary, ImportError> {
-    let mut source = Source::open(source)?;
-    let mut summary = Summary { revision: source.revision, ..Summary::default() };
-    let mut target = Target::begin(target, &source, is_dry_run)?;
+    let origin = source.origin();
+    let mut summary = Summary { revision: origin.revision, ..Summary::default() };
+    let mut target = Target::begin(target, origin, is_dry_run)?;
 
     let leases = source.lease_ids()?;
     for &id in &leases {
@@ -143,17 +177,18 @@ pub fn import(
     }
 
     let mut keys_read = 0;
-    while let Some(page) = source.next_page()? {
+    while let Some(page) = source.next_page(warn)? {
         keys_read += page.len() as u64;
         // A lease that has ended since the revision has taken its keys with it.
         for kv in page.into_iter().filter(|kv| kv.lease == 0 || leases.contains(&kv.lease)) {
             summary.keys += 1;
             summary.bytes += (kv.key.len() + kv.value.len()) as u64;
-            target.add_key(kv)?;
+            target.add_key(kv, warn)?;
         }
-        progress(keys_read, source.keys);
+        progress(keys_read, origin.keys);
     }
-    check_count(source.keys, keys_read)?;
+    check_count(origin.keys, keys_read)?;
+    target.sizes.conclude(warn)?;
     if let Some(stored) = target.send()? {
         check_count(summary.keys, stored)?;
     }
@@ -176,22 +211,26 @@ fn check_count(expected: u64, found: u64) -> Result<(), ImportError> {
 struct Target {
     endpoints: Endpoints,
     is_dry_run: bool,
+    sizes: Sizes,
     batch: ImportRequest,
     batch_bytes: usize,
 }
 
 impl Target {
-    fn begin(endpoints: Endpoints, source: &Source, is_dry_run: bool) -> Result<Self, ImportError> {
-        let batch = ImportRequest { revision: source.revision, first: true, ..Default::default() };
-        let mut target = Target { endpoints, is_dry_run, batch, batch_bytes: 0 };
+    fn begin(endpoints: Endpoints, origin: Origin, is_dry_run: bool) -> Result<Self, ImportError> {
+        let revision = origin.revision.saturating_add(origin.unknown_revisions);
+        let batch = ImportRequest { revision, first: true, ..Default::default() };
+        let sizes = Sizes::default();
+        let mut target = Target { endpoints, is_dry_run, sizes, batch, batch_bytes: 0 };
         if let Some(RangeResponse { header, count, .. }) = target.count()? {
-            if header.is_some_and(|header| header.cluster_id == source.cluster_id) {
+            if header.is_some_and(|header| Some(header.cluster_id) == origin.cluster_id) {
                 return Err(ImportError::SameCluster);
             }
             if count > 0 {
                 return Err(ImportError::NotEmpty);
             }
         }
+        target.sizes = Sizes::of(&mut target.endpoints).map_err(|error| target.failure(error))?;
         target.send().map(|_| target)
     }
 
@@ -210,18 +249,16 @@ impl Target {
         Ok(())
     }
 
-    fn add_key(&mut self, kv: KeyValue) -> Result<(), ImportError> {
-        let bytes = kv.encoded_len() + OVERHEAD_BYTES;
-        if bytes > IMPORT_BYTES_MAX {
-            return Err(ImportError::KeyTooLarge { key: kv.key, bytes });
-        }
-        self.reserve(bytes)?;
+    fn add_key(&mut self, kv: KeyValue, warn: Warn<'_>) -> Result<(), ImportError> {
+        // The import will fail. It reads the other keys to find the limit that all of them need.
+        self.is_dry_run |= !self.sizes.check(&kv, warn);
+        self.reserve(kv.encoded_len() + OVERHEAD_BYTES)?;
         self.batch.kvs.push(kv);
         Ok(())
     }
 
     fn reserve(&mut self, bytes: usize) -> Result<(), ImportError> {
-        if self.batch_bytes + bytes > BATCH_BYTES {
+        if self.batch_bytes + bytes > BATCH_BYTES.min(self.sizes.import_bytes_max) {
             self.send()?;
         }
         self.batch_bytes += bytes;

@@ -1,11 +1,17 @@
-//! A gRPC client for etcd's API, and the import of a running etcd.
+//! A gRPC client for etcd's API, and the import of a running etcd or of its snapshot file.
 
+pub(crate) mod bolt;
 mod client;
 mod endpoints;
+mod file;
 mod import;
+mod sizes;
+mod snapshot;
 mod source;
 mod transport;
 
 pub use client::{Call, Client, Error, Options};
 pub use endpoints::Endpoints;
-pub use import::{ImportError, Summary, import};
+pub use file::SnapshotFile;
+pub use import::{ImportError, Origin, Source, Summary, Warn, import};
+pub use source::Running;

@@ -1,15 +1,18 @@
-//! Reads an etcd at one revision. It makes no call that changes the source, and renews no lease.
+//! Reads a running etcd at one revision. No call changes the source or renews a lease.
 
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use kvorum_etcd::Error as EtcdError;
+use kvorum_etcd::limits::RANGE_BYTES_MAX;
 use kvorum_etcd::messages::{
     KeyValue, LeaseLeasesRequest, LeaseLeasesResponse, LeaseTimeToLiveRequest,
     LeaseTimeToLiveResponse, RangeRequest, RangeResponse, ResponseHeader,
 };
 use prost::Message;
 
+use super::client::RESPONSE_BYTES_DEFAULT;
+use super::import::{Origin, Source, Warn};
 use super::{Endpoints, Error, ImportError};
 
 pub(super) const RANGE: &str = "/etcdserverpb.KV/Range";
@@ -35,34 +38,64 @@ pub(super) fn count_keys() -> RangeRequest {
     RangeRequest { count_only: true, ..all_keys() }
 }
 
-/// A cursor over the keys of one revision.
-pub(super) struct Source {
+/// A running etcd as the source of an import.
+pub struct Running {
     endpoints: Endpoints,
-    pub cluster_id: u64,
-    pub revision: i64,
+    cluster_id: u64,
+    revision: i64,
     /// The number of keys at that revision.
-    pub keys: u64,
+    keys: u64,
     /// The first key of the next page, or `None` after the last page.
     next_key: Option<Bytes>,
     page_keys: u16,
 }
 
-impl Source {
+impl Running {
     /// Connects, and fixes the revision.
-    pub fn open(mut endpoints: Endpoints) -> Result<Source, ImportError> {
+    ///
+    /// # Errors
+    /// etcd cannot be read.
+    pub fn open(mut endpoints: Endpoints) -> Result<Running, ImportError> {
         let response: RangeResponse =
             endpoints.call(RANGE, &count_keys()).map_err(|error| failure(&endpoints, error))?;
         let ResponseHeader { cluster_id, revision, .. } = response.header.unwrap_or_default();
         let (keys, next_key) = (response.count.unsigned_abs(), Some(all_keys().key));
-        Ok(Source { endpoints, cluster_id, revision, keys, next_key, page_keys: FIRST_PAGE_KEYS })
+        Ok(Running { endpoints, cluster_id, revision, keys, next_key, page_keys: FIRST_PAGE_KEYS })
     }
 
-    /// Returns the next keys in ascending order, or `None` after the last.
-    pub fn next_page(&mut self) -> Result<Option<Vec<KeyValue>>, ImportError> {
+    fn call<Response: Message + Default>(
+        &mut self,
+        path: &str,
+        request: &impl Message,
+    ) -> Result<Response, ImportError> {
+        self.endpoints.call(path, request).map_err(|error| failure(&self.endpoints, error))
+    }
+
+    /// Fails if a retry has reached a member of another cluster.
+    fn check_cluster(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader, ImportError> {
+        let header = header.filter(|header| header.cluster_id == self.cluster_id);
+        header.ok_or_else(|| ImportError::OtherCluster(self.endpoints.address().to_owned()))
+    }
+}
+
+impl Source for Running {
+    fn origin(&self) -> Origin {
+        Origin {
+            cluster_id: Some(self.cluster_id),
+            revision: self.revision,
+            unknown_revisions: 0,
+            keys: self.keys,
+        }
+    }
+
+    fn next_page(&mut self, _: Warn<'_>) -> Result<Option<Vec<KeyValue>>, ImportError> {
         let Some(key) = self.next_key.take() else { return Ok(None) };
         let mut request = RangeRequest { key, revision: self.revision, ..all_keys() };
         let page: RangeResponse = loop {
             request.limit = self.page_keys.into();
+            // A page of one key cannot shrink.
+            self.endpoints.response_bytes_max =
+                if self.page_keys == 1 { RANGE_BYTES_MAX } else { RESPONSE_BYTES_DEFAULT };
             match self.endpoints.call(RANGE, &request) {
                 Ok(page) => break page,
                 Err(Error::TooLarge) if self.page_keys > 1 => {
@@ -84,16 +117,14 @@ impl Source {
         Ok(Some(page.kvs))
     }
 
-    /// Returns the ids of the current leases. Leases have no history.
-    pub fn lease_ids(&mut self) -> Result<BTreeSet<i64>, ImportError> {
+    fn lease_ids(&mut self) -> Result<BTreeSet<i64>, ImportError> {
         let response: LeaseLeasesResponse =
             self.call("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {})?;
         self.check_cluster(response.header)?;
         Ok(response.leases.into_iter().map(|lease| lease.id).collect())
     }
 
-    /// Returns the granted and the remaining TTL of a lease. Both are 0 if it has ended.
-    pub fn ttls(&mut self, id: i64) -> Result<(i64, i64), ImportError> {
+    fn ttls(&mut self, id: i64) -> Result<(i64, i64), ImportError> {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         let LeaseTimeToLiveResponse { granted_ttl, ttl, .. } =
             self.call("/etcdserverpb.Lease/LeaseTimeToLive", &request)?;
@@ -102,24 +133,10 @@ impl Source {
         Ok((granted_ttl, remaining))
     }
 
-    pub fn current_revision(&mut self) -> Result<i64, ImportError> {
+    fn current_revision(&mut self) -> Result<i64, ImportError> {
         let request = RangeRequest { range_end: Bytes::new(), ..count_keys() };
         let response: RangeResponse = self.call(RANGE, &request)?;
         self.check_cluster(response.header).map(|header| header.revision)
-    }
-
-    fn call<Response: Message + Default>(
-        &mut self,
-        path: &str,
-        request: &impl Message,
-    ) -> Result<Response, ImportError> {
-        self.endpoints.call(path, request).map_err(|error| failure(&self.endpoints, error))
-    }
-
-    /// Fails if a retry has reached a member of another cluster.
-    fn check_cluster(&self, header: Option<ResponseHeader>) -> Result<ResponseHeader, ImportError> {
-        let header = header.filter(|header| header.cluster_id == self.cluster_id);
-        header.ok_or_else(|| ImportError::OtherCluster(self.endpoints.address().to_owned()))
     }
 }
 

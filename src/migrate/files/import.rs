@@ -55,7 +55,7 @@ pub struct ImportError {
 }
 
 impl ImportError {
-    pub(super) fn new(path: &Path, what: impl Into<String>) -> ImportError {
+    pub(crate) fn new(path: &Path, what: impl Into<String>) -> ImportError {
         ImportError { path: path.to_owned(), what: what.into() }
     }
 

@@ -12,6 +12,7 @@ use flate2::bufread::MultiGzDecoder;
 
 use super::tail::WithoutZeros;
 use super::{ImportError, Input, manifest, rdb};
+use crate::etcd::bolt;
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
@@ -27,6 +28,8 @@ type OnRead = Rc<dyn Fn(usize)>;
 pub enum Opened {
     /// An RDB file, an AOF, or the files of a manifest.
     Redis(Files),
+    /// A snapshot of etcd.
+    Etcd(File),
     /// Anything else, decompressed.
     Other(Input<'static>),
 }
@@ -74,6 +77,12 @@ impl Opened {
                 has_manifest: false,
                 missing: None,
             }))
+        } else if bolt::is_bolt(&member.file) {
+            Ok(Opened::Etcd(member.file))
+        } else if bolt::is_meta_page(start, 0) {
+            let what = "an etcd snapshot cannot be read from a pipe or through gzip; write it to \
+                        an uncompressed file, and import that";
+            Err(ImportError::new(&path, what))
         } else {
             Ok(Opened::Other(input))
         }
@@ -156,7 +165,8 @@ fn find_manifest(directory: &Path) -> Result<PathBuf, ImportError> {
     let what = match &names[..] {
         [name] => return Ok(directory.join(name)),
         [] => {
-            "the directory has no AOF manifest; name an appendonlydir, or a file such as dump.rdb"
+            "the directory has no AOF manifest; name an appendonlydir, or a file such as dump.rdb \
+             or etcd's member/snap/db"
         }
         _ => "the directory has several AOF manifests; name one of them",
     };

@@ -26,6 +26,7 @@ mod status;
 mod warnings;
 
 pub use http::{CONNECTIONS_MAX, Exchange, HttpServer, Policy};
+pub use metrics::{Kind, Samples};
 pub use query::{READ_MAX, StatusResponder};
 pub use request::{Refused, Request};
 pub use response::Response;

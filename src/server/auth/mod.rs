@@ -15,7 +15,7 @@ use std::fmt;
 use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
-use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdUse, User};
+use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, User};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, Request};
@@ -39,6 +39,8 @@ pub const DELEGATION: &str = "for ";
 struct Account {
     name: Box<str>,
     user: User,
+    /// Its etcd permissions with those of its roles.
+    etcd: EtcdGrants,
     /// The entries that have created the user and last changed it; 0 if it is not stored.
     created: LogIndex,
     version: LogIndex,
@@ -50,7 +52,7 @@ impl Account {
     /// Returns an account with all permissions that is not stored.
     fn implicit(name: &str, users: u64) -> Account {
         let (user, created, version) = (User::initial_default(), LogIndex(0), LogIndex(0));
-        Account { name: name.into(), user, created, version, users }
+        Account { name: name.into(), etcd: user.etcd().clone(), user, created, version, users }
     }
 
     /// Identifies the user with its present rules and passwords.
@@ -178,7 +180,7 @@ impl Access {
 
     /// Whether its user has a permission in the etcd keyspace.
     pub fn permits_etcd(&self, need: EtcdNeed<'_>) -> bool {
-        let grants = self.account.as_ref().map(|account| account.user.etcd());
+        let grants = self.account.as_ref().map(|account| &account.etcd);
         grants.is_some_and(|grants| match need {
             EtcdNeed::Range(usage, key, range_end) => grants.permit(usage, key, range_end),
             EtcdNeed::Any(usage) => grants.permit_any(usage) || grants.permit_any(EtcdUse::Write),
@@ -277,13 +279,17 @@ impl Users {
         }
         let default = Account::implicit(DEFAULT, users);
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
+        let mut stored = HashMap::new();
         store.each(USERS, |item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();
-            let (user, created, version) =
-                (User::parse(item.value()), item.created(), item.version());
-            let account = Account { name: name.clone(), user, created, version, users };
-            accounts.insert(name, Rc::new(account));
+            stored.insert(name, (User::parse(item.value()), item.created(), item.version()));
         });
+        for (name, (user, created, version)) in &stored {
+            let etcd = user.etcd().with_roles(|role| stored.get(role).map(|(it, ..)| it.etcd()));
+            let (user, created, version) = (user.clone(), *created, *version);
+            let account = Account { name: name.clone(), user, etcd, created, version, users };
+            accounts.insert(name.clone(), Rc::new(account));
+        }
         self.accounts = accounts;
         self.logins.note_changed_users();
         self.publish();
@@ -320,6 +326,21 @@ impl Users {
     /// Whether a user exists.
     pub fn has(&self, name: &[u8]) -> bool {
         self.account(name).is_some()
+    }
+
+    /// Returns a user's rules.
+    pub fn get(&self, name: &str) -> Option<&User> {
+        self.accounts.get(name).map(|account| &account.user)
+    }
+
+    /// Yields all users with their names, in any order.
+    pub fn iter(&self) -> impl Iterator<Item = (&str, &User)> {
+        self.accounts.values().map(|account| (&*account.name, &account.user))
+    }
+
+    /// Whether this node serves clients without authentication while `default` is enabled.
+    pub fn is_default_open(&self) -> bool {
+        self.account(DEFAULT.as_bytes()).is_some_and(|account| self.is_open(account))
     }
 
     /// Whether this node accepts any password for a user.
@@ -373,6 +394,19 @@ impl Users {
             access.unconfirmed_until.is_some() && !new.user.has_passwords_of(&old.user);
         let may_leak_events = new.user != old.user && renewed.is_restricted && listens;
         (!is_another_user && !may_be_outdated && !may_leak_events).then_some(renewed)
+    }
+
+    /// Returns the access with which a user makes etcd calls.
+    pub fn for_etcd(&self, access: Access) -> Access {
+        let awaits_auth = access.account.as_ref().is_some_and(|it| it.etcd.awaits_auth());
+        if awaits_auth && self.is_etcd_open() { self.anonymous_access() } else { access }
+    }
+
+    /// Whether anonymous clients have the whole etcd keyspace, as in etcd without authentication.
+    pub fn is_etcd_open(&self) -> bool {
+        let anonymous = self.anonymous_access();
+        let has_all = |usage| anonymous.permits_etcd(EtcdNeed::All(usage));
+        has_all(EtcdUse::Read) && has_all(EtcdUse::Write)
     }
 
     /// Returns the access of an authenticated user. `None` if the user is unknown or disabled.

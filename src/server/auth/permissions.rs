@@ -66,7 +66,7 @@ impl ClientState {
         let refusal = acl::authorize(user, args);
         if let Some(Refusal::Denied(denial)) = &refusal {
             let context = if is_queued { Context::Multi } else { Context::TopLevel };
-            self.note_denial(turn, denial, context);
+            self.note_denial(turn, self.user(), denial, context);
         }
         refusal
     }
@@ -85,7 +85,7 @@ impl ClientState {
             None => return Some(Refusal::LoginRequired),
         };
         let denial = account.user.permits_request(request).err()?;
-        self.note_denial(turn, &denial, Context::TopLevel);
+        self.note_denial(turn, self.user(), &denial, Context::TopLevel);
         Some(Refusal::Denied(denial))
     }
 
@@ -100,9 +100,20 @@ impl ClientState {
             return true;
         };
         let object = [b"etcd~", need.key().unwrap_or(b"*")].concat().into();
-        let (denial, denials) =
-            (Denial { reason: Reason::Key, object }, &mut turn.server.users.denials);
-        denials.note(&denial, Context::TopLevel, access.user(), &self.describe(), turn.now.wall_ms);
+        let denial = Denial { reason: Reason::Key, object };
+        self.note_denial(turn, access.user(), &denial, Context::TopLevel);
+        false
+    }
+
+    /// Checks that `access`, the user of one of this connection's calls, may make a request.
+    pub fn authorize_as(
+        &self,
+        turn: &mut Turn<'_>,
+        access: &Access,
+        request: &Request<'_>,
+    ) -> bool {
+        let Some(denial) = access.denial_of(request) else { return true };
+        self.note_denial(turn, access.user(), &denial, Context::TopLevel);
         false
     }
 
@@ -113,9 +124,8 @@ impl ClientState {
             || self.authorize_etcd(turn, &self.access, [EtcdNeed::All(EtcdUse::Read)])
     }
 
-    fn note_denial(&self, turn: &mut Turn<'_>, denial: &Denial, context: Context) {
-        let (user, client) = (self.user(), self.describe());
-        turn.server.users.denials.note(denial, context, user, &client, turn.now.wall_ms);
+    fn note_denial(&self, turn: &mut Turn<'_>, user: &str, denial: &Denial, context: Context) {
+        turn.server.users.denials.note(denial, context, user, &self.describe(), turn.now.wall_ms);
     }
 
     /// Describes the client for `ACL LOG`, in the format of `CLIENT INFO`.

@@ -43,7 +43,8 @@ impl Connection {
         let modes = self.frontend.modes();
         let listens = watches || modes.is_subscribed || modes.is_tracking;
         let renewed = users.renew(&self.client.access, listens);
-        let stays_open = renewed.is_some();
+        // Each etcd call has its own user, and checks it again.
+        let stays_open = renewed.is_some() || self.frontend.is_etcd();
         self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
         stays_open
     }

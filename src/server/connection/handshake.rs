@@ -113,6 +113,7 @@ impl Connection {
         self.unfinished_since = None;
         if let Frontend::Etcd(etcd) = &mut self.frontend {
             etcd.is_secure = true;
+            etcd.certified = self.stream.session().and_then(Session::user);
         }
         if self.rejection.is_none() {
             self.log_in_by_certificate(turn);

@@ -3,8 +3,10 @@
 //! The member list has each member's client address. `records` stores the addresses of the other
 //! client ports in the log, and `topology` combines both for a connection's mode.
 //! `events` derives Sentinel's events from this node's own view, so they need no log entry.
+//! `member_changes` uses records to pass the requests of etcd clients to the leader.
 
 mod events;
+pub mod member_changes;
 mod records;
 mod topology;
 
@@ -17,7 +19,8 @@ use crate::server::request::Turn;
 
 pub use events::Event;
 pub use records::{
-    Addresses, etcd_address, has_stalled, request_transfer, store_token_key, token_key,
+    Addresses, etcd_address, full_members, has_stalled, request_transfer, store_token_key,
+    token_key,
 };
 pub use topology::{cluster_address, cluster_master, on_host_of, topology};
 
@@ -45,6 +48,8 @@ pub struct Discovery {
     next_write: Instant,
     /// The version of the last transfer request that this node has executed.
     executed_transfer: LogIndex,
+    /// The version of the last request for a membership change that this node has executed.
+    executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
 }
@@ -89,5 +94,6 @@ pub fn check(turn: &mut Turn<'_>) -> Vec<Event> {
     let previous = discovery.last_leader.replace(leader);
     records::advertise(turn);
     records::execute_transfer(turn);
+    member_changes::execute(turn);
     events::collect(turn, previous)
 }

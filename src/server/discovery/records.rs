@@ -14,12 +14,12 @@ use crate::server::auth::Access;
 use crate::server::request::Turn;
 
 /// The reply address of these writes. No connection has this id, so the replies are dropped.
-const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 0) };
+pub(super) const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 0) };
 
 /// The interval at which a node repeats the write of its addresses until it has applied them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The advertised addresses of a member's additional ports, and whether it is fit to lead.
+/// The advertised addresses of a member's additional ports, and its conditions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Addresses<S = String> {
     /// The cluster port.
@@ -30,6 +30,8 @@ pub struct Addresses<S = String> {
     pub etcd: Option<S>,
     /// Whether the member has stepped down because of its disk since it started.
     pub has_stalled: bool,
+    /// Whether the member has an etcd port, and is at its memory limit.
+    pub is_full: bool,
 }
 
 impl<'a> Addresses<&'a str> {
@@ -38,12 +40,13 @@ impl<'a> Addresses<&'a str> {
         if member != turn.node.config().id {
             return Addresses::stored(turn, member);
         }
-        let Addresses { cluster, sentinel, etcd, has_stalled } = &turn.server.discovery.own;
+        let Addresses { cluster, sentinel, etcd, has_stalled, .. } = &turn.server.discovery.own;
         Addresses {
             cluster: cluster.as_deref(),
             sentinel: sentinel.as_deref(),
             etcd: etcd.as_deref(),
             has_stalled: *has_stalled,
+            is_full: etcd.is_some() && turn.node.is_out_of_memory(),
         }
     }
 
@@ -55,6 +58,7 @@ impl<'a> Addresses<&'a str> {
             sentinel: find("sentinel="),
             etcd: find("etcd="),
             has_stalled: find("stalled").is_some(),
+            is_full: find("full").is_some(),
         }
     }
 
@@ -64,6 +68,7 @@ impl<'a> Addresses<&'a str> {
             ("sentinel=", self.sentinel),
             ("etcd=", self.etcd),
             ("stalled", self.has_stalled.then_some("")),
+            ("full", self.is_full.then_some("")),
         ];
         let fields =
             fields.into_iter().filter_map(|(name, address)| Some([name, address?].concat()));
@@ -114,6 +119,14 @@ pub fn has_stalled(turn: &Turn<'_>, member: NodeId) -> bool {
     Addresses::of(turn, member).has_stalled
 }
 
+/// Yields the members that have etcd's NOSPACE alarm. An unreachable member cannot withdraw its
+/// record, so it is left out.
+pub fn full_members(turn: &Turn<'_>) -> impl Iterator<Item = NodeId> {
+    let members = turn.node.members().members().iter().map(|member| member.id);
+    let unreachable = &turn.server.discovery.unreachable;
+    members.filter(|id| Addresses::of(turn, *id).is_full && !unreachable.contains(id))
+}
+
 /// Returns the key with which a member signs tokens, if it has issued any.
 pub fn token_key<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {
     read(turn, Record::TokenKey(member)).map(|(_, key)| key)
@@ -130,7 +143,7 @@ pub fn store_token_key<R>(
     with_command(turn, record, &format!("{key:032x}"), submit)
 }
 
-fn with_command<R>(
+pub(super) fn with_command<R>(
     turn: &mut Turn<'_>,
     record: Record,
     text: &str,
@@ -145,14 +158,14 @@ fn prefix(turn: &Turn<'_>) -> String {
 }
 
 /// Returns the version and the text of a record, if this cluster has written it.
-fn read<'t>(turn: &'t Turn<'_>, record: Record) -> Option<(LogIndex, &'t str)> {
+pub(super) fn read<'t>(turn: &'t Turn<'_>, record: Record) -> Option<(LogIndex, &'t str)> {
     let item = settings::record(turn.node.store(), record)?;
     Some((item.version(), str::from_utf8(item.value()).ok()?.strip_prefix(&prefix(turn))?))
 }
 
 /// Submits a record, without waiting for the outcome. Returns false if the cluster has no records
 /// yet, because a member runs an older release.
-fn write(
+pub(super) fn write(
     turn: &mut Turn<'_>,
     record: Record,
     text: &str,

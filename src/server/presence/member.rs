@@ -21,7 +21,7 @@ const SURPLUS_CHANGES_MAX: usize = 1 << 16;
 /// The names of the queues whose tickets have changed.
 type ChangedQueues = Vec<Arc<[u8]>>;
 
-/// What this node has received from a member, and what it has yet to send to it.
+/// A member's table, and the rows and acknowledgements that are queued for that member.
 #[derive(Debug, Default)]
 pub(super) struct Member {
     incoming: Incoming,

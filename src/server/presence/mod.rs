@@ -19,7 +19,7 @@ use std::time::Duration;
 use kvorum_commands::{SubscriptionKind, matches};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
-use kvorum_protocol::peer::{NamedClient, Presence as Frame};
+use kvorum_protocol::peer::NamedClient;
 
 use crate::core::{Instant, Node};
 use crate::server::peer::Peers;
@@ -251,8 +251,7 @@ impl Presence {
     ) {
         for (&id, member) in &mut self.members {
             let has_capacity = peers.can_send_presence(id);
-            let frame: Option<Frame> =
-                member.next_frame(now, interval, has_capacity, &self.own, clients);
+            let frame = member.next_frame(now, interval, has_capacity, &self.own, clients);
             frame.inspect(|frame| peers.send_presence(id, frame));
         }
     }

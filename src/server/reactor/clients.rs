@@ -418,7 +418,9 @@ impl Clients {
 
     /// Encodes a reply that does not come from the core.
     pub fn queue_reply(&mut self, to: ReplyTo, response: &Response<'_>, applied: LogIndex) {
-        let Some(connection) = self.connections.mark_dirty(to.connection) else { return };
+        let Some(connection) = self.connections.mark_dirty(to.connection) else {
+            return self.pass_to_etcd(to, response);
+        };
         connection.complete(to.tag, response, None, applied, &mut self.pool);
         self.server.latencies.complete(to.stamp);
     }

@@ -187,7 +187,7 @@ impl GroupContext {
     }
 
     /// Queues a request for the end of the turn.
-    pub(super) fn request_snapshot(&mut self, request: SnapshotRequest) {
+    pub fn request_snapshot(&mut self, request: SnapshotRequest) {
         self.snapshot_requests.push(request);
     }
 

@@ -64,7 +64,7 @@ impl Prepared {
     /// # Errors
     /// A system call fails.
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
-        let Settings { base: config, hold_cluster_version: held_version, redis } = settings;
+        let Settings { base: config, hold_cluster_version: held_version, redis, etcd } = settings;
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.addresses.has_peer_address() => self
@@ -98,6 +98,7 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
+        server.etcd.iter_mut().for_each(|service| service.set_limits(etcd.limits()));
         server.users.published = ports.http.as_ref().and_then(|http| http.users.clone());
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));

@@ -140,7 +140,7 @@ impl Ports {
             config.etcd_port.as_ref().map(|port| advertised(port, &self.etcd)).transpose()?;
         etcd.iter().for_each(|address| log::info!("etcd API at {address}"));
         let (cluster, sentinel) = (cluster.transpose()?, sentinel.transpose()?);
-        Ok(discovery::Addresses { cluster, sentinel, etcd, has_stalled: false })
+        Ok(discovery::Addresses { cluster, sentinel, etcd, ..Default::default() })
     }
 
     /// Whether a client port is reachable from other machines.

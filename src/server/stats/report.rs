@@ -106,7 +106,7 @@ impl Report {
         let state = node.state();
         let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
         let relaxed = server.config.relaxed(node.voters().len());
-        let etcd_watch_bytes = server.etcd.as_ref().map_or(0, |etcd| etcd.watch_bytes());
+        let etcd_watch_bytes = server.etcd.as_ref().map_or(0, |etcd| etcd.watch_bytes(node));
         let bytes = [
             ("keys", state.store.bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),

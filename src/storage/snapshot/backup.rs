@@ -3,9 +3,9 @@
 
 use std::ops::Range;
 
+use kvorum_core::etcd::{KeyCounter, Totals};
 use kvorum_core::state::store::EncodedItem;
-use kvorum_protocol::cluster_version::SHARDS;
-use kvorum_protocol::limits::{DATABASES, SETTINGS};
+use kvorum_protocol::limits::{DATABASES, ETCD, SETTINGS};
 use kvorum_protocol::shards::{
     GROUPS_MAX, Map, Message as _, RECORD_KEY, ROOT, Record, SLOTS, hash_slot,
 };
@@ -22,6 +22,9 @@ const TABLE_HEADER_BYTES: usize = 12;
 
 /// The size of a group's number and the length of its snapshot.
 const ROW_BYTES: usize = 12;
+
+/// The size of the SHA-256 digest that `etcdctl snapshot save` requires after a snapshot.
+const DIGEST_BYTES: u64 = 32;
 
 /// The location of a snapshot in a backup.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -40,6 +43,8 @@ pub struct Verified {
     pub summary: Summary,
     /// The group's map, if the store is sharded.
     pub map: Option<Map>,
+    /// The size of the etcd keyspace, if that has been written.
+    pub etcd: Option<Totals>,
 }
 
 /// Returns the table for these group numbers and snapshot lengths. Its size depends only on their
@@ -102,7 +107,9 @@ pub fn sections(disk: &dyn Disk, name: &str) -> Result<Vec<Section>, SnapshotErr
     let found = file.read_at(0, start.as_mut_slice()).map_err(io)?;
     start.truncate(found);
     if !start.as_slice().starts_with(&GROUPS_MAGIC) {
-        return Ok(vec![Section { group: None, extent: 0..file_bytes }]);
+        let has_digest = file_bytes % BLOCK_BYTES as u64 == DIGEST_BYTES;
+        let end = if has_digest { file_bytes - DIGEST_BYTES } else { file_bytes };
+        return Ok(vec![Section { group: None, extent: 0..end }]);
     }
     decode_table(start.as_slice(), file_bytes)
         .map_err(|fault| SnapshotError::Table { path: disk.path(name), fault })
@@ -129,13 +136,15 @@ fn verify_section(
     section: Section,
 ) -> Result<Verified, SnapshotError> {
     let mut reader = Reader::open_section(disk, name, &section)?;
-    let may_be_sharded = reader.head().metadata.version >= SHARDS;
+    let mut etcd = KeyCounter::default();
     // The record can come after the keys.
     let (mut map, mut keys_by_slot) = (None, vec![0_u64; SLOTS.into()]);
     while let Some(chunk) = reader.next_chunk()? {
-        for item in items(&chunk).take_while(|_| may_be_sharded) {
+        for item in items(&chunk) {
             if item.is_key() && item.fields.database < DATABASES {
                 keys_by_slot[usize::from(hash_slot(item.key))] += 1;
+            } else if item.fields.database == ETCD {
+                etcd.read(item.key, item.value);
             } else if let Some(record) = record_in(&item) {
                 map = Some(record.map);
             }
@@ -145,7 +154,7 @@ fn verify_section(
     if let Some(map) = &map {
         summary.keys = map.slots_of(map.own).iter().map(|it| keys_by_slot[usize::from(it)]).sum();
     }
-    Ok(Verified { section, summary, map })
+    Ok(Verified { section, summary, map, etcd: etcd.totals() })
 }
 
 /// Returns the record of a group, if that is the item's value.

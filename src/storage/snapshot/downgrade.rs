@@ -2,9 +2,10 @@
 //! supports no later one. Its `export` and `backup` parse the snapshot that they download.
 //!
 //! Sessions are left out. Version 3 also loses the replicated settings, and leases and leased keys
-//! as if they had expired. Before version 9, there is no position of a followed export and no class
-//! of events for arrays. A snapshot cannot be converted if it has a type that the version lacks, a
-//! pending entry without a consumer, or if the etcd keyspace has been used.
+//! as if they had expired. Before version 9, there is no position of a followed export, no class of
+//! events for arrays, and no count of repeated Lock calls. A snapshot cannot be converted if it has
+//! a type that the version lacks, a pending entry without a consumer, or if the etcd keyspace has
+//! been used.
 //!
 //! An older release would restore the record of a sharded store unchanged, with that store's
 //! addresses and secret. The record is therefore left out, which is right only if the group owns
@@ -134,6 +135,7 @@ fn kept_items<'a>(
     let items = items(chunk).filter(move |item| version >= SHARDS || record_in(item).is_none());
     let items = items.filter_map(move |item| match item.fields.database {
         SETTINGS if version < RELEASE_0_1_3 => former_setting(item),
+        ETCD if version < RELEASE_0_1_3 && kvorum_core::state::counts_repetitions(item.key) => None,
         _ => Some(item),
     });
     items.filter(move |item| {

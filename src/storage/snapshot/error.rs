@@ -108,7 +108,8 @@ impl fmt::Display for SnapshotError {
                 write!(f, "cannot {action} {}: {source}; {advice}", path.display())
             }
             SnapshotError::NotSnapshot { path } => {
-                write!(f, "{} is not a kvorum snapshot; check the path", path.display())
+                let remedy = "check the path, or load a file of etcd or Redis with `kvorum import`";
+                write!(f, "{} is not a kvorum snapshot; {remedy}", path.display())
             }
             SnapshotError::Corrupt { path, chunk, offset, fault } => write!(
                 f,

@@ -1,10 +1,12 @@
 //! The etcd keyspace, on a state that applies entries directly and on one node in virtual time.
 
+mod candidates;
 pub mod draw;
 mod import;
 mod model;
 mod node;
 mod requests;
+mod retained;
 
 use bytes::Bytes;
 use kvorum_etcd::messages::*;
@@ -50,6 +52,10 @@ trait Etcd {
 
     fn compact(&mut self, revision: i64) -> Result<i64, Error> {
         self.revision_after(&Write::Compact(CompactionRequest { revision, physical: false }))
+    }
+
+    fn purge(&mut self) {
+        self.send(&Write::Purge(PurgeRequest { count: 4096, advances: false }));
     }
 
     fn grant_lease(&mut self, id: i64, ttl: i64) -> Result<LeaseGrantResponse, Error> {

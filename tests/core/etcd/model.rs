@@ -161,7 +161,7 @@ impl Model {
 
     /// Returns the encoded response.
     fn write(&mut self, write: &Write) -> Result<Vec<u8>, Error> {
-        write.check()?;
+        write.check(kvorum_etcd::limits::Limits::DEFAULT)?;
         let (mut leases, mut compacted) = (self.leases.clone(), self.compacted);
         let mut attempt = self.attempt();
         let header = attempt.header();
@@ -193,7 +193,7 @@ impl Model {
                 });
                 RenewResponse { leases: leases.collect() }.encode_to_vec()
             }
-            Write::Import(_) | Write::Purge(_) => Vec::new(),
+            Write::Import(_) | Write::Purge(_) | Write::Enter(_) | Write::Withdraw(_) => Vec::new(),
         };
         let Attempt { keys, events, .. } = attempt;
         let changed: BTreeSet<_> = events.iter().map(|it| &it.kv.as_ref().unwrap().key).collect();
@@ -207,12 +207,13 @@ impl Model {
 
     fn compare_history_and_leases(&self, view: View<'_>) {
         assert_eq!((view.revision(), view.compacted()), (self.revision(), self.compacted.max(0)));
-        assert_eq!(view.changes(view.compacted() - 1, 0).err(), Some(Error::Compacted));
-        for revision in view.compacted()..=view.revision() {
+        assert!(view.oldest() <= view.compacted());
+        assert_eq!(view.changes(view.oldest() - 1, 0).err(), Some(Error::Compacted));
+        for revision in view.oldest()..=view.revision() {
             let events = view.changes(revision, 0).unwrap().map(|it| view.event(&it, true));
             assert_eq!(events.collect::<Vec<_>>(), self.at(revision).1);
         }
-        assert!(view.leases().leases.iter().map(|lease| lease.id).eq(self.leases.iter().copied()));
+        assert_eq!(BTreeSet::from_iter(view.leases().leases.iter().map(|it| it.id)), self.leases);
         for &id in &self.leases {
             let attached = self.at(self.revision()).0.values().filter(|kv| kv.lease == id);
             assert!(view.lease_keys(id).eq(attached.map(|kv| &kv.key[..])));

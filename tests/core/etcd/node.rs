@@ -2,9 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::core::{
-    Instant, Node, NodeConfig, Now, Options, Output, Recovery, ReplyTo, WriteOutcome,
-};
+use kvorum::core::{Instant, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
 use kvorum_etcd::View;
 use kvorum_protocol::{Command, Op};
 
@@ -23,11 +21,12 @@ fn view(world: &World) -> View<'_> {
     world.node.etcd().unwrap()
 }
 
-fn without_retention() -> World {
+fn with_retention(etcd_retention: Option<Duration>) -> World {
     let mut world = World::new();
-    let config = NodeConfig { etcd_retention: None, ..world.node.config().clone() };
-    world.node = Node::new(config, Recovery::new(7), 1 << 40);
-    world.settle();
+    let etcd_history_bytes_max = 1 << 20;
+    let config =
+        NodeConfig { etcd_retention, etcd_history_bytes_max, ..world.node.config().clone() };
+    world.restart_with(config);
     world
 }
 
@@ -90,8 +89,11 @@ fn the_slow_log_gets_no_keys_or_values() {
 }
 
 #[test]
-fn history_older_than_the_retention_is_compacted_and_purged_unless_that_is_off() {
-    for (mut world, compacts) in [(World::new(), true), (without_retention(), false)] {
+fn history_older_than_the_retention_is_compacted_and_purged_if_one_is_set() {
+    let hour = Some(Duration::from_hours(1));
+    for (mut world, compacts) in
+        [(with_retention(hour), true), (with_retention(None), false), (World::new(), false)]
+    {
         let old = (0..2500).map(|_| world.put("k", "old").unwrap()).last().unwrap();
         world.run(30 * MINUTE_MS);
         let new = world.put("k", "new").unwrap();
@@ -110,6 +112,24 @@ fn history_older_than_the_retention_is_compacted_and_purged_unless_that_is_off()
 }
 
 #[test]
+fn only_the_default_compacts_by_size() {
+    for retention in [Some(Duration::MAX), Some(Duration::from_hours(1)), None] {
+        let (mut world, value) = (with_retention(retention), "v".repeat(20_000));
+        (0..200).for_each(|_| _ = world.put("k", &value).unwrap());
+        world.run(1000);
+        let expected = if retention == Some(Duration::MAX) { 20..=53 } else { 200..=200 };
+        assert!(expected.contains(&view(&world).stats().changes), "{retention:?}");
+    }
+}
+
+#[test]
+fn leases_are_listed_in_the_order_of_their_expiry() {
+    let mut world = World::new();
+    [(1, 30), (2, 10), (3, 20)].into_iter().for_each(|(id, ttl)| _ = world.grant_lease(id, ttl));
+    assert!(view(&world).leases().leases.iter().map(|lease| lease.id).eq([2, 3, 1]));
+}
+
+#[test]
 fn memory_pressure_compacts_the_history_before_writes_fail() {
     let (mut world, value) = (World::new(), "v".repeat(20_000));
     world.node.set_memory_max(Some(4 << 20));
@@ -121,7 +141,7 @@ fn memory_pressure_compacts_the_history_before_writes_fail() {
 
 #[test]
 fn a_full_keyspace_refuses_to_grow_and_recovers_by_deletion_and_compaction() {
-    for (mut world, compacts) in [(World::new(), true), (without_retention(), false)] {
+    for (mut world, compacts) in [(World::new(), true), (with_retention(None), false)] {
         world.node.set_memory_max(Some(1 << 20));
         let value = "v".repeat(20_000);
         world.grant_lease(1, 60).unwrap();

@@ -18,7 +18,7 @@ fn txn(success: Vec<Operation>, failure: Vec<Operation>) -> TxnRequest {
 }
 
 fn check(success: Vec<Operation>) -> Result<(), Error> {
-    Write::Txn(txn(success, Vec::new())).check()
+    Write::Txn(txn(success, Vec::new())).check(kvorum_etcd::limits::Limits::DEFAULT)
 }
 
 #[test]
@@ -92,8 +92,8 @@ fn a_view_executes_only_transactions_that_read() {
     let (reads, writes) =
         (txn(vec![read], vec![]), txn(vec![Operation::Put(put("k", ""))], vec![]));
     assert!(reads.is_read_only() && !reads.is_serializable() && !writes.is_read_only());
-    assert!(replica.state.etcd().txn(&writes).is_err());
-    let response = replica.state.etcd().txn(&reads);
+    assert!(replica.state.etcd().txn(&writes, kvorum_etcd::limits::Limits::DEFAULT).is_err());
+    let response = replica.state.etcd().txn(&reads, kvorum_etcd::limits::Limits::DEFAULT);
     assert_eq!(response, decode_reply(&replica.send(&Write::Txn(reads))));
 }
 
@@ -125,6 +125,11 @@ fn a_long_range_keeps_its_revision_between_slices_until_it_is_compacted() {
     scan.next(replica.state.etcd()).unwrap();
     let revision = replica.put("k", "").unwrap();
     replica.compact(revision).unwrap();
+    replica.put(&key(0), "").unwrap();
+    replica.compact(revision + 1).unwrap();
+    while replica.state.etcd().needs_purge() {
+        replica.purge();
+    }
     assert_eq!(scan.next(replica.state.etcd()), Err(Error::Compacted));
 }
 

@@ -12,7 +12,8 @@
 //! |---|---|---|---|
 //! | cluster id, member id, term | its own | its own | They identify the server. |
 //! | remaining TTL, generated lease id | by its clock | by its clock | They depend on the time. |
-//! | order of leases and of their keys | unspecified | sorted | etcd iterates over a Go map. |
+//! | order of leases | by expiry | by expiry | Close expiry times depend on each server's clock. |
+//! | order of the keys of a lease | unspecified | sorted | etcd iterates over a Go map. |
 //! | HTTP status of gRPC code 9 | 412 | 400 | As in etcd 3.6. |
 //! | Unlock without a key | code 2 | code 3 | It is an invalid argument, as for a delete. |
 //! | Campaign again with a new value | header before the write | after it | As for any write. |
@@ -26,6 +27,7 @@
 //! | revisions in one watch response | up to 1,000 | limited by size | Clients accept any number. |
 //! | header of a watch response | current revision | may be earlier | Clients resume after it. |
 
+mod events;
 mod generator;
 mod pair;
 mod watches;

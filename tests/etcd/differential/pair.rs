@@ -8,7 +8,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 
-use crate::harness::{Etcd, Kvorum, Unary, connect, gateway, get};
+use crate::harness::{Etcd, Kvorum, Unary, connect, gateway, get, wait_until_serving};
 use crate::support::until;
 
 /// The port of one server.
@@ -25,7 +25,10 @@ pub struct Pair {
     pub revision: i64,
     /// The error texts that both servers have returned.
     pub errors: BTreeSet<String>,
-    _servers: (Etcd, Kvorum),
+    pub kvorum: Kvorum,
+    etcd: Etcd,
+    /// The node that is paused, and so gets no requests.
+    paused: Option<usize>,
 }
 
 impl Pair {
@@ -41,27 +44,60 @@ impl Pair {
             random: StdRng::seed_from_u64(!seed),
             revision: 1,
             errors: BTreeSet::new(),
-            _servers: (etcd, kvorum),
+            kvorum,
+            etcd,
+            paused: None,
         }
     }
 
     /// Returns the index in `sides` of one of kvorum's nodes.
     pub fn any_node(&mut self) -> usize {
-        self.random.random_range(1..self.sides.len())
+        let node = self.random.random_range(1..self.sides.len());
+        if self.paused == Some(node) { self.any_node() } else { node }
+    }
+
+    /// Pauses one of kvorum's nodes, and waits until the others serve without it.
+    pub fn pause(&mut self, node: usize) {
+        self.kvorum.cluster.pause(node);
+        self.paused = Some(node);
+        let others: Vec<usize> = (1..self.sides.len()).filter(|id| *id != node).collect();
+        self.kvorum.cluster.leader_of(&others);
+        others.iter().for_each(|id| wait_until_serving(self.kvorum.endpoint(*id)));
+    }
+
+    pub fn resume(&mut self) {
+        let node = self.paused.take().unwrap();
+        self.kvorum.cluster.resume(node);
+        wait_until_serving(self.kvorum.endpoint(node));
+    }
+
+    /// Kills etcd and all nodes of kvorum, starts them again, and reconnects.
+    pub fn restart(&mut self) {
+        (1..self.sides.len()).for_each(|id| self.kvorum.cluster.kill(id));
+        std::thread::scope(|scope| {
+            scope.spawn(|| self.kvorum.start_all());
+            self.etcd.restart();
+        });
+        self.sides.iter_mut().for_each(|side| side.client = connect(&side.address));
     }
 
     /// Sends a request to both servers, asserts equal responses, and returns whether it succeeded.
     pub fn compare<R: Unary>(&mut self, request: &R) -> bool {
         let uses_json = [self.random.random_bool(0.3), self.random.random_bool(0.3)];
-        self.compare_by(request, uses_json)
+        let node = self.any_node();
+        self.compare_by(node, request, uses_json)
     }
 
     pub fn compare_grpc<R: Unary>(&mut self, request: &R) -> bool {
-        self.compare_by(request, [false; 2])
+        let node = self.any_node();
+        self.compare_at(node, request)
     }
 
-    fn compare_by<R: Unary>(&mut self, request: &R, uses_json: [bool; 2]) -> bool {
-        let node = self.any_node();
+    pub fn compare_at<R: Unary>(&mut self, node: usize, request: &R) -> bool {
+        self.compare_by(node, request, [false; 2])
+    }
+
+    fn compare_by<R: Unary>(&mut self, node: usize, request: &R, uses_json: [bool; 2]) -> bool {
         // A serializable read, or a call about leases, may be served from a node's own state.
         get("barrier").send(&self.sides[node].client);
         let expected = self.sides[0].call(request, uses_json[0]);
@@ -82,12 +118,17 @@ impl Pair {
             LeaseGrantRequest { id, ttl: 2 }.send(client);
             attach.send(client);
         }
-        self.revision += 2;
+        self.await_revisions(2);
+        self.compare(&LeaseTimeToLiveRequest { id, keys: true });
+    }
+
+    /// Waits until both servers have written `count` more revisions.
+    pub fn await_revisions(&mut self, count: i64) {
+        self.revision += count;
         for Side { client, .. } in &self.sides[..2] {
             let revision = || get("barrier").send(client).header.unwrap().revision;
-            until("the lease expires", || (revision() == self.revision).then_some(()));
+            until("the revision is reached", || (revision() == self.revision).then_some(()));
         }
-        self.compare(&LeaseTimeToLiveRequest { id, keys: true });
     }
 }
 

@@ -47,15 +47,25 @@ impl Pair {
         let uses_json = [self.random.random_bool(0.3), self.random.random_bool(0.3)];
         // Go's HTTP/1.1 server may discard the rest of a request once its response has begun.
         let suits_etcd = requests.len() == 1;
-        self.watch_by(requests, [uses_json[0] && suits_etcd, uses_json[1]])
+        let node = self.any_node();
+        self.watch_by(node, requests, [uses_json[0] && suits_etcd, uses_json[1]])
     }
 
     pub fn watch_grpc(&mut self, requests: Vec<WatchCreateRequest>) -> Watches {
-        self.watch_by(requests, [false; 2])
+        let node = self.any_node();
+        self.watch_at(node, requests)
     }
 
-    fn watch_by(&mut self, requests: Vec<WatchCreateRequest>, uses_json: [bool; 2]) -> Watches {
-        let node = self.any_node();
+    pub fn watch_at(&self, node: usize, requests: Vec<WatchCreateRequest>) -> Watches {
+        self.watch_by(node, requests, [false; 2])
+    }
+
+    fn watch_by(
+        &self,
+        node: usize,
+        requests: Vec<WatchCreateRequest>,
+        uses_json: [bool; 2],
+    ) -> Watches {
         get("barrier").send(&self.sides[node].client);
         let streams = [(0, uses_json[0]), (node, uses_json[1])]
             .map(|(side, uses_json)| Stream::open(&self.sides[side], &requests, uses_json));
@@ -89,6 +99,15 @@ impl Pair {
             }
         }
         kvorum.fragments
+    }
+}
+
+impl Watches {
+    /// Reads etcd's stream until each watch has received an event of `revision`.
+    pub fn receive_from_etcd(&mut self, revision: i64) {
+        while self.streams[0].logs.values().any(|log| log.revision < revision) {
+            self.streams[0].receive();
+        }
     }
 }
 

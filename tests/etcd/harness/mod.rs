@@ -4,6 +4,8 @@ pub mod gateway;
 mod process;
 mod requests;
 
+use std::process::Command;
+
 use kvorum_etcd::messages::{RangeRequest, RangeResponse};
 use kvorum_migrate::etcd::{Client, Options};
 use tempfile::TempDir;
@@ -20,7 +22,7 @@ pub fn connect(address: &str) -> Client {
 }
 
 /// Waits until a server executes linearizable reads.
-fn wait_until_serving(address: &str) {
+pub fn wait_until_serving(address: &str) {
     until("the etcd port serves", || {
         let client = Client::connect(address, &Options::default()).ok()?;
         client.call::<_, RangeResponse>(RangeRequest::PATH, &get("health")).ok()
@@ -84,7 +86,8 @@ impl Kvorum {
 /// A real etcd with one member.
 pub struct Etcd {
     pub endpoint: String,
-    _process: Process,
+    command: Command,
+    process: Option<Process>,
     _data: TempDir,
 }
 
@@ -97,7 +100,7 @@ impl Etcd {
     /// The endpoint always serves plaintext.
     pub fn start_with(flags: impl FnOnce(&str) -> Vec<String>) -> Etcd {
         let (endpoint, peer, data) = (free_address(), free_address(), TempDir::new().unwrap());
-        let mut command = std::process::Command::new("etcd");
+        let mut command = Command::new("etcd");
         command.arg("--data-dir").arg(data.path().join("etcd")).args([
             format!("--listen-client-urls=http://{endpoint}"),
             format!("--advertise-client-urls=http://{endpoint}"),
@@ -107,9 +110,17 @@ impl Etcd {
         ]);
         command.args(["--unsafe-no-fsync", "--bcrypt-cost=4"]);
         command.args(["--logger=zap", "--log-level=error"]);
-        let process = Process::start(command.args(flags(&endpoint)));
-        wait_until_serving(&endpoint);
-        Etcd { endpoint, _process: process, _data: data }
+        command.args(flags(&endpoint));
+        let mut etcd = Etcd { endpoint, command, process: None, _data: data };
+        etcd.restart();
+        etcd
+    }
+
+    /// Kills etcd if it runs, starts it with its data, and waits until it serves.
+    pub fn restart(&mut self) {
+        self.process = None;
+        self.process = Some(Process::start(&mut self.command));
+        wait_until_serving(&self.endpoint);
     }
 
     pub fn client(&self) -> Client {

@@ -34,7 +34,7 @@ fn one_connection_carries_requests_of_all_kinds() {
          {\"key\":\"Yg==\"}\
          POST /v3/lease/keepalive HTTP/1.1\r\nContent-Length: 16\r\n\r\n{\"ID\":1}{\"ID\":2}\
          POST /v3/kv/range HTTP/1.1\r\nContent-Length: 1\r\n\r\n{\
-         POST /v3/auth/enable HTTP/1.1\r\n\r\n\
+         POST /v3/cluster/member/add HTTP/1.1\r\n\r\n\
          GET /v3/kv/range HTTP/1.1\r\n\r\n\
          GET /nothing HTTP/1.1\r\nConnection: close\r\n\r\n",
     );

@@ -1,11 +1,20 @@
 //! Long responses, and clients that exceed a limit or do not read.
 
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::thread;
+
+use flate2::Compression;
+use flate2::write::GzEncoder;
 use kvorum_etcd::messages::*;
+use prost::Message as _;
 
 use super::frames::*;
 use super::{Node, code, watch};
-use crate::harness::{Kvorum, Unary as _, bytes, delete, get, get_from, put, txn, watch_from};
-use crate::support::http::metric;
+use crate::harness::{
+    Kvorum, Unary as _, bytes, delete, get, get_from, open_watch, put, txn, watch_from,
+};
+use crate::support::http::{self, metric};
 use crate::support::ports::free_address;
 use crate::support::until;
 
@@ -27,11 +36,93 @@ fn a_request_over_a_limit_fails_alone() {
     let flood = TxnRequest { success: vec![RequestOp::default(); 100_000], ..Default::default() };
     let error = txn([Operation::Txn(flood)]).try_send(&client).unwrap_err();
     assert_eq!(error.status(), Some((3, "etcdserver: too many operations in txn request")));
-    let error = client.call::<_, RangeResponse>("/etcdserverpb.Maintenance/Snapshot", &());
-    assert!(error.unwrap_err().to_string().ends_with("`kvorum backup`"));
+    let error = client.call::<_, RangeResponse>("/etcdserverpb.Cluster/MemberAdd", &());
+    assert!(error.unwrap_err().to_string().ends_with("`kvorum member`"));
     assert_eq!(put("k", "v").send(&client).header.unwrap().revision, 2);
     client.set_metadata("padding", &"p".repeat(17 << 10)).unwrap();
     assert!(get("k").try_send(&client).is_err());
+}
+
+#[test]
+fn limits_can_be_raised_from_cluster_version_9_on() {
+    let writes = |count| txn((0..count).map(|it: u32| Operation::Put(put(&it.to_string(), ""))));
+    for (hold, expected) in [("none", 0), ("8", 9)] {
+        let flags = ["--etcd-request-bytes-max=4mb", "--etcd-txn-ops-max=5000"];
+        let node = Node::start(&[&flags[..], &["--hold-cluster-version", hold]].concat());
+        let client = node.client();
+        assert_eq!(code(put("k", &"v".repeat(4_000_000)).try_send(&client)), expected);
+        assert_eq!(code(writes(5000).try_send(&client)), expected);
+        assert_eq!(code(put("k", &"v".repeat(4 << 20)).try_send(&client)), 3);
+        assert_eq!(code(writes(5001).try_send(&client)), 3);
+    }
+}
+
+#[test]
+fn compressed_requests_are_accepted_within_the_limits() {
+    let node = Node::start(&[]);
+    let mut frames = Frames::connect(&node.endpoint);
+    for (stream, length) in [(1, 3 << 20), (3, 100_000)] {
+        let mut encoder = GzEncoder::new(Vec::new(), Compression::best());
+        encoder.write_all(&put("k", &"v".repeat(length)).encode_to_vec()).unwrap();
+        let message = encoder.finish().unwrap();
+        let prefix = u32::try_from(message.len()).unwrap().to_be_bytes();
+        frames.open(stream, PutRequest::PATH);
+        frames.send(DATA, 0, stream, &[&[1], &prefix[..], &message].concat());
+    }
+    assert_eq!(frames.next(DATA).0, 3);
+    let kv = get("k").send(&node.client()).kvs.remove(0);
+    assert_eq!((kv.version, kv.value.len()), (1, 100_000));
+}
+
+#[test]
+fn a_long_response_survives_a_compaction_or_breaks_off() {
+    // An eighth of the memory limit is too little to retain the values.
+    for (flags, is_whole) in [(&[][..], true), (&["--memory-max=96mb"], false)] {
+        let node = Node::start(flags);
+        fill(&node, 60);
+        let mut socket = TcpStream::connect(&node.endpoint).unwrap();
+        let body = r#"{"key":"aw==","range_end":"bA=="}"#;
+        let head = format!("Connection: close\r\nContent-Length: {}", body.len());
+        write!(socket, "POST /v3/kv/range HTTP/1.1\r\n{head}\r\n\r\n{body}").unwrap();
+        socket.read_exact(&mut [0; 1000]).unwrap();
+        let client = node.client();
+        DeleteRangeRequest { range_end: bytes("l"), ..delete("k") }.send(&client);
+        let revision = put("a", "").send(&client).header.unwrap().revision;
+        CompactionRequest { revision, physical: true }.send(&client);
+        client.call::<_, DefragmentResponse>("/etcdserverpb.Maintenance/Defragment", &()).unwrap();
+        let mut rest = Vec::new();
+        socket.read_to_end(&mut rest).unwrap();
+        assert_eq!(rest.len() > 80_000_000, is_whole);
+        assert_eq!(rest.ends_with(b"\r\n0\r\n\r\n"), is_whole);
+    }
+}
+
+#[test]
+fn a_canceled_lock_does_not_release_its_repetition_at_another_member() {
+    let kvorum = Kvorum::start(3);
+    let (leader, follower) =
+        (kvorum.client(kvorum.cluster.leader()), kvorum.cluster.followers()[0]);
+    let held = LockRequest { name: bytes("lock"), lease: 0 }.send(&leader);
+    let lease = LeaseGrantRequest { ttl: 600, id: 0 }.send(&leader).id;
+    let lock = LockRequest { name: bytes("lock"), lease };
+    let mut frames = Frames::connect(kvorum.endpoint(follower));
+    frames.open(1, LockRequest::PATH);
+    frames.send_message(1, &lock);
+    let reader = kvorum.client(follower);
+    until("the call waits", || (get_from("lock").send(&reader).count == 2).then_some(()));
+
+    kvorum.cluster.pause(follower);
+    drop(frames);
+    UnlockRequest { key: held.key }.send(&leader);
+    let key = lock.send(&leader).key;
+    kvorum.cluster.resume(follower);
+    let series = r#"grpc_server_handled_total{grpc_code="Canceled",grpc_method="Lock""#;
+    until("the call is canceled", || {
+        http::get(kvorum.endpoint(follower), "/metrics").body.contains(series).then_some(())
+    });
+    // This write follows the withdrawal.
+    put("a", "").send(&reader);
+    assert_eq!(get_from("lock").send(&leader).kvs.pop().map(|kv| kv.key), Some(key));
 }
 
 #[test]
@@ -163,4 +254,28 @@ fn calls_with_hasleader_leave_a_member_without_a_leader() {
     assert_eq!(stream.receive().unwrap_err().status(), Some((14, "etcdserver: no leader")));
     let stale = RangeRequest { serializable: true, ..get("k") };
     assert_eq!((code(stale.try_send(&client)), code(stale.try_send(&plain))), (14, 0));
+}
+
+#[test]
+fn calls_with_hasleader_wait_for_a_starting_cluster() {
+    let mut kvorum = Kvorum::prepare(2, &[]);
+    kvorum.start_all();
+    (1..=2).for_each(|id| kvorum.cluster.kill(id));
+    kvorum.cluster.start_node(1);
+    let mut client = kvorum.client(1);
+    client.set_metadata("hasleader", "true").unwrap();
+    let mut stream = open_watch(&client, [WatchAction::Create(watch_from("k", 1))]);
+    stream.close_send();
+    thread::scope(|scope| {
+        let endpoint = kvorum.endpoint(1).to_owned();
+        let cluster = &mut kvorum.cluster;
+        scope.spawn(move || {
+            let series = r#"etcdserverpb.Watch",grpc_type="bidi_stream"} 1"#;
+            until("the call has arrived", || {
+                http::get(&endpoint, "/metrics").body.contains(series).then_some(())
+            });
+            cluster.start_node(2);
+        });
+        assert!(stream.receive().unwrap().unwrap().created);
+    });
 }

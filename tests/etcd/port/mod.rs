@@ -3,6 +3,7 @@
 mod frames;
 mod gateway;
 mod limits;
+mod probes;
 mod users;
 
 use kvorum_etcd::messages::{WatchAction, WatchCreateRequest, WatchRequest, WatchResponse};

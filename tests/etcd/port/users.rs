@@ -122,13 +122,27 @@ fn a_certificate_selects_the_user() {
     let mut flags = certificates.flags("node");
     flags.push("--tls=optional".into());
     let node = Node::start(&flags.iter().map(String::as_str).collect::<Vec<_>>());
-    node.redis(&format!("ACL SETUSER ada on {SECRET} +@all etcd~ada*"));
-    assert_eq!(node.redis("ACL SETUSER default resetpass"), "+OK");
+    let mut admin = Resp::connect(node.server.address());
+    let mut change = |command: &str| {
+        admin.send(&command.split(' ').collect::<Vec<_>>());
+        assert!(!admin.next().starts_with('-'), "{command}");
+    };
+    change(&format!("ACL SETUSER admin on {SECRET} ~* +@all"));
+    change("AUTH admin secret");
+    change("ACL SETUSER default resetpass");
     let [certificate, key, ca] = ["ada.crt", "ada.key", "ca.crt"].map(|it| certificates.path(it));
     let tls =
         Some(ClientFiles { authority: Some(ca), identity: Some(Identity { certificate, key }) });
     let options = Options { tls, timeout: PATIENCE, ..Options::default() };
     let ada = Client::connect(&node.endpoint, &options).unwrap();
+    // The connection is older than its user, and follows each change of it.
+    assert_eq!(code(put("ada", "").try_send(&ada)), 3);
+    change("ACL SETUSER ada on etcd~ada*");
+    let (mut stream, _) =
+        watch(&ada, WatchCreateRequest { key: bytes("ada"), ..Default::default() });
+    change("ACL DELUSER ada");
+    assert_eq!((code(stream.receive()), code(put("ada", "").try_send(&ada))), (14, 3));
+    change("ACL SETUSER ada on etcd~ada*");
     assert_eq!((code(put("ada", "").try_send(&ada)), code(put("b", "").try_send(&ada))), (0, 7));
     let path = "/etcdserverpb.Cluster/MemberList";
     let list: MemberListResponse = ada.call(path, &MemberListRequest::default()).unwrap();

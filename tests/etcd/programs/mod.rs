@@ -1,5 +1,6 @@
 //! Unmodified programs that use etcd, on three nodes whose leader is killed.
 
+mod kubeadm;
 mod kubernetes;
 mod libraries;
 mod services;

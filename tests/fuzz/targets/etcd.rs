@@ -6,6 +6,7 @@ mod framing;
 
 use bytes::Bytes;
 use kvorum_etcd::Write;
+use kvorum_etcd::limits::Limits;
 use kvorum_etcd::messages::{
     AuthenticateRequest, CampaignRequest, LeaseKeepAliveRequest, ProclaimRequest, RangeRequest,
     WatchRequest,
@@ -26,7 +27,7 @@ fuzz_target!(|input: &[u8]| bounded(8 * decoder_bytes(input), || {
         match kind / 2 % 12 {
             0 => check_write(decode(encoding, message).map(Write::Put)),
             1 => check_write(decode(encoding, message).map(Write::DeleteRange)),
-            2 if encoding.check_txn(&message).is_err() => {}
+            2 if encoding.check_txn(&message, Limits::DEFAULT).is_err() => {}
             2 => check_write(decode(encoding, message).map(Write::Txn)),
             3 => check_write(decode(encoding, message).map(Write::Compact)),
             4 => check_write(decode(encoding, message).map(Write::Grant)),
@@ -48,7 +49,7 @@ fn split(encoding: Encoding, body: &[u8], step: usize) -> Vec<Bytes> {
         framer.bytes.extend_from_slice(part);
         framer.has_ended = part.is_empty();
         loop {
-            match framer.take(encoding, encoding.bytes_max()) {
+            match framer.take(encoding, encoding.bytes_max(Limits::DEFAULT)) {
                 Ok(Some(message)) => messages.push(message),
                 Ok(None) => break,
                 Err(_) => return messages,
@@ -61,12 +62,12 @@ fn split(encoding: Encoding, body: &[u8], step: usize) -> Vec<Bytes> {
 
 fn decode<M: Message>(encoding: Encoding, message: Bytes) -> Option<M> {
     let check = |Invalid(code, text): &Invalid| assert!(*code as u8 > 0 && text.len() < 1 << 14);
-    encoding.decode(message).inspect_err(check).ok()
+    encoding.decode(message, Limits::DEFAULT).inspect_err(check).ok()
 }
 
 /// A write that passes its check becomes a command.
 fn check_write(write: Option<Write>) {
-    if let Some(write) = write.filter(|write| write.check().is_ok()) {
+    if let Some(write) = write.filter(|write| write.check(Limits::DEFAULT).is_ok()) {
         assert!(write.command(&mut Vec::new()).encoded_len() > 0);
     }
 }

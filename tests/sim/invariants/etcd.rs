@@ -73,7 +73,8 @@ impl EtcdModel {
     }
 
     pub fn apply(&mut self, index: LogIndex, call: Call<'_>, leases: &mut Locks) {
-        let write = Write::decode(call).expect("clients send valid requests");
+        let write = Write::decode(call, kvorum_protocol::cluster_version::NEWEST)
+            .expect("clients send valid requests");
         let succeeded = match write.clone() {
             Write::Put(put) => self.put(&[&put], leases),
             Write::Txn(txn) => {
@@ -99,7 +100,7 @@ impl EtcdModel {
                 }
                 Some(())
             }
-            Write::Purge(_) | Write::Import(_) => None,
+            Write::Purge(_) | Write::Import(_) | Write::Enter(_) | Write::Withdraw(_) => None,
         };
         self.entries.insert(index, (write, succeeded.map(|()| self.revision())));
     }

@@ -14,8 +14,8 @@ const REQUEST_KEYS: u64 = 8;
 /// Applies the request in `call`, and leaves its response or its error in the reply.
 #[inline(never)]
 pub(super) fn apply(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
-    let is_known = parts.metadata.version >= ETCD;
-    match if is_known { Write::decode(call) } else { Err(Error::NotCapable) } {
+    let version = parts.metadata.version;
+    match if version >= ETCD { Write::decode(call, version) } else { Err(Error::NotCapable) } {
         Ok(write) => {
             let is_full = write.may_grow() && memory::refuses_growth(parts, entry);
             let Parts { store, metadata, history, scripts, reply, .. } = parts;

@@ -13,7 +13,7 @@ use crate::server::stats::process::{ProcessUse, descriptors};
 
 /// A metric type.
 #[derive(Clone, Copy)]
-enum Kind {
+pub enum Kind {
     /// Increases monotonically until the process exits.
     Counter,
     Gauge,
@@ -39,7 +39,7 @@ struct Source<'a> {
 }
 
 /// Writes the samples of one metric.
-struct Samples<'a> {
+pub struct Samples<'a> {
     name: &'static str,
     out: &'a mut String,
 }
@@ -50,15 +50,10 @@ pub fn print(view: &View, history: &History) -> String {
     let source = Source { view, history, process, descriptors };
     let mut out = String::with_capacity(32 << 10);
     for metric in table::METRICS.iter().flat_map(|part| part.iter()) {
-        let kind = match metric.kind {
-            Kind::Counter => "counter",
-            Kind::Gauge => "gauge",
-            Kind::Histogram => "histogram",
-        };
-        line(&mut out, format_args!("# HELP {} {}", metric.name, metric.help));
-        line(&mut out, format_args!("# TYPE {} {kind}", metric.name));
-        let mut samples = Samples { name: metric.name, out: &mut out };
-        (metric.print)(&source, &mut samples);
+        (metric.print)(
+            &source,
+            &mut Samples::begin(&mut out, metric.name, metric.kind, metric.help),
+        );
     }
     out
 }
@@ -67,19 +62,36 @@ fn line(out: &mut String, text: std::fmt::Arguments<'_>) {
     writeln!(out, "{text}").expect("writing to a String cannot fail");
 }
 
-impl Samples<'_> {
+impl<'a> Samples<'a> {
+    /// Writes the description of a metric.
+    pub fn begin(out: &'a mut String, name: &'static str, kind: Kind, help: &str) -> Samples<'a> {
+        let kind = match kind {
+            Kind::Counter => "counter",
+            Kind::Gauge => "gauge",
+            Kind::Histogram => "histogram",
+        };
+        line(out, format_args!("# HELP {name} {help}"));
+        line(out, format_args!("# TYPE {name} {kind}"));
+        Samples { name, out }
+    }
+
     /// Writes an unlabeled sample.
-    fn one(&mut self, value: impl Display) {
+    pub fn one(&mut self, value: impl Display) {
         line(self.out, format_args!("{} {value}", self.name));
     }
 
+    /// Writes a sample with labels that are already formatted.
+    pub fn with_labels(&mut self, labels: impl Display, value: impl Display) {
+        line(self.out, format_args!("{}{{{labels}}} {value}", self.name));
+    }
+
     /// Writes a labeled sample. Label values are constants or numbers, so they are not escaped.
-    fn labeled(&mut self, name: &str, label: impl Display, value: impl Display) {
-        line(self.out, format_args!("{}{{{name}=\"{label}\"}} {value}", self.name));
+    pub fn labeled(&mut self, name: &str, label: impl Display, value: impl Display) {
+        self.with_labels(format_args!("{name}=\"{label}\""), value);
     }
 
     /// Writes a histogram. `labels` is empty or ends with a comma.
-    fn histogram(&mut self, labels: &str, histogram: &Histogram) {
+    pub fn histogram(&mut self, labels: &str, histogram: &Histogram) {
         let (name, mut count) = (self.name, 0);
         for (at, added) in histogram.counts.iter().enumerate() {
             count += added;

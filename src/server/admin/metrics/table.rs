@@ -2,7 +2,7 @@
 //! from this output.
 
 use super::shards::SHARDS;
-use super::{Kind, Metric, Samples, Source, line, seconds};
+use super::{Kind, Metric, Samples, Source, seconds};
 use crate::server::admin::query::ReactorStatus;
 use crate::server::frontends::etcd::EtcdReport;
 use crate::server::stats::latencies::{Group, reason};
@@ -65,11 +65,7 @@ const ETCD: [Metric; 7] = [
         "Finished etcd calls, by method and gRPC code.",
         |source, out| {
             for (method, code, count) in source.etcd().flat_map(|etcd| &etcd.calls) {
-                let name = out.name;
-                line(
-                    out.out,
-                    format_args!("{name}{{method=\"{method}\",code=\"{code}\"}} {count}"),
-                );
+                out.with_labels(format_args!("method=\"{method}\",code=\"{code}\""), count);
             }
         },
     ),

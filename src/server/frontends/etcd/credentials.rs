@@ -1,14 +1,15 @@
 //! Finds the user of a call, and checks its permissions.
 //!
 //! Credentials belong to a call, because a proxy may share a connection among users. A token
-//! selects the user. Without one, the client certificate does, or else the call is anonymous.
+//! selects the user. Without one, the client certificate does if it names an enabled user,
+//! or else the call is anonymous. Each call follows the changes of the users.
 
 use std::rc::Rc;
 
 use kvorum_commands::AuditClass;
 use kvorum_commands::acl::EtcdUse;
 use kvorum_etcd::Error;
-use kvorum_protocol::ErrorCode;
+use kvorum_protocol::{ErrorCode, Request};
 
 use super::status::Status;
 use super::task::Context;
@@ -20,15 +21,14 @@ use crate::server::stats::observers::ACCEPTED;
 /// The credentials that a connection has presented.
 pub struct Credentials {
     /// The user that its certificate names.
-    certified: Option<Box<str>>,
+    certified: Option<String>,
     /// The last valid token, with the generation of the users and the result of its check.
     verified: Option<(Box<[u8]>, u64, Rc<Access>)>,
 }
 
 impl Credentials {
-    /// Records the certificate of a connection that has sent no request yet.
-    pub fn new(client: &ClientState) -> Credentials {
-        let certified = client.access.has_logged_in().then(|| client.user().into());
+    /// Creates the state of a connection whose certificate names this user.
+    pub fn new(certified: Option<String>) -> Credentials {
         Credentials { certified, verified: None }
     }
 
@@ -40,12 +40,15 @@ impl Credentials {
     ) -> Result<Rc<Access>, Error> {
         let (users, generation) = (&turn.server.users, turn.server.users.generation());
         let Some(token) = token else {
-            let certified = self.certified.as_ref().map(|name| users.admit(name));
-            let access = certified.unwrap_or_else(|| Some(users.anonymous_access()));
-            return access
-                .filter(|access| !access.needs_login())
-                .map(Rc::new)
-                .ok_or(Error::UserEmpty);
+            let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
+                let anonymous = Some(users.anonymous_access()).filter(|it| !it.needs_login());
+                return anonymous.map(Rc::new).ok_or(Error::UserEmpty);
+            };
+            // The user has been created or enabled since the handshake.
+            if !client.access.has_logged_in() {
+                count_connection(&access, client, turn)?;
+            }
+            return Ok(Rc::new(turn.server.users.for_etcd(access)));
         };
         if let Some((known, checked, access)) = &self.verified
             && *checked == generation
@@ -55,11 +58,21 @@ impl Credentials {
         }
         let access = users.verify_token(token, |member| token_key(turn, member));
         let access = access.ok_or(Error::InvalidAuthToken)?;
-        // The quotas of the latest user apply to the connection, and CLIENT LIST shows that user.
-        if client.switch_user(turn.server, access.clone(), turn.now.monotonic) != Login::Done {
-            return Err(Error::TooManyRequests);
-        }
+        count_connection(&access, client, turn)?;
+        let access = turn.server.users.for_etcd(access);
         Ok(Rc::clone(&self.verified.insert((token.into(), generation, Rc::new(access))).2))
+    }
+}
+
+/// Applies the quotas of a user to the connection, and makes CLIENT LIST show that user.
+fn count_connection(
+    access: &Access,
+    client: &mut ClientState,
+    turn: &mut Turn<'_>,
+) -> Result<(), Error> {
+    match client.switch_user(turn.server, access.clone(), turn.now.monotonic) {
+        Login::Done => Ok(()),
+        _ => Err(Error::TooManyRequests),
     }
 }
 
@@ -71,11 +84,19 @@ pub struct Caller {
     access: Result<Rc<Access>, Error>,
     /// Whether the users have changed since the call began.
     has_changed: bool,
+    /// Whether the call has a token or a certificate.
+    has_credentials: bool,
 }
 
 impl Caller {
     pub fn new(token: Option<Box<[u8]>>) -> Caller {
-        Caller { token, generation: None, access: Err(Error::UserEmpty), has_changed: false }
+        Caller {
+            token,
+            generation: None,
+            access: Err(Error::UserEmpty),
+            has_changed: false,
+            has_credentials: false,
+        }
     }
 
     /// Identifies the user again if the users have changed, and returns whether they have. An
@@ -88,7 +109,8 @@ impl Caller {
     ) -> bool {
         let generation = turn.server.users.generation();
         let before = self.generation.replace(generation);
-        if before != Some(generation) || self.has_invalid_token() {
+        self.has_credentials = self.token.is_some() || credentials.certified.is_some();
+        if before != Some(generation) || self.has_unknown_user() {
             self.access = credentials.identify(self.token.as_deref(), client, turn);
         }
         let is_new = before.is_some_and(|before| before != generation);
@@ -106,8 +128,10 @@ impl Caller {
         self.access.clone()
     }
 
-    pub fn has_invalid_token(&self) -> bool {
-        matches!(self.access, Err(Error::InvalidAuthToken))
+    /// Whether the call has no user, although it has credentials.
+    pub fn has_unknown_user(&self) -> bool {
+        self.has_credentials
+            && matches!(self.access, Err(Error::InvalidAuthToken | Error::UserEmpty))
     }
 
     /// Returns the user's permissions, or the reason why the call has no user.
@@ -137,6 +161,32 @@ impl Context<'_, '_> {
     /// Checks that the caller has all these permissions, and audits the call.
     pub fn authorize(&mut self, needs: &[EtcdNeed<'_>]) -> Result<(), Status> {
         let result = self.check(needs.iter().copied());
+        self.audit_check(needs, result)
+    }
+
+    /// Checks that the caller may make a request of kvorum's own protocol.
+    pub fn check_request(&mut self, request: &Request<'_>) -> Result<(), Status> {
+        let is_permitted = self.client.authorize_as(self.turn, self.caller.access()?, request);
+        if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
+    }
+
+    /// Checks that the caller may change users and members.
+    pub fn check_administrator(&mut self) -> Result<(), Status> {
+        self.check_request(&Request::Transfer { to: None })
+    }
+
+    /// Like [`check_administrator`](Context::check_administrator), and audits the call.
+    pub fn authorize_administrator(&mut self) -> Result<(), Status> {
+        let result = self.check_administrator();
+        self.audit_check(&[], result)
+    }
+
+    /// Audits a call with the result of checking its permissions, and returns that result.
+    pub fn audit_check(
+        &mut self,
+        needs: &[EtcdNeed<'_>],
+        result: Result<(), Status>,
+    ) -> Result<(), Status> {
         if self.turn.server.observers.has_audit_log() {
             let outcome = match result {
                 Ok(()) => ACCEPTED,

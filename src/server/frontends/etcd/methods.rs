@@ -15,6 +15,16 @@ macro_rules! methods {
         }
 
         impl Method {
+            /// All methods.
+            pub const ALL: &[Method] = &[$(Method::$variant),*];
+
+            /// Returns the gRPC path.
+            pub fn path(self) -> &'static str {
+                match self {
+                    $(Method::$variant => $grpc,)*
+                }
+            }
+
             /// Returns the name in metrics and in the audit log.
             pub fn name(self) -> &'static str {
                 match self {
@@ -69,17 +79,57 @@ methods! {
     Observe Read "/v3electionpb.Election/Observe" "election/observe",
     Resign Change "/v3electionpb.Election/Resign" "election/resign",
     MemberList Other "/etcdserverpb.Cluster/MemberList" "cluster/member/list",
+    MemberRemove Administration "/etcdserverpb.Cluster/MemberRemove" "cluster/member/remove",
+    MemberPromote Administration "/etcdserverpb.Cluster/MemberPromote" "cluster/member/promote",
+    MoveLeader Administration "/etcdserverpb.Maintenance/MoveLeader"
+        "maintenance/transfer-leadership",
+    Snapshot Administration "/etcdserverpb.Maintenance/Snapshot" "maintenance/snapshot",
+    HashKv Read "/etcdserverpb.Maintenance/HashKV" "maintenance/hashkv",
     Status Other "/etcdserverpb.Maintenance/Status" "maintenance/status",
     Alarm Other "/etcdserverpb.Maintenance/Alarm" "maintenance/alarm",
     Defragment Other "/etcdserverpb.Maintenance/Defragment" "maintenance/defragment",
     Authenticate Login "/etcdserverpb.Auth/Authenticate" "auth/authenticate",
+    AuthEnable Administration "/etcdserverpb.Auth/AuthEnable" "auth/enable",
+    AuthDisable Administration "/etcdserverpb.Auth/AuthDisable" "auth/disable",
+    AuthStatus Other "/etcdserverpb.Auth/AuthStatus" "auth/status",
+    UserAdd Administration "/etcdserverpb.Auth/UserAdd" "auth/user/add",
+    UserGet Administration "/etcdserverpb.Auth/UserGet" "auth/user/get",
+    UserList Administration "/etcdserverpb.Auth/UserList" "auth/user/list",
+    UserDelete Administration "/etcdserverpb.Auth/UserDelete" "auth/user/delete",
+    UserChangePassword Administration "/etcdserverpb.Auth/UserChangePassword" "auth/user/changepw",
+    UserGrantRole Administration "/etcdserverpb.Auth/UserGrantRole" "auth/user/grant",
+    UserRevokeRole Administration "/etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke",
+    RoleAdd Administration "/etcdserverpb.Auth/RoleAdd" "auth/role/add",
+    RoleGet Administration "/etcdserverpb.Auth/RoleGet" "auth/role/get",
+    RoleList Administration "/etcdserverpb.Auth/RoleList" "auth/role/list",
+    RoleDelete Administration "/etcdserverpb.Auth/RoleDelete" "auth/role/delete",
+    RoleGrantPermission Administration "/etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant",
+    RoleRevokePermission Administration "/etcdserverpb.Auth/RoleRevokePermission"
+        "auth/role/revoke",
+    HealthCheck Other "/grpc.health.v1.Health/Check",
+    HealthWatch Other "/grpc.health.v1.Health/Watch",
     Import Administration "/kvorum.Migration/Import",
+    Limits Other "/kvorum.Migration/Limits",
 }
 
 impl Method {
     /// Whether the response is a stream of messages.
     pub fn streams(self) -> bool {
-        matches!(self, Method::Watch | Method::LeaseKeepAlive | Method::Observe)
+        self.receives_stream()
+            || matches!(self, Method::Observe | Method::Snapshot | Method::HealthWatch)
+    }
+
+    /// Whether the request is a stream of messages.
+    pub fn receives_stream(self) -> bool {
+        matches!(self, Method::Watch | Method::LeaseKeepAlive)
+    }
+
+    /// Whether it describes the member, and so works without the keyspace.
+    pub fn describes_member(self) -> bool {
+        matches!(
+            self,
+            Method::MemberList | Method::Status | Method::HealthCheck | Method::HealthWatch
+        )
     }
 
     /// Whether a call may last indefinitely.
@@ -90,24 +140,23 @@ impl Method {
     /// Whether a client may call it without credentials. Clients need the members and the version
     /// before they authenticate.
     pub fn is_public(self) -> bool {
-        matches!(self, Method::MemberList | Method::Status | Method::Authenticate)
+        self.describes_member() || matches!(self, Method::Authenticate | Method::AuthStatus)
     }
 }
 
 /// Parts of the paths of unsupported methods, in lower case, and kvorum's replacement.
-const REPLACEMENTS: [(&[&str], &str); 6] = [
-    (&["member"], "change the members with `kvorum member`"),
-    (&["auth"], "manage users with `kvorum user` or ACL SETUSER"),
-    (&["snapshot"], "make backups with `kvorum backup`"),
-    (&["moveleader", "transfer-leadership"], "transfer leadership with `kvorum transfer`"),
-    (&["hash"], "the members compare their state hashes continuously; see `kvorum status`"),
-    (&["rangestream"], "use Range"),
+const REPLACEMENTS: [(&str, &str); 5] = [
+    ("member", "add or replace members with `kvorum member`"),
+    ("auth", "manage users with `kvorum user` or ACL SETUSER"),
+    ("downgrade", "keep a downgrade possible with `kvorum serve --hold-cluster-version`"),
+    ("hash", "use HashKV, or see the comparison of state hashes in `kvorum status`"),
+    ("rangestream", "use Range"),
 ];
 
 /// Returns the status for a path that selects no supported method.
 pub fn unimplemented(path: &str) -> Status {
     let lower = path.to_ascii_lowercase();
-    let found = REPLACEMENTS.iter().find(|(parts, _)| parts.iter().any(|it| lower.contains(it)));
+    let found = REPLACEMENTS.iter().find(|(part, _)| lower.contains(part));
     let remedy = found.map_or("see the page \"etcd clients\" of the manual", |(_, it)| it);
     let path: String = path.chars().take(128).collect();
     Status::new(Code::Unimplemented, format!("kvorum does not implement {path}; {remedy}"))

@@ -15,6 +15,7 @@ mod calls;
 mod credentials;
 mod limits;
 mod methods;
+mod metrics;
 mod queue;
 mod service;
 mod session;
@@ -51,6 +52,8 @@ pub struct EtcdFrontend {
     pub addresses: [String; 2],
     /// Whether the connection uses TLS.
     pub is_secure: bool,
+    /// The user that its certificate names, who may not exist.
+    pub certified: Option<String>,
 }
 
 impl fmt::Debug for EtcdFrontend {
@@ -63,7 +66,8 @@ impl EtcdFrontend {
     /// Creates the state of a new connection.
     pub fn new(peer: SocketAddr, socket: &TcpStream) -> EtcdFrontend {
         let addresses = listener::addresses_of(socket, peer);
-        EtcdFrontend { wire: Wire::default(), buffers: Rc::default(), addresses, is_secure: false }
+        let (wire, buffers) = Default::default();
+        EtcdFrontend { wire, buffers, addresses, is_secure: false, certified: None }
     }
 
     /// Returns the bytes of input and of output that the connection's calls hold.
@@ -138,9 +142,12 @@ impl Protocol for EtcdFrontend {
         let held = self.buffers.input.get();
         self.buffers.input_max.set(turn.server.buffers.inbox_bytes_max(client, held));
         Service::with(turn, |service, turn| {
-            let endpoint =
-                || Endpoint { local: self.addresses[1].clone(), is_secure: self.is_secure };
-            let session = service.session(client, &self.buffers, endpoint);
+            let endpoint = || Endpoint {
+                local: self.addresses[1].clone(),
+                is_secure: self.is_secure,
+                certified: self.certified.clone(),
+            };
+            let session = service.session(client.id, &self.buffers, endpoint);
             let served = self.exchange(session, client, turn, input, out);
             service.reschedule(client.id, turn.node);
             served

@@ -11,19 +11,21 @@ use std::time::Duration;
 use bytes::Bytes;
 use kvorum_etcd::limits::RENEWALS_MAX;
 use kvorum_etcd::messages::{
-    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RenewRequest, RenewResponse,
+    LeaseKeepAliveRequest, LeaseKeepAliveResponse, RenewRequest, RenewResponse, TxnResponse,
 };
-use kvorum_etcd::{Error, Write, decode_reply};
-use kvorum_protocol::{Command, Response};
+use kvorum_etcd::{Code, Error, Write, decode_reply};
+use kvorum_protocol::{Command, LogIndex, Response, SnapshotRead};
 use slab::Slab;
 
 use super::status::Status;
 use super::task::CallId;
 use crate::core::{
-    self, Answer, Instant, Node, Options, Output, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
+    self, Answer, Instant, Node, Options, Output, Principal, ReadOutcome, Refusal, ReplyTo,
+    WriteOutcome,
 };
 use crate::server::auth::Access;
 use crate::server::request::Turn;
+use crate::server::workers::snapshots::SnapshotRequest;
 
 /// The connection ids in the core. No real connection has them.
 const WRITES: u64 = u64::MAX - 16;
@@ -37,26 +39,26 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 pub enum Reply {
     /// The reply of an entry.
     Applied(Bytes),
+    /// The reply of a [`Write::Enter`], which is withdrawn if no call takes it.
+    Entered(Bytes),
     /// The responses to the call's renewals, in order.
     Renewed(Vec<LeaseKeepAliveResponse>),
     /// The barrier has passed.
     Passed,
+    /// The index of a new snapshot.
+    Snapshot(LogIndex),
+    /// A part of a snapshot, and the length of the whole.
+    Part(Bytes, u64),
     Failed(Status),
-}
-
-/// A write whose call has ended.
-#[derive(Clone, Debug)]
-struct Cleanup {
-    write: Write,
-    /// The call and its user, if the write undoes one of that call that is still in the core.
-    undoes: Option<(CallId, Rc<Access>)>,
 }
 
 /// The calls that wait for one reply of the core.
 #[derive(Debug)]
 enum Waiting {
-    Write(CallId),
-    Cleanup(Cleanup),
+    /// A call, and the kind of reply that it gets.
+    Write(CallId, fn(Bytes) -> Reply),
+    Cleanup(Write),
+    Snapshot(CallId),
     Barrier(Vec<CallId>),
     /// Each call with the number of its renewals.
     Renewals(Vec<(CallId, usize)>),
@@ -70,13 +72,15 @@ pub struct Queue {
     readers: Vec<CallId>,
     renewals: VecDeque<(CallId, Rc<Access>, Vec<LeaseKeepAliveRequest>)>,
     /// Writes whose calls have ended.
-    cleanups: VecDeque<Cleanup>,
-    /// The calls whose writes these undo, and whether each of those is known to be applied.
-    undone: Vec<(CallId, bool)>,
+    cleanups: VecDeque<Write>,
+    /// Those that were certainly not applied, and wait for a leader.
+    refused: Vec<Write>,
     /// Since when the core has had no capacity for these, and when they are retried.
     blocked: Option<(Instant, Instant)>,
     replies: Vec<(CallId, Reply)>,
     scratch: Vec<u8>,
+    /// The number of writes that have failed for lack of a leader or of a quorum.
+    pub failed_writes: u64,
 }
 
 impl Queue {
@@ -90,7 +94,8 @@ impl Queue {
         ReplyTo { forwards: true, ..ReplyTo::new(connection, tag) }
     }
 
-    /// Submits a command that `access` has permitted. Returns false if it must be retried later.
+    /// Submits a command that is permitted for `principal`. Returns false if it must be retried
+    /// later.
     ///
     /// # Errors
     /// The command is refused, and not applied.
@@ -99,15 +104,9 @@ impl Queue {
         turn: &mut Turn<'_>,
         call: CallId,
         command: &Command<'_>,
-        access: Option<&Access>,
+        principal: Option<Principal<'_>>,
     ) -> Result<bool, Refusal> {
-        // The cleanup of a canceled Lock must not delete the key of its repetition.
-        let is_admitted = self.submit_cleanups(turn, false)
-            && admit(turn, self.next_address(WRITES), command, access)?;
-        if is_admitted {
-            self.waiting.insert(Waiting::Write(call));
-        }
-        Ok(is_admitted)
+        self.submit_own(turn, Waiting::Write(call, Reply::Applied), command, principal)
     }
 
     /// Like [`command`](Queue::command), for a write to the etcd keyspace.
@@ -119,9 +118,36 @@ impl Queue {
         access: &Access,
     ) -> Result<bool, Refusal> {
         let mut scratch = std::mem::take(&mut self.scratch);
-        let result = self.command(turn, call, &write.command(&mut scratch), Some(access));
+        let reply: fn(Bytes) -> Reply =
+            if matches!(write, Write::Enter(_)) { Reply::Entered } else { Reply::Applied };
+        let (waiting, command) = (Waiting::Write(call, reply), write.command(&mut scratch));
+        let result = self.submit_own(turn, waiting, &command, access.principal());
         self.scratch = scratch;
         result
+    }
+
+    fn submit_own(
+        &mut self,
+        turn: &mut Turn<'_>,
+        waiting: Waiting,
+        command: &Command<'_>,
+        principal: Option<Principal<'_>>,
+    ) -> Result<bool, Refusal> {
+        // The cleanup of a canceled Lock precedes the repetition of that call.
+        let is_admitted = self.submit_cleanups(turn, false)
+            && admit(turn, self.next_address(WRITES), command, principal)?;
+        if is_admitted {
+            self.waiting.insert(waiting);
+        }
+        Ok(is_admitted)
+    }
+
+    /// Lets a call wait for a part of a snapshot, or for a new snapshot.
+    pub fn snapshot(&mut self, turn: &mut Turn<'_>, call: CallId, read: Option<SnapshotRead>) {
+        let to = self.next_address(BARRIERS);
+        self.waiting.insert(Waiting::Snapshot(call));
+        let request = read.map_or(SnapshotRequest::Take(to), |it| SnapshotRequest::Read(to, it));
+        turn.group.request_snapshot(request);
     }
 
     /// Lets a call wait until this node has applied all writes that have completed by now.
@@ -134,11 +160,17 @@ impl Queue {
         self.renewals.push_back((call, access, leases));
     }
 
-    /// Submits a write whose outcome no call waits for. If it `undoes` the write of a call and a
-    /// user, it is not applied after that write has been denied.
-    pub fn clean_up(&mut self, write: Write, undoes: Option<(CallId, Rc<Access>)>) {
-        self.undone.extend(undoes.iter().map(|(call, _)| (*call, false)));
-        self.cleanups.push_back(Cleanup { write, undoes });
+    /// Submits a write whose outcome no call waits for.
+    pub fn clean_up(&mut self, write: Write) {
+        self.cleanups.push_back(write);
+    }
+
+    /// Takes back a reply whose call has ended.
+    pub fn discard(&mut self, reply: Reply) {
+        if let Reply::Entered(reply) = reply {
+            let candidacy = decode_reply::<TxnResponse>(&reply).ok().and_then(|it| it.candidacy());
+            self.cleanups.extend(candidacy.map(Write::Withdraw));
+        }
     }
 
     /// Returns when [`submit`](Queue::submit) has work.
@@ -153,6 +185,9 @@ impl Queue {
     /// Submits the shared requests. They fail if the core has no capacity for a quorum timeout.
     pub fn submit(&mut self, turn: &mut Turn<'_>) {
         let now = turn.now.monotonic;
+        if !self.refused.is_empty() && turn.node.leader().is_some() {
+            self.cleanups.extend(self.refused.drain(..));
+        }
         let since = self.blocked.map_or(now, |(since, _)| since);
         let is_late = now.since(since) > turn.node.config().quorum_timeout;
         let is_done = self.submit_barrier(turn, is_late)
@@ -201,9 +236,8 @@ impl Queue {
 
     fn submit_cleanups(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
         while let Some(cleanup) = self.cleanups.pop_front() {
-            let access = cleanup.undoes.as_ref().map(|(_, access)| &**access);
-            let waiting = Waiting::Cleanup(cleanup.clone());
-            if !self.submit_shared(turn, &cleanup.write, access, waiting, is_late) {
+            if !self.submit_shared(turn, &cleanup, None, Waiting::Cleanup(cleanup.clone()), is_late)
+            {
                 self.cleanups.push_front(cleanup);
                 return false;
             }
@@ -221,7 +255,8 @@ impl Queue {
         is_late: bool,
     ) -> bool {
         let to = self.next_address(WRITES);
-        match admit(turn, to, &write.command(&mut self.scratch), access) {
+        match admit(turn, to, &write.command(&mut self.scratch), access.and_then(Access::principal))
+        {
             Ok(true) => _ = self.waiting.insert(waiting),
             Ok(false) if !is_late => return false,
             Ok(false) => self.answer(waiting, Err(Refusal::Busy)),
@@ -232,33 +267,43 @@ impl Queue {
 
     /// Takes a reply of the core.
     pub fn on_reply(&mut self, reply: &core::Reply, out: &Output, node: &Node) {
-        let waiting = self.waiting.remove(reply.to.tag as usize);
-        let result = match (reply.answer, out.response(&reply.answer, node.members())) {
-            (Answer::Refused(refusal), _) => Err(refusal),
-            (_, Response::Reply { reply, .. }) => Ok(reply),
-            _ => Ok(&[][..]),
-        };
-        self.answer(waiting, result);
+        match reply.answer {
+            Answer::Refused(refusal) => {
+                let waiting = self.waiting.remove(reply.to.tag as usize);
+                self.answer(waiting, Err(refusal));
+            }
+            _ => self.on_response(reply.to, &out.response(&reply.answer, node.members())),
+        }
+    }
+
+    /// Takes the response to a request that is not refused.
+    pub fn on_response(&mut self, to: ReplyTo, response: &Response<'_>) {
+        match (self.waiting.remove(to.tag as usize), response) {
+            (Waiting::Snapshot(call), _) => self.replies.push((call, snapshot_reply(response))),
+            (waiting, Response::Reply { reply, .. }) => self.answer(waiting, Ok(reply)),
+            (waiting, _) => self.answer(waiting, Ok(&[])),
+        }
     }
 
     fn answer(&mut self, waiting: Waiting, result: Result<&[u8], Refusal>) {
         match waiting {
-            Waiting::Cleanup(Cleanup { write, undoes }) => {
-                let call = undoes.map(|(call, _)| call);
-                let is_applied = self.undone.extract_if(.., |it| Some(it.0) == call).any(|it| it.1);
-                // The user has changed between the two writes.
-                if is_applied && result == Err(Refusal::Denied) {
-                    self.clean_up(write, None);
+            // After an unknown outcome, a repetition could withdraw another call.
+            Waiting::Cleanup(write) => {
+                use Refusal::{Busy, NoLeader, NotLeader};
+                let is_unapplied = matches!(result, Err(Busy | NoLeader | NotLeader { .. }));
+                self.refused.extend(is_unapplied.then_some(write));
+            }
+            Waiting::Snapshot(call) => {
+                self.replies.push((call, snapshot_failure("cannot write it; see the node's log")));
+            }
+            Waiting::Write(call, reply) => self.replies.push(match result {
+                Ok(bytes) => (call, reply(Bytes::copy_from_slice(bytes))),
+                Err(refusal) => {
+                    let status = Status::from(refusal);
+                    self.failed_writes += u64::from(status.code == Code::Unavailable);
+                    (call, Reply::Failed(status))
                 }
-            }
-            Waiting::Write(call) => {
-                let undone = self.undone.iter_mut().filter(|it| it.0 == call);
-                undone.for_each(|it| it.1 = result.is_ok());
-                self.replies.push(match result {
-                    Ok(reply) => (call, Reply::Applied(Bytes::copy_from_slice(reply))),
-                    Err(refusal) => (call, Reply::Failed(refusal.into())),
-                });
-            }
+            }),
             Waiting::Barrier(calls) => {
                 let reply = || result.map_or_else(|it| Reply::Failed(it.into()), |_| Reply::Passed);
                 self.replies.extend(calls.into_iter().map(|call| (call, reply())));
@@ -284,14 +329,28 @@ impl Queue {
     }
 }
 
+fn snapshot_reply(response: &Response<'_>) -> Reply {
+    match *response {
+        Response::Number(index) => Reply::Snapshot(LogIndex(index)),
+        Response::SnapshotPart { total_bytes, bytes, .. } => {
+            Reply::Part(Bytes::copy_from_slice(bytes), total_bytes)
+        }
+        Response::Error { message, .. } => snapshot_failure(message),
+        _ => snapshot_failure("a newer one has replaced it; try again"),
+    }
+}
+
+fn snapshot_failure(cause: &str) -> Reply {
+    Reply::Failed(Status::new(Code::Internal, format!("kvorum: the snapshot has failed: {cause}")))
+}
+
 /// Passes a write to the core. Returns false if it must be retried later.
 fn admit(
     turn: &mut Turn<'_>,
     to: ReplyTo,
     command: &Command<'_>,
-    access: Option<&Access>,
+    principal: Option<Principal<'_>>,
 ) -> Result<bool, Refusal> {
-    let principal = access.and_then(Access::principal);
     match turn.node.write_as(turn.now, to, command, &Options::default(), principal) {
         WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
         WriteOutcome::Later => Ok(false),

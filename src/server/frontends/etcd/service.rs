@@ -1,24 +1,36 @@
 //! The state that all connections of the etcd port share, and its steps in the reactor's turn.
 
 use std::fmt;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::HashMap;
 use kvorum_etcd::Stats;
+use kvorum_etcd::limits::Limits;
+use kvorum_protocol::Response;
 
 use super::queue::Queue;
 use super::session::{Endpoint, Session};
 use super::task::Shared;
 use super::wire::Buffers;
 use crate::core::{Instant, Node, Output, Reply, ReplyTo};
-use crate::server::request::{ClientState, Turn};
+use crate::server::request::Turn;
+use crate::server::workers::wal::SyncTimes;
 
 /// The shortest interval between two scans for expired timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(20);
 
-/// The number of election timeouts without a leader after which calls with `hasleader` fail.
+/// Calls with `hasleader` fail after this many election timeouts without a leader, as in etcd, but
+/// no sooner than with etcd's default timeout.
 const LEADERLESS_ELECTION_TIMEOUTS: u32 = 3;
+const LEADERLESS_MIN: Duration = Duration::from_secs(3);
+
+/// A node that has just started lets such calls wait this long, since the others may start later.
+const STARTING_MIN: Duration = Duration::from_secs(30);
+
+/// The interval at which the node looks for the oldest reader, while that is before the compaction.
+const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The etcd port of a node.
 pub struct Service {
@@ -34,8 +46,10 @@ pub struct Service {
     /// When this node lost its leader; `None` while it has one.
     leaderless_since: Option<Instant>,
     was_loading: bool,
-    /// Whether the index of watches has changes left to look at.
-    is_dispatching: bool,
+    /// Whether the index of watches has changes left to look at, or history is left to release.
+    has_work: bool,
+    /// When to look for the oldest reader next, and whether that may release memory.
+    retention_check: (Instant, bool),
 }
 
 /// The numbers for the metrics.
@@ -66,8 +80,19 @@ impl Service {
             scanned_at: Instant::default(),
             leaderless_since: None,
             was_loading: false,
-            is_dispatching: false,
+            has_work: false,
+            retention_check: Default::default(),
         }
+    }
+
+    /// Sets the limits of requests.
+    pub fn set_limits(&mut self, limits: Limits) {
+        self.shared.limits = limits;
+    }
+
+    /// Sets the source of the disk latencies in the metrics.
+    pub fn set_sync_times(&mut self, times: Arc<SyncTimes>) {
+        self.shared.counts.sync_times = times;
     }
 
     /// Calls `action` with the service of a node that has the port, and with the rest of the turn.
@@ -84,12 +109,12 @@ impl Service {
     /// Returns the session of a connection, which is created when it is first served.
     pub(super) fn session(
         &mut self,
-        client: &ClientState,
+        connection: u64,
         buffers: &Rc<Buffers>,
         endpoint: impl FnOnce() -> Endpoint,
     ) -> (&mut Session, &mut Shared) {
-        let create = || Session::new(client, Rc::clone(buffers), endpoint());
-        (self.sessions.entry(client.id).or_insert_with(create), &mut self.shared)
+        let create = || Session::new(connection, Rc::clone(buffers), endpoint());
+        (self.sessions.entry(connection).or_insert_with(create), &mut self.shared)
     }
 
     /// Records when a connection that was just served must be served again.
@@ -115,10 +140,13 @@ impl Service {
 
     /// Returns when [`advance`](Service::advance) has work without an event.
     pub fn deadline(&self) -> Instant {
-        if self.is_dispatching || !self.woken.is_empty() {
+        if self.has_work || !self.woken.is_empty() {
             return Instant::default();
         }
-        self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)).min(self.shared.queue.deadline())
+        let timer = self.timer.max(self.scanned_at.after(TIMER_RESOLUTION));
+        let (check_at, may_release) = self.retention_check;
+        let check_at = if may_release { check_at } else { Instant::NEVER };
+        timer.min(check_at).min(self.shared.queue.deadline())
     }
 
     /// Whether a reply of the core is for this service.
@@ -132,14 +160,25 @@ impl Service {
         self.deliver();
     }
 
+    /// Passes the result of reading a snapshot to its call.
+    pub fn on_snapshot_part(&mut self, to: ReplyTo, response: &Response<'_>) {
+        self.shared.queue.on_response(to, response);
+        self.deliver();
+    }
+
     fn deliver(&mut self) {
+        let mut unclaimed = Vec::new();
         for (call, reply) in self.shared.queue.take_replies() {
-            let Some(session) = self.sessions.get_mut(&call.connection) else { continue };
-            session.deliver(call.number, reply);
+            let Some(session) = self.sessions.get_mut(&call.connection) else {
+                unclaimed.push(reply);
+                continue;
+            };
+            unclaimed.extend(session.deliver(call.number, reply));
             if self.woken.last() != Some(&call.connection) {
                 self.woken.push(call.connection);
             }
         }
+        unclaimed.into_iter().for_each(|reply| self.shared.queue.discard(reply));
     }
 
     /// Submits the requests that calls share, and wakes the calls that changes or timers concern.
@@ -149,6 +188,7 @@ impl Service {
         self.deliver();
         self.follow_leader(now, turn.node);
         self.dispatch(turn.node);
+        self.retain_history(now, turn.node);
         if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
             (self.timer, self.scanned_at) = (Instant::NEVER, now);
             for (connection, session) in &mut self.sessions {
@@ -167,7 +207,7 @@ impl Service {
         if std::mem::replace(&mut self.was_loading, view.is_none()) && view.is_some() {
             self.wake_all();
         }
-        self.is_dispatching = view.is_some_and(|view| {
+        self.has_work = view.is_some_and(|view| {
             self.shared.watches.dispatch(view, |call| {
                 if let Some(session) = self.sessions.get_mut(&call.connection) {
                     session.wake(call.number);
@@ -177,14 +217,34 @@ impl Service {
         });
     }
 
+    /// Keeps the compacted history that watchers and long reads still need, and releases the rest.
+    fn retain_history(&mut self, now: Instant, node: &mut Node) {
+        let Some(view) = node.etcd() else { return self.retention_check.1 = false };
+        let Shared { watches, reads, retained_from, .. } = &mut self.shared;
+        if *retained_from < view.compacted() && now >= self.retention_check.0 {
+            let reads = reads.iter().filter_map(Weak::upgrade).map(|revision| *revision);
+            let needed = watches.positions().chain(reads).filter(|it| *it >= view.oldest());
+            *retained_from = needed.fold(watches.dispatched(view), i64::min);
+            self.retention_check.0 = now.after(RETENTION_INTERVAL);
+        }
+        self.retention_check.1 = *retained_from < view.compacted() && view.retained_bytes() > 0;
+        self.has_work |= node.retain_etcd_history(*retained_from);
+    }
+
     /// The election timer wakes the reactor while there is no leader.
     fn follow_leader(&mut self, now: Instant, node: &Node) {
-        if node.leader().is_some() {
-            (self.leaderless_since, self.shared.is_leaderless) = (None, false);
+        if let Some(leader) = node.leader() {
+            let was_leaderless = self.leaderless_since.take().is_some();
+            self.shared.counts.note_leader(leader, was_leaderless);
+            self.shared.is_leaderless = false;
+            if was_leaderless {
+                self.wake_all();
+            }
             return;
         }
         let waited = now.since(*self.leaderless_since.get_or_insert(now));
-        if waited >= node.config().election_timeout * LEADERLESS_ELECTION_TIMEOUTS
+        let min = if self.shared.counts.has_seen_leader() { LEADERLESS_MIN } else { STARTING_MIN };
+        if waited >= min.max(node.config().election_timeout * LEADERLESS_ELECTION_TIMEOUTS)
             && !std::mem::replace(&mut self.shared.is_leaderless, true)
         {
             self.wake_all();
@@ -211,16 +271,18 @@ impl Service {
         self.sessions.contains_key(&connection)
     }
 
-    /// Returns the memory of all watches.
-    pub fn watch_bytes(&self) -> usize {
-        self.shared.watches.bytes()
+    /// Returns the memory of all watches, with the compacted history that they still need.
+    pub fn watch_bytes(&self, node: &Node) -> usize {
+        self.shared.watches.bytes() + node.etcd().map_or(0, |view| view.retained_bytes())
     }
 
     /// Returns the numbers for the metrics; `None` while a snapshot is loading.
     pub fn report(&self, node: &Node) -> Option<EtcdReport> {
-        let (calls, view) = (self.shared.finished.iter(), node.etcd()?);
+        let (calls, view) = (self.shared.counts.finished.iter(), node.etcd()?);
         Some(EtcdReport {
-            calls: calls.map(|((method, code), count)| (method.name(), *code, *count)).collect(),
+            calls: calls
+                .map(|((method, code), count)| (method.name(), *code as u8, *count))
+                .collect(),
             watches: self.shared.watches.len(),
             revision: view.revision(),
             compacted: view.compacted(),

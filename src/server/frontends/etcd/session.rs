@@ -26,6 +26,8 @@ pub struct Endpoint {
     pub local: String,
     /// Whether the connection uses TLS.
     pub is_secure: bool,
+    /// The user that the client's certificate names.
+    pub certified: Option<String>,
 }
 
 struct Call {
@@ -38,6 +40,9 @@ struct Call {
     reply: Option<Reply>,
     /// The metadata `hasleader`.
     requires_leader: bool,
+    /// Whether the task has advanced.
+    has_begun: bool,
+    opened_at: Instant,
     /// The end of `grpc-timeout`.
     deadline: Instant,
     /// When the task wants to advance again, at the latest.
@@ -48,6 +53,14 @@ struct Call {
     is_ready: bool,
     /// The stamp for the latency of a short call.
     stamp: Option<u32>,
+}
+
+impl Call {
+    /// Releases the shared state of a call that has failed or is canceled.
+    fn abandon(&mut self, shared: &mut Shared) {
+        self.task.abandon(shared);
+        self.reply.take().into_iter().for_each(|reply| shared.queue.discard(reply));
+    }
 }
 
 /// The calls of a connection.
@@ -62,7 +75,7 @@ pub struct Session {
     ready: VecDeque<u64>,
     /// The calls whose writes wait for capacity in the core.
     backlog: Vec<u64>,
-    /// The calls that wait for a password check. Only the first one has begun it.
+    /// The calls that wait for the password thread. Only the first one has a job there.
     logins: VecDeque<u64>,
     /// No call has an earlier timer or deadline.
     pub timer: Instant,
@@ -73,9 +86,9 @@ pub struct Session {
 
 impl Session {
     /// Creates the session of a connection that has sent no request yet.
-    pub fn new(client: &ClientState, buffers: Rc<Buffers>, endpoint: Endpoint) -> Session {
+    pub fn new(connection: u64, buffers: Rc<Buffers>, mut endpoint: Endpoint) -> Session {
         Session {
-            connection: client.id,
+            connection,
             calls: HashMap::default(),
             last_number: 0,
             unstarted: None,
@@ -83,7 +96,7 @@ impl Session {
             backlog: Vec::new(),
             logins: VecDeque::new(),
             timer: Instant::NEVER,
-            credentials: Credentials::new(client),
+            credentials: Credentials::new(endpoint.certified.take()),
             endpoint,
             buffers,
         }
@@ -96,18 +109,19 @@ impl Session {
         self.last_number += 1;
         let method = if let Route::Call(method) = head.route { Some(method) } else { None };
         let streams = method.is_some_and(Method::streams);
-        let mut channel =
-            Channel::new(stream, head.encoding, streams, self.last_number, &self.buffers);
-        let refusal = match () {
-            () if self.calls.len() >= CALLS_MAX => Some(Error::TooManyRequests),
-            () if head.requires_leader && turn.node.leader().is_none() => Some(Error::NoLeader),
-            () => None,
-        };
-        if let Some(refusal) = refusal {
-            shared.count(method, refusal.code());
-            return channel.finish(&Err(refusal.into()));
+        let mut channel = Channel::new(
+            stream,
+            (head.encoding, shared.limits),
+            streams,
+            self.last_number,
+            &self.buffers,
+        );
+        shared.counts.start(method);
+        if self.calls.len() >= CALLS_MAX {
+            shared.counts.finish(method, Code::ResourceExhausted);
+            return channel.finish(&Err(Error::TooManyRequests.into()));
         }
-        let Some(task) = calls::begin(head.route, &mut channel, turn) else { return };
+        let Some(task) = calls::begin(head.route, &mut channel, turn, shared) else { return };
         let is_long = method.is_some_and(Method::is_long);
         let stamp = method.filter(|_| !is_long).map(|method| {
             turn.server.latencies.wait();
@@ -120,6 +134,8 @@ impl Session {
             task,
             reply: None,
             requires_leader: head.requires_leader,
+            has_begun: false,
+            opened_at: now,
             deadline: head.timeout.map_or(Instant::NEVER, |timeout| now.after(timeout)),
             timer: Instant::NEVER,
             is_long,
@@ -140,12 +156,12 @@ impl Session {
         }
     }
 
-    /// Passes a reply of the core to a call, unless that has ended.
-    pub fn deliver(&mut self, number: u64, reply: Reply) {
-        if let Some(call) = self.calls.get_mut(&number) {
-            call.reply = Some(reply);
-            self.wake(number);
-        }
+    /// Passes a reply of the core to a call. Returns the reply if the call has ended.
+    pub fn deliver(&mut self, number: u64, reply: Reply) -> Option<Reply> {
+        let Some(call) = self.calls.get_mut(&number) else { return Some(reply) };
+        call.reply = Some(reply);
+        self.wake(number);
+        None
     }
 
     pub fn wake_all(&mut self) {
@@ -211,13 +227,16 @@ impl Session {
             let Some(mut call) = self.calls.remove(&number) else { continue };
             call.is_ready = false;
             self.unstarted.take_if(|newest| *newest == number);
-            match self.advance_call(number, &mut call, client, turn, shared) {
-                Ok(Step::Done) => self.finish(number, call, &Ok(()), turn, shared),
+            let advanced = self.advance_call(number, &mut call, client, turn, shared);
+            let now = clock::monotonic();
+            shared.counts.add_traffic(call.channel.take_traffic());
+            match advanced {
+                Ok(Step::Done) => self.finish((number, call), &Ok(()), now, turn, shared),
                 Ok(Step::Responded) => {}
                 Ok(step) => self.suspend(number, call, &step),
-                Err(status) => self.finish(number, call, &Err(status), turn, shared),
+                Err(status) => self.finish((number, call), &Err(status), now, turn, shared),
             }
-            if self.is_full() || clock::monotonic() > end {
+            if self.is_full() || now > end {
                 break;
             }
         }
@@ -238,15 +257,30 @@ impl Session {
         if call.deadline <= turn.now.monotonic {
             return Err(Status::DEADLINE_EXCEEDED);
         }
-        if call.method.is_some_and(Method::is_long) {
-            if shared.is_draining {
-                return Err(Error::Stopped.into());
-            }
-            if shared.is_leaderless && call.requires_leader {
+        let is_open_ended = call.method.is_some_and(Method::is_long);
+        if is_open_ended && shared.is_draining {
+            return Err(Error::Stopped.into());
+        }
+        if call.requires_leader && turn.node.leader().is_none() {
+            if (shared.is_leaderless || shared.is_draining) && (is_open_ended || !call.has_begun) {
                 return Err(Error::NoLeader.into());
             }
+            if !call.has_begun {
+                // The service wakes all calls when the node has a leader, or has waited too long.
+                call.channel.check_unread()?;
+                return if call.channel.is_canceled() {
+                    Err(Status::CANCELED)
+                } else {
+                    Ok(Step::Wait)
+                };
+            }
         }
+        call.has_begun = true;
+        let had_user = call.caller.access().is_ok() && !call.method.is_some_and(Method::is_public);
         let has_new_permissions = call.caller.update(&mut self.credentials, client, turn);
+        if is_open_ended && had_user && call.caller.access().is_err() {
+            return Err(Status::USER_CHANGED);
+        }
         let mut context = Context {
             id: CallId { connection: self.connection, number },
             method: call.method,
@@ -292,21 +326,22 @@ impl Session {
 
     fn finish(
         &mut self,
-        number: u64,
-        mut call: Box<Call>,
+        (number, mut call): (u64, Box<Call>),
         result: &Result<(), Status>,
+        now: Instant,
         turn: &mut Turn<'_>,
         shared: &mut Shared,
     ) {
         call.channel.finish(result);
         if result.is_err() {
-            call.task.abandon(shared);
+            call.abandon(shared);
         }
-        shared.count(call.method, result.as_ref().map_or_else(|status| status.code, |()| Code::Ok));
-        if let Some(stamp) = call.stamp {
+        shared.counts.finish(call.method, result.as_ref().map_or_else(|it| it.code, |()| Code::Ok));
+        if let (Some(stamp), Some(method)) = (call.stamp, call.method) {
             turn.server.latencies.complete(stamp);
+            shared.counts.add_latency(method, now.since(call.opened_at));
         }
-        if call.method == Some(Method::Authenticate) {
+        if self.logins.contains(&number) {
             self.logins.retain(|other| *other != number);
             self.logins.front().copied().into_iter().for_each(|first| self.wake(first));
         }
@@ -315,8 +350,8 @@ impl Session {
     /// Cancels all calls.
     pub fn close(self, shared: &mut Shared) {
         for mut call in self.calls.into_values() {
-            call.task.abandon(shared);
-            shared.count(call.method, Code::Canceled);
+            call.abandon(shared);
+            shared.counts.finish(call.method, Code::Canceled);
         }
     }
 }

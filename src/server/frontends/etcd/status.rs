@@ -1,6 +1,7 @@
 //! The status with which a call fails.
 
 use std::borrow::Cow;
+use std::fmt::Display;
 
 use kvorum_etcd::{Code, Error};
 
@@ -28,6 +29,17 @@ impl Status {
          that no longer exist",
     );
 
+    /// The call needs entries that an older release cannot apply.
+    pub const NEEDS_VERSION_9: Status = Status::fixed(
+        Code::FailedPrecondition,
+        "kvorum: this call needs cluster version 9; upgrade all members, and remove \
+         --hold-cluster-version",
+    );
+
+    /// The credentials of a long call are no longer valid. Clients reopen it after this code.
+    pub const USER_CHANGED: Status =
+        Status::fixed(Code::Unavailable, "kvorum: the user has changed; authenticate again");
+
     /// The node's group does not have the keyspace.
     pub const NOT_ROOT: Status = Status::fixed(
         Code::FailedPrecondition,
@@ -40,6 +52,11 @@ impl Status {
 
     pub fn new(code: Code, message: String) -> Status {
         Status { code, message: Cow::Owned(message) }
+    }
+
+    /// Returns the status of a request that kvorum refuses for a reason that etcd does not have.
+    pub fn refused(reason: impl Display) -> Status {
+        Status::new(Code::FailedPrecondition, format!("kvorum: {reason}"))
     }
 
     /// Whether the core refuses a write with this status if its user has changed. Such a write is

@@ -1,24 +1,30 @@
 //! The interface between a session and the state machines of its calls, and the steps that several
 //! of them share.
 
-use std::collections::BTreeMap;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
+use std::time::Duration;
 
+use kvorum_etcd::limits::Limits;
 use kvorum_etcd::messages::ResponseHeader;
-use kvorum_etcd::{Code, Error, View, Write, decode_reply};
+use kvorum_etcd::{Error, View, Write, decode_reply};
+use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 
 use super::calls::check_write;
 use super::credentials::Caller;
 use super::methods::Method;
+use super::metrics::Counts;
 use super::queue::{Queue, Reply};
 use super::session::Endpoint;
 use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
 use super::wire::{Channel, Message};
-use crate::core::{Instant, Refusal};
+use crate::core::{Authentication, Instant, Principal, Refusal};
 use crate::server::auth::Access;
 use crate::server::request::{ClientState, Turn};
+
+/// The interval at which a call checks a condition that wakes no call.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Identifies a call on this node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,21 +39,17 @@ pub struct Shared {
     pub queue: Queue,
     pub watches: WatchIndex,
     pub events: EventCache,
-    /// The number of finished calls, by method and gRPC code.
-    pub finished: BTreeMap<(Method, u8), u64>,
+    pub counts: Counts,
+    /// The limits in the node's settings.
+    pub limits: Limits,
+    /// No call needs an older revision.
+    pub retained_from: i64,
+    /// The revisions of the long reads.
+    pub reads: Vec<Weak<i64>>,
     /// Whether the node is shutting down.
     pub is_draining: bool,
     /// Whether the node has had no leader for several election timeouts.
     pub is_leaderless: bool,
-}
-
-impl Shared {
-    /// Counts a finished call.
-    pub fn count(&mut self, method: Option<Method>, code: Code) {
-        if let Some(method) = method {
-            *self.finished.entry((method, code as u8)).or_default() += 1;
-        }
-    }
 }
 
 /// The state of a call after its task has advanced.
@@ -147,7 +149,8 @@ responses! {
     LeaseRevokeResponse LeaseKeepAliveResponse LeaseTimeToLiveResponse LeaseLeasesResponse
     LockResponse UnlockResponse CampaignResponse ProclaimResponse LeaderResponse ResignResponse
     MemberListResponse StatusResponse AlarmResponse DefragmentResponse AuthenticateResponse
-    ImportResponse
+    ImportResponse LimitsResponse EmptyResponse HashKvResponse SnapshotResponse AuthStatusResponse
+    UsersResponse RolesResponse PermissionsResponse
 }
 
 impl Context<'_, '_> {
@@ -160,7 +163,46 @@ impl Context<'_, '_> {
     pub fn receive<M: Message>(&mut self) -> Result<Option<M>, Status> {
         let Some(bytes) = self.channel.receive(self.request_bytes_max())? else { return Ok(None) };
         self.turn.server.counters.requests += 1;
-        Ok(Some(self.channel.encoding.decode(bytes)?))
+        Ok(Some(self.channel.encoding.decode(bytes, self.shared.limits)?))
+    }
+
+    /// Whether all members can apply the entries of cluster version 9.
+    pub fn has_version_9(&self) -> bool {
+        self.turn.node.state().metadata.version >= RELEASE_0_1_3
+    }
+
+    /// Returns the limits of a write.
+    pub fn limits(&self) -> Limits {
+        self.shared.limits.in_version(self.turn.node.state().metadata.version)
+    }
+
+    /// Keeps the history from a revision on, for a watcher that has been added.
+    pub fn retain_from(&mut self, revision: i64) {
+        self.shared.retained_from = self.shared.retained_from.min(revision);
+        self.turn.node.retain_etcd_history(self.shared.retained_from);
+    }
+
+    /// Keeps a revision readable until the result is dropped.
+    pub fn retain(&mut self, revision: i64) -> Rc<i64> {
+        self.retain_from(revision);
+        let revision = Rc::new(revision);
+        self.shared.reads.retain(|read| read.strong_count() > 0);
+        self.shared.reads.push(Rc::downgrade(&revision));
+        revision
+    }
+
+    /// Returns the end of a quorum timeout that begins now.
+    pub fn deadline(&self) -> Instant {
+        self.turn.now.monotonic.after(self.turn.node.config().quorum_timeout)
+    }
+
+    /// Advances the call again soon, or fails after `deadline`.
+    pub fn poll_until(&mut self, deadline: Instant) -> Advanced {
+        if self.turn.now.monotonic >= deadline {
+            return Err(Error::Timeout.into());
+        }
+        self.timer = self.turn.now.monotonic.after(POLL_INTERVAL);
+        Ok(Step::Wait)
     }
 
     /// Completes the header of a response, and sends it. Without a header, the response gets the
@@ -214,12 +256,17 @@ impl Context<'_, '_> {
         if !self.is_backlogged && submit(&mut self.shared.queue, self.turn, self.id)? {
             return Ok(None);
         }
-        let (now, timeout) = (self.turn.now.monotonic, self.turn.node.config().quorum_timeout);
-        match now < *deadline.get_or_insert(now.after(timeout)) {
+        match self.turn.now.monotonic < *deadline.get_or_insert(self.deadline()) {
             true => Ok(Some(Step::Backlog)),
             false => Err(Error::TooManyRequests.into()),
         }
     }
+}
+
+/// Returns the principal of a write that the leader refuses as busy if any user has changed.
+pub fn with_same_users(access: &Access) -> Option<Principal<'_>> {
+    let authentication = Authentication::Unknown;
+    access.principal().map(|principal| Principal { authentication, ..principal })
 }
 
 /// A write on its way through the core. The leader refuses it if its user has changed in any way.
@@ -234,14 +281,12 @@ pub struct Submission {
 impl Submission {
     /// # Errors
     /// The write is invalid.
-    pub fn new(write: Write) -> Result<Submission, Status> {
-        write.check()?;
+    pub fn new(context: &Context<'_, '_>, write: Write) -> Result<Submission, Status> {
+        if let Err(error) = write.check(context.limits()) {
+            let is_held_back = write.check(context.shared.limits).is_ok();
+            return Err(if is_held_back { Status::NEEDS_VERSION_9 } else { error.into() });
+        }
         Ok(Submission { write, admitted_for: None, admission_deadline: None })
-    }
-
-    /// Returns the user of the write, if the write may be applied.
-    pub fn admitted_for(&self) -> Option<Rc<Access>> {
-        self.admitted_for.clone()
     }
 
     /// Returns the response, or the step by which the call waits for it.
@@ -253,7 +298,7 @@ impl Submission {
             let principal = context.caller.access().ok().and_then(Access::principal);
             let has_changed = principal != former.principal();
             match context.take_reply() {
-                Ok(Some(Reply::Applied(reply))) => {
+                Ok(Some(Reply::Applied(reply) | Reply::Entered(reply))) => {
                     context.channel.hold(0);
                     return Ok(Ok(decode_reply(&reply)?));
                 }
@@ -279,10 +324,11 @@ impl Submission {
 
 /// Submits a write, and passes its response to `then`.
 pub fn write<R: Message>(
+    context: &Context<'_, '_>,
     write: Write,
     mut then: impl FnMut(&mut Context<'_, '_>, R) -> Advanced + 'static,
 ) -> Advanced {
-    let mut submission = Submission::new(write)?;
+    let mut submission = Submission::new(context, write)?;
     Ok(Step::Continue(task(move |context| match submission.poll(context)? {
         Ok(response) => then(context, response),
         Err(step) => Ok(step),
@@ -290,6 +336,6 @@ pub fn write<R: Message>(
 }
 
 /// Submits a write, and sends its response.
-pub fn write_and_respond<R: Response>(request: Write) -> Advanced {
-    write(request, |context, response: R| context.respond(response))
+pub fn write_and_respond<R: Response>(context: &Context<'_, '_>, request: Write) -> Advanced {
+    write(context, request, |context, response: R| context.respond(response))
 }

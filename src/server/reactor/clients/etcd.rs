@@ -1,7 +1,9 @@
 //! Runs the [etcd service](Service) in the turn.
 
+use kvorum_protocol::Response;
+
 use super::Clients;
-use crate::core::Now;
+use crate::core::{Now, ReplyTo};
 use crate::server::frontends::etcd::Service;
 use crate::server::reactor::group::RaftGroup;
 
@@ -23,6 +25,13 @@ impl Clients {
                 // One call that waits for capacity must not delay the replies to the others.
                 connection.end_backlog();
             }
+        }
+    }
+
+    /// Passes a reply without a connection to the service, if it is addressed to that.
+    pub(super) fn pass_to_etcd(&mut self, to: ReplyTo, response: &Response<'_>) {
+        if let Some(service) = self.server.etcd.as_mut().filter(|_| Service::is_addressed_by(to)) {
+            service.on_snapshot_part(to, response);
         }
     }
 

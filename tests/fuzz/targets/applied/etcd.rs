@@ -8,7 +8,7 @@ use crate::choices::Choices;
 /// The fields of each entry's message, by tag from 1: `n` is a number, `b` is bytes, `-` is absent,
 /// and any other letter is a message of `nested`.
 const ENTRIES: [&str; Write::NAMES.len()] =
-    ["bbnnnn", "bbn", "COO", "n", "nn", "n", "L", "nGKnn", "nn"];
+    ["bbnnnn", "bbn", "COO", "n", "nn", "n", "L", "nGKnn", "nn", "COO", "bnn"];
 
 const NUMBERS: [i64; 12] = [0, 0, 0, 1, 1, 2, 3, 4, 9, -1, i64::MAX, i64::MIN];
 

@@ -1,35 +1,38 @@
-//! MemberList, and the supported methods of the Maintenance service.
+//! The Cluster service, and the transfer of leadership.
 
+use kvorum_etcd::Error;
 use kvorum_etcd::messages::{
-    AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentResponse, Member,
-    MemberListRequest, MemberListResponse, StatusResponse,
+    EmptyResponse, Member, MemberListRequest, MemberListResponse, MemberRequest, MoveLeaderRequest,
 };
-use kvorum_etcd::{Code, Error};
-use kvorum_protocol::{NodeId, Role};
+use kvorum_protocol::{Change, ChangeError, NodeId, Role};
 
 use crate::config::is_wildcard;
-use crate::server::discovery::etcd_address;
+use crate::core::{Instant, Node, TransferError};
+use crate::server::discovery::{etcd_address, member_changes};
+use crate::server::frontends::etcd::queue::Queue;
 use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, task, view};
-
-/// The release of etcd whose API this is. Clients parse it as three numbers.
-pub const VERSION: &str = "3.6.0";
+use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, task, with_same_users};
+use crate::server::request::Turn;
 
 pub fn member_list(context: &mut Context<'_, '_>, request: &MemberListRequest) -> Advanced {
-    let read = task(|context| {
-        let members = context.turn.node.members().members().iter().map(|member| Member {
-            id: member.id.0.into(),
-            name: format!("node-{}", member.id),
-            peer_urls: Vec::from_iter(
-                (!member.peer.is_empty()).then(|| format!("http://{}", member.peer)),
-            ),
-            client_urls: Vec::from_iter(client_url(context, member.id)),
-            is_learner: member.role != Role::Voter,
-        });
-        let members = members.collect();
-        context.respond(MemberListResponse { header: None, members })
+    context.read(!request.linearizable, task(respond_with_members))
+}
+
+fn respond_with_members(context: &mut Context<'_, '_>) -> Advanced {
+    let node = &context.turn.node;
+    let members = node.members().members().iter();
+    let members = members.filter(|member| member.id != node.config().id || !node.is_retired());
+    let members = members.map(|member| Member {
+        id: member.id.0.into(),
+        name: format!("node-{}", member.id),
+        peer_urls: Vec::from_iter(
+            (!member.peer.is_empty()).then(|| format!("http://{}", member.peer)),
+        ),
+        client_urls: Vec::from_iter(client_url(context, member.id)),
+        is_learner: member.role != Role::Voter,
     });
-    context.read(!request.linearizable, read)
+    let members = members.collect();
+    context.respond(MemberListResponse { header: None, members })
 }
 
 /// Returns the URL of a member's etcd port, with the scheme that this client uses.
@@ -40,43 +43,103 @@ fn client_url(context: &Context<'_, '_>, member: NodeId) -> Option<String> {
     Some(format!("{}://{address}", if context.endpoint.is_secure { "https" } else { "http" }))
 }
 
-pub fn status(context: &mut Context<'_, '_>) -> Advanced {
-    let (node, stats) = (&context.turn.node, view(context.turn).stats());
-    let (status, signed) = (node.status(), |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
-    context.respond(StatusResponse {
-        header: None,
-        version: VERSION.into(),
-        // Tools divide by the size.
-        db_size: signed(stats.bytes.max(1)),
-        db_size_in_use: signed(stats.live_bytes.max(1)),
-        db_size_quota: signed(node.config().memory_max.unwrap_or_default()),
-        leader: node.leader().map_or(0, |leader| leader.0.into()),
-        raft_index: status.committed.0,
-        raft_term: status.term.0,
-        raft_applied_index: node.applied().0,
-        errors: Vec::from_iter(node.leader().is_none().then(|| Error::NoLeader.to_string())),
-        is_learner: !node.voters().contains(&node.config().id),
-        storage_version: VERSION.into(),
-    })
+pub fn remove(context: &mut Context<'_, '_>, request: &MemberRequest) -> Advanced {
+    change(context, request, Change::Remove)
 }
 
-/// Lists NOSPACE while this node is at its memory limit. The alarm needs no disarming.
-pub fn alarm(context: &mut Context<'_, '_>, request: &AlarmRequest) -> Advanced {
-    if request.action() == AlarmAction::Activate {
-        let message = "kvorum does not implement raising an alarm; NOSPACE follows --memory-max";
-        return Err(Status::fixed(Code::Unimplemented, message));
+pub fn promote(context: &mut Context<'_, '_>, request: &MemberRequest) -> Advanced {
+    change(context, request, Change::Promote)
+}
+
+fn change(
+    context: &mut Context<'_, '_>,
+    request: &MemberRequest,
+    of: fn(NodeId) -> Change,
+) -> Advanced {
+    context.authorize_administrator()?;
+    let member = NodeId(request.id.try_into().map_err(|_| Error::MemberNotFound)?);
+    let (id, change) = (rand::random(), of(member));
+    let changing = Changing { id, member, change, admission_deadline: None, deadline: None };
+    context.after_barrier(Box::new(changing))
+}
+
+/// A membership change on its way to the leader.
+struct Changing {
+    /// The ID of the request.
+    id: u64,
+    member: NodeId,
+    change: Change,
+    admission_deadline: Option<Instant>,
+    /// The end of the wait for the outcome; `None` until the request is submitted.
+    deadline: Option<Instant>,
+}
+
+impl Changing {
+    fn submit(&mut self, context: &mut Context<'_, '_>) -> Result<Option<Step>, Status> {
+        context.check_administrator()?;
+        context.turn.node.members().changed(&self.change).map_err(|error| match error {
+            ChangeError::Unknown(_) => Error::MemberNotFound.into(),
+            ChangeError::IsVoter(_) => Error::MemberNotLearner.into(),
+            other => Status::refused(other),
+        })?;
+        if !context.has_version_9() {
+            return Err(Status::refused("before cluster version 9, use `kvorum member`"));
+        }
+        let access = context.caller.share()?;
+        let submit = |queue: &mut Queue, turn: &mut Turn<'_>, call| {
+            member_changes::request(turn, self.id, &self.change, |turn, command| {
+                queue.command(turn, call, command, with_same_users(&access))
+            })
+        };
+        context.admit(&mut self.admission_deadline, submit)
     }
-    let node = &context.turn.node;
-    let is_listed = request.action() == AlarmAction::Get
-        && request.alarm() != AlarmType::Corrupt
-        && node.is_out_of_memory();
-    let alarm =
-        AlarmMember { member_id: node.config().id.0.into(), alarm: AlarmType::NoSpace.into() };
-    context
-        .respond(AlarmResponse { header: None, alarms: Vec::from_iter(is_listed.then_some(alarm)) })
+
+    fn is_committed(&self, node: &Node) -> bool {
+        let role = node.committed_members().1.get(self.member).map(|member| member.role);
+        match self.change {
+            // The leader does not send a member the entry that removes it.
+            Change::Remove(id) => role.is_none() || id == node.config().id && node.is_retired(),
+            _ => role == Some(Role::Voter),
+        }
+    }
 }
 
-/// Succeeds at once, because compaction itself frees the memory.
-pub fn defragment(context: &mut Context<'_, '_>) -> Advanced {
-    context.respond(DefragmentResponse::default())
+impl Task for Changing {
+    fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
+        if self.deadline.is_none()
+            && let Some(step) = self.submit(context)?
+        {
+            return Ok(step);
+        }
+        let deadline = *self.deadline.get_or_insert(context.deadline());
+        if self.is_committed(context.turn.node) {
+            return respond_with_members(context);
+        }
+        context.take_reply()?;
+        match member_changes::refusal(context.turn, self.id) {
+            Some(member_changes::NOT_IN_SYNC) => Err(Error::LearnerNotReady.into()),
+            Some(reason) => Err(Status::refused(reason)),
+            None => context.poll_until(deadline),
+        }
+    }
+}
+
+/// Transfers leadership, and responds once the target is the leader. As in etcd, only the leader
+/// accepts the call.
+pub fn move_leader(context: &mut Context<'_, '_>, request: &MoveLeaderRequest) -> Advanced {
+    context.authorize_administrator()?;
+    let target = NodeId(request.target_id.try_into().map_err(|_| Error::BadLeaderTransferee)?);
+    let started = context.turn.node.transfer(context.turn.now, Some(target));
+    started.map_err(|error| match error {
+        TransferError::NotLeader(_) => Error::NotLeader.into(),
+        TransferError::NotVoter(_) | TransferError::Alone => Error::BadLeaderTransferee.into(),
+        TransferError::Silent(_) | TransferError::AllSilent => Status::refused(format_args!(
+            "member {target} is not responding; start it, or choose another"
+        )),
+    })?;
+    let deadline = context.deadline();
+    Ok(Step::Continue(task(move |context| match context.turn.node.leader() == Some(target) {
+        true => context.respond(EmptyResponse::default()),
+        false => context.poll_until(deadline),
+    })))
 }

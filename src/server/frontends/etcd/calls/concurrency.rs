@@ -8,18 +8,19 @@ use std::rc::Rc;
 use bytes::Bytes;
 use kvorum_commands::acl::EtcdUse;
 use kvorum_etcd::messages::{
-    CampaignRequest, CampaignResponse, Compare, CompareTarget, DeleteRangeRequest,
-    DeleteRangeResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse, LeaseGrantRequest,
-    LeaseGrantResponse, LockRequest, LockResponse, Operand, Operation, ProclaimRequest,
-    ProclaimResponse, PutRequest, RangeRequest, RequestOp, ResignRequest, ResignResponse,
-    ResponseHeader, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest, UnlockResponse,
+    CampaignRequest, CampaignResponse, Candidacy, Compare, CompareResult, CompareTarget,
+    DeleteRangeRequest, DeleteRangeResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
+    LeaseGrantRequest, LeaseGrantResponse, LockRequest, LockResponse, Operand, Operation,
+    ProclaimRequest, ProclaimResponse, PutRequest, RangeRequest, RequestOp, ResignRequest,
+    ResignResponse, ResponseHeader, SortOrder, SortTarget, TxnRequest, TxnResponse, UnlockRequest,
+    UnlockResponse,
 };
 use kvorum_etcd::{Code, Error, Scan, View, Write};
 
 use crate::server::auth::EtcdNeed;
 use crate::server::frontends::etcd::status::Status;
 use crate::server::frontends::etcd::task::{
-    Advanced, CallId, Context, Shared, Step, Submission, Task, task, view, write,
+    Advanced, Context, Shared, Step, Submission, Task, task, view, write,
 };
 use crate::server::frontends::etcd::watch::{Inbox, Watcher};
 
@@ -91,6 +92,10 @@ fn put(key: &Bytes, value: Bytes, lease: i64) -> Operation {
     Operation::Put(PutRequest { key: key.clone(), value, lease, ..PutRequest::default() })
 }
 
+fn without_value(key: &Bytes) -> RangeRequest {
+    RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() }
+}
+
 fn delete(key: &Bytes) -> DeleteRangeRequest {
     DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() }
 }
@@ -118,33 +123,43 @@ fn compete(
     let all = Candidates::of(&name);
     context.authorize(&[all.need(EtcdUse::Write), all.need(EtcdUse::Read)])?;
     if lease != 0 {
-        return Candidate::enter(context.id, name, lease, value);
+        return Candidate::enter(context, name, lease, value);
     }
     let grant = Write::Grant(LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 });
-    write(grant, move |context, granted: LeaseGrantResponse| {
-        Candidate::enter(context.id, name.clone(), granted.id, value.clone())
+    write(context, grant, move |context, granted: LeaseGrantResponse| {
+        Candidate::enter(context, name.clone(), granted.id, value.clone())
     })
 }
 
 /// A call of Lock or Campaign.
 struct Candidate {
-    call: CallId,
     /// Its `rev` is 0 until the key is written.
     own: LeaderKey,
+    /// The write that undoes the call's entry.
+    withdrawal: Option<Write>,
     is_campaign: bool,
     state: State,
 }
 
 #[expect(clippy::large_enum_variant, reason = "a candidate is in a box already")]
 enum State {
-    Entering(Submission),
+    /// Before cluster version 9, with the transaction, whose entry does not count the call.
+    Entering(Submission, Option<TxnRequest>),
     /// It looks for the key before its own.
     Searching(Option<Lookup>),
     Waiting(Rc<Watcher>),
 }
 
+impl State {
+    fn entering(context: &Context<'_, '_>, txn: TxnRequest) -> Result<State, Status> {
+        let uncounted = (!context.has_version_9()).then(|| txn.clone());
+        let write = if uncounted.is_some() { Write::Txn(txn) } else { Write::Enter(txn) };
+        Ok(State::Entering(Submission::new(context, write)?, uncounted))
+    }
+}
+
 impl Candidate {
-    fn enter(call: CallId, name: Bytes, lease: i64, value: Option<Bytes>) -> Advanced {
+    fn enter(context: &Context<'_, '_>, name: Bytes, lease: i64, value: Option<Bytes>) -> Advanced {
         // Go prints a negative number with a sign.
         let (sign, digits) = (if lease < 0 { "-" } else { "" }, lease.unsigned_abs());
         let key = Bytes::from([&name, format!("/{sign}{digits:x}").as_bytes()].concat());
@@ -157,33 +172,54 @@ impl Candidate {
             std::mem::swap(&mut proclaim.success, &mut proclaim.failure);
             txn.failure.push(RequestOp { request: Some(Operation::Txn(proclaim)) });
         }
-        let state = State::Entering(Submission::new(Write::Txn(txn))?);
-        let own = LeaderKey { name, key, rev: 0, lease };
-        Ok(Step::Continue(Box::new(Candidate { call, own, is_campaign: value.is_some(), state })))
+        let read = RequestOp { request: Some(Operation::Range(without_value(&key))) };
+        txn.success.push(read.clone());
+        txn.failure.push(read);
+        let state = State::entering(context, txn)?;
+        let (own, is_campaign) = (LeaderKey { name, key, rev: 0, lease }, value.is_some());
+        Ok(Step::Continue(Box::new(Candidate { own, withdrawal: None, is_campaign, state })))
     }
 
-    /// Returns the `create_revision` of the candidate's key.
+    /// Checks that the candidate's key is still the one with which it has entered.
     ///
     /// # Errors
-    /// The key is deleted, because its lease has ended.
-    fn created(&self, view: View<'_>) -> Result<i64, Error> {
-        let own = RangeRequest { key: self.own.key.clone(), keys_only: true, ..Default::default() };
-        Ok(view.range(&own)?.kvs.first().ok_or(Error::SessionExpired)?.create_revision)
+    /// The key has been deleted, as when its lease ends.
+    fn check_key(&self, view: View<'_>) -> Result<(), Error> {
+        match view.range(&without_value(&self.own.key))?.kvs.first() {
+            Some(kv) if kv.create_revision == self.own.rev => Ok(()),
+            _ => Err(Error::SessionExpired),
+        }
     }
 
     fn step(&mut self, context: &mut Context<'_, '_>) -> Result<Option<Step>, Status> {
         match &mut self.state {
-            State::Entering(submission) => {
-                if let Err(step) = submission.poll::<TxnResponse>(context).map_err(without_code)? {
-                    return Ok(Some(step));
+            State::Entering(submission, uncounted) => {
+                let response: TxnResponse = match submission.poll(context).map_err(without_code)? {
+                    Ok(response) => response,
+                    Err(step) => return Ok(Some(step)),
+                };
+                // The version has risen meanwhile, so a withdrawal of the key may be on its way.
+                if let Some(txn) =
+                    uncounted.take_if(|_| !response.succeeded && context.has_version_9())
+                {
+                    self.state = State::entering(context, txn)?;
+                    return Ok(None);
                 }
+                let candidacy = response.candidacy().ok_or(Error::SessionExpired)?;
+                self.own.rev = candidacy.create_revision;
+                self.withdrawal = match uncounted.is_none() {
+                    true => Some(Write::Withdraw(candidacy)),
+                    false => {
+                        response.succeeded.then(|| delete_unless_first(&self.own.name, &candidacy))
+                    }
+                };
                 context.channel.hold(2 * self.own.key.len());
             }
             State::Waiting(watcher) if !watcher.is_behind() => return Ok(Some(Step::Wait)),
             State::Waiting(watcher) => context.shared.watches.remove(watcher),
             State::Searching(None) => {
                 let view = view(context.turn);
-                self.own.rev = self.created(view)?;
+                self.check_key(view)?;
                 let previous = RangeRequest {
                     max_create_revision: self.own.rev - 1,
                     sort_order: SortOrder::Descend.into(),
@@ -206,10 +242,11 @@ impl Candidate {
                         self.state = State::Waiting(watcher);
                         return Ok(None);
                     }
-                    (Ok(true), None, _) if self.created(view)? == self.own.rev => {
+                    (Ok(true), None, _) => {
+                        self.check_key(view)?;
                         return self.win(context).map(Some);
                     }
-                    (Ok(true) | Err(Error::Compacted), ..) => {}
+                    (Err(Error::Compacted), ..) => {}
                     (Err(error), ..) => return Err(error.into()),
                 }
             }
@@ -240,31 +277,48 @@ impl Task for Candidate {
         }
     }
 
-    /// Deletes the key, which would block later candidates until its lease ends. If the node is
-    /// stopping or cut off, the client repeats the call elsewhere, and must keep that key.
+    /// Withdraws the key, which would block later candidates until its lease ends. If the node is
+    /// stopping, the client repeats the call elsewhere, and must keep its place.
     fn abandon(&mut self, shared: &mut Shared) {
-        let mut access = None;
-        match &self.state {
-            State::Entering(submission) if submission.admitted_for().is_none() => return,
-            // If the leader refuses the write, the key may be that of another client.
-            State::Entering(submission) => access = submission.admitted_for(),
-            State::Waiting(watcher) => shared.watches.remove(watcher),
-            State::Searching(_) => {}
+        if let State::Waiting(watcher) = &self.state {
+            shared.watches.remove(watcher);
         }
-        if !shared.is_draining && !shared.is_leaderless {
-            shared.queue.clean_up(
-                Write::DeleteRange(delete(&self.own.key)),
-                access.map(|it| (self.call, it)),
-            );
+        let keeps_key = shared.is_draining;
+        match self.withdrawal.take() {
+            Some(Write::Withdraw(candidacy)) => {
+                shared.queue.clean_up(Write::Withdraw(Candidacy { keeps_key, ..candidacy }));
+            }
+            Some(write) if !keeps_key => shared.queue.clean_up(write),
+            _ => {}
         }
     }
 }
 
+/// Returns the write that withdraws a key before cluster version 9. That cannot tell whether a
+/// repetition of the call has won, so it keeps the key of the first candidate.
+fn delete_unless_first(name: &[u8], Candidacy { key, create_revision, .. }: &Candidacy) -> Write {
+    let all = Candidates::of(name);
+    let is_first = Compare {
+        key: all.start,
+        range_end: all.end,
+        target: CompareTarget::Create.into(),
+        result: CompareResult::Greater.into(),
+        operand: Some(Operand::CreateRevision(create_revision - 1)),
+    };
+    let delete = if_created(key, *create_revision, Operation::DeleteRange(delete(key)));
+    let failure = vec![RequestOp { request: Some(Operation::Txn(delete)) }];
+    Write::Txn(TxnRequest { compare: vec![is_first], success: Vec::new(), failure })
+}
+
 pub fn unlock(context: &mut Context<'_, '_>, request: UnlockRequest) -> Advanced {
     context.authorize(&[EtcdNeed::Range(EtcdUse::Write, &request.key, &[])])?;
-    write(Write::DeleteRange(delete(&request.key)), |context, deleted: DeleteRangeResponse| {
-        context.respond(UnlockResponse { header: deleted.header })
-    })
+    write(
+        context,
+        Write::DeleteRange(delete(&request.key)),
+        |context, deleted: DeleteRangeResponse| {
+            context.respond(UnlockResponse { header: deleted.header })
+        },
+    )
 }
 
 /// Returns the leader that a request names, after checking the permissions for its key.
@@ -278,7 +332,7 @@ fn named(context: &mut Context<'_, '_>, leader: Option<LeaderKey>) -> Result<Lea
 pub fn proclaim(context: &mut Context<'_, '_>, request: ProclaimRequest) -> Advanced {
     let LeaderKey { key, rev, lease, .. } = named(context, request.leader)?;
     let txn = if_created(&key, rev, put(&key, request.value, lease));
-    write(Write::Txn(txn), |context, response: TxnResponse| match response.succeeded {
+    write(context, Write::Txn(txn), |context, response: TxnResponse| match response.succeeded {
         true => context.respond(ProclaimResponse { header: response.header }),
         false => Err(Error::ElectionNotLeader.into()),
     })
@@ -287,7 +341,7 @@ pub fn proclaim(context: &mut Context<'_, '_>, request: ProclaimRequest) -> Adva
 pub fn resign(context: &mut Context<'_, '_>, request: ResignRequest) -> Advanced {
     let LeaderKey { key, rev, .. } = named(context, request.leader)?;
     let txn = if_created(&key, rev, Operation::DeleteRange(delete(&key)));
-    write(Write::Txn(txn), |context, response: TxnResponse| {
+    write(context, Write::Txn(txn), |context, response: TxnResponse| {
         context.respond(ResignResponse { header: response.header })
     })
 }
@@ -299,8 +353,10 @@ pub fn leader(context: &mut Context<'_, '_>, request: LeaderRequest) -> Advanced
         context.check_again([all.need(EtcdUse::Read)])?;
         let current = view(context.turn);
         let mut lookup = Lookup::new(current, all.first(), current.revision())?;
+        let mut retained = None;
         Ok(Step::Continue(task(move |context| {
             if !lookup.advance(view(context.turn))? {
+                retained.get_or_insert_with(|| context.retain(lookup.revision));
                 return Ok(Step::Yield);
             }
             let kv = Some(lookup.found.take().ok_or(Error::ElectionNoLeader)?);

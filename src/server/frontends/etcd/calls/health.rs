@@ -2,41 +2,54 @@
 
 use bytes::Bytes;
 use http::StatusCode;
+use kvorum_etcd::Code;
+use kvorum_etcd::messages::{HealthCheckRequest, HealthCheckResponse};
 
-use super::cluster::VERSION;
-use super::has_old_members;
-use crate::server::frontends::etcd::task::{Step, Task, task};
-use crate::server::frontends::etcd::wire::{Channel, JSON, TEXT};
+use super::{VERSION, has_old_members};
+use crate::server::discovery::full_members;
+use crate::server::frontends::etcd::status::Status;
+use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, task};
+use crate::server::frontends::etcd::wire::{Channel, JSON, Probe, TEXT};
 use crate::server::request::Turn;
 
-/// The content type of a health check, and its bodies for a healthy and an unhealthy node.
-#[derive(Clone, Copy)]
-pub struct Format(&'static str, &'static str, &'static str);
+const NO_READ: &str = "a linearizable read is not possible";
 
-pub const HEALTH: Format = Format(
-    JSON,
-    r#"{"health":"true","reason":""}"#,
-    r#"{"health":"false","reason":"a linearizable read is not possible"}"#,
-);
+/// The numbers of gRPC's `ServingStatus`.
+const SERVING: u32 = 1;
+const SERVICE_UNKNOWN: u32 = 3;
 
-pub const READY: Format = Format(TEXT, "ok\n", "a linearizable read is not possible\n");
-
-impl Format {
-    fn respond(self, channel: &mut Channel, is_healthy: bool) {
-        let Format(content_type, healthy, unhealthy) = self;
-        match is_healthy {
-            true => channel.respond(StatusCode::OK, content_type, healthy.into()),
-            false => {
-                channel.respond(StatusCode::SERVICE_UNAVAILABLE, content_type, unhealthy.into())
-            }
-        }
+/// Returns the reason why a probe fails, apart from its read.
+fn fault(turn: &Turn<'_>, probe: Probe) -> Option<&'static str> {
+    let node = &*turn.node;
+    match node.etcd() {
+        _ if probe.needs_space && full_members(turn).next().is_some() => Some("ALARM NOSPACE"),
+        _ if !probe.reads => None,
+        Some(view) if view.require_complete().is_err() => Some("an import is unfinished"),
+        Some(_) if node.leader().is_some() && !has_old_members(node) => None,
+        _ => Some(NO_READ),
     }
 }
 
-/// Returns the task that tries a linearizable read, unless that is certain to fail.
-pub fn check(channel: &mut Channel, turn: &Turn<'_>, format: Format) -> Option<Box<dyn Task>> {
-    if turn.node.leader().is_none() || turn.node.etcd().is_none() || has_old_members(turn.node) {
-        format.respond(channel, false);
+fn respond(channel: &mut Channel, probe: Probe, fault: Option<&str>) {
+    let status = if fault.is_some() { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::OK };
+    let (is_healthy, reason) = (fault.is_none(), fault.unwrap_or_default());
+    let (content_type, body) = match probe.is_json {
+        true => (JSON, format!(r#"{{"health":"{is_healthy}","reason":"{reason}"}}"#)),
+        false if !is_healthy => (TEXT, format!("[-]linearizable_read failed: {reason}\n")),
+        false if probe.is_verbose => {
+            let read = if probe.reads { "[+]linearizable_read ok\n" } else { "" };
+            (TEXT, format!("[+]serializable_read ok\n{read}ok\n"))
+        }
+        false => (TEXT, "ok\n".to_owned()),
+    };
+    channel.respond(status, content_type, body.into());
+}
+
+/// Answers a probe, or returns the task that tries a linearizable read for it.
+pub fn check(channel: &mut Channel, turn: &Turn<'_>, probe: Probe) -> Option<Box<dyn Task>> {
+    let known = fault(turn, probe);
+    if known.is_some() || !probe.reads {
+        respond(channel, probe, known);
         return None;
     }
     let mut is_reading = false;
@@ -45,13 +58,26 @@ pub fn check(channel: &mut Channel, turn: &Turn<'_>, format: Format) -> Option<B
             context.shared.queue.barrier(context.id);
         }
         let Some(result) = context.take_reply().transpose() else { return Ok(Step::Wait) };
-        format.respond(context.channel, result.is_ok());
+        let fault = if result.is_ok() { fault(context.turn, probe) } else { Some(NO_READ) };
+        respond(context.channel, probe, fault);
         Ok(Step::Responded)
     }))
 }
 
-pub fn live(channel: &mut Channel) {
-    READY.respond(channel, true);
+/// Answers gRPC's health service. As in etcd, it reports that the process serves, so it suits a
+/// liveness probe.
+pub fn grpc(
+    context: &mut Context<'_, '_>,
+    request: &HealthCheckRequest,
+    watches: bool,
+) -> Advanced {
+    let status = match request.service.is_empty() {
+        true => SERVING,
+        false if watches => SERVICE_UNKNOWN,
+        false => return Err(Status::fixed(Code::NotFound, "unknown service")),
+    };
+    context.channel.send(&HealthCheckResponse { status });
+    Ok(if watches { Step::Continue(task(|_| Ok(Step::Wait))) } else { Step::Done })
 }
 
 pub fn version(channel: &mut Channel) {

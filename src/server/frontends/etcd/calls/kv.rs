@@ -6,7 +6,7 @@ use kvorum_commands::acl::EtcdUse::{Read, Write as Change};
 use kvorum_etcd::Write;
 use kvorum_etcd::messages::{
     CompactionRequest, CompactionResponse, DeleteRangeRequest, DeleteRangeResponse, ImportRequest,
-    ImportResponse, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
+    ImportResponse, LimitsResponse, Operation, PutRequest, PutResponse, TxnRequest, TxnResponse,
 };
 
 use super::lease::denied_key;
@@ -56,7 +56,7 @@ fn needs_of(write: &Write) -> (Vec<EtcdNeed<'_>>, BTreeSet<i64>) {
             leases.extend((put.lease != 0).then_some(put.lease));
         }
         Write::DeleteRange(it) => add_write(&it.key, &it.range_end, it.prev_kv, &mut needs),
-        Write::Txn(txn) => {
+        Write::Txn(txn) | Write::Enter(txn) => {
             add_txn(txn, &mut needs);
             add_leases(txn, &mut leases);
         }
@@ -65,7 +65,9 @@ fn needs_of(write: &Write) -> (Vec<EtcdNeed<'_>>, BTreeSet<i64>) {
             needs.push(EtcdNeed::Any(Change));
             leases.insert(lease.id);
         }
-        Write::Compact(_) | Write::Import(_) | Write::Purge(_) => needs.push(EtcdNeed::All(Change)),
+        Write::Compact(_) | Write::Import(_) | Write::Purge(_) | Write::Withdraw(_) => {
+            needs.push(EtcdNeed::All(Change))
+        }
     }
     (needs, leases)
 }
@@ -76,7 +78,7 @@ fn authorize_and_write<R: Response>(context: &mut Context<'_, '_>, write: Write)
     let (needs, leases) = needs_of(&write);
     context.authorize(&needs)?;
     if leases.is_empty() || context.caller.access()?.permits_etcd(EtcdNeed::All(Change)) {
-        return write_and_respond::<R>(write);
+        return write_and_respond::<R>(context, write);
     }
     let mut write = Some(write);
     context.after_barrier(task(move |context| {
@@ -85,7 +87,7 @@ fn authorize_and_write<R: Response>(context: &mut Context<'_, '_>, write: Write)
                 context.authorize(&[EtcdNeed::Range(Change, &key, &[])])?;
             }
         }
-        write_and_respond::<R>(write.take().expect("the task runs once"))
+        write_and_respond::<R>(context, write.take().expect("the task runs once"))
     }))
 }
 
@@ -127,7 +129,7 @@ pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
             add_txn(&request, &mut needs);
             context.check(needs)?;
         }
-        context.respond(view(context.turn).txn(&request)?)
+        context.respond(view(context.turn).txn(&request, context.shared.limits)?)
     });
     context.read(is_serializable, read)
 }
@@ -139,10 +141,20 @@ pub fn authorize_all(context: &mut Context<'_, '_>) -> Result<(), Status> {
 
 pub fn compact(context: &mut Context<'_, '_>, request: CompactionRequest) -> Advanced {
     authorize_all(context)?;
-    write_and_respond::<CompactionResponse>(Write::Compact(request))
+    write_and_respond::<CompactionResponse>(context, Write::Compact(request))
 }
 
 /// Loads a batch of `kvorum import`. The call is authorized before its request is decoded.
-pub fn import(request: ImportRequest) -> Advanced {
-    write_and_respond::<ImportResponse>(Write::Import(request))
+pub fn import(context: &mut Context<'_, '_>, request: ImportRequest) -> Advanced {
+    write_and_respond::<ImportResponse>(context, Write::Import(request))
+}
+
+/// Reports the limits that an import must respect.
+pub fn limits(context: &mut Context<'_, '_>) -> Advanced {
+    let limits = context.limits();
+    context.respond(LimitsResponse {
+        header: None,
+        request_bytes_max: limits.request_bytes as u64,
+        import_bytes_max: limits.message_bytes() as u64,
+    })
 }

@@ -20,7 +20,7 @@ const READER: EtcdNeed<'_> = EtcdNeed::Any(EtcdUse::Read);
 
 pub fn grant(context: &mut Context<'_, '_>, request: LeaseGrantRequest) -> Advanced {
     context.authorize(&[WRITER])?;
-    write_and_respond::<LeaseGrantResponse>(Write::Grant(request))
+    write_and_respond::<LeaseGrantResponse>(context, Write::Grant(request))
 }
 
 pub fn revoke(context: &mut Context<'_, '_>, request: LeaseRevokeRequest) -> Advanced {
@@ -29,7 +29,7 @@ pub fn revoke(context: &mut Context<'_, '_>, request: LeaseRevokeRequest) -> Adv
         let denied = denied_key(context, request.id, EtcdUse::Write)?;
         let denied = denied.as_ref().map(|key| EtcdNeed::Range(EtcdUse::Write, key, &[]));
         context.authorize(&[denied.unwrap_or(WRITER)])?;
-        write_and_respond::<LeaseRevokeResponse>(Write::Revoke(request.clone()))
+        write_and_respond::<LeaseRevokeResponse>(context, Write::Revoke(request.clone()))
     });
     // Any other user needs the current keys of the lease.
     context.read(writes_all, revoke)

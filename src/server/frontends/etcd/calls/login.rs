@@ -29,7 +29,11 @@ struct Authenticating {
 
 impl Task for Authenticating {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        if !context.turn.server.users.is_configured() {
+        let users = &context.turn.server.users;
+        // Clients often get their credentials before the user exists. After this error, they
+        // continue without a token.
+        if !users.is_configured() || users.is_etcd_open() && users.get(&self.request.name).is_none()
+        {
             return Err(Error::AuthNotEnabled.into());
         }
         let member = context.turn.node.config().id;

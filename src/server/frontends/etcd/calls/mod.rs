@@ -1,37 +1,49 @@
 //! Begins the task of each method. A call is authenticated, receives its request, is authorized,
 //! and then reads or writes.
 
+mod auth;
 mod cluster;
 mod concurrency;
 mod health;
 mod kv;
 mod lease;
 mod login;
+mod maintenance;
 mod range;
 
 use bytes::Bytes;
+use http::StatusCode;
 use kvorum_etcd::Code;
 use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::shards::ROOT;
 
 use super::limits::REQUEST_TIMEOUT;
 use super::methods::Method;
+use super::metrics;
 use super::status::Status;
-use super::task::{Advanced, Context, Step, Task, task};
+use super::task::{Advanced, Context, Shared, Step, Task, task};
 use super::watch::WatchStream;
 use super::wire::{Channel, Encoding, Route, TEXT};
 use crate::core::Node;
 use crate::server::request::Turn;
 
 pub use kv::check_write;
+pub use maintenance::VERSION;
 
 /// Returns the task for a request, or answers the request at once.
-pub fn begin(route: Route, channel: &mut Channel, turn: &Turn<'_>) -> Option<Box<dyn Task>> {
+pub fn begin(
+    route: Route,
+    channel: &mut Channel,
+    turn: &Turn<'_>,
+    shared: &Shared,
+) -> Option<Box<dyn Task>> {
     match route {
         Route::Call(method) => return Some(task(move |context| authenticate(context, method))),
-        Route::Health => return health::check(channel, turn, health::HEALTH),
-        Route::Ready => return health::check(channel, turn, health::READY),
-        Route::Live => health::live(channel),
+        Route::Probe(probe) => return health::check(channel, turn, probe),
+        Route::Metrics => {
+            let page = metrics::print(turn.node, shared);
+            channel.respond(StatusCode::OK, metrics::CONTENT_TYPE, page.into());
+        }
         Route::Version => health::version(channel),
         Route::Unimplemented(status) => channel.finish(&Err(status)),
         Route::Refused(status, text) => channel.respond(status, TEXT, text.into()),
@@ -46,15 +58,15 @@ fn has_old_members(node: &Node) -> bool {
 }
 
 fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
-    if !matches!(method, Method::MemberList | Method::Status) && has_old_members(context.turn.node)
-    {
+    if !method.describes_member() && has_old_members(context.turn.node) {
         return Err(Status::OLD_MEMBERS);
     }
-    if context.turn.node.store().record().is_some_and(|record| record.map.own != ROOT) {
+    let is_probe = matches!(method, Method::HealthCheck | Method::HealthWatch);
+    if !is_probe && context.turn.node.store().record().is_some_and(|it| it.map.own != ROOT) {
         return Err(Status::NOT_ROOT);
     }
-    // Another member may have issued the token to a user that this node does not have yet.
-    if context.caller.has_invalid_token() && !method.is_public() {
+    // The credentials may be those of a user that this node does not have yet.
+    if context.caller.has_unknown_user() && !method.is_public() {
         return context.after_barrier(task(move |context| open(context, method)));
     }
     open(context, method)
@@ -94,33 +106,63 @@ fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
 }
 
 fn execute(context: &mut Context<'_, '_>, method: Method, request: Bytes) -> Advanced {
-    let encoding = context.channel.encoding;
+    let (encoding, limits) = (context.channel.encoding, context.shared.limits);
     match method {
-        Method::Range => range::range(context, encoding.decode(request)?),
-        Method::Put => kv::put(context, encoding.decode(request)?),
-        Method::DeleteRange => kv::delete_range(context, encoding.decode(request)?),
+        Method::Range => range::range(context, encoding.decode(request, limits)?),
+        Method::Put => kv::put(context, encoding.decode(request, limits)?),
+        Method::DeleteRange => kv::delete_range(context, encoding.decode(request, limits)?),
         Method::Txn => {
-            encoding.check_txn(&request)?;
-            kv::txn(context, encoding.decode(request)?)
+            encoding.check_txn(&request, limits)?;
+            kv::txn(context, encoding.decode(request, limits)?)
         }
-        Method::Compact => kv::compact(context, encoding.decode(request)?),
-        Method::Import => kv::import(encoding.decode(request)?),
-        Method::LeaseGrant => lease::grant(context, encoding.decode(request)?),
-        Method::LeaseRevoke => lease::revoke(context, encoding.decode(request)?),
-        Method::LeaseTimeToLive => lease::time_to_live(context, encoding.decode(request)?),
+        Method::Compact => kv::compact(context, encoding.decode(request, limits)?),
+        Method::Import => kv::import(context, encoding.decode(request, limits)?),
+        Method::LeaseGrant => lease::grant(context, encoding.decode(request, limits)?),
+        Method::LeaseRevoke => lease::revoke(context, encoding.decode(request, limits)?),
+        Method::LeaseTimeToLive => lease::time_to_live(context, encoding.decode(request, limits)?),
         Method::LeaseLeases => lease::leases(context),
-        Method::Lock => concurrency::lock(context, encoding.decode(request)?),
-        Method::Unlock => concurrency::unlock(context, encoding.decode(request)?),
-        Method::Campaign => concurrency::campaign(context, encoding.decode(request)?),
-        Method::Proclaim => concurrency::proclaim(context, encoding.decode(request)?),
-        Method::Leader => concurrency::leader(context, encoding.decode(request)?),
-        Method::Observe => concurrency::observe(context, encoding.decode(request)?),
-        Method::Resign => concurrency::resign(context, encoding.decode(request)?),
-        Method::MemberList => cluster::member_list(context, &encoding.decode(request)?),
-        Method::Status => cluster::status(context),
-        Method::Alarm => cluster::alarm(context, &encoding.decode(request)?),
-        Method::Defragment => cluster::defragment(context),
-        Method::Authenticate => login::authenticate(context, encoding.decode(request)?),
+        Method::Lock => concurrency::lock(context, encoding.decode(request, limits)?),
+        Method::Unlock => concurrency::unlock(context, encoding.decode(request, limits)?),
+        Method::Campaign => concurrency::campaign(context, encoding.decode(request, limits)?),
+        Method::Proclaim => concurrency::proclaim(context, encoding.decode(request, limits)?),
+        Method::Leader => concurrency::leader(context, encoding.decode(request, limits)?),
+        Method::Observe => concurrency::observe(context, encoding.decode(request, limits)?),
+        Method::Resign => concurrency::resign(context, encoding.decode(request, limits)?),
+        Method::MemberList => cluster::member_list(context, &encoding.decode(request, limits)?),
+        Method::Status => maintenance::status(context),
+        Method::Alarm => maintenance::alarm(context, &encoding.decode(request, limits)?),
+        Method::Defragment => maintenance::defragment(context),
+        Method::Authenticate => login::authenticate(context, encoding.decode(request, limits)?),
+        Method::Limits => kv::limits(context),
+        Method::MemberRemove => cluster::remove(context, &encoding.decode(request, limits)?),
+        Method::MemberPromote => cluster::promote(context, &encoding.decode(request, limits)?),
+        Method::MoveLeader => cluster::move_leader(context, &encoding.decode(request, limits)?),
+        Method::Snapshot => maintenance::snapshot(context),
+        Method::HashKv => maintenance::hash(context, encoding.decode(request, limits)?),
+        Method::HealthCheck => health::grpc(context, &encoding.decode(request, limits)?, false),
+        Method::HealthWatch => health::grpc(context, &encoding.decode(request, limits)?, true),
+        Method::AuthEnable => auth::enable(context),
+        Method::AuthDisable => auth::disable(context),
+        Method::AuthStatus => auth::status(context),
+        Method::UserAdd => auth::add_user(context, encoding.decode(request, limits)?),
+        Method::UserGet => auth::get_user(context, encoding.decode(request, limits)?),
+        Method::UserList => auth::list_users(context),
+        Method::UserDelete => auth::delete_user(context, encoding.decode(request, limits)?),
+        Method::UserChangePassword => {
+            auth::change_password(context, encoding.decode(request, limits)?)
+        }
+        Method::UserGrantRole => auth::grant_role(context, encoding.decode(request, limits)?),
+        Method::UserRevokeRole => auth::revoke_role(context, encoding.decode(request, limits)?),
+        Method::RoleAdd => auth::add_role(context, encoding.decode(request, limits)?),
+        Method::RoleGet => auth::get_role(context, encoding.decode(request, limits)?),
+        Method::RoleList => auth::list_roles(context),
+        Method::RoleDelete => auth::delete_role(context, encoding.decode(request, limits)?),
+        Method::RoleGrantPermission => {
+            auth::grant_permission(context, encoding.decode(request, limits)?)
+        }
+        Method::RoleRevokePermission => {
+            auth::revoke_permission(context, encoding.decode(request, limits)?)
+        }
         Method::Watch | Method::LeaseKeepAlive => unreachable!("the request is a stream"),
     }
 }

@@ -2,26 +2,34 @@
 //!
 //! A gRPC message begins with its length, so the whole range is read before anything is sent. A
 //! response that is too long to keep is only measured, and read again as fast as the client reads.
+//!
+//! The node retains the revision meanwhile, even if it is compacted. If that takes too much memory,
+//! a read of the current revision starts again, unless its response has begun.
 
 use std::collections::VecDeque;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use kvorum_commands::acl::EtcdUse;
-use kvorum_etcd::Scan;
 use kvorum_etcd::messages::{KeyValue, RangeRequest, RangeResponse};
+use kvorum_etcd::{Code, Error, Scan};
 
 use crate::server::auth::EtcdNeed;
 use crate::server::frontends::etcd::limits::KEPT_RESPONSE_BYTES_MAX;
+use crate::server::frontends::etcd::status::Status;
 use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, header, task, view};
 use crate::server::frontends::etcd::wire::{Encoding, List};
 
 const KVS: List = List { tag: 2, name: "kvs" };
 
+const OVERTAKEN: Status = Status::fixed(
+    Code::Unavailable,
+    "kvorum: a compaction has overtaken this response; read it faster, or in pages with a limit",
+);
+
 pub fn range(context: &mut Context<'_, '_>, request: RangeRequest) -> Advanced {
     context.authorize(&[EtcdNeed::Range(EtcdUse::Read, &request.key, &request.range_end)])?;
-    let is_serializable = request.serializable;
-    let measuring = Measuring { request, scan: None, parts: Some(VecDeque::new()), bytes: 0 };
-    context.read(is_serializable, Box::new(measuring))
+    context.read(request.serializable, Box::new(Measuring::new(request)))
 }
 
 fn encode(encoding: Encoding, kvs: &[KeyValue]) -> Bytes {
@@ -33,36 +41,46 @@ fn encode(encoding: Encoding, kvs: &[KeyValue]) -> Bytes {
 
 /// The first pass over a range.
 struct Measuring {
-    /// It has the revision of the scan once that has begun.
     request: RangeRequest,
     scan: Option<Scan>,
+    /// The revision of a scan that has more than one slice.
+    retained: Option<Rc<i64>>,
     /// The encoded keys; `None` once they are too many.
     parts: Option<VecDeque<Bytes>>,
     bytes: usize,
 }
 
+impl Measuring {
+    fn new(request: RangeRequest) -> Measuring {
+        Measuring { request, scan: None, retained: None, parts: Some(VecDeque::new()), bytes: 0 }
+    }
+}
+
+fn check_again(context: &mut Context<'_, '_>, request: &RangeRequest) -> Result<(), Status> {
+    context.check_again([EtcdNeed::Range(EtcdUse::Read, &request.key, &request.range_end)])
+}
+
 impl Task for Measuring {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        let RangeRequest { key, range_end, .. } = &self.request;
-        context.check_again([EtcdNeed::Range(EtcdUse::Read, key, range_end)])?;
+        check_again(context, &self.request)?;
         let view = view(context.turn);
         let scan = match &mut self.scan {
             Some(scan) => scan,
-            None => {
-                let scan = Scan::new(view, self.request.clone())?;
-                if self.request.revision <= 0 {
-                    self.request.revision = view.revision();
-                }
-                self.scan.insert(scan)
-            }
+            None => self.scan.insert(Scan::new(view, self.request.clone())?),
         };
-        let mut response = scan.next(view)?;
+        let mut response = match scan.next(view) {
+            Err(Error::Compacted) if self.request.revision <= 0 => {
+                return Ok(Step::Continue(Box::new(Measuring::new(self.request.clone()))));
+            }
+            response => response?,
+        };
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         response.header = header(context.turn, revision);
         if scan.is_done() && self.bytes == 0 {
             context.channel.send(&response);
             return Ok(Step::Done);
         }
+        let retained = self.retained.get_or_insert_with(|| context.retain(scan.revision()));
         let part = encode(context.channel.encoding, &std::mem::take(&mut response.kvs));
         self.bytes += part.len();
         if let Some(parts) = &mut self.parts {
@@ -76,16 +94,17 @@ impl Task for Measuring {
             return Ok(Step::Yield);
         }
         let next = match self.parts.take() {
-            Some(parts) => send_parts(parts),
-            None => send_scan(Scan::new(view, self.request.clone())?),
+            Some(parts) => send_parts(self.request.clone(), parts),
+            None => send_scan(self.request.clone(), scan.again(), Rc::clone(retained)),
         };
         context.channel.begin_list(&response, KVS, self.bytes);
         Ok(Step::Continue(next))
     }
 }
 
-fn send_parts(mut parts: VecDeque<Bytes>) -> Box<dyn Task> {
+fn send_parts(request: RangeRequest, mut parts: VecDeque<Bytes>) -> Box<dyn Task> {
     task(move |context| {
+        check_again(context, &request)?;
         if context.channel.is_full() {
             return Ok(Step::Wait);
         }
@@ -96,12 +115,14 @@ fn send_parts(mut parts: VecDeque<Bytes>) -> Box<dyn Task> {
 }
 
 /// Sends the keys of the second pass, which are those of the first.
-fn send_scan(mut scan: Scan) -> Box<dyn Task> {
+fn send_scan(request: RangeRequest, mut scan: Scan, retained: Rc<i64>) -> Box<dyn Task> {
     task(move |context| {
+        let _until_the_end = &retained;
+        check_again(context, &request)?;
         if context.channel.is_full() {
             return Ok(Step::Wait);
         }
-        let RangeResponse { kvs, .. } = scan.next(view(context.turn))?;
+        let RangeResponse { kvs, .. } = scan.next(view(context.turn)).map_err(|_| OVERTAKEN)?;
         context.channel.send_items(&encode(context.channel.encoding, &kvs));
         Ok(if scan.is_done() { Step::Done } else { Step::Yield })
     })

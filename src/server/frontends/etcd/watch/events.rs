@@ -71,7 +71,7 @@ impl Watch {
     /// revision only if it has no event of an earlier one.
     ///
     /// # Errors
-    /// The revision of `start` is compacted.
+    /// The revision of `start` is compacted, and not retained.
     pub(super) fn read(
         &self,
         view: View<'_>,

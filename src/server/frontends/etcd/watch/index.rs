@@ -214,6 +214,11 @@ impl WatchIndex {
         if self.len == 0 { view.revision() } else { self.cursor.0 - 1 }
     }
 
+    /// Yields the first unread revision of each watcher that is behind.
+    pub fn positions(&self) -> impl Iterator<Item = i64> {
+        self.groups.values().flatten().filter(|it| it.is_behind()).map(|it| it.next())
+    }
+
     /// Looks at a bounded number of new changes, and calls `wake` for the calls that they concern.
     /// Returns whether changes remain.
     pub fn dispatch(&mut self, view: View<'_>, mut wake: impl FnMut(CallId)) -> bool {
@@ -221,7 +226,7 @@ impl WatchIndex {
         while self.len > 0 && self.cursor.0 <= current {
             let (revision, position) = self.cursor;
             let Ok(changes) = view.changes(revision, position) else {
-                // The changes are compacted, so each watcher must find out whether it needed them.
+                // The changes are purged, so each watcher must find out whether it needed them.
                 let woken =
                     self.groups.values().flatten().filter(|it| it.extend(revision, current));
                 woken.for_each(|watcher| wake(watcher.inbox.call));

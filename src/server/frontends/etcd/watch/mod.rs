@@ -166,7 +166,15 @@ impl WatchStream {
                 response.cancel_reason = reason(&status);
             }
         }
+        let id = Some(response.watch_id).filter(|_| !response.canceled);
         send(context, current.min(start - 1), response);
+        match id {
+            Some(id) if start < view(context.turn).compacted() => {
+                self.cancel(context, id, Some(&Error::Compacted.into()));
+            }
+            Some(_) => context.retain_from(start),
+            None => {}
+        }
     }
 
     /// Adds a watch, and returns its id.
@@ -294,7 +302,7 @@ impl WatchStream {
     /// Measures or sends the next slice of a long revision.
     ///
     /// # Errors
-    /// The revision is compacted after a part of it was sent. The client then opens a new stream.
+    /// The revision is lost after a part of it was sent. The client then opens a new stream.
     fn continue_long(
         &mut self,
         context: &mut Context<'_, '_>,

@@ -1,11 +1,14 @@
 //! The messages of one call, in gRPC's or the gateway's encoding.
 
 use std::cell::Cell;
+use std::io::Read;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use bytes::Bytes;
+use flate2::bufread::{MultiGzDecoder, ZlibDecoder};
 use http::{HeaderMap, HeaderName, HeaderValue, StatusCode};
+use kvorum_etcd::limits::Limits;
 use kvorum_etcd::{Code, json};
 
 use super::flow::{Buffers, Chunk, Flow};
@@ -17,6 +20,9 @@ use crate::server::frontends::etcd::status::Status;
 const GRPC: &str = "application/grpc";
 pub const JSON: &str = "application/json";
 pub const TEXT: &str = "text/plain; charset=utf-8";
+
+/// A call yields after it has decompressed this much.
+const DECOMPRESSED_BYTES_SOFT: usize = 1 << 20;
 
 const OUT_OF_MEMORY: Status = Status::fixed(
     Code::ResourceExhausted,
@@ -60,12 +66,15 @@ impl List {
 pub struct Channel {
     stream: Stream,
     pub encoding: Encoding,
+    limits: Limits,
     /// Whether the response is a stream of messages.
     streams: bool,
     /// The number of the call, and its waker once it has needed one.
     call: u64,
     waker: Option<Waker>,
     input: Framer,
+    /// The bytes that are decompressed in this step of the call.
+    decompressed_bytes: usize,
     /// Memory that the call holds besides `input`.
     held_bytes: usize,
     /// This call's part of [`Buffers::input`].
@@ -75,6 +84,8 @@ pub struct Channel {
     /// The bytes of items that the current message still needs, and whether it has none yet.
     list: (usize, bool),
     has_sent: bool,
+    /// The bytes of messages that are received and sent, and not counted in the metrics yet.
+    traffic: (usize, usize),
     flow: Rc<Flow>,
 }
 
@@ -82,7 +93,7 @@ impl Channel {
     /// Wraps the stream of the call with this number.
     pub fn new(
         stream: Stream,
-        encoding: Encoding,
+        (encoding, limits): (Encoding, Limits),
         streams: bool,
         call: u64,
         buffers: &Rc<Buffers>,
@@ -92,15 +103,18 @@ impl Channel {
         Channel {
             stream,
             encoding,
+            limits,
             streams,
             call,
             waker: None,
             input: Framer::default(),
+            decompressed_bytes: 0,
             held_bytes: 0,
             counted_bytes: 0,
             output: Vec::new(),
             list: (0, false),
             has_sent: false,
+            traffic: (0, 0),
             flow: Rc::new(flow),
         }
     }
@@ -116,6 +130,7 @@ impl Channel {
     /// # Errors
     /// The client has canceled the call, or the input exceeds a limit.
     pub fn poll_input(&mut self) -> Result<(), Status> {
+        self.decompressed_bytes = 0;
         while !self.input.has_ended {
             match self.stream.poll_body(self.waker.as_ref().unwrap_or(Waker::noop())) {
                 Poll::Ready(Received::Data(data)) => self.input.bytes.extend_from_slice(&data),
@@ -139,7 +154,7 @@ impl Channel {
     /// # Errors
     /// It is more than the longest message, and the beginning of another.
     pub fn check_unread(&self) -> Result<(), Status> {
-        let is_excessive = self.input.bytes.len() > 2 * self.encoding.bytes_max();
+        let is_excessive = self.input.bytes.len() > 2 * self.encoding.bytes_max(self.limits);
         if is_excessive { Err(UNREAD_RESPONSES) } else { Ok(()) }
     }
 
@@ -151,9 +166,27 @@ impl Channel {
 
     /// Takes the next request if it is complete. It may have up to `bytes_max` bytes.
     pub fn receive(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Status> {
-        let message = self.input.take(self.encoding, bytes_max.min(self.encoding.bytes_max()))?;
+        if self.decompressed_bytes > DECOMPRESSED_BYTES_SOFT {
+            self.waker().wake();
+            return Ok(None);
+        }
+        let bytes_max = bytes_max.min(self.encoding.bytes_max(self.limits));
+        let message = self.input.take(self.encoding, bytes_max)?;
         self.count_input();
-        Ok(message)
+        self.traffic.0 += message.as_ref().map_or(0, Bytes::len);
+        match message {
+            Some(message) if self.input.is_compressed => {
+                let message = decompress(&message, bytes_max)?;
+                self.decompressed_bytes += message.len();
+                Ok(Some(message))
+            }
+            message => Ok(message),
+        }
+    }
+
+    /// Returns the bytes of the messages that were received and sent since the last call.
+    pub fn take_traffic(&mut self) -> (usize, usize) {
+        std::mem::take(&mut self.traffic)
     }
 
     /// Whether all requests are received.
@@ -206,6 +239,7 @@ impl Channel {
         if self.encoding == Encoding::Grpc {
             let length = message.encoded_len();
             let total = u32::try_from(length + self.list.0).expect("a response is below 4 GiB");
+            self.traffic.1 += total as usize;
             out.reserve(GRPC_PREFIX_BYTES + length);
             out.push(0);
             out.extend_from_slice(&total.to_be_bytes());
@@ -274,6 +308,10 @@ impl Channel {
             self.flush();
             return self.stream.end(GRPC, Some(trailers(result)));
         }
+        if result.is_err() && self.has_sent && self.list.0 > 0 {
+            // An error cannot be appended to a part of a JSON message.
+            return self.stream.abort();
+        }
         let mut status = StatusCode::OK;
         if let Err(Status { code, message }) = result {
             let (code, out) = (*code as u32, &mut self.output);
@@ -298,6 +336,29 @@ impl Drop for Channel {
     fn drop(&mut self) {
         self.flow.buffers.input.update(|input| input - self.counted_bytes);
     }
+}
+
+/// Decompresses a message of at most `bytes_max` bytes. Its first bytes show the format.
+fn decompress(message: &[u8], bytes_max: usize) -> Result<Bytes, Status> {
+    let decoder: Box<dyn Read + '_> = match message {
+        [0x1f, 0x8b, ..] => Box::new(MultiGzDecoder::new(message)),
+        [method, ..] if method & 0x0f == 8 => Box::new(ZlibDecoder::new(message)),
+        _ => {
+            let message = "kvorum does not implement this compression; use gzip or deflate";
+            return Err(Status::fixed(Code::Unimplemented, message));
+        }
+    };
+    let mut plain = Vec::new();
+    if let Err(error) = decoder.take(bytes_max as u64 + 1).read_to_end(&mut plain) {
+        let message = format!("grpc: failed to decompress the received message: {error}");
+        return Err(Status::new(Code::Internal, message));
+    }
+    if plain.len() > bytes_max {
+        let message =
+            format!("grpc: received message after decompression larger than max {bytes_max}");
+        return Err(Status::new(Code::ResourceExhausted, message));
+    }
+    Ok(plain.into())
 }
 
 fn trailers(result: &Result<(), Status>) -> HeaderMap {

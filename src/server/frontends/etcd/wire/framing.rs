@@ -6,21 +6,16 @@ use std::fmt;
 
 use bytes::{Buf as _, Bytes, BytesMut};
 use kvorum_etcd::json::{self, Json};
+use kvorum_etcd::limits::Limits;
 use kvorum_etcd::{Code, Error};
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
 
 /// The length of the flag and the size before each gRPC message.
 pub const GRPC_PREFIX_BYTES: usize = 5;
 
-/// The longest gRPC message, as in etcd. A write has the lower limit of the keyspace.
-const GRPC_BYTES_MAX: usize = 2 << 20;
-
-/// The longest JSON message: a gRPC message in base64, with space for the field names.
-const JSON_BYTES_MAX: usize = 3 << 20;
-
-/// The most fields of a Txn that is decoded, several times what a valid one has. A decoded field
+/// The most fields of a Txn that is decoded, for each operation that it may have. A decoded field
 /// is far larger than its shortest encoding.
-const TXN_FIELDS_MAX: usize = 1 << 15;
+const FIELDS_PER_OPERATION: usize = 8;
 
 /// A message that has both encodings.
 pub trait Message: prost::Message + Json + 'static {}
@@ -45,29 +40,30 @@ impl Invalid {
 }
 
 impl Encoding {
-    /// Returns the length of the longest message.
-    pub fn bytes_max(self) -> usize {
-        if self == Encoding::Grpc { GRPC_BYTES_MAX } else { JSON_BYTES_MAX }
+    /// Returns the length of the longest message. JSON needs space for base64 and the field names.
+    pub fn bytes_max(self, limits: Limits) -> usize {
+        let bytes = limits.message_bytes();
+        if self == Encoding::Grpc { bytes } else { bytes + bytes / 2 }
     }
 
     /// Decodes a message.
-    pub fn decode<M: Message>(self, bytes: Bytes) -> Result<M, Invalid> {
+    pub fn decode<M: Message>(self, bytes: Bytes, limits: Limits) -> Result<M, Invalid> {
         match self {
             Encoding::Grpc => M::decode(bytes).map_err(|error| {
                 Invalid(Code::Internal, format!("grpc: error unmarshalling request: {error}"))
             }),
-            Encoding::Json => {
-                json::decode(&bytes).map_err(|error| Invalid::new(Code::InvalidArgument, error))
-            }
+            Encoding::Json => json::decode(&bytes, limits)
+                .map_err(|error| Invalid::new(Code::InvalidArgument, error)),
         }
     }
 
     /// Checks that a Txn is small enough to decode. The JSON decoder has a limit of its own.
-    pub fn check_txn(self, bytes: &[u8]) -> Result<(), Invalid> {
+    pub fn check_txn(self, bytes: &[u8], limits: Limits) -> Result<(), Invalid> {
         const BRANCHES: [u32; 2] = [2, 3];
         const NESTED_TXN: u32 = 4;
+        let fields_max = FIELDS_PER_OPERATION * limits.txn_total_ops();
         // A field takes at least two bytes.
-        if self == Encoding::Json || bytes.len() <= 2 * TXN_FIELDS_MAX {
+        if self == Encoding::Json || bytes.len() <= 2 * fields_max {
             return Ok(());
         }
         let (mut messages, mut count) = (vec![(bytes, true)], 0);
@@ -75,7 +71,7 @@ impl Encoding {
             // The decoder stops at the same malformed field, and reports it.
             while let Some((tag, value)) = next_field(&mut rest) {
                 count += 1;
-                if count > TXN_FIELDS_MAX {
+                if count > fields_max {
                     return Err(Invalid::new(Error::TooManyOps.code(), Error::TooManyOps));
                 }
                 if is_txn && BRANCHES.contains(&tag) || !is_txn && tag == NESTED_TXN {
@@ -103,6 +99,8 @@ pub struct Framer {
     pub bytes: BytesMut,
     /// Whether the body has no further bytes.
     pub has_ended: bool,
+    /// Whether the last message that was taken is compressed.
+    pub is_compressed: bool,
     json: JsonScanner,
 }
 
@@ -118,10 +116,7 @@ impl Framer {
     fn take_grpc(&mut self, bytes_max: usize) -> Result<Option<Bytes>, Invalid> {
         if let Some([is_compressed, length @ ..]) = self.bytes.first_chunk::<GRPC_PREFIX_BYTES>() {
             let length = u32::from_be_bytes(*length) as usize;
-            if *is_compressed != 0 {
-                let message = "kvorum does not implement compression; switch it off in the client";
-                return Err(Invalid::new(Code::Unimplemented, message));
-            }
+            self.is_compressed = *is_compressed != 0;
             if length > bytes_max {
                 let text =
                     format!("grpc: received message larger than max ({length} vs. {bytes_max})");
@@ -145,7 +140,10 @@ impl Framer {
         let length = match self.json.find_end(&self.bytes[..self.bytes.len().min(bytes_max)]) {
             Some(length) => length,
             None if self.bytes.len() > bytes_max => {
-                let text = format!("kvorum: the JSON message is longer than {bytes_max} bytes");
+                let text = format!(
+                    "kvorum: the JSON message is longer than {bytes_max} bytes; authenticate \
+                     first, or raise --etcd-request-bytes-max"
+                );
                 return Err(Invalid(Code::ResourceExhausted, text));
             }
             // The decoder reports the truncated message.

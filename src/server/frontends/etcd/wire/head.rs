@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::StatusCode;
+use http::{StatusCode, Uri};
 
 use super::Encoding;
 use crate::server::frontends::etcd::methods::{Method, unimplemented};
@@ -21,14 +21,44 @@ pub enum Route {
     Unimplemented(Status),
     /// `/version`.
     Version,
-    /// `/health`.
-    Health,
-    /// `/livez`.
-    Live,
-    /// `/readyz`.
-    Ready,
+    /// `/metrics`.
+    Metrics,
+    /// `/health`, `/livez` or `/readyz`.
+    Probe(Probe),
     /// An HTTP error, with its text.
     Refused(StatusCode, &'static str),
+}
+
+/// The checks of a health probe.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Probe {
+    /// Whether the response is that of `/health`.
+    pub is_json: bool,
+    /// Whether a linearizable read must succeed.
+    pub reads: bool,
+    /// Whether the NOSPACE alarm fails it.
+    pub needs_space: bool,
+    /// Whether the response lists the checks that have passed.
+    pub is_verbose: bool,
+}
+
+impl Probe {
+    fn of(target: &Uri) -> Option<Probe> {
+        let pairs = || target.query().unwrap_or_default().split('&');
+        let lacks = |pair| !pairs().any(|it| it == pair);
+        let is_verbose = pairs().any(|pair| pair.split('=').next() == Some("verbose"));
+        let reads = match target.path() {
+            "/health" => {
+                let (reads, needs_space) = (lacks("serializable=true"), lacks("exclude=NOSPACE"));
+                return Some(Probe { is_json: true, reads, needs_space, is_verbose });
+            }
+            "/readyz" => lacks("exclude=linearizable_read"),
+            "/readyz/linearizable_read" => true,
+            "/livez" | "/livez/serializable_read" | "/readyz/serializable_read" => false,
+            _ => return None,
+        };
+        Some(Probe { reads, is_verbose, ..Probe::default() })
+    }
 }
 
 /// The parts of a request head that the port uses.
@@ -49,7 +79,7 @@ impl Head {
     /// `may_be_grpc` is decoded as gRPC.
     pub(super) fn new<'a>(
         verb: &str,
-        path: &str,
+        target: &Uri,
         headers: impl Iterator<Item = (&'a str, &'a [u8])>,
         may_be_grpc: bool,
     ) -> Head {
@@ -67,6 +97,7 @@ impl Head {
                 _ => {}
             }
         }
+        let path = target.path();
         let route = match encoding {
             // A browser adds `Origin` to every POST, also to one that DNS rebinding has made
             // same-origin. So no web page can act with its visitor's address or certificate.
@@ -76,7 +107,7 @@ impl Head {
             Encoding::Grpc if verb != "POST" => NOT_ALLOWED,
             Encoding::Grpc => Method::of_grpc(path)
                 .map_or_else(|| Route::Unimplemented(unimplemented(path)), Route::Call),
-            Encoding::Json => gateway_route(verb, path),
+            Encoding::Json => gateway_route(verb, target),
         };
         Head { route, encoding, token, requires_leader, timeout }
     }
@@ -88,21 +119,20 @@ fn is_grpc(content_type: &[u8]) -> bool {
     matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
-fn gateway_route(verb: &str, path: &str) -> Route {
+fn gateway_route(verb: &str, target: &Uri) -> Route {
+    let path = target.path();
     let call = API_VERSIONS.iter().find_map(|version| path.strip_prefix(version));
     let (route, expected) = match (path, call.and_then(Method::of_json)) {
         (_, Some(method)) => (Route::Call(method), "POST"),
         ("/version", _) => (Route::Version, "GET"),
-        ("/health", _) => (Route::Health, "GET"),
-        ("/livez", _) => (Route::Live, "GET"),
-        ("/readyz", _) => (Route::Ready, "GET"),
-        ("/metrics", _) => {
-            return Route::Refused(StatusCode::NOT_FOUND, "the metrics are on --http-listen\n");
-        }
+        ("/metrics", _) => (Route::Metrics, "GET"),
         _ if call.is_some_and(|call| SERVICES.iter().any(|it| call.starts_with(it))) => {
             return Route::Unimplemented(unimplemented(path));
         }
-        _ => return Route::Refused(StatusCode::NOT_FOUND, "Not Found\n"),
+        _ => match Probe::of(target) {
+            Some(probe) => (Route::Probe(probe), "GET"),
+            None => return Route::Refused(StatusCode::NOT_FOUND, "Not Found\n"),
+        },
     };
     if verb == expected { route } else { NOT_ALLOWED }
 }

@@ -172,7 +172,7 @@ fn parse_head(
     let headers = headers.iter().map(|(name, value)| (&name[..], *value));
     let is_head = verb == "HEAD";
     let exchange = Exchange { keeps_alive, is_http_1_0, is_head, ..Exchange::default() };
-    let head = Head::new(verb, target.path(), headers, false);
+    let head = Head::new(verb, &target, headers, false);
     Ok(Some((head, exchange, body.unwrap_or(Body::Complete))))
 }
 
@@ -297,6 +297,11 @@ impl Stream {
         let mut exchange = self.0.borrow_mut();
         exchange.put_chunk(content_type, part.chunk());
         exchange.chunks.push(part);
+    }
+
+    /// Closes the connection without the last chunk.
+    pub(super) fn abort(&mut self) {
+        self.0.borrow_mut().keeps_alive = false;
     }
 
     pub(super) fn end(&mut self, content_type: &str) {

@@ -159,7 +159,7 @@ impl Http2 {
 
 fn open(request: Request<RecvStream>, responder: SendResponse<Chunk>) -> (Head, super::Stream) {
     let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let head = Head::new(request.method().as_str(), request.uri().path(), headers, true);
+    let head = Head::new(request.method().as_str(), request.uri(), headers, true);
     let stream = Stream { body: request.into_body(), responder, sender: None };
     (head, super::Stream(Version::Http2(stream)))
 }
@@ -223,6 +223,10 @@ impl Stream {
             self.send_head(StatusCode::OK, content_type);
         }
         let _ = self.sender.as_mut().map(|sender| sender.send_data(part, false));
+    }
+
+    pub(super) fn abort(&mut self) {
+        self.sender.iter_mut().for_each(|sender| sender.send_reset(Reason::INTERNAL_ERROR));
     }
 
     pub(super) fn end(&mut self, content_type: &'static str, trailers: Option<HeaderMap>) {

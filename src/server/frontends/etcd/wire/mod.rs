@@ -20,7 +20,7 @@ use http::{HeaderMap, StatusCode};
 pub use channel::{Channel, JSON, List, TEXT};
 pub use flow::Buffers;
 pub use framing::{Encoding, Message};
-pub use head::{Head, Route};
+pub use head::{Head, Probe, Route};
 
 use flow::Chunk;
 use http1::Http1;
@@ -131,6 +131,14 @@ impl Stream {
         match &mut self.0 {
             Version::Http1(stream) => stream.send(content_type, part),
             Version::Http2(stream) => stream.send(content_type, part),
+        }
+    }
+
+    /// Ends a response so that the client cannot take it for complete.
+    fn abort(&mut self) {
+        match &mut self.0 {
+            Version::Http1(stream) => stream.abort(),
+            Version::Http2(stream) => stream.abort(),
         }
     }
 

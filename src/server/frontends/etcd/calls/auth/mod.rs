@@ -1,0 +1,312 @@
+//! The users and roles of the Auth service, on top of kvorum's users.
+//!
+//! An etcd user is a kvorum user. A role is a disabled user whose name has [`ROLE_PREFIX`]. The
+//! role `root` also makes its users administrators. Authentication is enabled while the `default`
+//! user does not serve anonymous clients.
+
+mod change;
+
+use kvorum_commands::acl::{DEFAULT, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE, User};
+use kvorum_etcd::Error;
+use kvorum_etcd::messages::{
+    AuthStatusResponse, Permission, PermissionType, PermissionsResponse, RevokePermissionRequest,
+    RoleRequest, RolesResponse, UserRequest, UserRoleRequest, UsersResponse,
+};
+
+use crate::server::auth::{EtcdNeed, sha256};
+use crate::server::frontends::etcd::status::Status;
+use crate::server::frontends::etcd::task::{Advanced, Context, Response, task};
+use crate::server::request::Turn;
+use change::{Words, change};
+
+/// The user that etcd requires before it enables authentication.
+const ROOT_USER: &str = "root";
+
+/// The rules that the role `root` adds, and those that remove them.
+const ADMINISTRATOR: [&str; 3] = ["allkeys", "allchannels", "allcommands"];
+const NO_ADMINISTRATOR: [&str; 3] = ["resetkeys", "resetchannels", "nocommands"];
+
+fn set_user<R: AsRef<[u8]>>(name: &str, rules: impl IntoIterator<Item = R>) -> Words {
+    let rules = rules.into_iter().map(|rule| rule.as_ref().to_vec());
+    [b"SETUSER".to_vec(), name.into()].into_iter().chain(rules).collect()
+}
+
+fn user<'t>(turn: &'t Turn<'_>, name: &str) -> Result<&'t User, Error> {
+    turn.server
+        .users
+        .get(name)
+        .filter(|_| !name.starts_with(ROLE_PREFIX))
+        .ok_or(Error::UserNotFound)
+}
+
+fn role_user(role: &str) -> String {
+    [ROLE_PREFIX, role].concat()
+}
+
+fn grants_of<'t>(turn: &'t Turn<'_>, role: &str) -> Result<&'t [Grant], Error> {
+    let stored = turn.server.users.get(&role_user(role));
+    stored.map(|it| it.etcd().grants()).ok_or(Error::RoleNotFound)
+}
+
+fn has_role(user: &User, role: &str) -> bool {
+    user.etcd().roles().iter().any(|it| it == role)
+}
+
+/// Refuses a change that would take away `root` while authentication is enabled, if it `does`.
+fn protect_root(turn: &Turn<'_>, does: bool) -> Result<(), Error> {
+    let is_enabled = !turn.server.users.allows_anonymous();
+    if does && is_enabled { Err(Error::InvalidAuthManagement) } else { Ok(()) }
+}
+
+/// Responds with the result of `read` after a barrier. Only an administrator may make the call,
+/// unless it `is_own`: about the caller or one of its roles.
+fn read<R: Response>(
+    context: &mut Context<'_, '_>,
+    is_own: impl Fn(&Turn<'_>, &str) -> bool + 'static,
+    read: impl Fn(&Turn<'_>) -> Result<R, Error> + 'static,
+) -> Advanced {
+    context.after_barrier(task(move |context| {
+        if !is_own(context.turn, context.caller.access()?.user()) {
+            context.authorize_administrator()?;
+        }
+        context.respond(read(context.turn)?)
+    }))
+}
+
+fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let mut names: Vec<String> = names.map(str::to_owned).collect();
+    names.sort_unstable();
+    names
+}
+
+// Authentication
+
+pub fn status(context: &mut Context<'_, '_>) -> Advanced {
+    context.after_barrier(task(|context| {
+        let enabled = !context.turn.server.users.allows_anonymous();
+        // Clients store it as a signed number.
+        let auth_revision = context.turn.node.users_print() >> 1;
+        context.respond(AuthStatusResponse { header: None, enabled, auth_revision })
+    }))
+}
+
+/// Disables the `default` user, who could otherwise grant itself the keyspace on the Redis port.
+pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
+    change(context, DEFAULT, |turn| {
+        if !turn.server.users.allows_anonymous() {
+            return Ok(Words::new());
+        }
+        if !has_role(user(turn, ROOT_USER).map_err(|_| Error::RootUserNotFound)?, ROOT_ROLE) {
+            return Err(Error::RootRoleNotFound.into());
+        }
+        if turn.node.status().keys > 0 {
+            return Err(Status::refused(
+                "this would also lock out the Redis clients that do not authenticate; give them \
+                 users, and then run `kvorum user set default off`",
+            ));
+        }
+        Ok(set_user(DEFAULT, ["off"]))
+    })
+}
+
+pub fn disable(context: &mut Context<'_, '_>) -> Advanced {
+    change(context, DEFAULT, |turn| {
+        let users = &turn.server.users;
+        if !users.is_default_open() {
+            return Err(Status::refused(
+                "the default user needs a password; remove --password-file and --require-login, \
+                 and run `kvorum user set default on nopass`",
+            ));
+        }
+        let is_open = users.anonymous_access().permits_etcd(EtcdNeed::All(EtcdUse::Write));
+        Ok(if is_open { Words::new() } else { set_user(DEFAULT, ["on", "etcd~*"]) })
+    })
+}
+
+// Users
+
+fn password_rule(password: &str) -> Result<String, Status> {
+    match password.is_empty() {
+        true => Err(Status::refused("the password is empty; give one, or use --no-password")),
+        false => Ok(format!(">{password}")),
+    }
+}
+
+pub fn add_user(context: &mut Context<'_, '_>, request: UserRequest) -> Advanced {
+    let UserRequest { name, password, options } = request;
+    let password = match options.is_some_and(|options| options.no_password) {
+        // A user without any password would not count as an administrator.
+        true => format!("#{}", sha256(&rand::random::<[u8; 32]>())),
+        false => password_rule(&password)?,
+    };
+    change(context, &name.clone(), move |turn| match turn.server.users.get(&name) {
+        _ if name.is_empty() => Err(Error::UserEmpty.into()),
+        _ if name.starts_with(ROLE_PREFIX) => {
+            Err(Status::refused(format_args!("names that begin with {ROLE_PREFIX} are roles")))
+        }
+        Some(_) => Err(Error::UserExists.into()),
+        None => Ok(set_user(&name, ["on", "etcdauth", &password])),
+    })
+}
+
+pub fn get_user(context: &mut Context<'_, '_>, UserRequest { name, .. }: UserRequest) -> Advanced {
+    let own = name.clone();
+    read(
+        context,
+        move |_, caller| caller == own,
+        move |turn| {
+            Ok(RolesResponse { header: None, roles: user(turn, &name)?.etcd().roles().to_vec() })
+        },
+    )
+}
+
+pub fn list_users(context: &mut Context<'_, '_>) -> Advanced {
+    read(
+        context,
+        |_, _| false,
+        |turn| {
+            let names = turn.server.users.iter().map(|(name, _)| name);
+            let users =
+                sorted(names.filter(|name| *name != DEFAULT && !name.starts_with(ROLE_PREFIX)));
+            Ok(UsersResponse { header: None, users })
+        },
+    )
+}
+
+pub fn delete_user(
+    context: &mut Context<'_, '_>,
+    UserRequest { name, .. }: UserRequest,
+) -> Advanced {
+    change(context, &name.clone(), move |turn| {
+        user(turn, &name)?;
+        protect_root(turn, name == ROOT_USER)?;
+        Ok(vec![b"DELUSER".to_vec(), name.clone().into()])
+    })
+}
+
+pub fn change_password(context: &mut Context<'_, '_>, request: UserRequest) -> Advanced {
+    let (name, password) = (request.name, password_rule(&request.password)?);
+    change(context, &name.clone(), move |turn| {
+        user(turn, &name)?;
+        Ok(set_user(&name, ["resetpass", &password]))
+    })
+}
+
+pub fn grant_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Advanced {
+    let UserRoleRequest { user: name, role } = request;
+    change(context, &name.clone(), move |turn| {
+        let user = user(turn, &name)?;
+        if role == ROOT_ROLE && user.has_redis_rules() && !user.is_unrestricted() {
+            return Err(Status::refused(
+                "the role root would replace this user's Redis permissions; grant it to another \
+                 user, or add the rule etcd~* with `kvorum user set`",
+            ));
+        }
+        let further = if role == ROOT_ROLE {
+            &ADMINISTRATOR[..]
+        } else {
+            grants_of(turn, &role).map(|_| &[][..])?
+        };
+        Ok(set_user(&name, [&*format!("etcd+{role}")].iter().chain(further)))
+    })
+}
+
+pub fn revoke_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Advanced {
+    let UserRoleRequest { user: name, role } = request;
+    change(context, &name.clone(), move |turn| {
+        protect_root(turn, name == ROOT_USER && role == ROOT_ROLE)?;
+        if !has_role(user(turn, &name)?, &role) {
+            return Err(Error::RoleNotGranted.into());
+        }
+        let further = if role == ROOT_ROLE { &NO_ADMINISTRATOR[..] } else { &[] };
+        Ok(set_user(&name, [&*format!("etcd-{role}")].iter().chain(further)))
+    })
+}
+
+// Roles
+
+pub fn add_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleRequest) -> Advanced {
+    change(context, &name.clone(), move |turn| match grants_of(turn, &name) {
+        _ if name.is_empty() => Err(Error::RoleEmpty.into()),
+        Ok(_) => Err(Error::RoleExists.into()),
+        Err(_) => Ok(set_user(&role_user(&name), ["off"])),
+    })
+}
+
+pub fn get_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleRequest) -> Advanced {
+    let own = name.clone();
+    let is_own =
+        move |turn: &Turn<'_>, caller: &str| user(turn, caller).is_ok_and(|it| has_role(it, &own));
+    read(context, is_own, move |turn| {
+        let all = Vec::from_iter(Grant::of_range(&[0], &[0], true, true));
+        let grants = if name == ROOT_ROLE { &all } else { grants_of(turn, &name)? };
+        let mut perm: Vec<Permission> = grants.iter().map(permission).collect();
+        perm.sort_by(|one, other| one.key.cmp(&other.key));
+        Ok(PermissionsResponse { header: None, perm })
+    })
+}
+
+fn permission(grant: &Grant) -> Permission {
+    let kind = match (grant.allows(EtcdUse::Read), grant.allows(EtcdUse::Write)) {
+        (true, true) => PermissionType::ReadWrite,
+        (true, false) => PermissionType::Read,
+        (false, _) => PermissionType::Write,
+    };
+    let (key, range_end) = grant.range();
+    Permission { kind: kind.into(), key: key.to_vec().into(), range_end: range_end.into() }
+}
+
+pub fn list_roles(context: &mut Context<'_, '_>) -> Advanced {
+    read(
+        context,
+        |_, _| false,
+        |turn| {
+            let names =
+                turn.server.users.iter().filter_map(|(name, _)| name.strip_prefix(ROLE_PREFIX));
+            Ok(RolesResponse { header: None, roles: sorted(names) })
+        },
+    )
+}
+
+pub fn delete_role(
+    context: &mut Context<'_, '_>,
+    RoleRequest { name, .. }: RoleRequest,
+) -> Advanced {
+    change(context, &name.clone(), move |turn| {
+        protect_root(turn, name == ROOT_ROLE)?;
+        grants_of(turn, &name)?;
+        if name == ROOT_ROLE && turn.server.users.iter().any(|(_, it)| has_role(it, ROOT_ROLE)) {
+            return Err(Status::refused("the role root has users; revoke it from them first"));
+        }
+        Ok(vec![b"DELUSER".to_vec(), role_user(&name).into()])
+    })
+}
+
+pub fn grant_permission(context: &mut Context<'_, '_>, request: RoleRequest) -> Advanced {
+    let RoleRequest { name, perm } = request;
+    change(context, &name.clone(), move |turn| {
+        let perm = perm.as_ref().ok_or(Error::PermissionNotGiven)?;
+        grants_of(turn, &name)?;
+        let (reads, writes) =
+            (perm.kind() != PermissionType::Write, perm.kind() != PermissionType::Read);
+        let grant = Grant::of_range(&perm.key, &perm.range_end, reads, writes).ok_or_else(|| {
+            Status::refused(
+                "a permission covers one key or one prefix, without spaces and without * ? [ \\; \
+                 use --prefix, or see the rules of `kvorum user set`",
+            )
+        })?;
+        Ok(set_user(&role_user(&name), [grant.removal(), grant.rule()]))
+    })
+}
+
+pub fn revoke_permission(
+    context: &mut Context<'_, '_>,
+    request: RevokePermissionRequest,
+) -> Advanced {
+    let RevokePermissionRequest { role, key, range_end } = request;
+    change(context, &role.clone(), move |turn| {
+        let range = (&key[..], range_end.to_vec());
+        let grant = grants_of(turn, &role)?.iter().find(|grant| grant.range() == range);
+        Ok(set_user(&role_user(&role), [grant.ok_or(Error::PermissionNotGranted)?.removal()]))
+    })
+}
