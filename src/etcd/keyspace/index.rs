@@ -6,6 +6,7 @@
 //!
 //! The shape of the tree differs between nodes of a cluster, so no result may depend on it.
 
+use std::cmp::Ordering;
 use std::collections::VecDeque;
 use std::ops::{Bound, ControlFlow, Range};
 use std::sync::Arc;
@@ -91,9 +92,26 @@ impl Default for Children {
     }
 }
 
+/// Returns the position of a key among the children of a node, or where it would be inserted.
+///
+/// Each key is an allocation of its own, so a comparison often misses the cache. This search has
+/// branches, unlike that of the standard library, so that the CPU loads the next key speculatively.
+fn search<T>(children: &[(Key, T)], key: &[u8]) -> Result<usize, usize> {
+    let (mut start, mut end) = (0, children.len());
+    while start < end {
+        let middle = start.midpoint(end);
+        match (*children[middle].0).cmp(key) {
+            Ordering::Less => start = middle + 1,
+            Ordering::Equal => return Ok(middle),
+            Ordering::Greater => end = middle,
+        }
+    }
+    Err(start)
+}
+
 /// Returns the position of the subtree to which a key belongs.
 fn subtree_of(subtrees: &[(Key, Index)], key: &[u8]) -> usize {
-    subtrees[1..].partition_point(|(bound, _)| **bound <= *key)
+    search(&subtrees[1..], key).map_or_else(|at| at, |at| at + 1)
 }
 
 /// Returns the positions of a leaf's keys that are in a range.
@@ -132,9 +150,7 @@ impl Index {
     pub(super) fn get(&self, key: &[u8]) -> Option<&History> {
         match &self.children {
             Children::Branch(subtrees) => subtrees[subtree_of(subtrees, key)].1.get(key),
-            Children::Leaf(keys) => {
-                keys.binary_search_by(|(other, _)| (**other).cmp(key)).ok().map(|at| &keys[at].1)
-            }
+            Children::Leaf(keys) => search(keys, key).ok().map(|at| &keys[at].1),
         }
     }
 
@@ -209,7 +225,7 @@ impl Index {
         let (before, after, result);
         match &mut self.children {
             Children::Leaf(keys) => {
-                let at = keys.binary_search_by(|it| (*it.0).cmp(key)).unwrap_or_else(|at| {
+                let at = search(keys, key).unwrap_or_else(|at| {
                     keys.insert(at, (key.into(), History::default()));
                     at
                 });
