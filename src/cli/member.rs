@@ -122,7 +122,7 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
     writeln!(out, "  kvorum serve --id {id} --data DIR --join {}{port}", servers.join(","))?;
     writeln!(
         out,
-        "  (add the --cluster-secret-file and --peer-tls settings of the other nodes, if any)"
+        "  (add the settings of the other nodes: --cluster-secret-file, TLS and further ports)"
     )?;
     if flags.learner {
         return Ok(());

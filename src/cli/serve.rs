@@ -8,7 +8,7 @@ use kvorum_protocol::MembersLine;
 use super::Error;
 use super::access::{PASSWORD_FILE, access_of_node};
 use super::servers::ClientError;
-use crate::client::{Client, Options};
+use crate::client::{Cause, Client, Options};
 use crate::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
 use crate::server::{LogStyle, ServeError, serve_with, start_log};
 
@@ -58,6 +58,11 @@ fn has_colors() -> bool {
 /// Asks a cluster for its members, once.
 fn ask_members(servers: &[String], access: &Options) -> Result<MembersLine, String> {
     let options = Options { timeout: ASK_TIMEOUT, ..access.clone() };
-    let client = Client::connect(servers, options).map_err(|error| error.to_string())?;
-    client.members().map_err(|error| error.to_string())
+    let members = Client::connect(servers, options).and_then(|client| client.members());
+    members.map_err(|error| match error.cause() {
+        Cause::LoginRequired => {
+            "authentication required; start this node with KVORUM_USER and KVORUM_PASSWORD".into()
+        }
+        _ => error.to_string(),
+    })
 }

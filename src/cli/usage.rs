@@ -178,6 +178,9 @@ fn command_tip(name: &str, parent: &Command) -> Option<String> {
     if names.contains(&"cli") && !is_own && is_redis_command(name.as_bytes()) {
         return Some(format!("to run a Redis command, use `kvorum cli {name} ...`"));
     }
+    if parent.get_name() == "snapshot" && ["save", "status", "restore"].contains(&name) {
+        return Some("use `kvorum backup`, `kvorum snapshot verify` or `kvorum restore`".into());
+    }
     let closest = closest_name(name, &names).map(|name| format!("did you mean '{name}'?"));
     closest.or_else(|| file_tip(name))
 }

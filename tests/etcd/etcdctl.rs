@@ -7,6 +7,7 @@ use serde_json::Value;
 
 use crate::harness::{Kvorum, Process, Unary as _, delete, get, get_from, output, put};
 use crate::support::child::Ends as _;
+use crate::support::ports::free_address;
 use crate::support::{server, until};
 
 /// Builds a command from words that are separated by spaces.
@@ -88,7 +89,11 @@ fn hashes_leadership_and_members() {
     assert!(
         output(&mut etcdctl(&endpoint, &format!("member remove {member}"))).contains("removed")
     );
+    let (learner, servers) =
+        (format!("4={}/{}", free_address(), free_address()), kvorum.cluster.servers());
+    output(server::kvorum().args(["member", "add", "--learner", &learner, "--servers", &servers]));
     let list = output(&mut etcdctl(kvorum.endpoint(target), "member list"));
+    assert!(list.contains("4, unstarted"), "{list}");
     assert_eq!(list.matches(", false").count(), 2, "{list}");
 }
 

@@ -67,7 +67,8 @@ impl fmt::Display for ImportError {
                 if let Some(line) = line {
                     write!(f, ":{line}")?;
                 }
-                write!(f, ": {what}; {stored} pairs are stored; it is safe to import again")
+                let advice = if *stored > 0 { "; it is safe to import again" } else { "" };
+                write!(f, ": {what}; {stored} pairs are stored{advice}")
             }
         }
     }

@@ -374,9 +374,12 @@ fn restore(
     let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
     let (config, id) = (config.unwrap_or_default(), node.id);
     writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{listed}")?;
+    if flags.config.is_none() {
+        writeln!(out, "  (add the node's other settings, such as TLS and further ports)")?;
+    }
     if node.members.members().len() > 1 {
         let source = if flags.sources[0].is_dir() { "directory" } else { "file" };
-        writeln!(out, "restore the other members from the same {source}, with the same flags")?;
+        writeln!(out, "restore the other members from the same {source}, each with its own --id")?;
         if flags.at.point().is_some() {
             writeln!(out, "restore all members before you start any of them")?;
         }

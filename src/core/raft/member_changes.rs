@@ -107,11 +107,11 @@ impl fmt::Display for ChangeRefusal {
                  again when it has caught up"
             ),
             ChangeRefusal::NoMajority { silent } => {
-                let silent: Vec<String> = silent.iter().map(NodeId::to_string).collect();
+                let silent: Vec<String> = silent.iter().map(|id| format!("node {id}")).collect();
                 write!(
                     f,
                     "the voters that would be left have no majority while {} cannot be reached, \
-                     nothing changed; start or remove those first",
+                     nothing changed; start or remove the unreachable nodes first",
                     silent.join(", ")
                 )
             }

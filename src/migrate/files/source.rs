@@ -83,6 +83,10 @@ impl Opened {
             let what = "an etcd snapshot cannot be read from a pipe or through gzip; write it to \
                         an uncompressed file, and import that";
             Err(ImportError::new(&path, what))
+        } else if start.is_empty()
+            && path.extension().or(path.file_name()).is_some_and(|it| it == "db" || it == "rdb")
+        {
+            Err(ImportError::new(&path, "the file is empty; use an intact file"))
         } else {
             Ok(Opened::Other(input))
         }

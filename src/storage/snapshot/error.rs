@@ -109,7 +109,7 @@ impl fmt::Display for SnapshotError {
             }
             SnapshotError::NotSnapshot { path } => {
                 let remedy = "check the path, or load a file of etcd or Redis with `kvorum import`";
-                write!(f, "{} is not a kvorum snapshot; {remedy}", path.display())
+                write!(f, "{} is not a kvorum snapshot, or is truncated; {remedy}", path.display())
             }
             SnapshotError::Corrupt { path, chunk, offset, fault } => write!(
                 f,

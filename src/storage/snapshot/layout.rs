@@ -290,7 +290,9 @@ impl fmt::Display for Fault {
             Fault::Length => f.write_str("the chunk length exceeds the maximum"),
             Fault::BodyChecksum => f.write_str("chunk body checksum mismatch"),
             Fault::Padding => f.write_str("the chunk's padding is not zero"),
-            Fault::TrailingBytes => f.write_str("unexpected data after the last chunk"),
+            Fault::TrailingBytes => {
+                f.write_str("unexpected or truncated data after the last chunk")
+            }
             Fault::Kind(kind) => write!(f, "unknown chunk kind {kind}"),
             Fault::Shards => f.write_str("the chunk's shard range is out of order"),
             Fault::Order => f.write_str("the chunk is out of order"),

@@ -22,7 +22,7 @@ fn save(etcd: &Etcd) -> Vec<u8> {
 
 /// Imports a file with this content. The output calls it `FILE`.
 fn import(kvorum: &Kvorum, content: &[u8], flags: &[&str]) -> (i32, String) {
-    let mut file = NamedTempFile::new().unwrap();
+    let mut file = NamedTempFile::with_suffix(".db").unwrap();
     file.write_all(content).unwrap();
     let path = file.path().to_str().unwrap();
     let (code, text) = run_import(&kvorum.cluster.servers(), &[&[path], flags].concat());
@@ -127,6 +127,7 @@ fn damaged_files_are_refused_before_any_write() {
         content
     };
 
+    refuse(&[], "is empty; use an intact file");
     for len in [100, 3 * page, 3 * page + HASH_BYTES, file.len() - 1] {
         refuse(&file[..len], "is truncated; use an intact file");
     }

@@ -136,12 +136,12 @@ fn a_certificate_selects_the_user() {
     let options = Options { tls, timeout: PATIENCE, ..Options::default() };
     let ada = Client::connect(&node.endpoint, &options).unwrap();
     // The connection is older than its user, and follows each change of it.
-    assert_eq!(code(put("ada", "").try_send(&ada)), 3);
+    assert_eq!(code(put("ada", "").try_send(&ada)), 7);
     change("ACL SETUSER ada on etcd~ada*");
     let (mut stream, _) =
         watch(&ada, WatchCreateRequest { key: bytes("ada"), ..Default::default() });
     change("ACL DELUSER ada");
-    assert_eq!((code(stream.receive()), code(put("ada", "").try_send(&ada))), (14, 3));
+    assert_eq!((code(stream.receive()), code(put("ada", "").try_send(&ada))), (14, 7));
     change("ACL SETUSER ada on etcd~ada*");
     assert_eq!((code(put("ada", "").try_send(&ada)), code(put("b", "").try_send(&ada))), (0, 7));
     let path = "/etcdserverpb.Cluster/MemberList";

@@ -42,7 +42,12 @@ impl Credentials {
         let Some(token) = token else {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
                 let anonymous = Some(users.anonymous_access()).filter(|it| !it.needs_login());
-                return anonymous.map(Rc::new).ok_or(Error::UserEmpty);
+                let error = if self.certified.is_some() {
+                    Error::PermissionDenied
+                } else {
+                    Error::UserEmpty
+                };
+                return anonymous.map(Rc::new).ok_or(error);
             };
             // The user has been created or enabled since the handshake.
             if !client.access.has_logged_in() {
@@ -84,19 +89,11 @@ pub struct Caller {
     access: Result<Rc<Access>, Error>,
     /// Whether the users have changed since the call began.
     has_changed: bool,
-    /// Whether the call has a token or a certificate.
-    has_credentials: bool,
 }
 
 impl Caller {
     pub fn new(token: Option<Box<[u8]>>) -> Caller {
-        Caller {
-            token,
-            generation: None,
-            access: Err(Error::UserEmpty),
-            has_changed: false,
-            has_credentials: false,
-        }
+        Caller { token, generation: None, access: Err(Error::UserEmpty), has_changed: false }
     }
 
     /// Identifies the user again if the users have changed, and returns whether they have. An
@@ -109,7 +106,6 @@ impl Caller {
     ) -> bool {
         let generation = turn.server.users.generation();
         let before = self.generation.replace(generation);
-        self.has_credentials = self.token.is_some() || credentials.certified.is_some();
         if before != Some(generation) || self.has_unknown_user() {
             self.access = credentials.identify(self.token.as_deref(), client, turn);
         }
@@ -130,8 +126,7 @@ impl Caller {
 
     /// Whether the call has no user, although it has credentials.
     pub fn has_unknown_user(&self) -> bool {
-        self.has_credentials
-            && matches!(self.access, Err(Error::InvalidAuthToken | Error::UserEmpty))
+        matches!(self.access, Err(Error::InvalidAuthToken | Error::PermissionDenied))
     }
 
     /// Returns the user's permissions, or the reason why the call has no user.

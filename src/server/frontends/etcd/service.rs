@@ -32,6 +32,9 @@ const STARTING_MIN: Duration = Duration::from_secs(30);
 /// The interval at which the node looks for the oldest reader, while that is before the compaction.
 const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The interval at which a node logs that it is full.
+const WARNING_INTERVAL: Duration = Duration::from_mins(1);
+
 /// The etcd port of a node.
 pub struct Service {
     /// The sessions by connection id.
@@ -46,6 +49,8 @@ pub struct Service {
     /// When this node lost its leader; `None` while it has one.
     leaderless_since: Option<Instant>,
     was_loading: bool,
+    /// The earliest time at which the node logs again that it is full.
+    next_warning: Instant,
     /// Whether the index of watches has changes left to look at, or history is left to release.
     has_work: bool,
     /// When to look for the oldest reader next, and whether that may release memory.
@@ -80,6 +85,7 @@ impl Service {
             scanned_at: Instant::default(),
             leaderless_since: None,
             was_loading: false,
+            next_warning: Instant::default(),
             has_work: false,
             retention_check: Default::default(),
         }
@@ -187,6 +193,13 @@ impl Service {
         self.shared.queue.submit(turn);
         self.deliver();
         self.follow_leader(now, turn.node);
+        if turn.node.is_out_of_memory() && now >= self.next_warning {
+            self.next_warning = now.after(WARNING_INTERVAL);
+            log::warn!(
+                "alarm NOSPACE: the node is at its memory limit; delete keys, compact the etcd \
+                 history, or raise --memory-max"
+            );
+        }
         self.dispatch(turn.node);
         self.retain_history(now, turn.node);
         if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {

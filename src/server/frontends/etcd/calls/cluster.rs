@@ -24,7 +24,11 @@ fn respond_with_members(context: &mut Context<'_, '_>) -> Advanced {
     let members = members.filter(|member| member.id != node.config().id || !node.is_retired());
     let members = members.map(|member| Member {
         id: member.id.0.into(),
-        name: format!("node-{}", member.id),
+        // etcdctl shows a member without a name as unstarted.
+        name: match (member.role, etcd_address(context.turn, member.id)) {
+            (Role::Learner, None) => String::new(),
+            _ => format!("node-{}", member.id),
+        },
         peer_urls: Vec::from_iter(
             (!member.peer.is_empty()).then(|| format!("http://{}", member.peer)),
         ),

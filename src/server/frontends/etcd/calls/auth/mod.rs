@@ -238,9 +238,12 @@ pub fn get_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleReq
     let is_own =
         move |turn: &Turn<'_>, caller: &str| user(turn, caller).is_ok_and(|it| has_role(it, &own));
     read(context, is_own, move |turn| {
-        let all = Vec::from_iter(Grant::of_range(&[0], &[0], true, true));
-        let grants = if name == ROOT_ROLE { &all } else { grants_of(turn, &name)? };
-        let mut perm: Vec<Permission> = grants.iter().map(permission).collect();
+        let mut perm = if name == ROOT_ROLE {
+            let kind = PermissionType::ReadWrite.into();
+            vec![Permission { kind, range_end: vec![0].into(), ..Permission::default() }]
+        } else {
+            grants_of(turn, &name)?.iter().map(permission).collect()
+        };
         perm.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(PermissionsResponse { header: None, perm })
     })
