@@ -78,7 +78,7 @@ const NOT_STEPWISE: [&str; 16] = [
 /// The only files with unsafe code.
 const UNSAFE: [&str; 14] = [
     "src/allocator.rs",
-    "src/core/state/store/item.rs",
+    "src/core/state/store/item/mod.rs",
     "src/core/zero_copy.rs",
     "src/crash/lib.rs",
     "src/crash/signals.rs",

@@ -1,4 +1,4 @@
-//! One event loop iteration of a process, in the order of `src/server/reactor.rs`: log events, peer
+//! One event loop iteration of a process, in the order of `src/server/reactor/mod.rs`: log events, peer
 //! messages, timers and requests, then all of the core's output.
 
 use kvorum::core::injected_bugs::Bug;

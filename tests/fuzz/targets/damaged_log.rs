@@ -9,7 +9,7 @@
 #[path = "../../support/log_workload.rs"]
 #[allow(dead_code, reason = "shared with the tests of the log")]
 mod log_workload;
-#[path = "../../support/memory_disk.rs"]
+#[path = "../../support/memory_disk/mod.rs"]
 mod memory_disk;
 
 use std::collections::BTreeMap;

@@ -2,7 +2,7 @@
 //! order. Recovery either rejects the log or reads it, with the same result a second time.
 #![no_main]
 
-#[path = "../../support/memory_disk.rs"]
+#[path = "../../support/memory_disk/mod.rs"]
 mod memory_disk;
 
 use kvorum_core::{LogEnd, Recovery, ReplayError};

@@ -2,7 +2,7 @@
 //! rejected, or loads a state that survives another snapshot round trip.
 #![no_main]
 
-#[path = "../../support/memory_disk.rs"]
+#[path = "../../support/memory_disk/mod.rs"]
 mod memory_disk;
 
 use std::collections::BTreeMap;

@@ -1,5 +1,5 @@
 //! The starts, turns and crashes of nodes, and their disks. A turn has the order of
-//! `src/server/reactor.rs`.
+//! `src/server/reactor/mod.rs`.
 
 use std::time::Duration;
 

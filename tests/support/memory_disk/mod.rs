@@ -25,9 +25,7 @@ use kvorum_storage::disk::{BLOCK_BYTES, Contents, Disk, DiskFile, ReadFile};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-#[path = "memory_disk/faults.rs"]
 mod faults;
-#[path = "memory_disk/loss.rs"]
 mod loss;
 
 pub use faults::{Failure, Operation};

@@ -94,7 +94,7 @@ fn version_of(payload: &[u8]) -> u16 {
 
 /// Returns the name, the commands and the payload of each entry of `payloads.txt`.
 fn recorded() -> impl Iterator<Item = (&'static str, Vec<Command>, Vec<u8>)> {
-    include_str!("dump/payloads.txt").split("\n\n").skip(1).map(|paragraph| {
+    include_str!("../dump/payloads.txt").split("\n\n").skip(1).map(|paragraph| {
         let mut lines = paragraph.lines();
         let (name, commands) = (lines.next().unwrap(), lines.next().unwrap());
         let digits: String = lines.collect();

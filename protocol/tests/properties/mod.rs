@@ -1,6 +1,5 @@
 //! Property tests over arbitrary requests, responses and bytes.
 
-#[path = "properties/generators.rs"]
 mod generators;
 
 use generators::{Bytes, Owned, answer, bytes, read_level, request, session};

@@ -1,6 +1,5 @@
 //! The golden files of `protocol/vectors`, in both directions, and the examples of SPEC.md.
 
-#[path = "vectors/meaning.rs"]
 mod meaning;
 
 use std::collections::HashSet;
@@ -13,11 +12,11 @@ use kvorum_protocol::text::{self, Line, Shape, StreamError};
 use kvorum_protocol::{Limits, LogIndex, Request, Response};
 use meaning::{Meaning, error_code, unquote};
 
-const REQUEST: &str = include_str!("../vectors/request.txt");
-const RESPONSE: &str = include_str!("../vectors/response.txt");
-const REJECT: &str = include_str!("../vectors/reject.txt");
-const TEXT: &str = include_str!("../vectors/text.txt");
-const SPEC: &str = include_str!("../SPEC.md");
+const REQUEST: &str = include_str!("../../vectors/request.txt");
+const RESPONSE: &str = include_str!("../../vectors/response.txt");
+const REJECT: &str = include_str!("../../vectors/reject.txt");
+const TEXT: &str = include_str!("../../vectors/text.txt");
+const SPEC: &str = include_str!("../../SPEC.md");
 
 /// The blocks of a file: the line that says what is meant, and the bytes.
 fn blocks(file: &str) -> Vec<(&str, Vec<u8>)> {
