@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 8] = [
+const PURE: [&str; 9] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -13,6 +13,7 @@ const PURE: [&str; 8] = [
     "src/commands/",
     "src/etcd/",
     "src/core/",
+    "src/state/",
     "src/scripting/",
 ];
 
@@ -20,7 +21,7 @@ const PURE: [&str; 8] = [
 /// test, the reference count of shared values, and the modules that access files and own threads.
 const EXEMPT: [&str; 6] = [
     "src/commands/table/catalog.rs",
-    "src/core/zero_copy.rs",
+    "src/state/zero_copy.rs",
     "src/scripting/build.rs",
     "src/storage/disk/",
     "src/storage/snapshot/",
@@ -78,8 +79,8 @@ const NOT_STEPWISE: [&str; 16] = [
 /// The only files with unsafe code.
 const UNSAFE: [&str; 14] = [
     "src/allocator.rs",
-    "src/core/state/store/item/mod.rs",
-    "src/core/zero_copy.rs",
+    "src/state/store/item/mod.rs",
+    "src/state/zero_copy.rs",
     "src/crash/lib.rs",
     "src/crash/signals.rs",
     "src/scripting/build.rs",

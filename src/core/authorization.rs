@@ -14,12 +14,12 @@ use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{Envelope, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::pending::read_queue::OwnedRead;
 use crate::shards::envelope_of;
-use crate::state::store::Store;
+use kvorum_crash::inject_bug;
+use kvorum_state::store::Store;
 
 /// The first byte of an encoded principal. No command has this opcode.
 const MARKER: u8 = 0xff;

@@ -31,7 +31,7 @@
 //!
 //! # Snapshots
 //! A snapshot of the state at one index is written while later entries are applied.
-//! [`state::snapshot`] describes the snapshot point, and [`Store::walk`](state::store::Store::walk)
+//! [`snapshot`] describes the snapshot point, and [`Store::walk`](state::store::Store::walk)
 //! returns the keys as of that point, one slice at a time.
 //!
 //! # The turn
@@ -42,7 +42,8 @@
 
 mod authorization;
 mod forwarding;
-pub mod injected_bugs;
+#[cfg(feature = "seeded-bugs")]
+mod injected_bugs;
 mod node;
 mod output;
 mod pending;
@@ -51,13 +52,13 @@ mod recovery;
 mod salvage;
 mod sampling;
 pub mod shards;
-pub mod state;
+pub mod snapshot;
 mod time;
 mod values;
-pub mod zero_copy;
 
 pub use authorization::{Authentication, Principal};
 pub use kvorum_etcd as etcd;
+pub use kvorum_state as state;
 pub use node::{
     MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, TransferError,
     Violation, WriteOutcome, Writers,
@@ -80,6 +81,6 @@ pub use recovery::{Recovery, ReplayError};
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;
 pub use shards::{Lane, StepRequest};
+pub use snapshot::SnapshotHead;
 pub use state::sessions::SessionBounds;
-pub use state::snapshot::SnapshotHead;
 pub use time::{Instant, Now};

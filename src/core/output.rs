@@ -13,6 +13,8 @@ use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
 use kvorum_protocol::{
     Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
 };
+use kvorum_state::outcome::{Applied, Outcome};
+use kvorum_state::shards::Route;
 
 /// The actions that the shell must perform after a turn. **All of them may be performed immediately
 /// and in any order**, except that records are written in `Lsn` order. The core holds back anything
@@ -282,7 +284,43 @@ pub enum Refusal {
     ReadOnly,
 }
 
+impl Answer {
+    /// Returns the answer for the client. A command's `reply` is appended to `values`.
+    #[must_use]
+    pub fn of(outcome: Outcome, reply: &[u8], values: &mut Vec<u8>) -> Answer {
+        let version = outcome.version;
+        match outcome.applied {
+            Applied::RepliedOk
+            | Applied::RepliedNull
+            | Applied::RepliedNumber(_)
+            | Applied::Replied => {
+                let start = values.len();
+                values.extend_from_slice(reply);
+                Answer::Reply { version, start, end: values.len() }
+            }
+            Applied::Written | Applied::Nothing => Answer::Written { version },
+            Applied::Deleted(count) => Answer::Deleted { version, count },
+            Applied::SessionExpired => Answer::Refused(Refusal::SessionExpired),
+            Applied::MemoryFull => Answer::Refused(Refusal::MemoryLimit),
+            Applied::Fenced => Answer::Refused(Refusal::Busy),
+            Applied::ReadOnly => Answer::Refused(Refusal::ReadOnly),
+            Applied::Moved(slot) => Answer::Refused(Refusal::Moved { slot }),
+            Applied::SequenceTooOld => Answer::Refused(Refusal::SequenceTooOld),
+        }
+    }
+}
+
 impl Refusal {
+    /// Returns the refusal for a request that cannot wait, unless it is served.
+    pub(crate) fn of_route(route: Route) -> Option<Refusal> {
+        match route {
+            Route::Serve => None,
+            Route::Fenced => Some(Refusal::Busy),
+            Route::Awaited(slot) | Route::Moved(slot) => Some(Refusal::Moved { slot }),
+            Route::Refuse(cause) => Some(Refusal::Sharded(cause)),
+        }
+    }
+
     /// The code that every protocol reports.
     #[must_use]
     pub fn code(self) -> ErrorCode {

@@ -12,14 +12,14 @@ use kvorum_protocol::{
 };
 
 use crate::authorization::last_user_change_in;
-use crate::injected_bugs::inject_bug;
 use crate::raft::log::{EntryId, LogEnd, LogStart};
 use crate::raft::terms::Terms;
-use crate::state::State;
-use crate::state::apply::{apply, for_each_entry};
-use crate::state::sessions::SessionBounds;
-use crate::state::snapshot::SnapshotHead;
-use crate::state::store::HashSecret;
+use crate::snapshot::SnapshotHead;
+use kvorum_crash::inject_bug;
+use kvorum_state::State;
+use kvorum_state::apply::{apply, for_each_entry};
+use kvorum_state::sessions::SessionBounds;
+use kvorum_state::store::HashSecret;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
 /// consistent with each other.
@@ -52,7 +52,7 @@ pub struct Recovery {
     pub(super) skipped: BTreeMap<LogIndex, Option<String>>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::injected_bugs::Bug>,
+    pub bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
 /// An intact record that this version cannot replay.
@@ -422,7 +422,7 @@ mod tests {
     use kvorum_protocol::{BatchBuilder, Command, LogTimeMs};
 
     use super::*;
-    use crate::state::metadata::StateMetadata;
+    use kvorum_state::metadata::StateMetadata;
 
     /// Builds a log with one SET per batch, in the terms that `term_of` returns.
     fn log(length: u64, term_of: impl Fn(u64) -> u64) -> Vec<Batch> {

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use kvorum_protocol::{LogIndex, MemberList};
 
 use super::recovery::Recovery;
-use super::state::State;
-use super::state::snapshot::SnapshotHead;
+use crate::snapshot::SnapshotHead;
+use kvorum_state::State;
 
 /// The state salvaged from one node.
 pub struct SalvagedState {

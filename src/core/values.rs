@@ -5,7 +5,7 @@ use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{LogIndex, Response};
 
 use crate::output::Answer;
-use crate::state::store::{Item, SharedItem};
+use kvorum_state::store::{Item, SharedItem};
 
 /// The values that [`Answer`]s refer to.
 #[derive(Debug, Default)]

@@ -7,7 +7,10 @@
 //! The core wraps each entry in [`applying`], which only stores a pointer: nothing flows back, so
 //! the core stays deterministic. After [`install`], a panic or a fatal signal follows that pointer
 //! and writes one line to standard error.
+//!
+//! [`injected_bugs`] has the deliberate faults of test builds, for the crates above this one.
 
+pub mod injected_bugs;
 mod report;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;

@@ -61,7 +61,7 @@ use kvorum_test_support::{history, linearizable, memory_disk, register};
 
 use std::ops::Range;
 
-use kvorum::core::injected_bugs::Bug;
+use kvorum::crash::injected_bugs::Bug;
 
 /// The short form.
 const SEEDS: Range<u64> = 0..100;

@@ -8,7 +8,7 @@ use std::sync::Once;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::thread;
 
-use kvorum::core::injected_bugs::Bug;
+use kvorum::crash::injected_bugs::Bug;
 
 use crate::invariants::{Checked, Violation};
 use crate::queue::SECOND;

@@ -7,8 +7,8 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
-use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::{Answer, Now, Reply, ReplyTo, SessionBounds, SnapshotFetch};
 use kvorum::disk::Disk;
 use kvorum::snapshot::{self, PartReader, SnapshotError, SnapshotInfo};

@@ -1,11 +1,11 @@
 //! One event loop iteration of a process, in the order of `src/server/reactor/mod.rs`: log events, peer
 //! messages, timers and requests, then all of the core's output.
 
-use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{
     Answer, Fetch, Node, Now, Options, Output, ReadContext, ReadOutcome, Record, Refusal, ReplyTo,
     SnapshotFetch, WriteOutcome,
 };
+use kvorum::crash::injected_bugs::Bug;
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{
     Command, LogIndex, Lsn, MemberList, NodeId, Op, Quorum, Read, cluster_version,

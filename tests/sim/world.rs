@@ -6,8 +6,8 @@
 use std::time::Instant;
 
 use bytes::Bytes;
-use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{Fetch, SnapshotFetch};
+use kvorum::crash::injected_bugs::Bug;
 use kvorum::storage::SnapshotDone;
 use kvorum_protocol::{Member, MemberList, NodeId, Role};
 

@@ -178,7 +178,7 @@ pub struct Offer {
     pub cluster_version: u32,
 }
 
-/// The header of some items of an attempt. `src/core/shards/items.rs` specifies the items.
+/// The header of some items of an attempt. `src/state/shards/items.rs` specifies the items.
 #[derive(Clone, Copy, PartialEq, Eq, prost::Message)]
 pub struct Piece {
     /// The attempt.

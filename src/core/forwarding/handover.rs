@@ -7,13 +7,13 @@ use kvorum_protocol::{Batch, LogIndex};
 
 use super::reads::HeldRead;
 use crate::authorization::Principal;
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::{Refusal, ReplyTo};
 use crate::pending::read_queue::OwnedRead;
 use crate::pending::read_rounds::Rounds;
 use crate::pending::write_queue::PendingWrite;
 use crate::time::Instant;
+use kvorum_crash::inject_bug;
 
 /// A read that a leader has not confirmed.
 #[derive(Debug)]

@@ -8,12 +8,12 @@ use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
 use crate::authorization::Principal;
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
 use crate::raft::RaftRole;
 use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED};
 use crate::time::Now;
+use kvorum_crash::inject_bug;
 
 /// The reasons that a report can give, by their codes.
 const REFUSALS: [Refusal; 9] = [

@@ -14,13 +14,13 @@ use std::collections::{BTreeMap, VecDeque};
 
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, Outbox, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::pending::lookup::{look_up_into, value_bytes};
 use crate::pending::read_queue::OwnedRead;
 use crate::pending::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
 
 /// The connection under which barriers are answered. The shell never sees it.
 const BARRIERS: u64 = u64::MAX - 8;

@@ -10,13 +10,13 @@ use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Te
 
 use super::leader::refusal_of;
 use crate::authorization::Principal;
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, Outbox, WriteOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::pending::write_queue::ALL_VOTERS;
-use crate::state::apply::Entry;
-use crate::state::outcome::Outcome;
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
+use kvorum_state::apply::Entry;
+use kvorum_state::outcome::Outcome;
 
 /// Commands are encoded into shared buffers of this size.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -410,12 +410,12 @@ impl Node {
         // The commit proves no more: the leader may have fewer voters than this node knows.
         match write.voters.filter(|voters| *voters > 1) {
             None => {
-                let answer = outcome.answer(&self.state.reply, &mut out.values.bytes);
+                let answer = Answer::of(outcome, &self.state.reply, &mut out.values.bytes);
                 out.replies.push(Reply { to, answer });
             }
             Some(voters) => {
                 let mut reply = Vec::new();
-                let answer = outcome.answer(&self.state.reply, &mut reply);
+                let answer = Answer::of(outcome, &self.state.reply, &mut reply);
                 let index = outcome.version;
                 self.await_replication(to, write.deadline, (index, voters), (answer, reply));
             }

@@ -16,12 +16,12 @@ use kvorum_protocol::{Batch, LogIndex, Op, Request};
 
 use super::Node;
 use crate::forwarding::Match;
-use crate::injected_bugs::inject_bug;
 use crate::output::{Answer, Output, Reply, TimedWrite};
 use crate::sampling::Stopwatch;
-use crate::state::apply::{Entry, apply, for_each_entry};
-use crate::state::outcome::Outcome;
 use crate::time::Instant;
+use kvorum_crash::inject_bug;
+use kvorum_state::apply::{Entry, apply, for_each_entry};
+use kvorum_state::outcome::Outcome;
 
 /// Cost of an entry in script steps, excluding its scripts.
 const ENTRY_STEPS: u64 = 25;
@@ -263,7 +263,7 @@ impl Node {
     pub(super) fn answer_write(&mut self, index: LogIndex, outcome: Outcome, out: &mut Output) {
         let (reply, values, kept) =
             (&self.state.reply, &mut out.values.bytes, &mut self.pending.kept_replies);
-        let answer = |is_due: bool| match outcome.answer(reply, values) {
+        let answer = |is_due: bool| match Answer::of(outcome, reply, values) {
             Answer::Reply { version, start, .. } if !is_due => {
                 kept.keep(index, version, values.split_off(start))
             }

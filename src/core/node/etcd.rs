@@ -5,9 +5,9 @@ use kvorum_protocol::{LogIndex, Response};
 
 use super::{Node, Options, ReadContext, ReadOutcome};
 use crate::forwarding::empty_read;
-use crate::injected_bugs::inject_bug;
 use crate::output::{Refusal, ReplyTo};
 use crate::time::Now;
+use kvorum_crash::inject_bug;
 
 /// The most memory for compacted history that this node's readers need.
 const RETAINED_BYTES_MAX: u64 = 128 << 20;

@@ -14,7 +14,6 @@ use rand::SeedableRng;
 use rand::rngs::SmallRng;
 
 use crate::authorization::{UserChanges, credentials_of};
-use crate::injected_bugs::inject_bug;
 use crate::output::{Output, Record, Refusal};
 use crate::pending::compaction::Compactor;
 use crate::pending::eviction::Evictor;
@@ -35,8 +34,9 @@ use crate::raft::throttle::Throttle;
 use crate::raft::versions::Versions;
 use crate::recovery::Recovery;
 use crate::shards::Shards;
-use crate::state::State;
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
+use kvorum_state::State;
 
 use applying::Applying;
 pub use config::NodeConfig;
@@ -105,7 +105,7 @@ pub struct Node {
     pub(super) events: EventRecorder,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) bug: Option<crate::injected_bugs::Bug>,
+    pub(super) bug: Option<kvorum_crash::injected_bugs::Bug>,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
     pub(super) kept_rounds: crate::pending::read_rounds::Rounds,

@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Response};
 
 use crate::output::{Refusal, ReplyTo};
-use crate::state::store::{Item, KeyHash};
+use kvorum_state::store::{Item, KeyHash};
 
 /// Per-request options. `None` selects the node's default.
 #[derive(Clone, Copy, Debug, Default)]

@@ -5,10 +5,10 @@ use kvorum_protocol::{LogIndex, NodeId, Term};
 use crate::node::{Node, NodeConfig};
 use crate::raft::RaftRole;
 use crate::raft::log::LogEnd;
-use crate::state::State;
-use crate::state::sessions::Sessions;
-use crate::state::store::Store;
 use crate::time::Instant;
+use kvorum_state::State;
+use kvorum_state::sessions::Sessions;
+use kvorum_state::store::Store;
 
 /// The leader's view of a member's replication progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

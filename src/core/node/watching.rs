@@ -4,9 +4,9 @@
 use kvorum_protocol::{LogIndex, Notices};
 
 use super::Node;
-use crate::injected_bugs::inject_bug;
-use crate::state::history::{Notification, Position, Step};
-use crate::state::settings;
+use kvorum_crash::inject_bug;
+use kvorum_state::history::{Notification, Position, Step};
+use kvorum_state::settings;
 
 impl Node {
     /// Returns the history position after entry `told`, or `None` if later entries have been

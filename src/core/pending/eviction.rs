@@ -14,8 +14,8 @@ use kvorum_protocol::{Command, LogIndex, Op};
 
 use crate::node::Node;
 use crate::pending::memory::margin;
-use crate::state::store::{Item, Measure, Store};
 use crate::time::Instant;
+use kvorum_state::store::{Item, Measure, Store};
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.
 const VICTIMS_MAX: usize = 1024;

@@ -12,13 +12,13 @@ use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
-use crate::state::import::is_holding;
-use crate::state::store::{Item, KeyHash};
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
+use kvorum_state::import::is_holding;
+use kvorum_state::store::{Item, KeyHash};
 
 /// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
 /// clients are served between entries. The number of TTLs set since the last entry is added, so

@@ -6,9 +6,9 @@ use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
 
 use crate::output::{Answer, Refusal};
-use crate::state::State;
-use crate::state::store::{Item, KeyHash};
 use crate::values::Values;
+use kvorum_state::State;
+use kvorum_state::store::{Item, KeyHash};
 
 /// Looks up each key as MGET does: a collection counts as absent.
 fn get_each<'a>(
@@ -137,7 +137,7 @@ pub fn look_up_into(
 ) -> Answer {
     // A move may have been committed while the read was waiting.
     if state.store.is_sharded()
-        && let Some(refusal) = state.route_read(read, |_| {}).refusal()
+        && let Some(refusal) = Refusal::of_route(state.route_read(read, |_| {}))
     {
         return Answer::Refused(refusal);
     }

@@ -8,7 +8,6 @@ use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Refusal, Reply};
 use crate::pending::lookup::{as_string, look_up, look_up_into, value_bytes};
@@ -19,9 +18,10 @@ use crate::raft::RaftRole;
 use crate::raft::log::EntryId;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::{majority, reached_by};
-use crate::state::State;
 use crate::time::{Instant, Now};
 use crate::values::value_response;
+use kvorum_crash::inject_bug;
+use kvorum_state::State;
 
 /// Maximum number of pending reads across all connections.
 pub(crate) const WAITING_READS_MAX: usize = 1 << 18;

@@ -2,9 +2,9 @@
 
 use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
+use kvorum_crash::inject_bug;
 
 impl Node {
     /// Ensures that the cluster runs at least `version`, and fails while a member may not support

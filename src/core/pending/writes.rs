@@ -11,7 +11,6 @@ use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
 
 use crate::authorization::{Principal, changes_users};
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Options, WriteOutcome};
 use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
 use crate::pending::forwards::NOBODY;
@@ -19,8 +18,9 @@ use crate::pending::read_rounds::Needed;
 use crate::pending::replica_wait::Wait;
 use crate::pending::write_queue::ALL_VOTERS;
 use crate::raft::quorum::majority;
-use crate::state::import::is_following;
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
+use kvorum_state::import::is_following;
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
 /// backpressure while reads continue.

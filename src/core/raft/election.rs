@@ -3,7 +3,6 @@
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::{Record, Refusal};
 use crate::raft::RaftRole;
@@ -12,6 +11,7 @@ use crate::raft::following::Following;
 use crate::raft::leading::Leading;
 use crate::raft::log::EntryId;
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
 
 impl Node {
     /// Reports that the process of `member` is dead: its connection broke and reconnecting was

@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use kvorum_protocol::peer::{Append, ForwardReport, Message};
 use kvorum_protocol::{Batch, LogIndex, NodeId, Term};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::raft::membership::list_in;
 use crate::time::Instant;
+use kvorum_crash::inject_bug;
 
 /// Larger than the leader's window of bytes in flight.
 const PARKED_BYTES_MAX: usize = 32 << 20;

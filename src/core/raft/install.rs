@@ -10,7 +10,6 @@
 use kvorum_protocol::peer::{Message, SnapshotChunk};
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::{Record, SnapshotFetch, SnapshotPart};
 use crate::raft::RaftRole;
@@ -18,11 +17,12 @@ use crate::raft::event::EventReason;
 use crate::raft::following::Parked;
 use crate::raft::log::LogEnd;
 use crate::raft::terms::Terms;
-use crate::state::State;
-use crate::state::sessions::{SessionBounds, SessionSlice};
-use crate::state::snapshot::SnapshotHead;
-use crate::state::store::WalkSlice;
+use crate::snapshot::SnapshotHead;
 use crate::time::Now;
+use kvorum_crash::inject_bug;
+use kvorum_state::State;
+use kvorum_state::sessions::{SessionBounds, SessionSlice};
+use kvorum_state::store::WalkSlice;
 
 /// A member that has responded within this many election timeouts counts as reachable, and the log
 /// is retained for it.

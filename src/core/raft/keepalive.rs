@@ -6,9 +6,9 @@ use std::time::Duration;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::time::Now;
+use kvorum_crash::inject_bug;
 
 /// A message that may be sent any number of times while the node executes commands: a leader's
 /// heartbeat, or a follower's acknowledgement.

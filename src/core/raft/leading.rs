@@ -7,7 +7,6 @@ use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
 use crate::forwarding::Origins;
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::output::Fetch;
 use crate::pending::read_rounds::Rounds;
@@ -18,6 +17,7 @@ use crate::raft::progress::Progress;
 use crate::raft::quorum::{majority, reached_by};
 use crate::raft::transfer::Transfer;
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
 
 /// Maximum delay before followers are notified of a commit when no further Append follows.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);

@@ -16,9 +16,9 @@ use std::collections::VecDeque;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::{Batch, BatchBuilder, BatchHeader, Command, LogIndex, LogTimeMs, Lsn, Term};
 
-use crate::injected_bugs::inject_bug;
 use crate::output::Record;
 use crate::raft::terms::Terms;
+use kvorum_crash::inject_bug;
 
 /// The end of a log, which the next batch must continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -142,7 +142,7 @@ pub struct Log {
     regained_by: Option<Lsn>,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::injected_bugs::Bug>,
+    pub bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
 impl Log {

@@ -7,7 +7,6 @@ use kvorum_protocol::{
     Change, ChangeError, Command, ErrorCode, LogIndex, MemberList, NodeId, Op, Role,
 };
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::{Refusal, ReplyTo};
 use crate::pending::read_rounds::Needed;
@@ -16,6 +15,7 @@ use crate::raft::event::EventReason;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::majority;
 use crate::time::Now;
+use kvorum_crash::inject_bug;
 
 /// The reason why a membership change was rejected. The change is not in the log and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@
 
 use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId, Op};
 
-use crate::injected_bugs::inject_bug;
+use kvorum_crash::inject_bug;
 
 /// The current member list, and the earlier ones that a truncation could restore.
 #[derive(Clone, Debug)]
@@ -18,7 +18,7 @@ pub struct Membership {
     version: u64,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
-    pub bug: Option<crate::injected_bugs::Bug>,
+    pub bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
 impl Membership {

@@ -4,10 +4,10 @@
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::{Node, Violation};
 use crate::raft::log::EntryId;
 use crate::time::Now;
+use kvorum_crash::inject_bug;
 
 /// A larger jump in terms indicates corruption or an attack, and could soon exhaust the term range.
 const TERM_JUMP_MAX: u64 = 1 << 32;

@@ -9,7 +9,7 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
 use crate::node::Node;
-use crate::state::settings;
+use kvorum_state::settings;
 
 /// The versions that members have reported since this process started, and the one that this
 /// node has proposed.

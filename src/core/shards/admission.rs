@@ -6,14 +6,14 @@ use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::shards::{Envelope, Message, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
 
-use super::extension::{ExtraEnvelope, ExtraStep};
 use super::throttle::Gate;
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
-use crate::state::shards::{Route, route};
-use crate::state::store::VERSION_END;
 use crate::time::Now;
+use kvorum_crash::inject_bug;
+use kvorum_state::shards::extension::{ExtraEnvelope, ExtraStep};
+use kvorum_state::shards::{Route, route};
+use kvorum_state::store::VERSION_END;
 
 /// Returns the envelope of a step from another group. A call that names no command needs no
 /// permission, so it must not count as a step.
@@ -84,7 +84,7 @@ impl Node {
             _ if has_session => Ok(true),
             // The entries of an earlier leader may bring the slot here.
             Route::Moved(_) if !is_ready => Ok(false),
-            other => other.refusal().map_or(Ok(true), Err),
+            other => Refusal::of_route(other).map_or(Ok(true), Err),
         }
     }
 
@@ -156,7 +156,7 @@ impl Node {
         match route {
             Route::Awaited(_) => Ok(false),
             Route::Moved(_) if self.leads() && !self.is_ready() => Ok(false),
-            other => other.refusal().map_or(Ok(true), Err),
+            other => Refusal::of_route(other).map_or(Ok(true), Err),
         }
     }
 }

@@ -16,8 +16,8 @@ use kvorum_protocol::shards::{
 
 use super::{Backoff, Lane, Leader, Outgoing};
 use crate::node::Node;
-use crate::state::store::Store;
 use crate::time::Instant;
+use kvorum_state::store::Store;
 
 /// The facts about this group that are not in its record.
 #[derive(Default)]

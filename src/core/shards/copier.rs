@@ -11,11 +11,11 @@ use kvorum_collections::{Changes, Large, Pieces};
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 
-use super::items::MovedItem;
-use crate::injected_bugs::inject_bug;
-use crate::state::store::leases::{Lock, Terms};
-use crate::state::store::{EncodedItem, Fields, Form, Item, Name, name_of, slot_of};
-use crate::state::{State, leases};
+use kvorum_crash::inject_bug;
+use kvorum_state::shards::items::MovedItem;
+use kvorum_state::store::leases::{Lock, Terms};
+use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, name_of, slot_of};
+use kvorum_state::{State, leases};
 
 /// One call visits about this many items of the table, so that clients are served in between.
 pub(super) const VISITED_SOFT: usize = 4096;

@@ -17,8 +17,6 @@
 mod admission;
 mod announcer;
 mod copier;
-pub(crate) mod extension;
-pub(crate) mod items;
 mod mover;
 mod purger;
 mod reconcile;
@@ -40,16 +38,16 @@ use crate::time::{Instant, Now};
 
 pub(crate) use admission::envelope_of;
 use announcer::{Announcer, Description};
-use extension::ExtraEnvelope;
-pub use extension::{
+use kvorum_state::shards::extension::ExtraEnvelope;
+pub use kvorum_state::shards::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
     absent_groups, encode_extended, is_complete,
 };
-pub use items::encode_backup_item;
+pub use kvorum_state::shards::items::encode_backup_item;
+use kvorum_state::shards::published::Published;
 use mover::Mover;
 use purger::Purger;
 pub use reconcile::{Holdings, Reconciliation, reconcile};
-pub(crate) use relay::Published;
 use relay::Relay;
 use suspension::Findings;
 pub use suspension::{LOST, RESTORED, Rejection, Trust, without_code};

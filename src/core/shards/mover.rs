@@ -13,13 +13,13 @@ use kvorum_protocol::shards::{
 };
 
 use super::copier::{Copier, Pinned};
-use super::extension::ExtraStep;
 use super::throttle::Gate;
 use super::{Backoff, Lane, Leader, Outgoing, RETRY_MAX, outcome_of};
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
-use crate::state::State;
 use crate::time::Instant;
+use kvorum_crash::inject_bug;
+use kvorum_state::State;
+use kvorum_state::shards::extension::ExtraStep;
 
 /// Writers wait at most this long for a fence, or for a piece while they are throttled.
 const PAUSE_MAX: Duration = Duration::from_secs(1);

@@ -8,9 +8,9 @@ use kvorum_protocol::shards::{Purge, Step};
 use super::copier::VISITED_SOFT;
 use super::{Leader, RETRY_MAX};
 use crate::node::Node;
-use crate::state::import::is_holding;
-use crate::state::store::{SHARDS, name_of};
 use crate::time::Instant;
+use kvorum_state::import::is_holding;
+use kvorum_state::store::{SHARDS, name_of};
 
 /// The names in an entry take this fraction of a piece, which makes for about as many keys.
 const NAMES_PART: usize = 4;

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum_protocol::shards::{Map, ROOT, SLOTS, SlotSet};
 
-use super::extension::HeldCopy;
+use kvorum_state::shards::extension::HeldCopy;
 
 /// The state of one group that has survived.
 #[derive(Clone, Debug)]

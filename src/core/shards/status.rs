@@ -3,9 +3,9 @@
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{Status, Totals};
 
-use super::extension::StatusExtension;
 use crate::node::Node;
-use crate::state::shards::holds_data;
+use kvorum_state::shards::extension::StatusExtension;
+use kvorum_state::shards::holds_data;
 
 impl Node {
     /// Returns the additions to [`shard_status`](Node::shard_status).

@@ -9,13 +9,13 @@ use std::collections::BTreeMap;
 use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
 use kvorum_protocol::{LogIndex, Term};
 
-use super::extension::is_complete;
 use super::reconcile::owners;
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::output::Refusal;
-use crate::state::shards::holds_data;
-use crate::state::store::{SlotState, Store};
+use kvorum_crash::inject_bug;
+use kvorum_state::shards::extension::is_complete;
+use kvorum_state::shards::holds_data;
+use kvorum_state::store::{SlotState, Store};
 
 /// The error of a restored group.
 pub const RESTORED: &str = "CLUSTERDOWN this group was restored, and its store is not complete \

@@ -10,10 +10,10 @@ use std::time::Duration;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
 
-use super::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 use super::{Backoff, Lane, Leader, Outgoing, outcome_of};
 use crate::node::Node;
 use crate::time::Instant;
+use kvorum_state::shards::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 
 /// The interval between two probes of a group.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);

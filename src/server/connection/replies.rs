@@ -1,6 +1,6 @@
 //! Writes replies to a connection. Most are encoded into its outbox and sent together. A large
 //! value goes from the store straight to the socket, because copying it costs nearly as much as
-//! sending it. A [zero-copy](crate::core::zero_copy) value is not copied by the kernel either.
+//! sending it. A [zero-copy](crate::core::state::zero_copy) value is not copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
@@ -10,7 +10,7 @@ use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 use super::pipe::Pipe;
 use crate::core::state::store::Item;
-use crate::core::zero_copy::Lent;
+use crate::core::state::zero_copy::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const DIRECT_BYTES_MIN: usize = 64 << 10;

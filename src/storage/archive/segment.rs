@@ -4,7 +4,7 @@ use std::io::ErrorKind;
 use std::ops::ControlFlow;
 
 use kvorum_core::LogEnd;
-use kvorum_core::state::snapshot::u64_at;
+use kvorum_core::snapshot::u64_at;
 use kvorum_core::state::store::VERSION_END;
 use kvorum_protocol::{Batch, ClusterId, LogIndex, LogTimeMs, Term};
 

@@ -3,9 +3,9 @@
 use std::fmt;
 
 use kvorum_core::SnapshotHead;
+use kvorum_core::snapshot::{u32_at, u64_at};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
-use kvorum_core::state::snapshot::{u32_at, u64_at};
 use kvorum_core::state::store::SHARDS;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex, cluster_version};

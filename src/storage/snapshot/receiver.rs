@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use kvorum_core::state::snapshot::SnapshotHead;
+use kvorum_core::SnapshotHead;
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex};
 

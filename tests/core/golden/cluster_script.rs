@@ -4,7 +4,7 @@ use std::error::Error;
 use std::str::FromStr;
 
 use kvorum::core::Options;
-use kvorum::core::injected_bugs::Bug;
+use kvorum::crash::injected_bugs::Bug;
 use kvorum_etcd::Write;
 use kvorum_etcd::messages::PutRequest;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBuilder};

@@ -2,10 +2,10 @@
 //! The file is a plain list of its contents, because the core is independent of the file format.
 
 use bytes::Bytes;
+use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
 use kvorum::core::state::metadata::StateMetadata;
 use kvorum::core::state::sessions::Session;
-use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::state::store::EncodedItem;
 use kvorum::core::{Node, SessionBounds, SnapshotFetch, SnapshotPart};
 use kvorum_protocol::peer::SnapshotChunk;

@@ -8,10 +8,10 @@ pub mod mirror;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
-use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::state::store::{Fields, HashSecret};
 use kvorum::core::{LogEnd, SessionBounds};
 use kvorum::snapshot::{self, SnapshotWriter};

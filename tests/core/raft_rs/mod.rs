@@ -13,7 +13,7 @@ mod world;
 
 use std::panic::catch_unwind;
 
-use kvorum::core::injected_bugs::Bug;
+use kvorum::crash::injected_bugs::Bug;
 use world::{Tally, World};
 
 /// Virtual hours pass in seconds.

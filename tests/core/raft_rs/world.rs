@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::rc::Rc;
 
-use kvorum::core::injected_bugs::Bug;
 use kvorum::core::{Instant, Now, Output, RaftRole, Record, Recovery};
+use kvorum::crash::injected_bugs::Bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Member, MemberList, NodeId, Role};
 use rand::rngs::SmallRng;

@@ -18,8 +18,8 @@ mod monotonic;
 mod promises;
 mod watches;
 
+use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
-use kvorum::core::state::snapshot::SnapshotHead;
 use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record};
 use kvorum::storage::LogTail;
 use kvorum_protocol::peer::Message;

@@ -8,12 +8,12 @@
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::ops::ControlFlow;
 
-use kvorum::core::injected_bugs::Bug;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::history::{Notification, Step as HistoryStep};
 use kvorum::core::state::outcome::{Applied, Outcome};
 use kvorum::core::{LogEnd, Node, Record, Refusal, SessionBounds};
+use kvorum::crash::injected_bugs::Bug;
 use kvorum_collections::Kind;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::cluster_version::NEWEST;

@@ -5,7 +5,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use kvorum::core::Node;
-use kvorum::core::injected_bugs::Bug;
+use kvorum::crash::injected_bugs::Bug;
 use kvorum_protocol::shards::{Group, GroupMember};
 use kvorum_protocol::{Member, MemberList, NodeId, Role};
 

@@ -23,10 +23,10 @@ use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId};
 
-use crate::injected_bugs::inject_bug;
 use crate::node::Node;
 use crate::raft::quorum::{majority, reached_by};
 use crate::time::{Instant, Now};
+use kvorum_crash::inject_bug;
 
 /// The cluster version from which members exchange clocks.
 const SINCE_CLUSTER_VERSION: u16 = 2;

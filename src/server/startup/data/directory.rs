@@ -11,8 +11,8 @@ use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 
 use super::repair::repair;
 use crate::config::Config;
+use crate::core::SnapshotHead;
 use crate::core::state::State;
-use crate::core::state::snapshot::SnapshotHead;
 use crate::core::state::store::HashSecret;
 use crate::core::{Recovery, ReplayError, SessionBounds};
 use crate::disk::Disk;

@@ -1,0 +1,245 @@
+//! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
+//! compare it (`raft/hash_check.rs`), and snapshots store it.
+//!
+//! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
+//! term and adds the new one. Updates therefore take constant time, order does not matter, and the
+//! hash can be recomputed piecewise
+//! ([`State::hash_from_scratch`](super::State::hash_from_scratch)). It does not depend on the
+//! table's seed.
+//!
+//! | element | inputs of its term |
+//! |---|---|
+//! | item | version; of the key: length, first and last 8 bytes; of the value: length, first 16 |
+//! | its other fields | deadline, creation, lease, database, type; only where it has any |
+//! | elements of a large collection | all their bytes, but not the order of a list |
+//! | session | ID, window, last use, the first sequence number that is not too old |
+//! | outcome in a session | session ID, sequence number, the entry that took effect, its result |
+//! | kept reply of a pop | session ID; of the reply: length, first 16 bytes |
+//!
+//! # Detected
+//! Entries that one node skipped, applied twice, or applied at another index or to another key;
+//! keys that a snapshot or recovery lost, duplicated or kept too long; values of a different
+//! length; sessions that would answer a retry differently. A bit flip in memory is detected when
+//! the item changes, or when the hash is recomputed and compared.
+//!
+//! # Not detected
+//! Values that differ only after their first 16 bytes, and keys that differ only in the middle.
+//! Hashing whole values, including the old one on every overwrite, would cost large values a tenth
+//! of their throughput; the checksums of batches and snapshots protect those bytes. The hash is
+//! also no defence against an attacker: it is unkeyed, so a client that chooses keys can construct
+//! collisions.
+//!
+//! # Cost
+//! An overwrite takes two 64-to-128-bit multiplications and a few 64-bit ones, and a new key takes
+//! one, all on bytes that are already cached. A deeply pipelined SET costs the reactor about 400
+//! ns; `benches/core` (a turn of 256 SETs) measures the hash's share.
+//!
+//! The hash values are part of the snapshot format and the peer protocol, and must never change.
+
+use kvorum_protocol::hash::mix;
+use kvorum_protocol::{LogIndex, SessionSequence};
+
+use crate::outcome::{Applied, Outcome};
+use crate::sessions::Session;
+use crate::store::Fields;
+
+/// Number of leading bytes of a value that are hashed. A lookup has already cached them.
+const SAMPLE_BYTES: usize = 16;
+
+/// Odd numbers without a pattern: the first digits of pi, in hexadecimal, made odd.
+const PI: [u64; 4] =
+    [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7345, 0xa409_3822_299f_31d1, 0x082e_fa98_ec4e_6c89];
+
+/// A sum of terms.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sum(u64);
+
+impl Sum {
+    /// Adds a term.
+    #[inline]
+    pub fn add(&mut self, term: u64) {
+        self.0 = self.0.wrapping_add(term);
+    }
+
+    /// Subtracts a term.
+    #[inline]
+    pub fn subtract(&mut self, term: u64) {
+        self.0 = self.0.wrapping_sub(term);
+    }
+
+    /// Returns the sum as a number.
+    #[inline]
+    #[must_use]
+    pub fn print(self) -> u64 {
+        self.0
+    }
+
+    /// Returns the sum of both.
+    #[must_use]
+    pub fn and(self, other: Sum) -> Sum {
+        Sum(self.0.wrapping_add(other.0))
+    }
+
+    /// Returns the sum without `part`.
+    #[must_use]
+    pub fn without(self, part: Sum) -> Sum {
+        Sum(self.0.wrapping_sub(part.0))
+    }
+}
+
+/// The hash of a state with these items and sessions.
+pub fn state(items: Sum, sessions: Sum) -> u64 {
+    mix(items.0 ^ PI[0], sessions.0 ^ PI[1])
+}
+
+/// The part of an item's term that depends only on its key.
+#[derive(Clone, Copy, Debug)]
+pub struct KeyPrint(u64);
+
+/// The part of an item's term that only depends on its key.
+#[inline]
+pub fn key(key: &[u8]) -> KeyPrint {
+    KeyPrint(print(key))
+}
+
+/// The term of an item.
+#[inline]
+pub fn item(key: KeyPrint, version: LogIndex, value: &[u8]) -> u64 {
+    let start = &value[..value.len().min(SAMPLE_BYTES)];
+    let value = print(start) ^ (value.len() as u64).wrapping_mul(PI[3]);
+    mix(key.0 ^ version.0.wrapping_mul(PI[1]), value ^ PI[2])
+}
+
+/// Returns the term of an item's optional fields, or 0 if it has none. It does not change when only
+/// the version and value do.
+#[inline]
+pub fn fields(key: KeyPrint, version: LogIndex, fields: &Fields) -> u64 {
+    if *fields == Fields::plain(version) {
+        return 0;
+    }
+    let deadline = fields.deadline.map_or(0, |deadline| deadline.0 ^ PI[0]);
+    let form = u64::from(fields.form.code());
+    let db_index = form << 56 | fields.created.0 << 8 | u64::from(fields.database);
+    let lease = fields.lease.map_or(0, |lease| mix(key.0 ^ lease.0, PI[1]));
+    mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(lease)
+}
+
+/// Returns the term of a large collection's elements, from the sum of their hashes. It is linear in
+/// that sum, so that a snapshot can be verified piece by piece.
+#[inline]
+pub fn elements(key: KeyPrint, sum: u64) -> u64 {
+    sum.wrapping_mul(key.0 << 1 | 1)
+}
+
+/// Hashes the first 8 bytes, the last 8 bytes and the length.
+#[inline]
+fn print(bytes: &[u8]) -> u64 {
+    let (first, last) = match (bytes.first_chunk::<8>(), bytes.last_chunk::<8>()) {
+        (Some(first), Some(last)) => (u64::from_le_bytes(*first), u64::from_le_bytes(*last)),
+        _ => short(bytes),
+    };
+    let ends = first.wrapping_mul(PI[1]) ^ last.rotate_left(32).wrapping_mul(PI[3]);
+    ends.wrapping_add((bytes.len() as u64).wrapping_mul(PI[1]))
+}
+
+/// Returns the two words to hash for an input shorter than 8 bytes.
+#[inline]
+fn short(bytes: &[u8]) -> (u64, u64) {
+    match (bytes.first_chunk::<4>(), bytes.last_chunk::<4>()) {
+        (Some(first), Some(last)) => {
+            (u32::from_le_bytes(*first).into(), u32::from_le_bytes(*last).into())
+        }
+        _ => {
+            let number = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+            (number, number)
+        }
+    }
+}
+
+/// The term of a session without its outcomes. Its last log time is that of its last use.
+#[inline]
+pub fn session(id: LogIndex, session: &Session) -> u64 {
+    let shape = mix(id.0 ^ PI[0], session.first ^ PI[1]) ^ u64::from(session.window);
+    mix(shape ^ PI[2], session.last_used.0 ^ PI[3])
+}
+
+/// The term of the outcome that a session stores for a sequence number.
+#[inline]
+pub fn outcome(name: SessionSequence, outcome: &Outcome) -> u64 {
+    let did = match outcome.applied {
+        Applied::Nothing => 0,
+        Applied::Written => 1,
+        Applied::SessionExpired => 2,
+        Applied::SequenceTooOld => 3,
+        Applied::Moved(slot) => 3 << 32 | u64::from(slot),
+        Applied::MemoryFull | Applied::Fenced | Applied::ReadOnly => {
+            unreachable!("no session records it")
+        }
+        Applied::Deleted(count) => 1 << 32 | u64::from(count),
+        Applied::RepliedOk => 4,
+        Applied::RepliedNull => 5,
+        Applied::Replied => 6,
+        Applied::RepliedNumber(number) => 2 << 32 | u64::from(number.cast_unsigned()),
+    };
+    let what = mix(outcome.version.0 ^ PI[3], did ^ PI[2]);
+    mix(mix(name.session ^ PI[1], name.sequence ^ PI[0]), what)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn term(of: &[u8], version: u64, value: &[u8]) -> u64 {
+        item(key(of), LogIndex(version), value)
+    }
+
+    /// Nodes of different builds compare them, and snapshots are read by later versions.
+    #[test]
+    fn the_numbers_never_change() {
+        let name = SessionSequence { session: 5, sequence: 9 };
+        let hash_of = |applied| outcome(name, &Outcome { version: LogIndex(12), applied });
+        let numbers = [
+            term(b"key", 7, b"value"),
+            term(b"", 1, b""),
+            term(&[9; 300], 1 << 40, &[3; 100]),
+            hash_of(Applied::Written),
+            hash_of(Applied::Deleted(2)),
+            state(Sum(3), Sum(4)),
+            state(Sum::default(), Sum::default()),
+        ];
+        let expected = [
+            0xc407_8841_0181_1e39,
+            0xf03c_262b_8132_db0b,
+            0x395f_c30d_187b_ba3f,
+            0xc26b_aec8_3fdd_c0b6,
+            0x82c3_9f17_7734_1d28,
+            0x1a28_242a_4ad5_21a5,
+            0xe052_ed86_abb7_a4aa,
+        ];
+        assert_eq!(numbers, expected);
+    }
+
+    #[test]
+    fn whatever_a_term_is_made_of_changes_it() {
+        let one = term(b"key", 7, b"value");
+        for other in [
+            term(b"kez", 7, b"value"),
+            term(b"key", 8, b"value"),
+            term(b"key", 7, b"valuf"),
+            term(b"key", 7, b"value\0"),
+            term(b"keyv", 7, b"alue"),
+            term(b"yek", 7, b"value"),
+            term(b"key\0", 7, b"value"),
+            term(b"key", 7, b""),
+        ] {
+            assert_ne!(one, other);
+        }
+        let long = |at: usize| {
+            let mut value = [1; 40];
+            value[at] = 2;
+            term(b"key", 7, &value)
+        };
+        assert_ne!(long(0), long(15));
+        assert_eq!(long(16), long(39), "what is behind the sample is not looked at");
+    }
+}

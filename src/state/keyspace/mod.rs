@@ -1,0 +1,476 @@
+//! The keyspace as commands see it: a read-only view, and the writer through which they make all
+//! changes.
+
+mod reader;
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use kvorum_collections::{Collection, Kind};
+use kvorum_commands::HELD_HASH_SUFFIX;
+use kvorum_commands::keyspace::{
+    Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
+};
+use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD};
+use kvorum_protocol::hash::mix;
+use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::shards::StepError;
+use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
+use kvorum_scripting::Scripts;
+
+use crate::history::History;
+use crate::import::is_read_only;
+use crate::metadata::StateMetadata;
+use crate::store::{KeyHash, Store};
+use crate::{leases, settings};
+
+pub use reader::KeyspaceReader;
+use reader::{Announced, found, hash_of, next_random};
+
+/// Write access for the commands of one entry. The table's order differs between nodes, so methods
+/// that return several keys sort them.
+pub struct KeyspaceWriter<'a> {
+    pub(super) store: &'a mut Store,
+    pub(super) metadata: &'a mut StateMetadata,
+    pub(super) history: &'a mut History,
+    scripts: &'a Scripts,
+    pub(super) database: u8,
+    /// The index of the entry.
+    pub(super) version: LogIndex,
+    /// Whether the entry has changed a key.
+    pub(super) has_written: bool,
+    /// The last lease that the entry has granted.
+    pub(super) granted: LogIndex,
+    /// The number of random numbers that the entry has drawn.
+    drawn: Cell<u64>,
+    /// The key that the entry probably writes.
+    pub(super) announced: Announced<'a>,
+}
+
+impl<'a> KeyspaceWriter<'a> {
+    /// Creates a writer for the entry at index `version`.
+    pub fn new(
+        store: &'a mut Store,
+        metadata: &'a mut StateMetadata,
+        history: &'a mut History,
+        scripts: &'a Scripts,
+        version: LogIndex,
+    ) -> KeyspaceWriter<'a> {
+        let (has_written, announced) = (false, None);
+        KeyspaceWriter {
+            store,
+            metadata,
+            history,
+            scripts,
+            database: 0,
+            version,
+            has_written,
+            granted: LogIndex(0),
+            drawn: Cell::new(0),
+            announced,
+        }
+    }
+
+    /// Records an event for watchers: a new string, or the removal that the store has just made.
+    fn note(&mut self, database: u8, what: What<'_>) {
+        let is_removal = matches!(what, What::Deleted(_) | What::Expired(_) | What::Evicted(_));
+        self.note_typed(database, what, self.store.removed_kind().filter(|_| is_removal));
+    }
+
+    /// Records an event about a string or a collection. Internal databases cannot be watched.
+    fn note_typed(&mut self, database: u8, what: What<'_>, collection: Option<Kind>) {
+        if database < DATABASES {
+            self.history.note(&Event { version: self.version, database, what }, collection);
+        }
+    }
+
+    /// Records that the collection at `key` has changed, or has lost its last element.
+    fn note_collection(&mut self, key: &[u8], kind: Kind, exists: bool) {
+        let what = if exists { What::Set { key, value: &[] } } else { What::Deleted(key) };
+        self.note_typed(self.database, what, Some(kind));
+    }
+
+    /// Removes the hash fields that have expired at the entry's log time.
+    pub(super) fn expire_fields(&mut self) {
+        let time = self.store.time();
+        while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
+            self.hold_hash(db_index, &key);
+            let (hash, name) = (self.store.hash_in(db_index, &key), (db_index, &*key));
+            let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
+            let exists =
+                self.store.update_collection(hash, self.version, name, Kind::Hash, &mut expire);
+            self.select(
+                self.metadata.database_at(db_index).expect("collections are clients' keys"),
+            );
+            self.note_collection(&key, Kind::Hash, exists);
+            self.notify(Class::Hash, "hexpired", &key);
+            if !exists {
+                self.notify(Class::Generic, "del", &key);
+            }
+        }
+    }
+
+    /// Records the value of a key that this entry has changed without replacing the value.
+    /// `may_share` is false after a change in place: a shared item would have to be copied for each
+    /// further one, such as every SETBIT on a large bitmap.
+    pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
+        // A TTL in the past has already hidden the key; its expiry is recorded later.
+        if let Some(item) = self.store.item(self.db_index(), key) {
+            if let Some(kind) = item.form().kind() {
+                return self.note_collection(key, kind, true);
+            }
+            let shared = || may_share.then_some(item);
+            self.history.note_set(self.version, self.database, key, item.value(), shared);
+        }
+    }
+
+    /// Records a keyspace event under its Redis name.
+    fn note_name(&mut self, name: &str, key: &[u8]) {
+        if self.database < DATABASES {
+            self.history.note_name(self.version, self.database, key, name);
+        }
+    }
+
+    /// Records a keyspace event for a key at a store index, if its class is enabled.
+    pub(super) fn notify_at(&mut self, db_index: u8, class: Class, name: &str, key: &[u8]) {
+        if self.names(class)
+            && let Some(database) = self.metadata.database_at(db_index)
+        {
+            self.history.note_name(self.version, database, key, name);
+        }
+    }
+
+    /// Records an event for the database that is currently mapped to a store index.
+    pub(super) fn note_at(&mut self, db_index: u8, what: What<'_>) {
+        let is_held_hash = matches!(what, What::Expired(key) | What::Evicted(key)
+            if self.metadata.version >= ETCD && key.ends_with(HELD_HASH_SUFFIX));
+        if !is_held_hash && let Some(database) = self.metadata.database_at(db_index) {
+            self.note(database, what);
+        }
+    }
+
+    /// Records an expiry event if the key just accessed had expired. Returns whether it had.
+    #[inline]
+    pub(super) fn note_lapse(&mut self, key: &[u8]) -> bool {
+        let has_lapsed = self.store.take_lapse();
+        if has_lapsed {
+            self.note(self.database, What::Expired(key));
+        }
+        has_lapsed
+    }
+
+    /// Whether keyspace notifications of this class are enabled.
+    #[inline]
+    pub(super) fn names(&self, class: Class) -> bool {
+        self.history.names(class)
+    }
+
+    /// Modifies a key with `change`, and records the `expired` and `new` events that this implies.
+    #[inline]
+    pub(super) fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Store, LogIndex, u8)) {
+        let db_index = self.db_index();
+        let is_new = self.names(Class::New) && self.store.item(db_index, key).is_none();
+        self.has_written = true;
+        change(self.store, self.version, db_index);
+        self.note_lapse(key);
+        if is_new {
+            self.note_name("new", key);
+        }
+    }
+
+    pub(super) fn db_index(&self) -> u8 {
+        self.metadata.db_index(self.database)
+    }
+
+    /// Returns the hash of a key in the selected database.
+    #[inline]
+    fn hash(&self, key: &[u8]) -> KeyHash {
+        hash_of(self.store, self.announced, self.db_index(), key)
+    }
+
+    /// Returns a read-only view. It has no random number generator.
+    fn view(&self) -> KeyspaceReader<'_> {
+        let time = self.time();
+        KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, None)
+    }
+}
+
+impl Keyspace for KeyspaceWriter<'_> {
+    fn time(&self) -> LogTimeMs {
+        self.store.suspended_at().unwrap_or(self.store.time())
+    }
+
+    fn expiry_time(&self) -> LogTimeMs {
+        self.store.time()
+    }
+
+    fn version(&self) -> LogIndex {
+        self.version
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.metadata.version
+    }
+
+    fn database(&self) -> u8 {
+        self.database
+    }
+
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        let mut view = self.view();
+        view.database = database;
+        Box::new(view)
+    }
+
+    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        let hash = self.hash(key);
+        let item = self.store.item_hashed(hash, self.db_index(), key)?;
+        self.store.note_use(hash);
+        Some(found(item))
+    }
+
+    fn count(&self, database: u8) -> KeyCount {
+        self.view().count(database)
+    }
+
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        each: &mut dyn FnMut(&[u8], &Found<'_>),
+    ) -> Option<u64> {
+        let mut items = Vec::new();
+        let next = self.store.scan(self.db_index(), cursor, count, |item| items.push(item));
+        items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+        items.iter().for_each(|item| each(item.key(), &found(item)));
+        next
+    }
+
+    fn range(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    ) {
+        self.view().range(prefix, after, each);
+    }
+
+    fn each(&self, each: &mut dyn FnMut(&[u8])) {
+        let mut keys = Vec::new();
+        self.store.each(self.db_index(), |item| keys.push(item.key()));
+        keys.sort_unstable();
+        keys.into_iter().for_each(each);
+    }
+
+    fn any(&self) -> Option<Cow<'_, [u8]>> {
+        let mut first: Option<&[u8]> = None;
+        self.store.each(self.db_index(), |item| {
+            if first.is_none_or(|first| item.key() < first) {
+                first = Some(item.key());
+            }
+        });
+        first.map(Cow::Borrowed)
+    }
+
+    fn random(&self) -> u64 {
+        if self.metadata.version < COLLECTIONS {
+            return 0;
+        }
+        self.drawn.update(|drawn| drawn + 1);
+        let seed = mix(self.version.0 ^ 0x243f_6a88_85a3_08d3, self.store.time().0 << 1 | 1);
+        next_random(&Cell::new(seed.wrapping_add(self.drawn.get())))
+    }
+
+    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
+        leases::look(self.store, id, self.store.time())
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.store.is_sharded().then_some(&*self.store)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.db_index()
+    }
+
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        self.scripts
+            .limited(|| settings::script_steps_max(self.store))
+            .read_in_entry(script, self, reply);
+    }
+
+    fn library(&self, code: &[u8], reply: &mut Vec<u8>) -> Option<Library> {
+        self.scripts.limited(|| settings::script_steps_max(self.store)).library(code, reply)
+    }
+
+    fn compiles(&self, source: &[u8], reply: &mut Vec<u8>) -> bool {
+        self.scripts.limited(|| settings::script_steps_max(self.store)).compiles(source, reply)
+    }
+}
+
+impl KeyspaceMut for KeyspaceWriter<'_> {
+    fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
+        let hash = self.hash(key);
+        self.write(key, |store, version, db_index| {
+            store.put_hashed(hash, version, (db_index, key), deadline, value);
+        });
+        if self.database < DATABASES {
+            let db_index = self.db_index();
+            let item = || self.store.item_hashed(hash, db_index, key);
+            self.history.note_set(self.version, self.database, key, value, item);
+        }
+    }
+
+    fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
+        let (hash, mut exists) = (self.hash(key), false);
+        self.store.note_use(hash);
+        self.write(key, |store, version, db_index| {
+            exists = store.update_collection(hash, version, (db_index, key), kind, change);
+        });
+        self.note_collection(key, kind, exists);
+    }
+
+    fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
+        let (hash, collection, mut was_string) = (self.hash(key), collection.as_ref(), false);
+        self.write(key, |store, version, db_index| {
+            was_string = store.put_collection(hash, version, (db_index, key), deadline, collection);
+        });
+        if was_string {
+            // The string is gone for watchers that see no collections.
+            self.note(self.database, What::Deleted(key));
+        }
+        self.note_collection(key, collection.kind(), true);
+    }
+
+    fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
+        let mut has_grown = false;
+        self.write(key, |store, version, db_index| {
+            has_grown = store.patch(version, db_index, key, at, bytes);
+        });
+        self.note_item(key, has_grown);
+    }
+
+    fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
+        self.has_written = true;
+        let exists = self.store.set_deadline(self.version, self.db_index(), key, deadline);
+        self.note_lapse(key);
+        if exists {
+            self.note_item(key, true);
+        }
+        exists
+    }
+
+    fn remove(&mut self, key: &[u8]) -> bool {
+        let existed = self.store.take(self.hash(key), self.db_index(), key).is_some();
+        if !self.note_lapse(key) && existed {
+            self.note(self.database, What::Deleted(key));
+        }
+        existed
+    }
+
+    fn flush(&mut self, database: u8) {
+        self.invalidate_imports();
+        if database < DATABASES {
+            self.drop_arrival();
+        }
+        let db_index = self.metadata.db_index(database);
+        self.store.flush(self.version, db_index, self.has_written);
+        self.note(database, What::Replaced);
+    }
+
+    fn select(&mut self, database: u8) {
+        self.database = database;
+    }
+
+    fn swap(&mut self, one: u8, other: u8) {
+        self.invalidate_imports();
+        self.keep_locks([one, other].map(|database| self.metadata.db_index(database)));
+        self.metadata.places.swap(usize::from(one), usize::from(other));
+        for database in [one, other] {
+            self.store.note_replaced(self.metadata.db_index(database));
+            self.note(database, What::Replaced);
+        }
+    }
+
+    fn keep_changes(&mut self, index: LogIndex) {
+        self.store.keep_changes(index);
+    }
+
+    fn has_locks(&self, database: u8) -> bool {
+        self.store.locks_at(self.metadata.db_index(database)).next().is_some()
+    }
+
+    fn is_notified(&self, class: Class) -> bool {
+        self.names(class)
+    }
+
+    #[inline]
+    fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
+        if self.names(class) {
+            self.note_name(name, key);
+        }
+    }
+
+    fn notify_array(&mut self, name: &'static str, key: &[u8]) {
+        if self.history.notices().have_arrays() {
+            self.note_name(name, key);
+        }
+    }
+
+    fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
+        self.history.note_message(self.version, channel, message, is_sharded);
+        if !is_sharded && self.store.is_sharded() {
+            self.store.published.note(self.version, channel, message);
+        }
+    }
+
+    fn apply_step(&mut self, envelope: &[u8], items: &[u8]) -> Result<Vec<u8>, StepError> {
+        self.step(envelope, items)
+    }
+
+    fn is_memory_full(&self) -> bool {
+        self.store.is_full
+    }
+
+    fn is_read_only(&self) -> bool {
+        self.store.suspended_at().is_none() && is_read_only(self.store, self.metadata.version)
+    }
+
+    fn reload_settings(&mut self) {
+        if let Some(notices) = settings::keyspace_events(self.store) {
+            self.history.set_notices(notices);
+        }
+    }
+
+    fn suspend_expiry(&mut self) {
+        self.store.suspend_expiry();
+    }
+
+    fn resume_expiry(&mut self) {
+        self.store.resume_expiry();
+        self.expire_fields();
+    }
+
+    fn restore_expired_fields(&mut self, key: &[u8]) {
+        self.restore_held_hashes(key);
+    }
+
+    fn leases(&mut self) -> Option<&mut dyn Leases> {
+        self.store.suspended_at().is_none().then_some(self)
+    }
+
+    fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {
+        let (scripts, version) =
+            (self.scripts.limited(|| settings::script_steps_max(self.store)), self.version);
+        scripts.change(script, self, version, reply)
+    }
+}

@@ -1,0 +1,189 @@
+//! The read-only view of the keyspace.
+
+use std::borrow::Cow;
+use std::cell::Cell;
+use std::ops::ControlFlow;
+
+use kvorum_commands::changes::{ChangesRefusal, ChangesRequest, RoundEnd};
+use kvorum_commands::keyspace::{
+    Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory, LeaseOwner, Script, ShardGroup,
+    Value,
+};
+use kvorum_protocol::hash::mix;
+use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_scripting::Scripts;
+
+use crate::metadata::StateMetadata;
+use crate::store::leases::Directory;
+use crate::store::{Item, KeyHash, Store};
+use crate::{leases, settings};
+
+/// Read-only access to one database.
+#[derive(Clone, Copy)]
+pub struct KeyspaceReader<'a> {
+    store: &'a Store,
+    metadata: &'a StateMetadata,
+    scripts: &'a Scripts,
+    /// The client-visible database number.
+    pub(super) database: u8,
+    time: LogTimeMs,
+    /// The state of the random number generator. Without one, every random number is 0.
+    random: Option<&'a Cell<u64>>,
+    /// The key that the command probably reads.
+    pub announced: Announced<'a>,
+}
+
+/// A key whose hash, for store index 0, was computed during the prefetch.
+pub(crate) type Announced<'a> = Option<(&'a [u8], KeyHash)>;
+
+/// Returns the hash of a key at a store index.
+#[inline]
+pub(super) fn hash_of(
+    store: &Store,
+    announced: Announced<'_>,
+    db_index: u8,
+    key: &[u8],
+) -> KeyHash {
+    match (announced, db_index) {
+        (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => hash,
+        _ => store.hash_in(db_index, key),
+    }
+}
+
+impl<'a> KeyspaceReader<'a> {
+    /// Creates a view. [`Keyspace::time`] returns `time`.
+    pub fn new(
+        store: &'a Store,
+        metadata: &'a StateMetadata,
+        scripts: &'a Scripts,
+        database: u8,
+        time: LogTimeMs,
+        random: Option<&'a Cell<u64>>,
+    ) -> KeyspaceReader<'a> {
+        KeyspaceReader { store, metadata, scripts, database, time, random, announced: None }
+    }
+
+    fn db_index(&self) -> u8 {
+        self.metadata.db_index(self.database)
+    }
+}
+
+pub(super) fn found(item: &Item) -> Found<'_> {
+    let (version, created, deadline) = (item.version(), item.created(), item.deadline());
+    let value = item.collection().map_or(Value::String(item.value()), Value::Collection);
+    Found { value, version, created, deadline }
+}
+
+/// Advances a golden-ratio sequence, and returns its mixed value.
+pub(super) fn next_random(state: &Cell<u64>) -> u64 {
+    state.update(|state| state.wrapping_add(0x9e37_79b9_7f4a_7c15));
+    mix(state.get(), state.get().rotate_left(32) | 1)
+}
+
+impl Keyspace for KeyspaceReader<'_> {
+    fn time(&self) -> LogTimeMs {
+        self.time
+    }
+
+    fn version(&self) -> LogIndex {
+        self.store.applied()
+    }
+
+    fn cluster_version(&self) -> u16 {
+        self.metadata.version
+    }
+
+    fn database(&self) -> u8 {
+        self.database
+    }
+
+    fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
+        Box::new(KeyspaceReader { database, ..*self })
+    }
+
+    fn find(&self, key: &[u8]) -> Option<Found<'_>> {
+        let hash = hash_of(self.store, self.announced, self.db_index(), key);
+        self.store.read(hash, self.db_index(), key).map(found)
+    }
+
+    fn count(&self, database: u8) -> KeyCount {
+        let (keys, with_deadline) = self.store.count(self.metadata.db_index(database));
+        KeyCount { keys, with_deadline }
+    }
+
+    fn scan(
+        &self,
+        cursor: u64,
+        count: usize,
+        each: &mut dyn FnMut(&[u8], &Found<'_>),
+    ) -> Option<u64> {
+        self.store.scan(self.db_index(), cursor, count, |item| each(item.key(), &found(item)))
+    }
+
+    fn range(
+        &self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
+    ) {
+        self.store.range(self.db_index(), prefix, after, |item| each(item.key(), &found(item)));
+    }
+
+    fn each(&self, each: &mut dyn FnMut(&[u8])) {
+        self.store.each(self.db_index(), |item| each(item.key()));
+    }
+
+    fn any(&self) -> Option<Cow<'_, [u8]>> {
+        self.store.any(self.db_index(), self.random()).map(|item| item.key().into())
+    }
+
+    fn random(&self) -> u64 {
+        self.random.map_or(0, next_random)
+    }
+
+    fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
+        // The views of a log entry have no random number generator.
+        self.random?;
+        self.store.usage_of(self.store.item(self.db_index(), key)?)
+    }
+
+    fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
+        leases::look(self.store, id, self.time)
+    }
+
+    fn lease_directory(&self) -> Option<Box<dyn LeaseDirectory + '_>> {
+        // The views of a log entry have no random number generator.
+        self.random?;
+        let KeyspaceReader { store, metadata, .. } = *self;
+        Some(Box::new(Directory { store, metadata, db_index: self.db_index() }))
+    }
+
+    fn read_changes(
+        &self,
+        request: &ChangesRequest,
+        page: &mut Vec<u8>,
+    ) -> Result<Option<RoundEnd>, ChangesRefusal> {
+        self.random.ok_or(ChangesRefusal::Lost)?;
+        self.store.read_changes(self.metadata, request, page)
+    }
+
+    fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
+        leases::owner(self.store, id)
+    }
+
+    fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
+        leases::keys(self.store, id)
+    }
+
+    fn group(&self) -> Option<&dyn ShardGroup> {
+        self.store.is_sharded().then_some(self.store)
+    }
+
+    fn key_set(&self) -> u8 {
+        self.db_index()
+    }
+
+    fn evaluate(&self, script: &Script<'_>, reply: &mut Vec<u8>) {
+        self.scripts.limited(|| settings::script_steps_max(self.store)).read(script, self, reply);
+    }
+}

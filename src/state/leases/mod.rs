@@ -1,0 +1,233 @@
+//! Leases: sets of keys that expire together unless a client renews the lease. `locks` builds on
+//! them.
+//!
+//! A lease is an item in a database that no client can select, so snapshots, the state hash and the
+//! memory count cover it like any key ([`store::leases`] has the format). A key names its lease
+//! itself, and a write without the lease drops that name, so no list of keys can be out of date.
+//!
+//! # Expiry
+//! Only a log entry ends a lease. The leader names the leases whose deadline has passed, and each
+//! node checks them against the log time of that entry, so a renewal in between is never lost.
+//!
+//! Time in which no renewal was possible does not count. The first entry of a term, and a leader
+//! that was paused, record such an outage in one item, however many leases there are. A lease that
+//! an outage has extended gets its new deadline when the leader names it.
+//!
+//! [`store::leases`]: crate::store::leases
+
+mod locks;
+
+use kvorum_commands::acl::DEFAULT;
+use kvorum_commands::keyspace::{Keyspace as _, Lease, LeaseOwner, Leases};
+use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_3};
+use kvorum_protocol::command::Removed;
+use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
+use kvorum_protocol::shards::lease_id;
+use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
+
+use crate::keyspace::KeyspaceWriter;
+use crate::store::leases::{OUTAGES, Outages, Terms, etcd_id_of, id_of};
+use crate::store::{Item, Store};
+
+const CHECKED: &str = "items of leases are checked when they are loaded";
+
+/// The number of lease ids in a slot that are below 2^53, and so are exact as a double.
+const IDS_PER_SLOT: u64 = (1 << 39) - (1 << 34);
+
+fn terms(item: &Item) -> Terms<'_> {
+    Terms::decode(item.value()).expect(CHECKED)
+}
+
+fn deadline(item: &Item) -> LogTimeMs {
+    item.deadline().unwrap_or_default()
+}
+
+pub(super) fn outages(store: &Store) -> Outages {
+    let item = store.item(LEASES, OUTAGES);
+    item.map(|item| Outages::decode(item.value()).expect(CHECKED)).unwrap_or_default()
+}
+
+/// Returns when a lease expires unless it is renewed, and the terms that go with this deadline.
+pub fn expiry<'a>(store: &Store, item: &'a Item) -> (LogTimeMs, Terms<'a>) {
+    let (terms, outages) = (terms(item), outages(store));
+    let whole_ttl_from = |time: LogTimeMs| time.0.saturating_add(terms.ttl_ms);
+    let base = deadline(item).0.max(whole_ttl_from(outages.restarted_at));
+    let paused_ms = outages.paused_ms.saturating_sub(terms.paused_ms);
+    let grace_ms = if terms.has_used_grace { 0 } else { LEASE_GRACE_MS };
+    // An outage never gives more than a renewal at its end would. This bound also leaves a lease
+    // alone that was renewed after the last outage.
+    let extended = base.saturating_add(paused_ms).saturating_add(grace_ms);
+    let end = extended.min(whole_ttl_from(outages.resumed_at)).max(base);
+    let has_used_grace = terms.has_used_grace || end > base;
+    (LogTimeMs(end), Terms { paused_ms: outages.paused_ms, has_used_grace, ..terms })
+}
+
+/// Returns a lease as a client sees it at a log time.
+pub fn look(store: &Store, id: LogIndex, time: LogTimeMs) -> Option<Lease<'_>> {
+    let (end, terms) = expiry(store, store.lease(id)?);
+    Some(Lease {
+        ttl_ms: terms.ttl_ms,
+        token: terms.token,
+        left_ms: end.0.saturating_sub(time.0),
+        keys: store.lease_key_count(id),
+        waits_for: terms.lock.filter(|_| !terms.is_holder()).map(|lock| lock.key),
+    })
+}
+
+/// Returns the owner of a lease.
+pub fn owner(store: &Store, id: LogIndex) -> Option<LeaseOwner<'_>> {
+    Some(terms(store.lease(id)?).user.map_or(LeaseOwner::Unknown, LeaseOwner::User))
+}
+
+/// Returns the keys of a lease, and the key that it waits for.
+pub fn keys(store: &Store, id: LogIndex) -> Vec<Box<[u8]>> {
+    let lock = store.lease(id).and_then(|item| terms(item).lock);
+    let attached = store.lease_keys(id).into_iter().map(|(_, key)| key);
+    attached.chain(lock.map(|lock| lock.key.into())).collect()
+}
+
+impl KeyspaceWriter<'_> {
+    /// Records that no lease could be renewed from `since` until this entry.
+    pub fn record_outage(&mut self, since: LogTimeMs) {
+        if !self.store.has_leases() {
+            return;
+        }
+        let (time, mut outages) = (self.store.time(), outages(self.store));
+        if self.cluster_version() >= HARDENED {
+            let paused_ms = time.0.saturating_sub(since.max(outages.resumed_at).0);
+            outages.paused_ms = outages.paused_ms.saturating_add(paused_ms);
+            outages.resumed_at = time;
+        } else {
+            outages.restarted_at = time;
+        }
+        self.store.put(self.version, LEASES, OUTAGES, None, &outages.encode());
+    }
+
+    /// Applies what the leader has named in the lease database: a pause, or a lease whose deadline
+    /// has passed. Returns the number of keys that expired.
+    pub fn expire_lease(&mut self, named: &Removed<'_>) -> usize {
+        if let Some(since) = named.paused_since()
+            && self.cluster_version() >= HARDENED
+        {
+            self.record_outage(since);
+        }
+        let item = self.store.item(LEASES, named.key).filter(|_| named.key != OUTAGES);
+        let Some(item) = item.filter(|_| !self.store.is_frozen(LEASES, named.key)) else {
+            return 0;
+        };
+        let (end, terms) = expiry(self.store, item);
+        if end > self.store.time() {
+            if item.deadline() < Some(end) {
+                self.store.put(self.version, LEASES, named.key, Some(end), &terms.encode());
+            }
+        } else if let Some(id) = id_of(named.key) {
+            return self.end_lease(id, true);
+        } else if let Some(id) = etcd_id_of(named.key) {
+            self.write_etcd(false, |writer| writer.expire(id));
+        }
+        0
+    }
+
+    /// Removes a lease and its keys, and returns the number of keys.
+    fn end_lease(&mut self, id: LogIndex, has_expired: bool) -> usize {
+        self.store.remove(LEASES, &id.0.to_be_bytes());
+        let keys = self.store.lease_keys(id);
+        for (db_index, key) in &keys {
+            self.store.remove(*db_index, key);
+            if self.store.take_lapse() || has_expired {
+                self.note_at(*db_index, What::Expired(key));
+            } else {
+                self.note_at(*db_index, What::Deleted(key));
+                self.notify_at(*db_index, Class::Generic, "del", key);
+            }
+        }
+        keys.len()
+    }
+
+    /// Returns an unused lease id, or `None` if this entry has already granted such a lease.
+    fn new_lease_id(&self, slot: Option<u16>) -> Option<LogIndex> {
+        let id = match slot {
+            None => self.version,
+            Some(slot) if self.cluster_version() < RELEASE_0_1_3 => lease_id(self.version, slot),
+            // The ids wrap around, and skip those that earlier entries have granted.
+            Some(slot) => (self.version.0..)
+                .map(|index| lease_id(LogIndex(index % IDS_PER_SLOT), slot))
+                .find(|id| self.store.lease(*id).is_none_or(|it| it.created() == self.version))?,
+        };
+        self.store.lease(id).is_none().then_some(id)
+    }
+
+    fn put_lease(&mut self, id: LogIndex, deadline: LogTimeMs, value: &[u8]) {
+        self.store.put(self.version, LEASES, &id.0.to_be_bytes(), Some(deadline), value);
+    }
+
+    /// Replaces the terms of an existing lease by those that `encode` derives from them. The
+    /// deadline stays.
+    fn amend(&mut self, id: LogIndex, encode: impl FnOnce(Terms<'_>) -> Vec<u8>) {
+        let item = self.store.lease(id).expect("the caller has found the lease");
+        self.put_lease(id, deadline(item), &encode(terms(item)));
+    }
+
+    /// Returns the deadline and the value of a lease whose TTL starts now.
+    pub(super) fn started(&self, terms: Terms<'_>) -> (LogTimeMs, Vec<u8>) {
+        let paused_ms = outages(self.store).paused_ms;
+        let deadline = LogTimeMs(self.store.time().0.saturating_add(terms.ttl_ms));
+        (deadline, Terms { paused_ms, has_used_grace: false, ..terms }.encode())
+    }
+}
+
+impl Leases for KeyspaceWriter<'_> {
+    fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex> {
+        let id = self.new_lease_id(slot)?;
+        let user = (self.cluster_version() >= HARDENED).then_some(DEFAULT.as_bytes());
+        let (deadline, value) = self.started(Terms { ttl_ms, user, ..Terms::default() });
+        self.put_lease(id, deadline, &value);
+        self.granted = id;
+        Some(id)
+    }
+
+    fn assign(&mut self, user: &[u8]) {
+        self.amend(self.granted, |terms| Terms { user: Some(user), ..terms }.encode());
+    }
+
+    fn renew(&mut self, id: LogIndex) -> Option<u64> {
+        let terms = terms(self.store.lease(id)?);
+        let (ttl_ms, (deadline, value)) = (terms.ttl_ms, self.started(terms));
+        self.put_lease(id, deadline, &value);
+        Some(ttl_ms)
+    }
+
+    fn revoke(&mut self, id: LogIndex) -> bool {
+        let exists = self.store.lease(id).is_some();
+        if exists {
+            self.end_lease(id, false);
+        }
+        exists
+    }
+
+    fn has_capacity(&self, id: LogIndex, keys: usize) -> bool {
+        self.store.lease_has_capacity(id, keys)
+    }
+
+    fn holder(&self, key: &[u8]) -> Option<LogIndex> {
+        self.store.holder_of(self.store.item(self.db_index(), key)?)
+    }
+
+    fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool {
+        let db_index = self.db_index();
+        // The history already has a key that this entry has written.
+        let is_noted =
+            self.store.item(db_index, key).is_some_and(|item| item.version() == self.version);
+        self.has_written = true;
+        let exists = self.store.attach(self.version, db_index, key, id);
+        self.note_lapse(key);
+        if exists && !is_noted {
+            self.note_item(key, true);
+        }
+        exists
+    }
+
+    fn take(&mut self, id: LogIndex, key: &[u8], value: &[u8]) -> bool {
+        self.request_lock(id, key, value)
+    }
+}

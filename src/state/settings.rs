@@ -1,0 +1,35 @@
+//! Reads the [`SETTINGS`] database: the replicated settings of `CONFIG SET`, and the records that
+//! members store for each other.
+
+use kvorum_commands::{NOTIFY_KEYSPACE_EVENTS, Record, SCRIPT_STEPS_MAX};
+use kvorum_protocol::Notices;
+use kvorum_protocol::limits::{SCRIPT_STEPS_DEFAULT, SETTINGS};
+use kvorum_protocol::resp::parse_integer;
+
+use crate::store::{Item, Store};
+
+fn item<'a>(store: &'a Store, name: &str) -> Option<&'a Item> {
+    store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?
+}
+
+fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {
+    item(store, name).map(Item::value)
+}
+
+/// Returns the item that holds a record.
+#[must_use]
+pub fn record(store: &Store, record: Record) -> Option<&Item> {
+    item(store, &record.to_string())
+}
+
+/// Returns `script-steps-max`, which applies from cluster version 4 on.
+#[must_use]
+pub fn script_steps_max(store: &Store) -> i64 {
+    value(store, SCRIPT_STEPS_MAX).and_then(parse_integer).unwrap_or(SCRIPT_STEPS_DEFAULT)
+}
+
+/// Returns `notify-keyspace-events`; `None` until it is set for the cluster.
+#[must_use]
+pub fn keyspace_events(store: &Store) -> Option<Notices> {
+    value(store, NOTIFY_KEYSPACE_EVENTS).and_then(Notices::read)
+}

@@ -1,0 +1,98 @@
+//! Decides whether a group serves a request.
+
+use kvorum_commands::keyspace::ShardGroup;
+use kvorum_commands::reach::{Target, each_target};
+use kvorum_protocol::Request;
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::shards::{Map, Phase, ROOT, Record, SlotUsage};
+
+use crate::store::{SlotState, Store};
+
+/// The way in which a group treats a request. For several keys, the greatest value decides.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Route {
+    /// It is executed.
+    Serve,
+    /// It waits until the fence is lifted or the move is committed.
+    Fenced,
+    /// The slot belongs to another group, and is probably about to arrive.
+    Awaited(u16),
+    /// The slot belongs to another group.
+    Moved(u16),
+    /// The group refuses it, for this reason.
+    Refuse(&'static str),
+}
+
+/// Returns the route of a request in a sharded store. `note` is called for each target.
+pub fn route(
+    store: &Store,
+    request: &Request<'_>,
+    (cluster_version, args): (u16, &mut Args),
+    mut note: impl FnMut(Target),
+) -> Route {
+    let (mut route, writes) = (Route::Serve, matches!(request, Request::Write(_)));
+    each_target(request, cluster_version, args, &mut |target| {
+        note(target);
+        route = route.max(route_of(store, target, writes));
+    });
+    route
+}
+
+#[inline]
+fn route_of(store: &Store, target: Target, writes: bool) -> Route {
+    let Target::Slot(slot) = target else {
+        return store.record().map_or(Route::Serve, |record| route_in_group(store, record, target));
+    };
+    match store.slot_state(slot) {
+        SlotState::Fenced if writes => Route::Fenced,
+        // The target serves no write before the entry that ends the fence is committed here.
+        SlotState::Served | SlotState::Fenced => Route::Serve,
+        SlotState::Awaited => Route::Awaited(slot),
+        SlotState::Foreign | SlotState::Arriving => Route::Moved(slot),
+    }
+}
+
+#[cold]
+fn route_in_group(store: &Store, record: &Record, target: Target) -> Route {
+    let Record { map, departure, arrival, .. } = record;
+    let awaits_outcome = store.extension().awaits_outcome();
+    let is_handing_over = departure.as_ref().is_some_and(|it| it.phase() == Phase::Fenced)
+        || arrival.as_ref().is_some_and(|it| it.is_ready);
+    let has_others = map.groups.iter().any(|group| group.number != map.own);
+    match target {
+        Target::Flush if is_handing_over || awaits_outcome => Route::Fenced,
+        Target::Databases if has_others => {
+            Route::Refuse("SWAPDB is not allowed in a sharded store")
+        }
+        Target::UnnamedKeys if map.is_split() || departure.is_some() => {
+            Route::Refuse("patterns in BY and GET are not allowed in a sharded store")
+        }
+        Target::RootLease if map.own != ROOT => Route::Refuse(
+            "only group 1 has leases without a slot; grant the lease with LEASE GRANTFOR",
+        ),
+        Target::Users if map.own != ROOT => Route::Refuse("only group 1 changes the users"),
+        Target::Import if departure.is_some() || arrival.is_some() || awaits_outcome => {
+            Route::Refuse("slots are moving; import again when kvorum shard list shows no move")
+        }
+        _ => Route::Serve,
+    }
+}
+
+impl ShardGroup for Store {
+    fn map(&self) -> &Map {
+        &self.record().expect("only a sharded store is used as a group").map
+    }
+
+    fn usage(&self) -> Option<SlotUsage> {
+        if self.is_counting() {
+            return None;
+        }
+        let slots = self.map().slots_of(self.map().own);
+        let totals = slots.iter().map(|slot| self.totals(std::iter::once(slot))).collect();
+        Some(SlotUsage { slots, totals, pinned: self.pinned_slots() })
+    }
+
+    fn serves(&self, target: Target, writes: bool) -> bool {
+        route_of(self, target, writes) == Route::Serve
+    }
+}

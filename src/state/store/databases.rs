@@ -1,0 +1,161 @@
+//! Per-database counters, and flushing.
+
+use kvorum_collections::Summary;
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::{DATABASES, LEASES};
+
+use super::item::Item;
+use super::{Shard, Store};
+use crate::digest::{self, Sum};
+
+/// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
+/// outcome of log entries depends on it, so it can only change with a cluster version.
+const OVERHEAD_BYTES: usize = 32;
+
+/// Returns an item's part of [`Store::data_bytes`].
+#[inline]
+pub(super) fn data_bytes_of(item: &Item) -> u64 {
+    let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
+    let value = item.large().map_or(item.value().len() as u64, |large| large.summary().bytes);
+    (item.key().len() + overhead) as u64 + value
+}
+
+/// One database.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Database {
+    /// Number of items, including expired ones and excluding flushed ones.
+    pub(super) keys: usize,
+    /// How many of them have a deadline.
+    pub(super) deadlines: usize,
+    /// Their part of [`Store::data_bytes`].
+    data_bytes: u64,
+    /// Their part in the state hash.
+    pub(super) digest: Sum,
+    /// Items with an earlier version have been flushed and are waiting to be swept.
+    pub(super) flushed: LogIndex,
+}
+
+impl Database {
+    #[inline]
+    pub(super) fn add(&mut self, item: &Item) {
+        self.keys += 1;
+        self.data_bytes += data_bytes_of(item);
+        self.deadlines += usize::from(item.deadline().is_some());
+        self.digest.add(item.term());
+    }
+
+    #[inline]
+    pub(super) fn subtract(&mut self, item: &Item) {
+        self.keys -= 1;
+        self.data_bytes -= data_bytes_of(item);
+        self.deadlines -= usize::from(item.deadline().is_some());
+        self.digest.subtract(item.term());
+    }
+
+    /// Accounts for replacing the value of `item` with `value`.
+    #[inline]
+    pub(super) fn resize(&mut self, item: &Item, value: &[u8]) {
+        self.data_bytes = self.data_bytes + value.len() as u64 - item.value().len() as u64;
+    }
+
+    /// Accounts for a change of only the version and the elements of a large collection.
+    #[inline]
+    pub(super) fn update_large(
+        &mut self,
+        key: &[u8],
+        from: (LogIndex, Summary),
+        to: (LogIndex, Summary),
+    ) {
+        let key = digest::key(key);
+        let term = |(version, summary): (LogIndex, Summary)| {
+            digest::item(key, version, &[]).wrapping_add(digest::elements(key, summary.digest))
+        };
+        self.digest.subtract(term(from));
+        self.digest.add(term(to));
+        self.data_bytes = self.data_bytes + to.1.bytes - from.1.bytes;
+    }
+
+    /// Adds the counters of another part of the same database.
+    pub(super) fn take_in(&mut self, other: &Database) {
+        self.keys += other.keys;
+        self.data_bytes += other.data_bytes;
+        self.deadlines += other.deadlines;
+        self.digest = self.digest.and(other.digest);
+    }
+}
+
+impl Store {
+    /// Returns the size of the data. Unlike [`bytes`](Store::bytes), it follows from the applied
+    /// entries alone, so it is the same on every node.
+    #[must_use]
+    pub fn data_bytes(&self) -> u64 {
+        self.databases.iter().map(|database| database.data_bytes).sum()
+    }
+
+    /// Returns the part of [`data_bytes`](Store::data_bytes) that the keys of clients take.
+    pub fn key_bytes(&self) -> u64 {
+        self.databases[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
+    }
+
+    /// Returns a fingerprint of a database that changes with its keys and values.
+    #[inline]
+    #[must_use]
+    pub fn print_of(&self, database: u8) -> u64 {
+        self.databases[usize::from(database)].digest.print()
+    }
+
+    /// Whether a database has any item, even an expired one.
+    #[inline]
+    #[must_use]
+    pub fn has_items(&self, database: u8) -> bool {
+        self.databases[usize::from(database)].keys > 0
+    }
+
+    /// Like [`count`](Store::count), but includes the expired keys that are not removed yet.
+    #[must_use]
+    pub fn count_with_expired(&self, database: u8) -> (usize, usize) {
+        let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
+        let hidden =
+            self.sharding.as_ref().map(|it| it.census.hidden(database)).unwrap_or_default();
+        (keys - hidden.items, deadlines - hidden.deadlines)
+    }
+
+    /// How many keys exist in a database, and how many of them have a deadline.
+    #[must_use]
+    pub fn count(&self, database: u8) -> (usize, usize) {
+        let (keys, deadlines) = self.count_with_expired(database);
+        if deadlines == 0 || database == LEASES {
+            return (keys, deadlines);
+        }
+        // Few keys are expired at any time, unless an import holds them.
+        let is_counted = |item: &&Item| item.database() == database && self.is_visible(item);
+        let due = self.due_items(self.time).filter(is_counted).count();
+        (keys - due, deadlines - due)
+    }
+
+    /// Removes all keys of a database in constant time, for the entry at `version`. The items
+    /// become invisible and are swept incrementally. If the same entry `has_written` before, all
+    /// items are scanned, because its writes before and after the flush have the same version.
+    pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
+        if has_written || self.field_expiry.last_entry == version {
+            let is_new = |item: &&Item| item.database() == database && item.version() == version;
+            let items = self.shards.iter().flat_map(Shard::iter).filter(is_new);
+            let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();
+            for key in keys {
+                self.take(self.hasher.hash_in(database, &key), database, &key);
+            }
+            self.has_lapsed = false;
+        }
+        let Database { keys, .. } = self.databases[usize::from(database)];
+        if keys > 0 {
+            self.databases[usize::from(database)] =
+                Database { flushed: version, ..Database::default() };
+            self.sweeping = Some(0);
+            self.orders.flush(database);
+            self.leases.note_flushed(database);
+            self.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
+            self.tracker.take_if(|_| database < DATABASES);
+            self.note_replaced(database);
+        }
+    }
+}

@@ -1,0 +1,202 @@
+//! The store's part in a move: at the source's leader, visiting the items of the slots and tracking
+//! their changes; at the target, storing them.
+
+use std::collections::BTreeSet;
+
+use kvorum_collections::{Collection, CollectionRef, Invalid, Kind, Large};
+use kvorum_commands::{lists_deleted_libraries, load_command};
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::shards::{SlotSet, slot_of_lease};
+
+use super::leases::OUTAGES;
+use super::slots::slot_of;
+use super::{Fields, Item, KeyHash, SHARDS, Store, shard_of};
+
+/// The most memory for the names of changed keys. Beyond it, a move or an export starts again.
+pub(super) const CHANGED_BYTES_MAX: usize = 256 << 20;
+
+/// The memory of a tracked name besides its bytes.
+pub(super) const NAME_BYTES: usize = 48;
+
+/// The store index of an item's database, followed by its key.
+pub type Name = Box<[u8]>;
+
+/// Returns the name of an item.
+pub fn name_of(database: u8, key: &[u8]) -> Name {
+    [&[database], key].concat().into()
+}
+
+/// The items of a move that have changed since the source's leader visited them. It is not part of
+/// the replicated state.
+pub struct Tracker {
+    slots: SlotSet,
+    /// The number of parts of the table that are visited.
+    visited: usize,
+    changed: BTreeSet<Name>,
+    changed_bytes: usize,
+}
+
+impl Tracker {
+    /// Whether the move copies an item: a key or a lease of its slots, a script or a function.
+    fn covers(&self, database: u8, key: &[u8]) -> bool {
+        match slot_of(database, key) {
+            Some(slot) => self.slots.contains(slot),
+            None => load_command(database, key).is_some() || lists_deleted_libraries(database, key),
+        }
+    }
+
+    fn note(&mut self, database: u8, key: &[u8]) {
+        if self.changed.insert(name_of(database, key)) {
+            self.changed_bytes += NAME_BYTES + key.len();
+        }
+    }
+
+    /// Returns the share of the table that is visited, from 0 to 100.
+    pub fn percent(&self) -> u32 {
+        u32::try_from(100 * self.visited / SHARDS).expect("at most 100")
+    }
+
+    /// Whether the whole table is visited.
+    pub fn has_visited_all(&self) -> bool {
+        self.visited == SHARDS
+    }
+
+    /// Returns the number of changed items.
+    pub fn changed(&self) -> usize {
+        self.changed.len()
+    }
+}
+
+impl Store {
+    /// Starts to track the items of some slots. The store must be [settled](Store::is_settled).
+    pub fn begin_tracking(&mut self, slots: SlotSet) {
+        assert!(self.is_settled(), "a rehash is in progress");
+        let (changed, changed_bytes) = (BTreeSet::new(), 0);
+        self.tracker = Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
+    }
+
+    /// Stops tracking.
+    pub fn end_tracking(&mut self) {
+        self.tracker = None;
+    }
+
+    /// Returns the tracker. A flush, a rehash and too many changes end the tracking.
+    #[inline]
+    pub fn tracker(&self) -> Option<&Tracker> {
+        self.tracker.as_deref()
+    }
+
+    /// Takes the names of the changed items.
+    pub fn take_changed(&mut self) -> BTreeSet<Name> {
+        let Some(tracker) = &mut self.tracker else { return BTreeSet::new() };
+        tracker.changed_bytes = 0;
+        std::mem::take(&mut tracker.changed)
+    }
+
+    /// Notes that an item is about to change.
+    pub(super) fn track(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+        let Some(tracker) = &mut self.tracker else { return };
+        if (database, key) == (LEASES, OUTAGES) {
+            // An outage extends the leases without changing their items.
+            for id in &self.leases.ids {
+                if slot_of_lease(*id).is_some_and(|slot| tracker.slots.contains(slot)) {
+                    tracker.note(LEASES, &id.0.to_be_bytes());
+                }
+            }
+        } else if shard_of(hash) < tracker.visited && tracker.covers(database, key) {
+            tracker.note(database, key);
+        }
+        self.tracker.take_if(|tracker| tracker.changed_bytes > CHANGED_BYTES_MAX);
+    }
+
+    /// Returns the tracked items in the next part of the table that is not visited, and the number
+    /// of all its items. The caller then [marks it as visited](Store::mark_visited).
+    pub fn unvisited(&self) -> Option<(impl Iterator<Item = &Item>, usize)> {
+        let tracker = self.tracker.as_ref()?;
+        let (items, count) = self.items_in(tracker.visited)?;
+        Some((items.filter(|item| tracker.covers(item.database(), item.key())), count))
+    }
+
+    /// Tracks the changes in one more part of the table.
+    pub fn mark_visited(&mut self) {
+        self.tracker.iter_mut().for_each(|tracker| tracker.visited += 1);
+    }
+
+    /// Returns the items in one part of the table, and their number. Expired ones are included.
+    pub fn items_in(&self, part: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
+        let shard = self.shards.get(part)?;
+        shard.iter().for_each(Item::prefetch_key);
+        Some((shard.iter().filter(|item| !self.is_flushed(item)), shard.len()))
+    }
+
+    /// Returns an item even if it has expired. The store must be settled.
+    pub fn stored_item(&self, database: u8, key: &[u8]) -> Option<&Item> {
+        let hash = self.hash_in(database, key);
+        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
+        found.filter(|item| !self.is_flushed(item))
+    }
+
+    /// Frees a collection in slices, if this is its last reference.
+    pub fn discard(&mut self, large: Large) {
+        self.discarded.add(Some(&large));
+    }
+
+    /// Stores a string, a lease or a packed collection with the given fields.
+    pub fn receive(&mut self, version: LogIndex, fields: &Fields, key: &[u8], value: &[u8]) {
+        let hash = self.hash_in(fields.database, key);
+        self.take(hash, fields.database, key);
+        self.insert(hash, Item::new(version, fields, key, value));
+    }
+
+    /// Overwrites a part of a string and keeps its fields. Returns false if it has no such part.
+    pub(crate) fn receive_part(
+        &mut self,
+        version: LogIndex,
+        (database, key): (u8, &[u8]),
+        at: usize,
+        bytes: &[u8],
+    ) -> bool {
+        let hash = self.hash_in(database, key);
+        let Some(mut item) = self.take(hash, database, key) else { return false };
+        let fields = item.fields();
+        let fits = item.is_string() && at + bytes.len() <= item.value().len();
+        if fits && !item.patch(version, &fields, at, bytes) {
+            item = super::writes::longer(&item, version, &fields, at, bytes);
+        }
+        self.insert(hash, item);
+        fits
+    }
+
+    /// Applies `change` to a large collection, and stores it with the given fields. It starts empty
+    /// unless `continues` is set and the key holds a large collection of this kind.
+    ///
+    /// # Errors
+    /// The error of `change`. The key is then absent.
+    pub(crate) fn receive_large(
+        &mut self,
+        version: LogIndex,
+        (fields, key): (&Fields, &[u8]),
+        (kind, continues): (Kind, bool),
+        change: impl FnOnce(&mut Large) -> Result<(), Invalid>,
+    ) -> Result<(), Invalid> {
+        let hash = self.hash_in(fields.database, key);
+        let before = self.take(hash, fields.database, key);
+        let former = before.as_ref().and_then(Item::large);
+        let mut large = match former.filter(|large| continues && large.kind() == kind) {
+            Some(large) => {
+                self.discarded.withdraw_last();
+                large.clone()
+            }
+            None => Large::new(kind),
+        };
+        drop(before);
+        change(&mut large)?;
+        let collection = Collection::Large(large);
+        let collection: CollectionRef<'_> = collection.as_ref();
+        if !collection.is_empty() {
+            self.insert(hash, Item::of_collection(version, fields, key, collection));
+        }
+        Ok(())
+    }
+}

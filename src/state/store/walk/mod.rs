@@ -1,0 +1,248 @@
+//! Walks the items as of the snapshot index (the *cut*), one slice at a time, while later entries
+//! change the store.
+//!
+//! A walk visits every bucket of every shard once, and skips items whose version is after the cut.
+//! Before an unvisited item is changed or removed, its pre-image is copied aside as a *stray*.
+//! Every item of the cut is therefore written exactly once, in a slice or as a stray, and no newer
+//! item is.
+//!
+//! Growing a shard moves its items to other buckets. If the walk is in the middle of that shard,
+//! its unvisited items become strays first.
+//!
+//! A large collection is never copied. The walk keeps a reference to it, which later writes leave
+//! unchanged, and writes it piece by piece before it visits further buckets.
+
+use std::collections::VecDeque;
+
+use kvorum_collections::Pieces;
+use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::DB_SLOTS;
+
+use crate::store::garbage::Discarded;
+use crate::store::{EncodedItem, Form, Item, KeyHash, SHARDS, Shard, Store, shard_of};
+
+/// Number of buckets prefetched together, so that their cache misses overlap.
+const LOOKAHEAD: usize = 32;
+
+/// Size of the buffers for strays, unless an item is larger.
+const STRAY_PIECE_BYTES: usize = 128 << 10;
+
+/// The size of a large collection's pieces, unless an element is larger.
+const PIECE_BYTES: usize = 64 << 10;
+
+/// A large collection as of the cut.
+struct PendingLarge {
+    /// An item that refers to the collection.
+    item: Item,
+    pieces: Pieces,
+    is_started: bool,
+}
+
+/// A walk in progress.
+pub(super) struct Walk {
+    /// The snapshot index. Higher versions are newer than the snapshot.
+    cut: LogIndex,
+    /// Per database: items with earlier versions were flushed before the cut.
+    flushed: [LogIndex; DB_SLOTS],
+    /// The current shard; `SHARDS` when the walk is complete.
+    shard: usize,
+    /// The next bucket to visit in that shard.
+    bucket: usize,
+    /// Buffers of encoded strays, each with its item count. Separate buffers avoid reallocation.
+    strays: VecDeque<(u32, Vec<u8>)>,
+    /// Sum of the pieces' capacities.
+    stray_bytes: usize,
+    /// The large collections that are still to be written.
+    large: VecDeque<PendingLarge>,
+}
+
+/// The result of one slice of a walk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct WalkSlice {
+    /// How many keys were appended. The continuations of large collections do not count.
+    pub items: u32,
+    /// All buckets and large collections are done. Only strays may remain.
+    pub is_last: bool,
+}
+
+impl Store {
+    /// Starts a walk of the state as of `cut`, the index of the last entry that changed the store.
+    ///
+    /// # Panics
+    /// When a walk is in progress, or the store is not [settled](Store::is_settled).
+    pub fn begin_walk(&mut self, cut: LogIndex) {
+        assert!(self.walk.is_none(), "one walk at a time");
+        assert!(self.is_settled(), "items stand in two tables");
+        let flushed = self.databases.map(|database| database.flushed);
+        let (strays, large) = (VecDeque::new(), VecDeque::new());
+        self.walk = Some(Walk { cut, flushed, shard: 0, bucket: 0, strays, stray_bytes: 0, large });
+    }
+
+    /// Appends the next items to `out`, each as an [`EncodedItem`]. Visits at
+    /// most `buckets_max` buckets, and stops once `bytes_max` bytes are reached.
+    ///
+    /// # Panics
+    /// When no walk is in progress.
+    pub fn walk(&mut self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
+        let walk = self.walk.as_mut().expect("a walk is in progress");
+        let (mut items, mut left) = (0, buckets_max);
+        let out_end = out.len().saturating_add(bytes_max);
+        while !walk.is_complete() && left > 0 && out.len() < out_end {
+            if !walk.large.is_empty() {
+                items += walk.write_piece(bytes_max.min(PIECE_BYTES), &mut self.discarded, out);
+                left -= 1;
+                continue;
+            }
+            let shard = &self.shards[walk.shard];
+            let start = walk.bucket;
+            let end = shard.buckets().min(start.saturating_add(left.min(LOOKAHEAD)));
+            (start..end).filter_map(|bucket| shard.at(bucket)).for_each(Item::prefetch);
+            while walk.bucket < end && out.len() < out_end {
+                items += walk.pass(shard, out);
+            }
+            // An empty shard costs time too.
+            left -= (walk.bucket - start).max(1);
+            if walk.bucket == shard.buckets() {
+                walk.next_shard();
+            }
+        }
+        WalkSlice { items, is_last: walk.is_complete() }
+    }
+
+    /// Bytes held by strays until they are taken. Part of [`bytes`](Store::bytes).
+    #[must_use]
+    pub fn stray_bytes(&self) -> usize {
+        self.walk.as_ref().map_or(0, |walk| walk.stray_bytes)
+    }
+
+    /// Takes one buffer of strays, in no particular order, and returns its item count and encoding,
+    /// or `None` if none are left. Call it often: writes keep adding strays during the walk.
+    ///
+    /// # Panics
+    /// When no walk is in progress.
+    pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
+        let walk = self.walk.as_mut().expect("a walk is in progress");
+        let piece = walk.strays.pop_front()?;
+        walk.stray_bytes -= piece.1.capacity();
+        Some(piece)
+    }
+
+    /// Ends the walk, if any, complete or not. Returns its remaining strays, which may be slow to
+    /// drop.
+    pub fn end_walk(&mut self) -> impl Send + use<> {
+        let walk = self.walk.take();
+        if let Some(secret) = self.next_secret.take() {
+            self.rekey(secret);
+        }
+        walk
+    }
+
+    /// Saves the pre-image of a key that is about to be written, if the walk has not visited it
+    /// yet.
+    pub(super) fn keep_for_walk(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+        let walk = self.walk.as_mut().expect("a walk is in progress");
+        let number = shard_of(hash);
+        if number < walk.shard {
+            return;
+        }
+        let shard = &self.shards[number];
+        let found = shard.find_bucket(hash, |item| item.is(database, key));
+        if let Some(bucket) = found
+            && (number > walk.shard || bucket >= walk.bucket)
+        {
+            walk.keep(shard.at(bucket).expect("it was found there"));
+        }
+    }
+}
+
+impl Walk {
+    fn is_complete(&self) -> bool {
+        self.shard == SHARDS && self.large.is_empty()
+    }
+
+    /// Appends the next piece of the first large collection, and returns the number of keys that
+    /// this adds.
+    fn write_piece(&mut self, bytes: usize, discarded: &mut Discarded, out: &mut Vec<u8>) -> u32 {
+        let pending = self.large.front_mut().expect("a large collection is pending");
+        let mut value = Vec::new();
+        if !pending.pieces.next(bytes, &mut value) {
+            // The walk may hold the last reference.
+            discarded.add(pending.item.large());
+            self.large.pop_front();
+            return 0;
+        }
+        let mut piece = EncodedItem { value: &value, ..pending.item.encoded() };
+        if let (true, Form::Large(kind)) = (pending.is_started, piece.fields.form) {
+            piece.fields.form = Form::Continuation(kind);
+        }
+        pending.is_started = true;
+        piece.encode(out);
+        u32::from(piece.is_key())
+    }
+
+    /// Queues an item if it is a large collection, and returns whether it is.
+    #[inline]
+    fn defers(&mut self, item: &Item) -> bool {
+        let Some(large) = item.large() else { return false };
+        let item = item.with_fields(item.version(), &item.fields());
+        self.large.push_back(PendingLarge { item, pieces: large.pieces(), is_started: false });
+        true
+    }
+
+    /// Whether an item belongs to the snapshot.
+    #[inline]
+    fn wants(&self, item: &Item) -> bool {
+        (self.flushed[usize::from(item.database())]..=self.cut).contains(&item.version())
+    }
+
+    /// Visits one bucket, and returns the number of items appended.
+    #[inline]
+    fn pass(&mut self, shard: &Shard, out: &mut Vec<u8>) -> u32 {
+        let item = shard.at(self.bucket).filter(|item| self.wants(item) && !self.defers(item));
+        self.bucket += 1;
+        if let Some(item) = item {
+            item.encoded().encode(out);
+        }
+        u32::from(item.is_some())
+    }
+
+    fn keep(&mut self, item: &Item) {
+        if !self.wants(item) || self.defers(item) {
+            return;
+        }
+        let bytes = item.value_end();
+        let has_room = |(_, piece): &(u32, Vec<u8>)| piece.capacity() - piece.len() >= bytes;
+        if !self.strays.back().is_some_and(has_room) {
+            let piece = Vec::with_capacity(bytes.max(STRAY_PIECE_BYTES));
+            self.stray_bytes += piece.capacity();
+            self.strays.push_back((0, piece));
+        }
+        let (items, piece) = self.strays.back_mut().expect("the last piece has capacity");
+        item.encoded().encode(piece);
+        *items += 1;
+    }
+
+    /// Saves the unvisited items of the current shard as strays, and moves to the next shard.
+    fn keep_rest(&mut self, shard: &Shard) {
+        for bucket in self.bucket..shard.buckets() {
+            if let Some(item) = shard.at(bucket) {
+                self.keep(item);
+            }
+        }
+        self.next_shard();
+    }
+
+    /// Prepares for the growth of shard `number`, which moves its items.
+    pub(super) fn leave(&mut self, number: usize, shard: &Shard) {
+        if number == self.shard {
+            self.keep_rest(shard);
+        }
+    }
+
+    fn next_shard(&mut self) {
+        (self.shard, self.bucket) = (self.shard + 1, 0);
+    }
+}
+
+#[cfg(test)]
+mod tests;
