@@ -78,7 +78,7 @@ const NOT_STEPWISE: [&str; 16] = [
 
 /// The only files with unsafe code.
 const UNSAFE: [&str; 14] = [
-    "src/allocator.rs",
+    "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
     "src/state/zero_copy.rs",
     "src/crash/lib.rs",

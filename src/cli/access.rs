@@ -14,8 +14,8 @@ use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
 use super::address::UrlSettings;
-use crate::client::{Identity, Login, Options, Tls};
-use crate::config::Config;
+use kvorum_client::{Identity, Login, Options, Tls};
+use kvorum_server::config::Config;
 
 /// Holds the user name.
 const USER: &str = "KVORUM_USER";

@@ -8,7 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
 use super::Error;
-use crate::tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
+use kvorum_tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 
 /// The validity of the CA, which outlasts the certificates that it signs.
 const CA_DAYS: u32 = 20 * 365;

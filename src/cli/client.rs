@@ -17,7 +17,7 @@ use super::json::{JsonFlag, with_bytes};
 use super::list::warn_if_pattern;
 use super::lock::{LOCK_NAME, LOCK_TOKEN};
 use super::servers::{ClientError, ClientFlags, invalid};
-use crate::client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
+use kvorum_client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
 
 /// The limits on the keys that `delete --prefix` sends in one request.
 const DELETE_BATCH_KEYS: usize = 1000;
@@ -199,7 +199,7 @@ pub(super) fn set(flags: &SetFlags) -> Result<(), Error> {
         let answers = connected.calls().transaction(&[lock_of_command()?], &[command]);
         let answers = answers.map_err(ClientError::Call)?.ok_or(Error::Locked(None))?;
         if let Some(Value::Error(message)) = answers.first() {
-            return Err(ClientError::Call(crate::client::Error::failed(message)).into());
+            return Err(ClientError::Call(kvorum_client::Error::failed(message)).into());
         }
         return Ok(writeln!(io::stdout(), "OK")?);
     }
@@ -289,7 +289,7 @@ pub(super) fn delete(flags: &DeleteFlags) -> Result<(), Error> {
 
 /// Deletes the keys that start with `prefix`, and returns their number. Each request has its own
 /// timeout.
-fn delete_prefix(client: &Client, prefix: &[u8]) -> Result<u64, crate::client::Error> {
+fn delete_prefix(client: &Client, prefix: &[u8]) -> Result<u64, kvorum_client::Error> {
     let mut keys = client.list_keys(prefix).peekable();
     let (mut batch, mut bytes, mut count) = (Vec::new(), 0, 0);
     while let Some(key) = keys.next().transpose()? {
@@ -305,7 +305,7 @@ fn delete_prefix(client: &Client, prefix: &[u8]) -> Result<u64, crate::client::E
 }
 
 /// Deletes keys of any slots with one request for each group, and returns how many existed.
-fn delete_batch(client: &Client, keys: &[Vec<u8>]) -> Result<u64, crate::client::Error> {
+fn delete_batch(client: &Client, keys: &[Vec<u8>]) -> Result<u64, kvorum_client::Error> {
     let map = match client.delete_many(keys) {
         Err(error) if error.message().is_some_and(|it| it.starts_with("CROSSSLOT")) => {
             client.shard_map()?.ok_or(error)?

@@ -10,12 +10,12 @@ use kvorum_protocol::LogIndex;
 
 use super::servers::ClientError;
 use super::{backup, certificates, pairs, restore, usage};
-use crate::bench::BenchError;
-use crate::config::ConfigError;
-use crate::server::ServeError;
-use crate::snapshot::SnapshotError;
-use crate::storage::archive::ArchiveError;
-use crate::wal::WalError;
+use kvorum_bench::BenchError;
+use kvorum_server::ServeError;
+use kvorum_server::config::ConfigError;
+use kvorum_storage::archive::ArchiveError;
+use kvorum_storage::snapshot::SnapshotError;
+use kvorum_storage::wal::WalError;
 
 /// The reason that a command failed.
 #[derive(Debug)]

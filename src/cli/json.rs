@@ -6,7 +6,7 @@ use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
 use serde_json::{Value as Json, json};
 
-use crate::client::Value;
+use kvorum_client::Value;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct JsonFlag {

@@ -11,7 +11,7 @@ use serde_json::json;
 use super::Error;
 use super::json::{JsonFlag, with_bytes};
 use super::servers::{ClientError, ClientFlags};
-use crate::snapshot::Line;
+use kvorum_storage::snapshot::Line;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {

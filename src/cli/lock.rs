@@ -19,8 +19,8 @@ use super::Error;
 use super::client::time;
 use super::servers::{ClientError, ClientFlags, pause};
 use super::supervisor::{self, GraceFlag, Order, Report, Supervisor};
-use crate::client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
-use crate::server::{self, Tone};
+use kvorum_client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
+use kvorum_server::{self as server, Tone};
 
 /// The environment variables that name the command's lock.
 pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";

@@ -11,7 +11,7 @@ use super::Error;
 use super::json::JsonFlag;
 use super::servers::{ClientError, ClientFlags, pause};
 use super::table::align;
-use crate::client::{self, Cause, Client, ErrorKind};
+use kvorum_client::{self as client, Cause, Client, ErrorKind};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {

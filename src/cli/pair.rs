@@ -1,4 +1,4 @@
-//! Parses one JSON object of an import: a line of an [export](crate::snapshot::Export), whose key
+//! Parses one JSON object of an import: a line of an [export](kvorum_storage::snapshot::Export), whose key
 //! may also expire by `ttl`, `ttl_ms` or `expires_at`.
 
 use std::fmt;
@@ -211,7 +211,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::snapshot::Line;
+    use kvorum_storage::snapshot::Line;
 
     #[test]
     fn text_stands_as_it_is_and_other_bytes_in_base64() {

@@ -9,8 +9,8 @@ use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
 use super::backup::BackupError;
-use crate::disk::{is_locking_unsupported, sync_directory};
-use crate::snapshot;
+use kvorum_storage::disk::{is_locking_unsupported, sync_directory};
+use kvorum_storage::snapshot;
 
 /// The suffix of the temporary name.
 const PARTIAL_SUFFIX: &str = ".partial";

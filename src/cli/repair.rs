@@ -5,9 +5,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use super::Error;
-use crate::disk::{Disk, FileDisk};
-use crate::server::{Repaired, ServeError, repair};
-use crate::wal::IDENTITY_NAME;
+use kvorum_server::{Repaired, ServeError, repair};
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::wal::IDENTITY_NAME;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RepairFlags {

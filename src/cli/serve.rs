@@ -8,9 +8,9 @@ use kvorum_protocol::MembersLine;
 use super::Error;
 use super::access::{PASSWORD_FILE, access_of_node};
 use super::servers::ClientError;
-use crate::client::{Cause, Client, Options};
-use crate::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
-use crate::server::{LogStyle, ServeError, serve_with, start_log};
+use kvorum_client::{Cause, Client, Options};
+use kvorum_server::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
+use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);

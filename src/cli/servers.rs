@@ -11,11 +11,11 @@ use clap::{ArgMatches, FromArgMatches};
 
 use super::access::{AccessFlags, PasswordError};
 use super::address::{UrlSettings, parse_servers};
-use crate::client::{
+use kvorum_client::{
     CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
     Quorum,
 };
-use crate::config::LISTEN_DEFAULT;
+use kvorum_server::config::LISTEN_DEFAULT;
 
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(20);

@@ -9,8 +9,8 @@ use super::Error;
 use super::backup::{print_summary, take_snapshot, verify_file};
 use super::json::JsonFlag;
 use super::servers::ClientFlags;
-use crate::disk::FileDisk;
-use crate::snapshot::SnapshotError;
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot::SnapshotError;
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]

@@ -9,7 +9,7 @@ use kvorum_protocol::NodeId;
 use super::Error;
 use super::servers::{ClientError, ClientFlags, pause};
 use super::status::pairs;
-use crate::client::{Client, ErrorKind};
+use kvorum_client::{Client, ErrorKind};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TransferFlags {

@@ -10,7 +10,7 @@ use super::Cli;
 use super::json::JsonFlag;
 use super::prompt::is_redis_command;
 use super::servers::ClientFlags;
-use crate::config::{closest_name, setting_of_redis};
+use kvorum_server::config::{closest_name, setting_of_redis};
 
 /// The output of `kvorum --help`. It fits a terminal of 80 by 24.
 const OVERVIEW: &str = "\

@@ -13,7 +13,7 @@ use super::Error;
 use super::access::{PasswordError, ask_for_password, read_password};
 use super::json::JsonFlag;
 use super::servers::{ClientError, ClientFlags};
-use crate::client::Value;
+use kvorum_client::Value;
 
 /// Denies administration. Clients need `INFO` and `ROLE` to find the leader.
 const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];

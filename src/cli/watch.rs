@@ -18,7 +18,7 @@ use super::json::with_bytes;
 use super::list::warn_if_pattern;
 use super::servers::{ClientError, ClientFlags};
 use super::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
-use crate::client::{WatchEvent, WatchFrom};
+use kvorum_client::{WatchEvent, WatchFrom};
 
 /// A longer value does not fit into a command's environment, and is passed only on standard input.
 const VARIABLE_BYTES_MAX: usize = 100_000;

@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
-use crate::core::Instant;
-use crate::server::clock;
-use crate::storage::Backoff;
+use crate::clock;
+use kvorum_core::Instant;
+use kvorum_storage::Backoff;
 
 /// The default of `--busy-poll-us`.
 const DEFAULT_US: u64 = 500;

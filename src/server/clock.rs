@@ -5,8 +5,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
-use crate::core;
-use crate::core::Now;
+use kvorum_core as core;
+use kvorum_core::Now;
 
 /// The origin of the monotonic clock: its first reading in this process.
 static START_NS: LazyLock<u64> = LazyLock::new(monotonic_ns);

@@ -14,12 +14,12 @@ use kvorum_protocol::shards::{Group, Map, Message as _};
 use kvorum_protocol::{Read, Request};
 
 use super::{ATTEMPTS_MAX, BackupError, Source, first_of_servers, refusal, verify_file};
-use crate::cli::Error;
-use crate::cli::pairs::warn;
-use crate::cli::partial::PartialFile;
-use crate::cli::servers::{ClientError, ClientFlags};
-use crate::client::{Connection, Reply, Value};
-use crate::snapshot::{SnapshotError, Verified, encode_table};
+use crate::Error;
+use crate::pairs::warn;
+use crate::partial::PartialFile;
+use crate::servers::{ClientError, ClientFlags};
+use kvorum_client::{Connection, Reply, Value};
+use kvorum_storage::snapshot::{SnapshotError, Verified, encode_table};
 
 /// Downloads and verifies a snapshot of each group.
 pub(super) fn fetch(
@@ -43,7 +43,7 @@ pub(super) fn fetch(
 }
 
 /// Holds the moves until the first result is dropped, and returns the root's map.
-pub(in crate::cli) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> {
+pub(crate) fn hold(flags: &ClientFlags) -> Result<(Groups, Map), Error> {
     let groups = Groups::hold(&flags.client()?, &|line| warn(line)).map_err(ClientError::Call)?;
     let map = groups.map().cloned().ok_or(BackupError::Moving)?;
     Ok((groups, map))
@@ -72,7 +72,7 @@ fn download(
 
 /// Like [`first_of_servers`], for the members of a group in a store. `begin` also gets the member's
 /// map, and its connection is aware of slots.
-pub(in crate::cli) fn first_of_group<T>(
+pub(crate) fn first_of_group<T>(
     flags: &ClientFlags,
     store: u64,
     group: &Group,
@@ -99,7 +99,7 @@ pub(in crate::cli) fn first_of_group<T>(
 }
 
 /// Returns a server's map if its store has several groups.
-pub(in crate::cli) fn map_of_groups(
+pub(crate) fn map_of_groups(
     connection: &mut Connection,
     flags: &ClientFlags,
 ) -> Result<Option<Map>, String> {

@@ -22,9 +22,9 @@ use super::partial::{PartialFile, refuse_existing};
 use super::progress::Progress;
 use super::servers::{ClientError, ClientFlags};
 use super::status::{RESTORE_ADVICE, has_lost_quorum};
-use crate::client::{Connection, Reply, RequestId};
-use crate::disk::advice;
-use crate::snapshot::Verified;
+use kvorum_client::{Connection, Reply, RequestId};
+use kvorum_storage::disk::advice;
+use kvorum_storage::snapshot::Verified;
 pub(super) use summary::{print_summary, verify_file};
 
 /// The timeout for taking a snapshot. It is long because a node gives priority to its clients.

@@ -5,17 +5,17 @@ use std::path::Path;
 
 use serde_json::json;
 
-use crate::cli::json::JsonFlag;
-use crate::cli::snapshot::FileOfDisk;
-use crate::snapshot::{SnapshotError, Summary, Verified, verify_backup};
+use crate::json::JsonFlag;
+use crate::snapshot::FileOfDisk;
+use kvorum_storage::snapshot::{SnapshotError, Summary, Verified, verify_backup};
 
-pub(in crate::cli) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
+pub(crate) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
     let FileOfDisk { disk, name } = FileOfDisk::find(file)?;
     verify_backup(&disk, &name)
 }
 
 /// Prints one line for each snapshot.
-pub(in crate::cli) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
+pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Result<()> {
     for Verified { summary, map, etcd, .. } in snapshots {
         let Summary { index, term, keys, sessions, bytes, cluster, cluster_version } = summary;
         let cluster = format!("{:016x}", cluster.0);

@@ -11,10 +11,10 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
 use super::NODES;
-use crate::cli::Error;
-use crate::cli::serve;
-use crate::cli::servers::invalid;
-use crate::config::SettingFlags;
+use crate::Error;
+use crate::serve;
+use crate::servers::invalid;
+use kvorum_server::config::SettingFlags;
 
 /// Where the first node serves clients, when that port and the next ones are free: easy to type.
 const CLIENT_PORT: u16 = 6381;
@@ -33,7 +33,7 @@ pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - NODES + 1;
 
 /// The flags of a demo node process.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct NodeFlags {
+pub(crate) struct NodeFlags {
     /// Exit when this process exits
     #[arg(long, value_name = "PID")]
     parent: i32,
@@ -42,7 +42,7 @@ pub(in crate::cli) struct NodeFlags {
 }
 
 /// Runs a node that ends when the demo does, however that ends.
-pub(in crate::cli) fn run(flags: &NodeFlags) -> Result<(), Error> {
+pub(crate) fn run(flags: &NodeFlags) -> Result<(), Error> {
     set_parent_process_death_signal(Some(Signal::KILL)).map_err(io::Error::from)?;
     // The parent may have exited before the death signal was set.
     if getppid().map(Pid::as_raw_pid) != Some(flags.parent) {

@@ -9,9 +9,9 @@ use std::time::Duration;
 
 use super::Event;
 use super::node::own_program;
-use crate::cli::Error;
-use crate::cli::servers::{ClientError, pause};
-use crate::client::{self, Client, Options};
+use crate::Error;
+use crate::servers::{ClientError, pause};
+use kvorum_client::{self as client, Client, Options};
 
 /// The keys that are loaded first: profiles with their fields. A hash tag puts the fields of a
 /// profile into one slot, so one request writes them.

@@ -9,9 +9,9 @@ use kvorum_protocol::binary::RequestHead;
 
 use super::Event;
 use super::story::Seen;
-use crate::cli::servers::pause;
-use crate::cli::status::pairs;
-use crate::client::{Connection, ConnectionError, Reason, Reply};
+use crate::servers::pause;
+use crate::status::pairs;
+use kvorum_client::{Connection, ConnectionError, Reason, Reply};
 
 /// A node that takes longer to answer is silent.
 const PATIENCE: Duration = Duration::from_millis(300);

@@ -3,7 +3,7 @@
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 
-use crate::cli::Error;
+use crate::Error;
 
 /// Convert a redis.conf to kvorum's settings and ACL commands
 ///
@@ -12,7 +12,7 @@ use crate::cli::Error;
 /// Reads the files of `include` and `aclfile` too. Passwords are printed only as hashes, and never
 /// in the TOML.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ConvertFlags {
+pub(crate) struct ConvertFlags {
     /// The configuration of Redis or Valkey
     file: PathBuf,
 
@@ -21,7 +21,7 @@ pub(in crate::cli) struct ConvertFlags {
     acl: bool,
 }
 
-pub(in crate::cli) fn run(flags: &ConvertFlags) -> Result<(), Error> {
+pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
     let conversion = kvorum_migrate::config::convert(&flags.file);
     let conversion = conversion.map_err(|error| Error::Migration(error.into()))?;
     let commands = conversion.acl_commands();

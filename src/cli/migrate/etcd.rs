@@ -10,12 +10,12 @@ use kvorum_tls::ClientFiles;
 
 use super::failed;
 use super::remote::Remote;
-use crate::cli::Error;
-use crate::cli::pairs::{ImportFlags, counted, warn};
-use crate::cli::progress::Progress;
-use crate::cli::servers::{ClientError, ClientFlags, ask_all, invalid, pause};
-use crate::cli::status::pairs;
-use crate::client::Login;
+use crate::Error;
+use crate::pairs::{ImportFlags, counted, warn};
+use crate::progress::Progress;
+use crate::servers::{ClientError, ClientFlags, ask_all, invalid, pause};
+use crate::status::pairs;
+use kvorum_client::Login;
 
 /// The scheme of a URL, and its default port.
 pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
@@ -23,11 +23,11 @@ pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
 /// The flags of `kvorum import` for etcd.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Importing from etcd")]
-pub(in crate::cli) struct EtcdFlags {
+pub(crate) struct EtcdFlags {
     /// Comma-separated etcd ports of kvorum, as HOST:PORT [default: those that --servers report]
     #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = address)]
     #[arg(conflicts_with = "finish")]
-    pub(in crate::cli) etcd_servers: Vec<String>,
+    pub(crate) etcd_servers: Vec<String>,
 }
 
 fn address(word: &str) -> Result<String, &'static str> {
@@ -43,11 +43,7 @@ pub(super) fn import_running(flags: &ImportFlags, url: &str) -> Result<(), Error
     import(flags, &mut Running::open(source).map_err(failed)?, target)
 }
 
-pub(in crate::cli) fn import_file(
-    flags: &ImportFlags,
-    path: &Path,
-    file: File,
-) -> Result<(), Error> {
+pub(crate) fn import_file(flags: &ImportFlags, path: &Path, file: File) -> Result<(), Error> {
     check_flags(flags)?;
     let mut source = SnapshotFile::open(path, file, &mut warning).map_err(failed)?;
     import(flags, &mut source, target(flags)?)
@@ -106,7 +102,7 @@ fn target(flags: &ImportFlags) -> Result<Endpoints, Error> {
         [] => reported_ports(&flags.client)?,
         given => given.to_vec(),
     };
-    let crate::client::Options { tls, login, timeout, .. } = flags.client.options()?;
+    let kvorum_client::Options { tls, login, timeout, .. } = flags.client.options()?;
     let server_name = tls.as_ref().and_then(|tls| tls.server_name.clone());
     let tls = tls.map(|tls| ClientFiles { authority: tls.authority, identity: tls.identity });
     Ok(endpoints(addresses, Options { tls, server_name, timeout }, login))

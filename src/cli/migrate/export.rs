@@ -8,28 +8,28 @@ use kvorum_migrate::redis::{self, ExportOptions, ExportStatus, Phase};
 
 use super::failed;
 use super::redis::{STATUS_INTERVAL, endpoint, stop_on_signal};
-use crate::cli::Error;
-use crate::cli::pairs::{ExportFlags, counted, warn};
+use crate::Error;
+use crate::pairs::{ExportFlags, counted, warn};
 
 /// The flags of `kvorum export` that make a Redis follow.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Making a Redis follow")]
-pub(in crate::cli) struct FollowFlags {
+pub(crate) struct FollowFlags {
     /// With --to, also send all later changes, until SIGINT or SIGTERM
     ///
     /// Needs an empty Redis or --replace. Without --replace, it resumes an interrupted export.
     #[arg(long, requires = "to")]
     #[arg(conflicts_with_all = ["file", "from", "include_leased", "no_expiry", "overwrite"])]
-    pub(in crate::cli) follow: bool,
+    pub(crate) follow: bool,
     /// With --follow, overwrite Redis's keys and functions, and delete those that kvorum lacks
     #[arg(long, requires = "follow", conflicts_with_all = ["file", "overwrite"])]
     replace: bool,
     /// End the followed export for good, so that it cannot be resumed
     #[arg(long, conflicts_with_all = ["file", "to", "from", "follow", "replace"])]
-    pub(in crate::cli) finish: bool,
+    pub(crate) finish: bool,
 }
 
-pub(in crate::cli) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
+pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let endpoint = endpoint(&flags.remote, "--to", url)?;
     let options = ExportOptions {
         replaces: flags.following.replace,
@@ -76,7 +76,7 @@ fn describe(status: &ExportStatus) -> String {
 }
 
 /// Runs `kvorum export --finish`.
-pub(in crate::cli) fn finish(flags: &ExportFlags) -> Result<(), Error> {
+pub(crate) fn finish(flags: &ExportFlags) -> Result<(), Error> {
     let was_in_sync = redis::finish_export(&flags.client.client()?).map_err(failed)?;
     if was_in_sync == Some(false) {
         warn(

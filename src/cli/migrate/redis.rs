@@ -15,12 +15,12 @@ use signal_hook::low_level::emulate_default_handler;
 
 use super::remote::{Remote, RemoteFlags};
 use super::{failed, verify};
-use crate::cli::Error;
-use crate::cli::pairs::values::{Exported, each_value};
-use crate::cli::pairs::{ExportFlags, ImportFlags, counted, warn};
-use crate::cli::progress::Progress;
-use crate::cli::servers::invalid;
-use crate::client::Client;
+use crate::Error;
+use crate::pairs::values::{Exported, each_value};
+use crate::pairs::{ExportFlags, ImportFlags, counted, warn};
+use crate::progress::Progress;
+use crate::servers::invalid;
+use kvorum_client::Client;
 
 /// The interval of status lines while their numbers change.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// The flags of `kvorum import` for a running Redis.
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Importing from a running Redis")]
-pub(in crate::cli) struct RedisFlags {
+pub(crate) struct RedisFlags {
     /// After the copy, apply the source's writes until SIGINT or SIGTERM
     ///
     /// Needs an empty target or --replace. Without --replace, it resumes an interrupted import.
@@ -161,7 +161,7 @@ fn switch(source: &Endpoint, client: &Client, stop: &Stop) -> Result<(), Error> 
 }
 
 /// Runs `kvorum import --finish`.
-pub(in crate::cli) fn finish(flags: &ImportFlags) -> Result<(), Error> {
+pub(crate) fn finish(flags: &ImportFlags) -> Result<(), Error> {
     let positions = redis::finish(&flags.client.client()?).map_err(failed)?;
     let line = if positions > 0 { "finished the import" } else { "there is no import to finish" };
     Ok(writeln!(io::stdout(), "{line}")?)
@@ -242,9 +242,9 @@ fn stopped(status: &Status) -> Result<(), Error> {
 }
 
 /// Runs `kvorum export --to URL`.
-pub(in crate::cli) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
+pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let endpoint = endpoint(&flags.remote, "--to", url)?;
-    let mut destination = crate::cli::pairs::destination(flags, &endpoint)?;
+    let mut destination = crate::pairs::destination(flags, &endpoint)?;
     let (mut progress, mut keys) = (Progress::new("export", "keys"), 0);
     each_value(flags, &mut |exported| {
         match exported {

@@ -5,15 +5,15 @@ use std::sync::Arc;
 
 use kvorum_tls::{ClientConfig, ClientFiles};
 
-use crate::cli::Error;
-use crate::cli::access::{USER_DEFAULT, read_password};
-use crate::cli::address::parse_servers;
-use crate::cli::servers::{ClientError, invalid};
-use crate::client::{Identity, Login};
+use crate::Error;
+use crate::access::{USER_DEFAULT, read_password};
+use crate::address::parse_servers;
+use crate::servers::{ClientError, invalid};
+use kvorum_client::{Identity, Login};
 
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Connection to the other server")]
-pub(in crate::cli) struct RemoteFlags {
+pub(crate) struct RemoteFlags {
     /// File that contains the password, which other local users can see in a URL
     #[arg(long, value_name = "FILE")]
     remote_password_file: Option<PathBuf>,

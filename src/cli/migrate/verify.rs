@@ -7,10 +7,10 @@ use kvorum_migrate::redis::{self, Summary};
 use super::failed;
 use super::redis::endpoint;
 use super::remote::RemoteFlags;
-use crate::cli::Error;
-use crate::cli::pairs::{counted, warn};
-use crate::cli::progress::Progress;
-use crate::cli::servers::ClientFlags;
+use crate::Error;
+use crate::pairs::{counted, warn};
+use crate::progress::Progress;
+use crate::servers::ClientFlags;
 
 /// Compare all keys with those of a running Redis
 ///
@@ -19,7 +19,7 @@ use crate::cli::servers::ClientFlags;
 /// and exits with code 1 if there is one. It changes no data, and can run while `kvorum
 /// import --follow` does.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct VerifyFlags {
+pub(crate) struct VerifyFlags {
     /// The Redis, or any node of a Redis Cluster: redis[s]://[USER:PASSWORD@]HOST[:PORT]
     #[arg(long, value_name = "URL")]
     against: String,
@@ -29,7 +29,7 @@ pub(in crate::cli) struct VerifyFlags {
     remote: RemoteFlags,
 }
 
-pub(in crate::cli) fn run(flags: &VerifyFlags) -> Result<(), Error> {
+pub(crate) fn run(flags: &VerifyFlags) -> Result<(), Error> {
     let source = endpoint(&flags.remote, "--against", &flags.against)?;
     let mut progress = Progress::new("verify", "keys");
     let (client, notify) = (flags.client.client()?, |line: &str| warn(line));

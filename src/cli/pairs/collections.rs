@@ -4,8 +4,8 @@ use kvorum_collections::Kind;
 
 use super::json::{Import, ImportError};
 use super::upload::Upload;
-use crate::cli::pair::{Content, Expiry, Pair};
-use crate::cli::part::Part;
+use crate::pair::{Content, Expiry, Pair};
+use crate::part::Part;
 
 /// A collection whose last line may be yet to come.
 pub(super) struct Open<'a> {

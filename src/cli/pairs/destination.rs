@@ -7,13 +7,10 @@ use kvorum_migrate::target::Usage;
 use super::export::{ExportFlags, Snapshot};
 use super::recover::{failed, memory_bytes};
 use super::values::{Exported, Shared, Values, each_item};
-use crate::cli::Error;
+use crate::Error;
 
 /// Connects to a Redis, and checks that it can take the data that `flags` selects.
-pub(in crate::cli) fn destination(
-    flags: &ExportFlags,
-    endpoint: &Endpoint,
-) -> Result<Destination, Error> {
+pub(crate) fn destination(flags: &ExportFlags, endpoint: &Endpoint) -> Result<Destination, Error> {
     let (groups, usage) = if flags.from.is_some() {
         (None, usage_of_backup(flags)?)
     } else {

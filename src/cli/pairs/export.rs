@@ -11,16 +11,16 @@ use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
 
 use super::export_rdb::{self, RedisVersion};
 use super::{STANDARD, warn};
-use crate::cli::Error;
-use crate::cli::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
-use crate::cli::migrate::export::{self as following, FollowFlags};
-use crate::cli::migrate::{self, remote::RemoteFlags};
-use crate::cli::partial::{PartialFile, refuse_existing};
-use crate::cli::progress::Progress;
-use crate::cli::servers::ClientFlags;
-use crate::cli::snapshot::FileOfDisk;
-use crate::client::{Connection, Reply, RequestId, Value};
-use crate::snapshot::{Export, Reader, Verified, verify_backup};
+use crate::Error;
+use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
+use crate::migrate::export::{self as following, FollowFlags};
+use crate::migrate::{self, remote::RemoteFlags};
+use crate::partial::{PartialFile, refuse_existing};
+use crate::progress::Progress;
+use crate::servers::ClientFlags;
+use crate::snapshot::FileOfDisk;
+use kvorum_client::{Connection, Reply, RequestId, Value};
+use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
 
 const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
 
@@ -34,9 +34,9 @@ const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` inc
 /// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
 /// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ExportFlags {
+pub(crate) struct ExportFlags {
     #[command(flatten)]
-    pub(in crate::cli) client: ClientFlags,
+    pub(crate) client: ClientFlags,
     /// The format of the file
     #[arg(long, value_enum, default_value = "json")]
     format: Format,
@@ -54,7 +54,7 @@ pub(in crate::cli) struct ExportFlags {
     pub(super) no_expiry: bool,
     /// With --format rdb or --to, leave out the arrays that a Redis before 8.8 cannot store
     #[arg(long, conflicts_with = "finish")]
-    pub(in crate::cli) skip_unsupported: bool,
+    pub(crate) skip_unsupported: bool,
     /// The file to write, which must not exist; - for standard output
     #[arg(required_unless_present_any = ["to", "finish"])]
     #[arg(conflicts_with_all = ["overwrite", "RemoteFlags"])]
@@ -64,14 +64,14 @@ pub(in crate::cli) struct ExportFlags {
     to: Option<String>,
     /// With --to, allow a Redis that has data, and replace the keys with the same names
     #[arg(long)]
-    pub(in crate::cli) overwrite: bool,
+    pub(crate) overwrite: bool,
     /// With --to, export even if the keys do not seem to fit in Redis's maxmemory
     #[arg(long, conflicts_with = "file")]
-    pub(in crate::cli) ignore_memory_max: bool,
+    pub(crate) ignore_memory_max: bool,
     #[command(flatten)]
-    pub(in crate::cli) following: FollowFlags,
+    pub(crate) following: FollowFlags,
     #[command(flatten)]
-    pub(in crate::cli) remote: RemoteFlags,
+    pub(crate) remote: RemoteFlags,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -80,7 +80,7 @@ enum Format {
     Rdb,
 }
 
-pub(in crate::cli) fn export(flags: &ExportFlags) -> Result<(), Error> {
+pub(crate) fn export(flags: &ExportFlags) -> Result<(), Error> {
     match &flags.to {
         Some(url) if flags.following.follow => return following::follow(flags, url),
         Some(url) => return migrate::redis::export(flags, url),

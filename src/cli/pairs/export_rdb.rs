@@ -9,14 +9,14 @@ use super::export::{ExportFlags, Output};
 use super::import_redis::counted;
 use super::values::{Exported, each_value};
 use super::warn;
-use crate::cli::Error;
+use crate::Error;
 
 /// The file is written in parts of this size.
 const WRITE_BYTES: usize = 1 << 20;
 
 /// The oldest release of Redis that must be able to load an export.
 #[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
-pub(in crate::cli) enum RedisVersion {
+pub(crate) enum RedisVersion {
     /// Valkey loads it too. Hash fields lose their TTLs
     #[default]
     #[value(name = "7.0")]

@@ -1,6 +1,6 @@
 //! Recognizes file formats that are imported by mistake, and suggests a remedy.
 
-use crate::snapshot::{GROUPS_MAGIC, MAGIC};
+use kvorum_storage::snapshot::{GROUPS_MAGIC, MAGIC};
 
 const CONVERT: &str = r#"convert it to JSON lines such as {"key":"k","value":"v"}"#;
 

@@ -8,12 +8,12 @@ use kvorum_migrate::target::{Counts, Mode};
 
 use super::import_redis::{self, Meter, counted, kept};
 use super::json;
-use crate::cli::Error;
-use crate::cli::migrate;
-use crate::cli::migrate::etcd::EtcdFlags;
-use crate::cli::migrate::redis::RedisFlags;
-use crate::cli::migrate::remote::RemoteFlags;
-use crate::cli::servers::{ClientFlags, invalid};
+use crate::Error;
+use crate::migrate;
+use crate::migrate::etcd::EtcdFlags;
+use crate::migrate::redis::RedisFlags;
+use crate::migrate::remote::RemoteFlags;
+use crate::servers::{ClientFlags, invalid};
 
 /// Import keys from JSON, from the files of Redis or etcd, or from a running server
 ///
@@ -29,27 +29,27 @@ use crate::cli::servers::{ClientFlags, invalid};
 /// From a running etcd, or from an uncompressed file of `etcdctl snapshot save`, it copies the keys
 /// and leases at one revision into an empty etcd keyspace.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct ImportFlags {
+pub(crate) struct ImportFlags {
     #[command(flatten)]
-    pub(in crate::cli) client: ClientFlags,
+    pub(crate) client: ClientFlags,
     /// Check the input and report what would be imported, without writing
     #[arg(long)]
-    pub(in crate::cli) dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Delete all keys of the target before importing an AOF or a running Redis
     #[arg(long)]
-    pub(in crate::cli) replace: bool,
+    pub(crate) replace: bool,
     /// Add only missing keys and function libraries, and keep those that exist
     #[arg(long, conflicts_with = "finish")]
-    pub(in crate::cli) keep_existing: bool,
+    pub(crate) keep_existing: bool,
     /// List and skip what kvorum cannot store, such as module types and databases above 15
     #[arg(long)]
-    pub(in crate::cli) skip_unsupported: bool,
+    pub(crate) skip_unsupported: bool,
     /// Import an RDB file or an AOF that a crash has cut off, as far as it is whole
     #[arg(long)]
-    pub(in crate::cli) allow_truncated: bool,
+    pub(crate) allow_truncated: bool,
     /// Import even if the keys do not seem to fit in the server's --memory-max
     #[arg(long)]
-    pub(in crate::cli) ignore_memory_max: bool,
+    pub(crate) ignore_memory_max: bool,
     /// An RDB file, an AOF, an appendonlydir, a JSON file or an etcd snapshot; - for standard
     /// input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
@@ -59,15 +59,15 @@ pub(in crate::cli) struct ImportFlags {
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
     from: Option<String>,
     #[command(flatten)]
-    pub(in crate::cli) redis: RedisFlags,
+    pub(crate) redis: RedisFlags,
     #[command(flatten)]
-    pub(in crate::cli) etcd: EtcdFlags,
+    pub(crate) etcd: EtcdFlags,
     #[command(flatten)]
-    pub(in crate::cli) remote: RemoteFlags,
+    pub(crate) remote: RemoteFlags,
 }
 
 impl ImportFlags {
-    pub(in crate::cli) fn mode(&self) -> Mode {
+    pub(crate) fn mode(&self) -> Mode {
         match (self.dry_run, self.keep_existing) {
             (true, keeps_existing) => Mode::DryRun { keeps_existing },
             (false, true) => Mode::KeepExisting,
@@ -76,13 +76,13 @@ impl ImportFlags {
     }
 
     /// Returns the last line of a copy from a running Redis.
-    pub(in crate::cli) fn describe(&self, counts: Counts) -> String {
+    pub(crate) fn describe(&self, counts: Counts) -> String {
         let verb = if self.dry_run { "would import" } else { "imported" };
         format!("{verb} {}{}", counted(counts.keys - counts.kept_keys, "key", "keys"), kept(counts))
     }
 }
 
-pub(in crate::cli) fn import(flags: &ImportFlags) -> Result<(), Error> {
+pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     if flags.keep_existing && flags.replace {
         let reason = "--replace deletes all existing keys; choose one of the two";
         return Err(Error::Usage(invalid("--keep-existing", reason)));

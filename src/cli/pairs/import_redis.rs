@@ -10,10 +10,10 @@ use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
 use super::{ImportFlags, warn};
-use crate::cli::Error;
-use crate::cli::progress::Progress;
-use crate::cli::servers::ClientError;
-use crate::client::Cause;
+use crate::Error;
+use crate::progress::Progress;
+use crate::servers::ClientError;
+use kvorum_client::Cause;
 
 /// Reports how much of the input a pass has read, so that it also advances within a large key.
 #[derive(Clone, Default)]
@@ -139,6 +139,6 @@ fn describe(summary: Summary, is_dry_run: bool) -> String {
     line
 }
 
-pub(in crate::cli) fn counted(count: u64, one: &str, many: &str) -> String {
+pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }

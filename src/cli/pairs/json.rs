@@ -16,12 +16,14 @@ use super::documents::{self, Stop};
 use super::encoding::utf8;
 use super::import_redis::kept;
 use super::{ImportFlags, forms, warn};
-use crate::cli::Error;
-use crate::cli::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
-use crate::cli::part::DeferredMetadata;
-use crate::cli::progress::Progress;
-use crate::cli::servers::ClientError;
-use crate::client::{self, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value};
+use crate::Error;
+use crate::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
+use crate::part::DeferredMetadata;
+use crate::progress::Progress;
+use crate::servers::ClientError;
+use kvorum_client::{
+    self as client, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value,
+};
 
 /// The maximum number of writes in flight.
 const WRITES_IN_FLIGHT: usize = 4096;
@@ -35,7 +37,7 @@ const BATCH_BYTES: usize = 256 << 10;
 
 /// The reason that an import stopped.
 #[derive(Debug)]
-pub(in crate::cli) enum ImportError {
+pub(crate) enum ImportError {
     /// The file cannot be read.
     File {
         /// The file.

@@ -23,17 +23,17 @@ use kvorum_protocol::{LogTimeMs, MemberList, NodeId};
 use super::import_redis::{counted, kept};
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use super::warn;
-use crate::cli::Error;
-use crate::cli::progress::Progress;
-use crate::cli::restore::{Archived, PointFlags, RestoreError};
-use crate::cli::servers::ClientFlags;
-use crate::cli::snapshot::FileOfDisk;
-use crate::cli::wal::open_catalog;
-use crate::client::{self, CallOptions};
-use crate::config::LISTEN_DEFAULT;
-use crate::core::SalvagedState;
-use crate::snapshot::{Reader, Verified, verify_backup};
-use crate::storage::archive::ArchiveError;
+use crate::Error;
+use crate::progress::Progress;
+use crate::restore::{Archived, PointFlags, RestoreError};
+use crate::servers::ClientFlags;
+use crate::snapshot::FileOfDisk;
+use crate::wal::open_catalog;
+use kvorum_client::{self as client, CallOptions};
+use kvorum_core::SalvagedState;
+use kvorum_server::config::LISTEN_DEFAULT;
+use kvorum_storage::archive::ArchiveError;
+use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 
 /// The size at which a request of `EXISTS` commands is sent.
 const LOOKUP_BYTES: usize = 64 << 10;
@@ -50,7 +50,7 @@ const KEY_OVERHEAD_BYTES: usize = 56;
 /// leased keys are skipped. Without --key, --database and --functions, it selects all keys and all
 /// function libraries. `kvorum wal find` prints the point before a command.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct RecoverFlags {
+pub(crate) struct RecoverFlags {
     #[command(flatten)]
     client: ClientFlags,
     /// A backup file. With --to-time or --to-version: one or more archives or data directories
@@ -99,7 +99,7 @@ impl RecoverFlags {
     }
 }
 
-pub(in crate::cli) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
+pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
     let client = flags.client.client()?;
     let mut source = Source::open(flags)?;
     let groups = match flags.dry_run {
@@ -149,7 +149,7 @@ impl Source {
         };
         match (flags.at.point(), &flags.sources[..]) {
             (Some(point), sources) => {
-                crate::crash::install(false);
+                kvorum_crash::install(false);
                 let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
                 let remains = Archived::read(sources, point, flags.at.cluster, &members)?.remains;
                 warn_if_partial(remains.state.store.record().map(|record| &record.map));

@@ -2,9 +2,9 @@
 
 use kvorum_migrate::target::{self, Staging};
 
-use crate::cli::pair::Expiry;
-use crate::cli::part::{DeferredMetadata, Part};
-use crate::client::Client;
+use crate::pair::Expiry;
+use crate::part::{DeferredMetadata, Part};
+use kvorum_client::Client;
 
 /// A collection that is being stored. Dropping it before [`Upload::commit`] deletes its parts.
 pub(super) struct Upload<'a> {

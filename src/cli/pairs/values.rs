@@ -6,22 +6,22 @@ use kvorum_collections::{Collection, CollectionRef, Element, Large};
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::rdb;
 use kvorum_core::SnapshotHead;
-use kvorum_core::state::metadata::StateMetadata;
-use kvorum_core::state::store::leases::id_of;
-use kvorum_core::state::store::{EncodedItem, Form};
 use kvorum_migrate::files::Name;
 use kvorum_protocol::limits::{ETCD, FUNCTIONS, LEASES};
 use kvorum_protocol::shards::{Map, SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
+use kvorum_state::metadata::StateMetadata;
+use kvorum_state::store::leases::id_of;
+use kvorum_state::store::{EncodedItem, Form};
 
 use super::export::{ExportFlags, Snapshot};
 use super::import_redis::counted;
 use super::warn;
-use crate::cli::Error;
-use crate::snapshot::{Chunk, Reader};
+use crate::Error;
+use kvorum_storage::snapshot::{Chunk, Reader};
 
 /// Something that Redis can store.
-pub(in crate::cli) enum Exported<'a> {
+pub(crate) enum Exported<'a> {
     /// The code of a library of functions.
     Function(&'a [u8]),
     /// A key that has not expired. A hash has no fields that have.
@@ -32,7 +32,7 @@ pub(super) type Visit<'a> = &'a mut dyn FnMut(Exported<'_>) -> Result<(), Error>
 
 /// Visits the data of the backup in `--from`, or of a new snapshot of the cluster, and warns about
 /// the keys that it omits. It holds one large collection in memory at a time.
-pub(in crate::cli) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
+pub(crate) fn each_value(flags: &ExportFlags, visit: Visit<'_>) -> Result<(), Error> {
     let snapshot = Snapshot::open(flags, None)?;
     let (now, mut all) = (snapshot.now, Shared::default());
     snapshot.each_group(|reader, map, release| {

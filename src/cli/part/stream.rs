@@ -152,7 +152,7 @@ pub(super) fn create(key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
 /// The metadata of a stream that is being stored. It comes first in an export, but `XSETID` must
 /// follow the entries, whose ids it would forbid, and precede the groups, whose counters it bounds.
 #[derive(Clone, Default)]
-pub(in crate::cli) struct DeferredMetadata(Option<StreamElement>);
+pub(crate) struct DeferredMetadata(Option<StreamElement>);
 
 impl DeferredMetadata {
     /// Calls `take` with the commands that are due with this element.
@@ -171,7 +171,7 @@ impl DeferredMetadata {
     }
 
     /// Calls `take` with the deferred command, if there is one.
-    pub(in crate::cli) fn flush(&mut self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
+    pub(crate) fn flush(&mut self, key: &[u8], take: &mut impl FnMut(&[&[u8]])) {
         if let Some(metadata) = self.0.take() {
             metadata.store(key, take);
         }

@@ -1,6 +1,6 @@
 //! `HELP command`: formats the reply of `COMMAND DOCS`.
 
-use crate::client::Value;
+use kvorum_client::Value;
 
 /// Returns the syntax and summary of each command in `docs`, or of its subcommands.
 pub(super) fn of_docs(docs: &Value) -> String {

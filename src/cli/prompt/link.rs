@@ -14,11 +14,11 @@ use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 
 use super::interrupt::Interrupt;
 use super::table::wait_of;
-use crate::cli::servers::{ClientError, ClientFlags, pause_until};
-use crate::client::greeting::Home;
-use crate::client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadFrom, Step};
-use crate::client::route::{Router, Verdict};
-use crate::client::{self, Connection, ConnectionError, Login, Options, Reason, Reply};
+use crate::servers::{ClientError, ClientFlags, pause_until};
+use kvorum_client::greeting::Home;
+use kvorum_client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadFrom, Step};
+use kvorum_client::route::{Router, Verdict};
+use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 
 /// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);

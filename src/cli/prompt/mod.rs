@@ -28,8 +28,8 @@ use serde_json::json;
 
 use super::servers::{ClientError, ClientFlags};
 use super::{Error, json};
-use crate::client::{Reply, Value};
 use editor::{Entered, LineEditor};
+use kvorum_client::{Reply, Value};
 use link::Link;
 use quotes::Quoted;
 use redis::Parsed;

@@ -4,7 +4,7 @@ use kvorum_protocol::text::{self, Call, Line};
 use kvorum_protocol::{Command, Limits, Op, Password, Read, Request};
 
 use super::table;
-use crate::cli::access::USER_DEFAULT;
+use crate::access::USER_DEFAULT;
 
 /// The text protocol commands whose arguments never contain spaces.
 const CLUSTER_COMMANDS: [&str; 8] =

@@ -10,7 +10,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request, Response};
 
-use crate::client::Value;
+use kvorum_client::Value;
 
 /// The commands without keys that the binary protocol also executes.
 const SERVER_COMMANDS: [&str; 6] = ["command", "echo", "hotkeys", "info", "ping", "publish"];
@@ -22,7 +22,7 @@ pub(super) fn is_data_command(name: &[u8]) -> bool {
 
 /// Whether the prompt can send this command. `SELECT` and `MULTI`, for example, need the state of a
 /// RESP connection.
-pub(in crate::cli) fn is_supported(name: &[u8]) -> bool {
+pub(crate) fn is_supported(name: &[u8]) -> bool {
     is_data_command(name)
         || SERVER_COMMANDS.iter().any(|command| name.eq_ignore_ascii_case(command.as_bytes()))
 }

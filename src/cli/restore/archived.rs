@@ -5,16 +5,16 @@ use std::path::PathBuf;
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList};
 
 use super::load_threads;
-use crate::cli::Error;
-use crate::cli::progress::Progress;
-use crate::cli::wal::{TIME_HELP, open_catalog, parse_time, warn};
-use crate::core::SalvagedState;
-use crate::core::state::store::HashSecret;
-use crate::storage::archive::{Point, Rebuilt};
+use crate::Error;
+use crate::progress::Progress;
+use crate::wal::{TIME_HELP, open_catalog, parse_time, warn};
+use kvorum_core::SalvagedState;
+use kvorum_state::store::HashSecret;
+use kvorum_storage::archive::{Point, Rebuilt};
 
 // The flags that choose a point in an archive.
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct PointFlags {
+pub(crate) struct PointFlags {
     #[arg(long, value_name = "TIME", value_parser = parse_time, group = "point",
         help = format!("Restore the state at this time: {TIME_HELP}"))]
     to_time: Option<LogTimeMs>,
@@ -27,7 +27,7 @@ pub(in crate::cli) struct PointFlags {
 }
 
 impl PointFlags {
-    pub(in crate::cli) fn point(&self) -> Option<Point> {
+    pub(crate) fn point(&self) -> Option<Point> {
         let version = self.to_version.map(|version| Point::Version(LogIndex(version)));
         self.to_time.map(Point::Time).or(version)
     }
@@ -39,7 +39,7 @@ fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
 }
 
 /// The state at a point in a cluster's history.
-pub(in crate::cli) struct Archived {
+pub(crate) struct Archived {
     pub cluster: ClusterId,
     pub remains: SalvagedState,
     /// The highest version in the sources.
@@ -48,7 +48,7 @@ pub(in crate::cli) struct Archived {
 
 impl Archived {
     /// Rebuilds the state at `point` for a new cluster of `members`.
-    pub(in crate::cli) fn read(
+    pub(crate) fn read(
         sources: &[PathBuf],
         point: Point,
         cluster: Option<ClusterId>,

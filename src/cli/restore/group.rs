@@ -6,7 +6,7 @@ use std::path::Path;
 use kvorum_protocol::shards::{Map, ROOT};
 
 use super::RestoreError;
-use crate::snapshot::Section;
+use kvorum_storage::snapshot::Section;
 
 /// Returns the snapshot of `group`, or the only one.
 pub(super) fn select(

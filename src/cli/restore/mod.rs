@@ -21,14 +21,14 @@ use super::Error;
 use super::progress::Progress;
 use super::snapshot::FileOfDisk;
 use super::wal::open_catalog;
-use crate::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
-use crate::core::state::store::VERSION_END;
-use crate::core::{LogEnd, Record, SalvagedState, SnapshotHead};
-use crate::disk::{Disk, DiskError, advice};
-use crate::snapshot::{self, Reader, SnapshotError};
-use crate::storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
-use crate::wal::{self, Identity, WalConfig, WalError};
 pub(super) use archived::{Archived, PointFlags};
+use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
+use kvorum_server::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
+use kvorum_state::store::VERSION_END;
+use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
+use kvorum_storage::disk::{Disk, DiskError, advice};
+use kvorum_storage::snapshot::{self, Reader, SnapshotError};
+use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 use stopped::Stopped;
 use target::Target;
 
@@ -270,7 +270,7 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
 
 fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), Error> {
     let target = Target::lock(&node.data)?;
-    crate::crash::install(false);
+    kvorum_crash::install(false);
     let Archived { cluster, mut remains, highest } =
         Archived::read(&flags.sources, point, flags.at.cluster, &node.members)?;
     let (end, keys) = (remains.head.end, remains.state.store.keys());
@@ -286,7 +286,7 @@ fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), 
 
 fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
     let target = Target::lock(&node.data)?;
-    crate::crash::install(false);
+    kvorum_crash::install(false);
     let mut stopped = Stopped::read(source, &node.members, &flags.skipped)?;
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;

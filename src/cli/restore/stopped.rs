@@ -7,13 +7,13 @@ use std::path::{Path, PathBuf};
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
 
 use super::{RestoreError, load_threads};
-use crate::cli::Error;
-use crate::cli::progress::Progress;
-use crate::core::state::store::HashSecret;
-use crate::core::{Recovery, ReplayError, SalvagedState, SessionBounds};
-use crate::disk::{Disk, DiskError, FileDisk};
-use crate::snapshot::{self, SnapshotError, SnapshotInfo};
-use crate::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
+use crate::Error;
+use crate::progress::Progress;
+use kvorum_core::{Recovery, ReplayError, SalvagedState, SessionBounds};
+use kvorum_state::store::HashSecret;
+use kvorum_storage::disk::{Disk, DiskError, FileDisk};
+use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
+use kvorum_storage::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
 
 /// The state salvaged from a stopped node.
 pub(super) struct Stopped {

@@ -9,8 +9,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::RestoreError;
-use crate::disk::{Contents, Disk, DiskFile, FileDisk, ReadFile};
-use crate::snapshot;
+use kvorum_storage::disk::{Contents, Disk, DiskFile, FileDisk, ReadFile};
+use kvorum_storage::snapshot;
 
 /// An exclusively locked data directory. If it is dropped before [`keep`](Target::keep), it removes
 /// the files created through its [`disk`](Target::disk), and no others.
@@ -198,7 +198,7 @@ impl Disk for Recorded {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::DiskError;
+    use kvorum_storage::disk::DiskError;
 
     fn names(directory: &Path) -> Vec<String> {
         let entries = fs::read_dir(directory).unwrap();

@@ -19,16 +19,16 @@ use super::refill::Backup;
 use super::repair::{Survey, describe, union};
 use super::store::{Remote, Store, addresses, decode};
 use super::{Flags, secret};
-use crate::cli::Error;
-use crate::cli::restore::VERSION_MARGIN_DEFAULT;
-use crate::cli::servers::ClientError;
-use crate::core::shards::{ExtraStep, Reconciliation, is_complete};
+use crate::Error;
+use crate::restore::VERSION_MARGIN_DEFAULT;
+use crate::servers::ClientError;
+use kvorum_core::shards::{ExtraStep, Reconciliation, is_complete};
 
 /// A host that accepts no connection in this time counts as down.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct AbandonFlags {
+pub(crate) struct AbandonFlags {
     /// The numbers of the lost groups
     #[arg(required = true, value_name = "N")]
     groups: Vec<u32>,

@@ -13,11 +13,11 @@ use serde_json::json;
 use super::rejoin::{self, is_in_place};
 use super::store::{self, Remote, addresses, decode};
 use super::{Flags, secret};
-use crate::cli::Error;
-use crate::cli::address::{UrlSettings, parse_servers};
-use crate::cli::servers::{ClientError, ClientFlags, invalid, pause};
-use crate::client::{Cause, Failure, Login, Options};
-use crate::server::new_secret;
+use crate::Error;
+use crate::address::{UrlSettings, parse_servers};
+use crate::servers::{ClientError, ClientFlags, invalid, pause};
+use kvorum_client::{Cause, Failure, Login, Options};
+use kvorum_server::new_secret;
 
 /// The time that the members of a new cluster get to publish their cluster ports.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);

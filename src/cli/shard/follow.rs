@@ -9,8 +9,8 @@ use serde_json::json;
 use super::Flags;
 use super::format::scheduled_move;
 use super::store::Store;
-use crate::cli::Error;
-use crate::cli::servers::{ask_all, pause_until};
+use crate::Error;
+use crate::servers::{ask_all, pause_until};
 
 /// The interval between two progress reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(1);

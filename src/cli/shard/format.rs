@@ -3,7 +3,7 @@
 use kvorum_protocol::shards::{Move, MoveState, Phase, SlotSet, Status, Totals};
 use serde_json::{Value as Json, json};
 
-use crate::cli::table::align;
+use crate::table::align;
 
 /// The most ranges that text shows of a set of slots. JSON has all.
 const RANGES_SHOWN: usize = 4;
@@ -92,7 +92,7 @@ fn title(order: &Move) -> String {
 }
 
 /// Describes the move whose source has sent this report.
-pub(in crate::cli) fn running_move(source: &Status) -> Option<String> {
+pub(crate) fn running_move(source: &Status) -> Option<String> {
     let departure = source.departure.as_ref()?;
     let seconds = source.time_ms.saturating_sub(departure.started_ms) / 1000;
     let phase = match departure.phase() {

@@ -9,8 +9,8 @@ use super::Flags;
 use super::format::{self, Share};
 use super::moves::check_owners;
 use super::store::{Remote, addresses, query};
-use crate::cli::Error;
-use crate::cli::servers::ask_all;
+use crate::Error;
+use crate::servers::ask_all;
 
 pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     let seed = Remote::of_flags(&flags.client)?;

@@ -15,10 +15,10 @@ use super::format::{self, Share, printable, ranges, size};
 use super::planner::Layout;
 use super::store::{Store, addresses, decode};
 use super::{PlanFlags, secret};
-use crate::cli::Error;
-use crate::cli::servers::{ClientError, ask_all};
-use crate::cli::table::align;
-use crate::core::shards::{ExtraStep, HeldCopy, absent_groups};
+use crate::Error;
+use crate::servers::{ClientError, ask_all};
+use crate::table::align;
+use kvorum_core::shards::{ExtraStep, HeldCopy, absent_groups};
 
 /// The most applications that an error names.
 const CLIENTS_SHOWN: usize = 10;

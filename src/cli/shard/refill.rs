@@ -9,10 +9,10 @@ use kvorum_protocol::shards::{
 
 use super::rejoin::restores_between;
 use super::store::Remote;
-use crate::cli::Error;
-use crate::cli::snapshot::FileOfDisk;
-use crate::core::shards::{BACKUP_SOURCE, encode_backup_item};
-use crate::snapshot::{Reader, Verified, items, verify_backup};
+use crate::Error;
+use crate::snapshot::FileOfDisk;
+use kvorum_core::shards::{BACKUP_SOURCE, encode_backup_item};
+use kvorum_storage::snapshot::{Reader, Verified, items, verify_backup};
 
 /// A piece is sent once it has this size.
 const PIECE_BYTES: usize = 256 << 10;

@@ -13,11 +13,11 @@ use super::add::wait_until_known;
 use super::repair::{Survey, describe, union};
 use super::secret;
 use super::store::{Remote, Report, addresses};
-use crate::cli::Error;
-use crate::cli::restore::VERSION_MARGIN_DEFAULT;
-use crate::cli::servers::ClientFlags;
-use crate::core::shards::{ExtraStep, absent_groups, is_complete};
-use crate::server::new_secret;
+use crate::Error;
+use crate::restore::VERSION_MARGIN_DEFAULT;
+use crate::servers::ClientFlags;
+use kvorum_core::shards::{ExtraStep, absent_groups, is_complete};
+use kvorum_server::new_secret;
 
 /// The most restores between two ids of one store.
 const RESTORES_MAX: usize = 1000;

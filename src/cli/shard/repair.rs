@@ -6,8 +6,8 @@ use kvorum_protocol::shards::{SlotSet, Status};
 
 use super::format::ranges;
 use super::store::{Remote, Report};
-use crate::cli::Error;
-use crate::core::shards::{ExtraStep, Holdings, Reconciliation, reconcile};
+use crate::Error;
+use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, reconcile};
 
 /// The groups that have survived, with their reports.
 pub(super) struct Survey<'a> {

@@ -8,9 +8,9 @@ use serde_json::json;
 
 use super::Flags;
 use super::store::{Remote, Store, decode};
-use crate::cli::Error;
-use crate::cli::servers::{ClientError, pause};
-use crate::core::shards::{ExtraStep, Secret, StatusExtension};
+use crate::Error;
+use crate::servers::{ClientError, pause};
+use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
 
 /// The time for which a removal waits for its rotation, which a group that is down cannot finish.
 const ROTATION_WAIT: Duration = Duration::from_millis(1500);

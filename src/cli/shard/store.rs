@@ -6,12 +6,12 @@ use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
 use super::format::printable;
-use crate::cli::Error;
-use crate::cli::servers::{ClientError, ClientFlags, ask_all, pause};
-use crate::cli::status::pairs;
-use crate::cli::status::versions::member_versions;
-use crate::client::{self, Cause, Client, ErrorKind, Options, Value};
-use crate::core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
+use crate::Error;
+use crate::servers::{ClientError, ClientFlags, ask_all, pause};
+use crate::status::pairs;
+use crate::status::versions::member_versions;
+use kvorum_client::{self as client, Cause, Client, ErrorKind, Options, Value};
+use kvorum_core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
 
 /// A connection to one group, or to a cluster that may become one.
 pub(super) struct Remote {
@@ -37,17 +37,17 @@ pub(super) struct Store<'a> {
 }
 
 /// Returns the client addresses of a group's members.
-pub(in crate::cli) fn addresses(group: &Group) -> Vec<String> {
+pub(crate) fn addresses(group: &Group) -> Vec<String> {
     group.members.iter().map(|member| member.client.clone()).collect()
 }
 
 /// Requests the report of one server, which may belong to any cluster.
-pub(in crate::cli) fn status_of(client: &Client, server: &str) -> Result<Status, client::Error> {
+pub(crate) fn status_of(client: &Client, server: &str) -> Result<Status, client::Error> {
     decode(&client.ask_server(server, &["SHARD", "STATUS"])?)
 }
 
 /// Requests the reason why one server serves no slot, if there is one.
-pub(in crate::cli) fn suspension_of(client: &Client, server: &str) -> Option<String> {
+pub(crate) fn suspension_of(client: &Client, server: &str) -> Option<String> {
     let reply = client.ask_server(server, &["SHARD", "STATUS"]).ok()?;
     Some(printable(without_code(&decode::<StatusExtension>(&reply).ok()?.suspension?)))
 }

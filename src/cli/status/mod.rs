@@ -17,7 +17,7 @@ use super::json::number_or_string;
 use super::servers::{ClientError, ClientFlags, ask_all};
 use super::shard::{addresses, running_move, status_of, suspension_of};
 use super::table::{GAP, align};
-use crate::client::{Client, Connection, Options, Reply};
+use kvorum_client::{Client, Connection, Options, Reply};
 
 /// The timeout for the member list of a server that has reported its status.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);

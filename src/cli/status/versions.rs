@@ -43,7 +43,7 @@ fn accepted_version(row: &Row, rows: &[Row]) -> Option<u16> {
 }
 
 /// Parses the field `member_versions` into ids and versions.
-pub(in crate::cli) fn member_versions(field: &str) -> impl Iterator<Item = (u16, u16)> {
+pub(crate) fn member_versions(field: &str) -> impl Iterator<Item = (u16, u16)> {
     let items = field.split(',').filter_map(|item| item.split_once(':'));
     items.filter_map(|(id, version)| Some((id.parse().ok()?, version.parse().ok()?)))
 }

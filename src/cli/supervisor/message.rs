@@ -34,7 +34,7 @@ const DEADLINE_MISSED: i64 = 7;
 
 /// A message from the owner.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::cli) enum Order {
+pub(crate) enum Order {
     /// Send this signal to the command's processes.
     Signal(i32),
     /// Send this signal, SIGKILL after the grace period, and then [finish](Order::Finish).
@@ -47,7 +47,7 @@ pub(in crate::cli) enum Order {
 
 /// A message from the supervisor.
 #[derive(Debug)]
-pub(in crate::cli) enum Report {
+pub(crate) enum Report {
     NotStarted(io::Error),
     /// The command has exited. Its children may still run.
     Exited(ExitStatus),
@@ -70,7 +70,7 @@ pub(super) fn now() -> Duration {
 
 impl Order {
     /// Returns the deadlines for terminating and killing the command so long from now.
-    pub(in crate::cli) fn deadlines(times: impl FnOnce() -> (Duration, Duration)) -> Order {
+    pub(crate) fn deadlines(times: impl FnOnce() -> (Duration, Duration)) -> Order {
         // Read first, so that a pause of this process can only make the deadlines earlier.
         let now = now();
         let (terminate_in, kill_in) = times();

@@ -18,7 +18,7 @@ use super::message::{Order, Received, Report, now};
 use super::processes::{descendant_groups, is_group_empty, signal_group};
 use super::terminal::Terminal;
 use super::{GraceFlag, terminating_signals};
-use crate::cli::Error;
+use crate::Error;
 
 /// How often the supervisor looks for remaining processes. No event reports a call of `setsid`.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -28,7 +28,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 const LATE_GRACE: Duration = Duration::from_millis(500);
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct SuperviseFlags {
+pub(crate) struct SuperviseFlags {
     #[command(flatten)]
     grace: GraceFlag,
     /// The process group of the owner
@@ -42,7 +42,7 @@ enum Event {
     Signal,
 }
 
-pub(in crate::cli) fn run(flags: &SuperviseFlags) -> Result<(), Error> {
+pub(crate) fn run(flags: &SuperviseFlags) -> Result<(), Error> {
     let start = |source| Error::Start { program: "kvorum supervise".into(), source };
     let (socket, events) = listen().map_err(start)?;
     let mut supervision = Supervision {

@@ -130,7 +130,7 @@ mod tests {
 
     use super::super::sample::Member;
     use super::*;
-    use crate::client::{Client, Options};
+    use kvorum_client::{Client, Options};
 
     fn member(server: &str, requests: u64, gets: u64) -> Member {
         let pairs = |pairs: &[(&str, String)]| {

@@ -15,8 +15,8 @@ use signal_hook::iterator::Signals;
 
 use super::Error;
 use super::servers::{ClientError, ClientFlags, pause_until};
-use crate::client::Client;
 use frame::{Size, draw};
+use kvorum_client::Client;
 use sample::{Sample, members};
 use screen::Screen;
 

@@ -5,10 +5,10 @@ use std::time::Instant;
 
 use serde_json::{Value as Json, json};
 
-use crate::cli::json::{number_or_string, with_bytes};
-use crate::cli::servers::ask_all;
-use crate::cli::status::pairs;
-use crate::client::{Cause, Client, Error, Value};
+use crate::json::{number_or_string, with_bytes};
+use crate::servers::ask_all;
+use crate::status::pairs;
+use kvorum_client::{Cause, Client, Error, Value};
 
 /// How many hot keys each member is asked for.
 const HOT_KEYS: &str = "30";

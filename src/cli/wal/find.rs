@@ -18,9 +18,9 @@ use kvorum_protocol::{Batch, ClusterId, Command, LogIndex, LogTimeMs, Op, Reques
 use serde_json::{Value, json};
 
 use super::{TIME_HELP, open_catalog, parse_time, print_fields};
-use crate::cli::Error;
-use crate::cli::json::JsonFlag;
-use crate::storage::archive::{Coverage, Point, Rfc3339};
+use crate::Error;
+use crate::json::JsonFlag;
+use kvorum_storage::archive::{Coverage, Point, Rfc3339};
 
 /// The most keys printed per command.
 const KEYS_SHOWN_MAX: usize = 8;
@@ -42,7 +42,7 @@ const OTHER_ACTIONS: [&str; 9] = [
 ];
 
 #[derive(Debug, clap::Args)]
-pub(in crate::cli) struct FindFlags {
+pub(crate) struct FindFlags {
     /// An archive, a member's directory in an archive, or a data directory
     #[arg(value_name = "DIR", required = true)]
     sources: Vec<PathBuf>,

@@ -11,8 +11,8 @@ use serde_json::{Value, json};
 
 use super::Error;
 use super::json::{JsonFlag, number_or_string};
-use crate::storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
-use crate::wal::{Summary, WalError, dump, outline, verify};
+use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
+use kvorum_storage::wal::{Summary, WalError, dump, outline, verify};
 
 /// Describes the input of [`parse_time`].
 pub(super) const TIME_HELP: &str =

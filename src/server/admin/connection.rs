@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use super::http::Policy;
 use super::request::{Request, parse};
 use super::response::Response;
-use crate::tls::{Session, Stream};
+use kvorum_tls::{Session, Stream};
 
 /// The timeout for receiving a request, and for sending its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::pages::View;
 use super::response::Response;
-use crate::core::Refusal;
-use crate::core::shards::RESTORED;
-use crate::server::reactor::ShutdownReason;
+use crate::reactor::ShutdownReason;
+use kvorum_core::Refusal;
+use kvorum_core::shards::RESTORED;
 
 /// A reactor that has not responded for this long counts as stuck.
 const STUCK: Duration = Duration::from_secs(5);

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 
 use super::query::ReactorStatus;
-use crate::server::stats::histogram::Histogram;
-use crate::server::stats::latencies::Group;
+use crate::stats::histogram::Histogram;
+use crate::stats::latencies::Group;
 
 /// How often a sample is taken.
 pub const STEP: Duration = Duration::from_secs(5);

@@ -19,8 +19,8 @@ use slab::Slab;
 use super::connection::Connection;
 use super::request::Request;
 use super::response::Response;
-use crate::server::listener::{Accepted, Listener};
-use crate::tls::ServerConfig;
+use crate::listener::{Accepted, Listener};
+use kvorum_tls::ServerConfig;
 
 /// The connection limit of a port. Beyond it, the address with the most connections loses its
 /// longest-waiting one, since a real client sends its request at once.

@@ -7,7 +7,7 @@ use super::query::{ReactorStatus, Topic};
 use super::request::Request;
 use super::response::Response;
 use super::{files, health, metrics, status};
-use crate::core::Refusal;
+use kvorum_core::Refusal;
 
 /// The node's current state, as the HTTP thread sees it.
 pub struct View {

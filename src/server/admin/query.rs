@@ -12,12 +12,12 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::NodeId;
 use mio::Waker;
 
-use crate::core::{ClusterEvent, Refusal};
-use crate::server::reactor::ShutdownReason;
-use crate::server::stats::report::Report;
-use crate::server::workers::wal::SyncTimes;
-use crate::server::workers::watchdog::Activity;
-use crate::storage::SnapshotCounts;
+use crate::reactor::ShutdownReason;
+use crate::stats::report::Report;
+use crate::workers::wal::SyncTimes;
+use crate::workers::watchdog::Activity;
+use kvorum_core::{ClusterEvent, Refusal};
+use kvorum_storage::SnapshotCounts;
 
 /// How long an answer is cached.
 const CACHE_TTL: Duration = Duration::from_millis(100);

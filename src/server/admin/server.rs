@@ -18,9 +18,9 @@ use super::query::{Querier, StatusResponder, Topic, query_channel};
 use super::request::{Refused, Request};
 use super::response::Response;
 use crate::config::Config;
-use crate::core::Refusal;
-use crate::server::listener::Listener;
-use crate::server::workers::wal::SyncTimes;
+use crate::listener::Listener;
+use crate::workers::wal::SyncTimes;
+use kvorum_core::Refusal;
 
 /// Delay before retrying a sample that could not be taken.
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);

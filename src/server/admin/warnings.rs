@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::pages::View;
-use crate::core::shards::without_code;
-use crate::server::admin::query::ReactorStatus;
-use crate::server::workers::archive::ArchiveStatus;
+use crate::admin::query::ReactorStatus;
+use crate::workers::archive::ArchiveStatus;
+use kvorum_core::shards::without_code;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;

@@ -17,8 +17,8 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::hashes::{Done, Job};
-use crate::core::Instant;
-use crate::server::connection::network;
+use crate::connection::network;
+use kvorum_core::Instant;
 
 /// The delay after the first wrong password and of every repeat, and the longest delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);

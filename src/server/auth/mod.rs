@@ -21,8 +21,8 @@ use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, Request};
 use sha2::Sha256;
 
-use crate::core::{Authentication, Node, Principal};
-use crate::server::connection::QuotaHandle;
+use crate::connection::QuotaHandle;
+use kvorum_core::{Authentication, Node, Principal};
 
 use confirmations::Confirmations;
 pub use hashes::{HashThread, is_same_secret, sha256};
@@ -236,7 +236,7 @@ impl fmt::Debug for Users {
 impl Users {
     /// Creates a table without users until the state is [loaded](Users::reload). `password` is the
     /// SHA-256 of this node's password for `default`, and `awaited` is the user change that must be
-    /// [decided](crate::core::Recovery::open_change_of_users) first.
+    /// [decided](kvorum_core::Recovery::open_change_of_users) first.
     pub fn new(requires_login: bool, password: Option<String>, awaited: LogIndex) -> Users {
         Users {
             accounts: HashMap::new(),

@@ -11,10 +11,10 @@ use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 use super::hashes::{Job, check_modifier, is_same_secret};
 use super::logins::{Answer, Digest, Ticket, Verdict};
 use super::{Access, DELEGATION, EtcdNeed};
-use crate::core::{Instant, Node};
-use crate::server::connection::QuotaHandle;
-use crate::server::request::{ClientState, ServerContext, Turn};
-use crate::server::shards::{self, Routing};
+use crate::connection::QuotaHandle;
+use crate::request::{ClientState, ServerContext, Turn};
+use crate::shards::{self, Routing};
+use kvorum_core::{Instant, Node};
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
@@ -212,7 +212,7 @@ impl ClientState {
         if self.routing == Routing::Binary {
             self.routing = Routing::Aware;
         }
-        crate::crash::set_user(self.id, GROUP_USER);
+        kvorum_crash::set_user(self.id, GROUP_USER);
         Login::Done
     }
 
@@ -235,7 +235,7 @@ impl ClientState {
             quota
         };
         self.access = Access { quota, ..access };
-        crate::crash::set_user(self.id, self.user());
+        kvorum_crash::set_user(self.id, self.user());
         Login::Done
     }
 

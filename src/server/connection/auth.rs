@@ -5,10 +5,10 @@ use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{Limits, Request};
 
 use super::{Connection, OutboxPool};
-use crate::core::Node;
-use crate::server::auth::{Answer, PasswordCheck, Users, is_group_login};
-use crate::server::frontends::Protocol as _;
-use crate::server::request::Pause;
+use crate::auth::{Answer, PasswordCheck, Users, is_group_login};
+use crate::frontends::Protocol as _;
+use crate::request::Pause;
+use kvorum_core::Node;
 
 impl Connection {
     /// Closes an unauthenticated connection whose request exceeds `BYTES_BEFORE_LOGIN_MAX`.

@@ -12,9 +12,9 @@ use kvorum_protocol::{ErrorCode, Response};
 use super::handshake::TlsState;
 use super::input_queue::InputQueue;
 use super::{CloseState, Connection, Next, OutboxPool};
-use crate::core::Instant;
-use crate::server::frontends::{Frontend, Protocol as _};
-use crate::server::request::{OUTBOX_BYTES_SOFT, Pause, ServerContext, Turn};
+use crate::frontends::{Frontend, Protocol as _};
+use crate::request::{OUTBOX_BYTES_SOFT, Pause, ServerContext, Turn};
+use kvorum_core::Instant;
 
 /// A client counts as stalled after this many checks without progress.
 const STALL_CHECKS_MAX: u8 = 2;

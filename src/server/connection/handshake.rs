@@ -6,12 +6,12 @@ use std::io::{ErrorKind, Read as _};
 use kvorum_protocol::ErrorCode;
 
 use super::{CloseState, Connection, Next, OutboxPool, TOO_MANY_OF_USER};
-use crate::core::Instant;
-use crate::server::auth::Login;
-use crate::server::frontends::{Frontend, Port};
-use crate::server::request::{Pause, Served, Turn};
-use crate::server::stats::observers::DONE;
-use crate::tls::Session;
+use crate::auth::Login;
+use crate::frontends::{Frontend, Port};
+use crate::request::{Pause, Served, Turn};
+use crate::stats::observers::DONE;
+use kvorum_core::Instant;
+use kvorum_tls::Session;
 
 /// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];

@@ -8,9 +8,9 @@ use kvorum_commands::SocketFacts;
 use super::Connection;
 use super::quotas::{QuotaHandle, Quotas, network};
 use crate::config::Config;
-use crate::core::Instant;
-use crate::server::frontends::Frontend;
-use crate::server::request::{ClientState, ServerContext};
+use crate::frontends::Frontend;
+use crate::request::{ClientState, ServerContext};
+use kvorum_core::Instant;
 
 /// The error for a connection beyond the node's limit.
 const TOO_MANY_CONNECTIONS: &str = "too many connections (--connections-max); try again later";

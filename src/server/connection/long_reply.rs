@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{SharedLongReply, Version};
 use kvorum_protocol::{LogIndex, Response};
 
 use super::{Connection, OutboxPool};
-use crate::server::frontends::Protocol as _;
+use crate::frontends::Protocol as _;
 
 /// The size of a part, which stays in the CPU cache until it is sent.
 const PART_BYTES: usize = 128 << 10;

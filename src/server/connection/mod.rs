@@ -1,5 +1,5 @@
 //! Client connections: sockets, buffers, TLS and limits. Everything that depends on the protocol is
-//! in [`frontends`](crate::server::frontends).
+//! in [`frontends`](crate::frontends).
 //!
 //! [`Connections`] is the table of all connections. [`Connection::serve`] reads from one, passes
 //! the input to its frontend, and sends the replies. The other methods of a connection are grouped
@@ -27,11 +27,11 @@ use std::time::Duration;
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use mio::net::TcpStream;
 
-use crate::core::Instant;
-use crate::core::state::store::Item;
-use crate::server::frontends::{Frontend, Port, Protocol as _};
-use crate::server::request::{ClientState, Pause, Served, Turn};
-use crate::tls::{SESSION_BYTES, Stream};
+use crate::frontends::{Frontend, Port, Protocol as _};
+use crate::request::{ClientState, Pause, Served, Turn};
+use kvorum_core::Instant;
+use kvorum_state::store::Item;
+use kvorum_tls::{SESSION_BYTES, Stream};
 
 pub use limits::{Admission, BufferTotals, TOO_MANY_OF_USER};
 pub use outbox::OutboxPool;
@@ -427,7 +427,7 @@ impl Connection {
         self.client.last_write = index;
     }
 
-    /// Releases the output and the request that wait for a [round](crate::server::presence).
+    /// Releases the output and the request that wait for a [round](crate::presence).
     pub fn end_round(&mut self, round: u64) {
         if self.client.round.take_if(|awaited| *awaited == round).is_some() {
             self.end_backlog();

@@ -8,8 +8,8 @@ use mio::net::TcpStream;
 use super::long_reply::UnsentReply;
 use super::pipe::Pipe;
 use super::replies::Replies;
-use crate::server::pubsub::Frames;
-use crate::server::request::OUTBOX_BYTES_SOFT;
+use crate::pubsub::Frames;
+use crate::request::OUTBOX_BYTES_SOFT;
 
 /// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -361,7 +361,7 @@ mod tests {
     fn shared_messages_and_replies_are_sent_in_order() {
         use kvorum_protocol::resp::Version;
 
-        use crate::server::pubsub::{Fanout, OpenBuffers};
+        use crate::pubsub::{Fanout, OpenBuffers};
 
         let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
         let channels = [OpenBuffers::default(), OpenBuffers::default()];

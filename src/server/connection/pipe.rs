@@ -1,4 +1,4 @@
-//! Sends [zero-copy](crate::core::state::zero_copy) pages to a socket. `splice(2)` requires a pipe in
+//! Sends [zero-copy](kvorum_state::zero_copy) pages to a socket. `splice(2)` requires a pipe in
 //! between.
 
 use std::io::{self, PipeReader, PipeWriter, Read as _};
@@ -7,7 +7,7 @@ use std::os::fd::AsFd as _;
 use mio::net::TcpStream;
 use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
-use crate::core::state::zero_copy::Lent;
+use kvorum_state::zero_copy::Lent;
 
 /// The kernel's default limit for unprivileged processes.
 const PIPE_BYTES: usize = 1 << 20;

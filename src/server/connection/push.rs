@@ -4,8 +4,8 @@ use kvorum_commands::Push;
 use kvorum_protocol::{KeyChange, Quorum, Response};
 
 use super::{Connection, OutboxPool};
-use crate::server::frontends::Protocol as _;
-use crate::server::pubsub::Fanout;
+use crate::frontends::Protocol as _;
+use crate::pubsub::Fanout;
 
 /// The unsent bytes above which watch events and monitor lines pause: enough to keep a socket busy,
 /// and affordable for ten thousand stalled clients.

@@ -12,8 +12,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use crate::config::ShareLimits;
-use crate::core::Instant;
-use crate::server::request::ClientState;
+use crate::request::ClientState;
+use kvorum_core::Instant;
 
 /// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);

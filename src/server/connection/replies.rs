@@ -1,6 +1,6 @@
 //! Writes replies to a connection. Most are encoded into its outbox and sent together. A large
 //! value goes from the store straight to the socket, because copying it costs nearly as much as
-//! sending it. A [zero-copy](crate::core::state::zero_copy) value is not copied by the kernel either.
+//! sending it. A [zero-copy](kvorum_state::zero_copy) value is not copied by the kernel either.
 
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
@@ -9,8 +9,8 @@ use mio::net::TcpStream;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 use super::pipe::Pipe;
-use crate::core::state::store::Item;
-use crate::core::state::zero_copy::Lent;
+use kvorum_state::store::Item;
+use kvorum_state::zero_copy::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const DIRECT_BYTES_MIN: usize = 64 << 10;
@@ -134,7 +134,7 @@ mod tests {
     use kvorum_protocol::LogIndex;
 
     use super::*;
-    use crate::core::state::store::Fields;
+    use kvorum_state::store::Fields;
 
     fn item(value: &[u8]) -> Item {
         Item::new(LogIndex(1), &Fields::plain(LogIndex(1)), b"k", value)

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use kvorum_commands::CommandNumber;
 
-use crate::server::request::{Outcome, Pause};
+use crate::request::{Outcome, Pause};
 
 /// The capacity that an empty queue retains.
 const KEPT_SLOTS: usize = 256;

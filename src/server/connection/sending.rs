@@ -4,9 +4,9 @@ use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::Shutdown;
 
 use super::{CloseState, Connection, Next};
-use crate::core::Instant;
-use crate::server::connection::outbox::{OutboxPool, Sent};
-use crate::server::frontends::{Frontend, Protocol as _};
+use crate::connection::outbox::{OutboxPool, Sent};
+use crate::frontends::{Frontend, Protocol as _};
+use kvorum_core::Instant;
 
 /// Bytes that one connection may send per turn.
 const SEND_BUDGET_BYTES: usize = 1 << 20;

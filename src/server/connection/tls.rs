@@ -5,8 +5,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::Instant;
-use crate::tls::{Failure, Handshakes, ServerConfig, Session};
+use kvorum_core::Instant;
+use kvorum_tls::{Failure, Handshakes, ServerConfig, Session};
 
 /// The handshake timeout. Until then an anonymous connection occupies a slot.
 pub const HANDSHAKE_MAX: Duration = Duration::from_secs(10);

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::json;
 
-use crate::server::admin::Response;
+use crate::admin::Response;
 
 /// Why a request has failed.
 #[derive(Debug, PartialEq, Eq)]

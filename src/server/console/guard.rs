@@ -11,9 +11,9 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::error::Error;
+use crate::admin::Request;
 use crate::config::{Config, TlsMode};
-use crate::server::admin::Request;
-use crate::tls::ServerConfig;
+use kvorum_tls::ServerConfig;
 
 /// The node's current certificate, which the thread that reloads it shares with the console.
 #[derive(Clone, Default)]

@@ -10,7 +10,7 @@ use kvorum_protocol::resp::{encode_bulk, encode_number};
 
 use super::error::Error;
 use super::reply::Reply;
-use crate::server::listener::LocalConnector;
+use crate::listener::LocalConnector;
 
 /// A node that does not respond for this long ends the session.
 const RESPONSE_MAX: Duration = Duration::from_secs(75);

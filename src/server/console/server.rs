@@ -11,13 +11,11 @@ use super::error::Error;
 use super::guard::{Guard, check_origin};
 use super::session::{self, Context};
 use super::sessions::Sessions;
-use crate::server::admin::files::{self, page_files};
-use crate::server::admin::{
-    Exchange, HttpServer, MonitorHandle, Policy, Refused, Request, Response,
-};
-use crate::server::auth::PublishedUsers;
-use crate::server::listener::Listener;
-use crate::tls::ServerConfig;
+use crate::admin::files::{self, page_files};
+use crate::admin::{Exchange, HttpServer, MonitorHandle, Policy, Refused, Request, Response};
+use crate::auth::PublishedUsers;
+use crate::listener::Listener;
+use kvorum_tls::ServerConfig;
 
 /// The longest body of a request without a session. It fits any user name and password.
 const LOGIN_BYTES_MAX: usize = 32 << 10;

@@ -16,9 +16,9 @@ use super::guard::Guard;
 use super::node::Node;
 use super::sessions::{Handle, Sessions};
 use super::watch::Watches;
-use crate::server::admin::{Exchange, Response};
-use crate::server::auth::PublishedUsers;
-use crate::server::listener::LocalConnector;
+use crate::admin::{Exchange, Response};
+use crate::auth::PublishedUsers;
+use crate::listener::LocalConnector;
 
 /// A session ends after this time without a request. A visible page sends one every second.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);

@@ -7,8 +7,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
 use super::error::{Error, SESSION_ENDED};
-use crate::server::admin::{Exchange, Request};
-use crate::server::auth::{Profile, PublishedUsers};
+use crate::admin::{Exchange, Request};
+use crate::auth::{Profile, PublishedUsers};
 
 const SESSIONS_MAX: usize = 64;
 

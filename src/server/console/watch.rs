@@ -18,7 +18,7 @@ use kvorum_protocol::{ChangeKind, Password, Quorum, Read, Request, Response, Wat
 
 use super::error::Error;
 use super::node::{SHARD_AWARE, open_socket};
-use crate::server::listener::LocalConnector;
+use crate::listener::LocalConnector;
 
 /// The most keys, and bytes of events, that one poll reports or reads without a reset.
 const KEYS_MAX: usize = 128;

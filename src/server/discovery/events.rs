@@ -5,8 +5,8 @@ use kvorum_commands::{Mode, host_and_port};
 use kvorum_protocol::NodeId;
 
 use super::topology;
-use crate::server::request::Turn;
-use crate::server::stats::client_address;
+use crate::request::Turn;
+use crate::stats::client_address;
 
 /// A pub/sub message of Sentinel.
 #[derive(Debug)]

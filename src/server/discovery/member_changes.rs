@@ -9,8 +9,8 @@ use kvorum_commands::Record;
 use kvorum_protocol::{Change, Command, LogIndex};
 
 use super::records::{RECORDS, read, with_command, write};
-use crate::core::{ChangeRefusal, Refusal};
-use crate::server::request::Turn;
+use crate::request::Turn;
+use kvorum_core::{ChangeRefusal, Refusal};
 
 /// The text of the refusal to promote a learner that lags or does not respond.
 pub const NOT_IN_SYNC: &str = "the learner is not in sync";

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::core::{Instant, Node};
-use crate::server::request::Turn;
+use crate::request::Turn;
+use kvorum_core::{Instant, Node};
 
 pub use events::Event;
 pub use records::{

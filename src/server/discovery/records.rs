@@ -8,10 +8,10 @@ use std::time::Duration;
 use kvorum_commands::Record;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op};
 
-use crate::core::state::settings;
-use crate::core::{Authentication, Options, Principal, ReplyTo};
-use crate::server::auth::Access;
-use crate::server::request::Turn;
+use crate::auth::Access;
+use crate::request::Turn;
+use kvorum_core::{Authentication, Options, Principal, ReplyTo};
+use kvorum_state::settings;
 
 /// The reply address of these writes. No connection has this id, so the replies are dropped.
 pub(super) const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 0) };

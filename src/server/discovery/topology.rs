@@ -5,9 +5,9 @@ use kvorum_protocol::NodeId;
 
 use super::Addresses;
 use crate::config::is_wildcard;
-use crate::server::request::Turn;
-use crate::server::shards::trusted_map;
-use crate::server::stats::client_address;
+use crate::request::Turn;
+use crate::shards::trusted_map;
+use crate::stats::client_address;
 
 /// Returns the address of a member's cluster port, if it is known to have one.
 pub fn cluster_address<'t>(turn: &'t Turn<'_>, member: NodeId) -> Option<&'t str> {

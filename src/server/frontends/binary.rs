@@ -10,13 +10,13 @@ use kvorum_protocol::binary::{
 use kvorum_protocol::{ErrorCode, KeyChange, Limits, LogIndex, Read, Request, Response};
 
 use super::Protocol;
-use crate::core::state::store::{Item, KeyHash};
-use crate::server::connection::Replies;
-use crate::server::request::{
+use crate::connection::Replies;
+use crate::request::{
     ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn, WAITING_MAX,
     is_node_command,
 };
-use crate::server::stats::observers::{command_of, observe_request};
+use crate::stats::observers::{command_of, observe_request};
+use kvorum_state::store::{Item, KeyHash};
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
 const LOOKAHEAD: usize = 16;

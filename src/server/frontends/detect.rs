@@ -9,7 +9,7 @@ use mio::net::TcpStream;
 use super::piped::{Lines, Verdict};
 use super::text::refuse_redis_commands;
 use super::{BinaryFrontend, Frontend, Port, TextFrontend};
-use crate::server::request::{ClientState, Pause, Served, Turn};
+use crate::request::{ClientState, Pause, Served, Turn};
 
 /// Inline commands that load balancers send to probe a Redis server, alone or after a PING.
 const PROBES: [&[u8]; 3] = [b"PING", b"INFO", b"ROLE"];

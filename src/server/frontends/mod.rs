@@ -19,11 +19,11 @@ use kvorum_protocol::resp::{Args, Version};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
 use mio::net::TcpStream;
 
-use crate::core::state::store::Item;
-use crate::server::connection::Replies;
-use crate::server::pubsub::{Fanout, Frames};
-use crate::server::request::{ClientState, Served, ServerContext, Turn};
-use crate::server::shards::Routing;
+use crate::connection::Replies;
+use crate::pubsub::{Fanout, Frames};
+use crate::request::{ClientState, Served, ServerContext, Turn};
+use crate::shards::Routing;
+use kvorum_state::store::Item;
 
 use binary::BinaryFrontend;
 use etcd::EtcdFrontend;

@@ -14,7 +14,7 @@ use kvorum_protocol::resp::{Args, split_inline};
 use kvorum_protocol::text::{self, Line};
 use kvorum_protocol::{Command, Limits, Op, Request};
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// The start of the command with which redis-cli ends a file.
 const TRAILER: &[u8] = b"*2\r\n$4\r\nECHO\r\n$20\r\n";

@@ -5,11 +5,11 @@ use kvorum_protocol::text::{self, Call, Line, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Request, Response};
 
 use super::{KEPT_LIST_BYTES, Protocol};
-use crate::core::state::store::Item;
-use crate::server::auth::refusal_response;
-use crate::server::connection::{Replies, ReplyQueue};
-use crate::server::request::{ClientState, Pause, RequestOptions, Served, Turn};
-use crate::server::stats::observers::{command_of, observe_request};
+use crate::auth::refusal_response;
+use crate::connection::{Replies, ReplyQueue};
+use crate::request::{ClientState, Pause, RequestOptions, Served, Turn};
+use crate::stats::observers::{command_of, observe_request};
+use kvorum_state::store::Item;
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\

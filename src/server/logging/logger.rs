@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::events::{STYLE, Style, event, style};
 use super::standard_error::{self, finish, say};
-use crate::core::ClusterEvent;
+use kvorum_core::ClusterEvent;
 
 /// The log target of cluster events.
 const CLUSTER: &str = "kvorum::cluster";
@@ -25,17 +25,32 @@ struct Logger;
 
 impl Log for Logger {
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        filter().is_some_and(|filter| filter.enabled(metadata))
+        let target = public_target(metadata.target());
+        let renamed = Metadata::builder().level(metadata.level()).target(&target).build();
+        filter().is_some_and(|filter| filter.enabled(&renamed))
     }
 
     fn log(&self, record: &Record<'_>) {
-        if filter().is_some_and(|filter| filter.matches(record)) {
-            let (level, target) = (record.level(), record.target());
-            say(&event(style(), Timestamp::now(), level, target, record.args(), &[]));
+        let (level, target) = (record.level(), public_target(record.target()));
+        let renamed = Record::builder().level(level).target(&target).args(*record.args()).build();
+        if filter().is_some_and(|filter| filter.matches(&renamed)) {
+            say(&event(style(), Timestamp::now(), level, &target, record.args(), &[]));
         }
     }
 
     fn flush(&self) {}
+}
+
+/// Returns the name of a module in log lines and in `RUST_LOG`, which does not depend on its crate.
+fn public_target(module: &str) -> String {
+    const PREFIXES: [(&str, &str); 4] = [
+        ("kvorum_server::allocator", "kvorum::allocator"),
+        ("kvorum_server::config", "kvorum::config"),
+        ("kvorum_server", "kvorum::server"),
+        ("kvorum_cli::", "kvorum::cli::"),
+    ];
+    let rename = |(own, public): (&str, &str)| Some([public, module.strip_prefix(own)?].concat());
+    PREFIXES.into_iter().find_map(rename).unwrap_or_else(|| module.to_owned())
 }
 
 fn filter() -> Option<Arc<Filter>> {

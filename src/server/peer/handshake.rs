@@ -19,8 +19,8 @@ use super::resolve::Resolver;
 use super::roster::{Changes, list_members};
 use super::route::{DialState, LANES, Route, lane_index};
 use super::socket::prepare;
-use crate::core::{Instant, Node, Now};
-use crate::server::listener::Accepted;
+use crate::listener::Accepted;
+use kvorum_core::{Instant, Node, Now};
 
 /// The connect timeout. The kernel retransmits a SYN after one second and then backs off, so
 /// redialing recovers sooner.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use kvorum_protocol::DecodeError;
 use kvorum_protocol::peer::frame::{Phase, frame_bytes};
 
-use crate::tls::Stream;
+use kvorum_tls::Stream;
 
 /// The buffer size. A larger frame gets its own allocation.
 const BUFFER_BYTES: usize = 64 << 10;

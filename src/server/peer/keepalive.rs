@@ -1,4 +1,4 @@
-//! Lends the peer connections to the [watchdog](crate::server::workers::watchdog) while
+//! Lends the peer connections to the [watchdog](crate::workers::watchdog) while
 //! commands execute.
 
 use std::collections::BTreeMap;
@@ -8,7 +8,7 @@ use kvorum_protocol::peer::Lane;
 
 use super::link::{Link, Origin, Stage};
 use super::peers::Peers;
-use crate::core::Keepalive;
+use kvorum_core::Keepalive;
 
 /// The connections while they are lent, and the message to repeat on them.
 #[derive(Debug, Default)]

@@ -15,7 +15,7 @@ use kvorum_protocol::peer::Introduction;
 use mio::Waker;
 
 use super::known::Known;
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
+use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 
 const NAME: &str = "peers";
 
@@ -197,7 +197,7 @@ mod tests {
     use kvorum_protocol::{NodeId, Term};
 
     use super::*;
-    use crate::disk::FileDisk;
+    use kvorum_storage::disk::FileDisk;
 
     fn table(term: u64) -> Known {
         Known::of([(NodeId(2), 100, Term(term)), (NodeId(3), 300, Term(1))])

@@ -14,8 +14,8 @@ use mio::net::TcpStream;
 
 use super::inbox::{Filled, Inbox};
 use super::outbox::Outbox;
-use crate::core::{Instant, Violation};
-use crate::tls::{self, Session, Stream};
+use kvorum_core::{Instant, Violation};
+use kvorum_tls::{self as tls, Session, Stream};
 
 /// Unsent bytes beyond which a connection is dropped because the peer does not read. Lost messages
 /// are resent after it reconnects. On the bulk lane the core stays far below this.

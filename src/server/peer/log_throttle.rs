@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// The minimum interval between identical lines.
 const PAUSE: Duration = Duration::from_secs(30);

@@ -17,7 +17,7 @@ use kvorum_protocol::{MemberList, NodeId};
 use super::link::End;
 use super::peers::Peers;
 use super::route::{Advertised, DialState, LANES};
-use crate::core::{Node, Now};
+use kvorum_core::{Node, Now};
 
 impl Peers {
     /// Returns the address to advertise. It includes the client address while the log has other

@@ -20,12 +20,12 @@ use super::resolve::Resolver;
 use super::roster::Roster;
 use super::route::{Route, lane_index};
 use super::security::{Security, refine_end};
-use crate::core::{Instant, Node, Now};
-use crate::disk::Disk;
-use crate::server::listener::Listener;
-use crate::server::logging::{Tone, say_event};
-use crate::storage::LogTail;
-use crate::tls::Handshakes;
+use crate::listener::Listener;
+use crate::logging::{Tone, say_event};
+use kvorum_core::{Instant, Node, Now};
+use kvorum_storage::LogTail;
+use kvorum_storage::disk::Disk;
+use kvorum_tls::Handshakes;
 
 /// The bit that marks a peer token. A client token has its slot in the lower half, which never
 /// reaches this bit.

@@ -1,4 +1,4 @@
-//! Transports [presence](crate::server::presence) frames. They use the bulk lane, so that a large
+//! Transports [presence](crate::presence) frames. They use the bulk lane, so that a large
 //! table delays no heartbeat.
 
 use kvorum_protocol::NodeId;

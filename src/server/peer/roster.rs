@@ -3,7 +3,7 @@
 
 use kvorum_protocol::{LogIndex, Member, MemberList, NodeId, Role};
 
-use crate::core::Node;
+use kvorum_core::Node;
 
 /// The member lists that matter for connections.
 #[derive(Debug)]

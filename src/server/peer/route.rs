@@ -5,7 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Lane, VERSION, VERSION_MIN};
 use kvorum_protocol::{LogIndex, Member, NodeId};
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// Both lanes, in the order of the arrays here.
 pub const LANES: [Lane; 2] = [Lane::Control, Lane::Bulk];

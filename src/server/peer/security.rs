@@ -9,7 +9,7 @@ use super::link::{End, Link, Origin};
 use super::peers::Peers;
 use super::route::lane_index;
 use crate::config::TlsMode;
-use crate::tls::{FileError, MemberConfigs, ServerFiles};
+use kvorum_tls::{FileError, MemberConfigs, ServerFiles};
 
 /// The TLS settings for peer connections.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::{NamedClient, NamedClients, Presence as Frame, Row};
 
 use super::{Table, Topic};
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// A frame takes no further row beyond this size, so that a large table is sent over many turns.
 const ROW_BYTES_SOFT: usize = 256 << 10;

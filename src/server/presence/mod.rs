@@ -21,8 +21,8 @@ use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
 
-use crate::core::{Instant, Node};
-use crate::server::peer::Peers;
+use crate::peer::Peers;
+use kvorum_core::{Instant, Node};
 use member::Member;
 
 /// A member's table is ignored after this many election timeouts without a frame. A node that is

@@ -20,10 +20,10 @@ pub use self::frames::{Fanout, Frames};
 pub use self::sender::PushSender;
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
-use crate::core::state::history::{Notification, Position, Step};
-use crate::core::{Instant, Node};
-use crate::server::connection::Connection;
-use crate::watch::Watchers;
+use crate::connection::Connection;
+use kvorum_core::{Instant, Node};
+use kvorum_replica::watch::Watchers;
+use kvorum_state::history::{Notification, Position, Step};
 
 /// Returns the slots of an encoded handover, if this group is its source.
 fn given_slots(handover: &[u8], node: &Node) -> Option<SlotSet> {

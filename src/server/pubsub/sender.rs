@@ -5,10 +5,10 @@ use kvorum_commands::{ConnectionState, Push};
 use kvorum_protocol::{KeyChange, Response};
 
 use super::Fanout;
-use crate::core::{Node, Refusal};
-use crate::server::connection::{Connection, Connections, OutboxPool};
-use crate::server::shards::refusal_response;
-use crate::watch::{Backpressure, Listeners};
+use crate::connection::{Connection, Connections, OutboxPool};
+use crate::shards::refusal_response;
+use kvorum_core::{Node, Refusal};
+use kvorum_replica::watch::{Backpressure, Listeners};
 
 /// The push budget per turn, so that pushes do not starve the log, peers and requests. A connection
 /// with no other output costs an extra [`WRITE_BYTES`] for its write call. So one turn reaches

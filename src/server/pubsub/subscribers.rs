@@ -10,9 +10,9 @@ use kvorum_protocol::{Class, Event, Notices, What};
 
 use super::PushSender;
 use super::frames::{Fanout, OpenBuffers};
-use crate::core::state::history::Notification;
-use crate::server::discovery;
-use crate::server::presence::Presence;
+use crate::discovery;
+use crate::presence::Presence;
+use kvorum_state::history::Notification;
 
 /// The subscribers by channel name or pattern.
 type Listeners = HashMap<Arc<[u8]>, Recipients>;

@@ -12,8 +12,8 @@ use kvorum_protocol::{Event, LogIndex, Read, Request, Term, What};
 
 use super::PushSender;
 use super::tracking_table::{Reader, TrackingTable};
-use crate::core::Node;
-use crate::watch::{Index, Target};
+use kvorum_core::Node;
+use kvorum_replica::watch::{Index, Target};
 
 /// Broadcast invalidations are sent early when their keys have this many bytes.
 const BROADCAST_BYTES_SOFT: usize = 256 << 10;

@@ -1,12 +1,12 @@
-//! Logs cluster events, and answers status queries from the [HTTP thread](crate::server::admin).
+//! Logs cluster events, and answers status queries from the [HTTP thread](crate::admin).
 
 use super::clients::Clients;
 use super::group::RaftGroup;
-use crate::core::{Answer, EventReason, Node, Now, Reply, ReplyTo};
-use crate::server::admin::{READ_MAX, StatusResponder};
-use crate::server::logging::log_cluster_event;
-use crate::server::request::ServerContext;
-use crate::server::stats::report::Report;
+use crate::admin::{READ_MAX, StatusResponder};
+use crate::logging::log_cluster_event;
+use crate::request::ServerContext;
+use crate::stats::report::Report;
+use kvorum_core::{Answer, EventReason, Node, Now, Reply, ReplyTo};
 
 /// The reply address of the health check's read. No connection has this id.
 const HEALTH_CHECK: ReplyTo = ReplyTo::new(u64::MAX - 1, 0);

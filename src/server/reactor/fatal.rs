@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use kvorum_protocol::peer::Rejection;
 
-use crate::core::Disagreement;
-use crate::wal::WalError;
+use kvorum_core::Disagreement;
+use kvorum_storage::wal::WalError;
 
 /// An error that stops the process.
 #[derive(Debug)]

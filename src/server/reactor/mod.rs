@@ -29,14 +29,14 @@ use kvorum_protocol::{LogIndex, Member};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
-use crate::core::{Instant, Node, Now};
-use crate::server::admin::StatusResponder;
-use crate::server::auth::sha256;
-use crate::server::frontends::Port;
-use crate::server::listener::Listener;
-use crate::server::request::ServerContext;
-use crate::server::startup::signals::{Control, ControlReceiver};
-use crate::server::{busy_poll, clock, peer};
+use crate::admin::StatusResponder;
+use crate::auth::sha256;
+use crate::frontends::Port;
+use crate::listener::Listener;
+use crate::request::ServerContext;
+use crate::startup::signals::{Control, ControlReceiver};
+use crate::{busy_poll, clock, peer};
+use kvorum_core::{Instant, Node, Now};
 
 pub use admin::ShutdownReason;
 pub use clients::{READ_BUFFER_BYTES, SURPLUS_MAX};

@@ -8,9 +8,9 @@ use mio::{Events, Poll, Registry, Token, Waker};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::Fatal;
-use crate::core::Instant;
-use crate::server::busy_poll::BusyPoll;
-use crate::server::clock;
+use crate::busy_poll::BusyPoll;
+use crate::clock;
+use kvorum_core::Instant;
 
 /// The reactor's epoll instance and its busy-polling state.
 pub struct Poller {

@@ -11,9 +11,9 @@ use std::time::Duration;
 use mio::Events;
 
 use super::{Fatal, Reactor};
-use crate::core::Instant;
-use crate::server::clock;
-use crate::server::startup::signals::FINISH_MAX;
+use crate::clock;
+use crate::startup::signals::FINISH_MAX;
+use kvorum_core::Instant;
 
 /// The time limits of steps 1 and 2, from the start. The log gets the rest of [`FINISH_MAX`].
 const TRANSFER_MAX: Duration = Duration::from_millis(700);

@@ -6,9 +6,9 @@ use std::thread::{self, JoinHandle};
 
 use kvorum_protocol::cluster_version::{OLDEST, features_above, first_release};
 
-use crate::core::Node;
-use crate::disk::Disk;
-use crate::wal;
+use kvorum_core::Node;
+use kvorum_storage::disk::Disk;
+use kvorum_storage::wal;
 
 /// Tracks the cluster version of the data directory.
 pub struct StoredVersion {

@@ -8,9 +8,9 @@ use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
 
 use super::execute::ClientState;
 use super::turn::Turn;
-use crate::server::shards::refuse_if_superseded;
-use crate::server::stats::latencies::Group;
-use crate::server::workers::snapshots::{Format, SnapshotRequest};
+use crate::shards::refuse_if_superseded;
+use crate::stats::latencies::Group;
+use crate::workers::snapshots::{Format, SnapshotRequest};
 
 /// Returns the cluster version of the command line that sends this read to a majority.
 /// Before version 7 it does not announce it, but begins a backup or export with a read of its own.
@@ -38,7 +38,7 @@ pub enum SnapshotForm {
     Stored,
     /// The same, unless its cluster version is above this one, the newest that the client reads.
     Old(u16),
-    /// A [`Downgrade`](crate::snapshot::Downgrade) of the file.
+    /// A [`Downgrade`](kvorum_storage::snapshot::Downgrade) of the file.
     Downgraded(u16),
 }
 

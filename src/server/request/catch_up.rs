@@ -8,7 +8,7 @@ use kvorum_protocol::{KeyList, Quorum, Read, Request, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// The state of that read, for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

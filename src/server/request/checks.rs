@@ -1,7 +1,7 @@
 //! The slow path of a request: permissions, the owner of a lease, and the rules for clients that do
 //! not route by slot.
 //!
-//! A connection takes this path while [`Access::is_checked`](crate::server::auth::Access) is set.
+//! A connection takes this path while [`Access::is_checked`](crate::auth::Access) is set.
 //! Any event that may require a check sets it, and the next request clears it if none is needed.
 
 use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
@@ -14,10 +14,10 @@ use kvorum_protocol::{Request, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
-use crate::core::state::store::Item;
-use crate::core::{Refusal, ReplyTo};
-use crate::server::auth::refusal_response;
-use crate::server::shards::{self, Routing};
+use crate::auth::refusal_response;
+use crate::shards::{self, Routing};
+use kvorum_core::{Refusal, ReplyTo};
+use kvorum_state::store::Item;
 
 /// The error for a request on the whole keyspace, once the store is split.
 const NOT_ALL_KEYS: &str = "SHARDED this request needs all keys, which are divided among several \

@@ -9,10 +9,10 @@ use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
 use super::execute::ClientState;
 use super::turn::Turn;
-use crate::core::{ChangeRefusal, Refusal, TransferError};
-use crate::server::shards::{self, Routing};
-use crate::server::stats::latencies::Group;
-use crate::server::stats::status;
+use crate::shards::{self, Routing};
+use crate::stats::latencies::Group;
+use crate::stats::status;
+use kvorum_core::{ChangeRefusal, Refusal, TransferError};
 
 const SHARD_STATUS: CommandNumber = CommandNumber::of_subcommand("shard|status");
 const SHARD_AWARE: CommandNumber = CommandNumber::of_subcommand("shard|aware");

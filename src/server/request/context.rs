@@ -9,20 +9,20 @@ use kvorum_protocol::{ClusterId, Limits, NodeId};
 
 use super::blocking::Waiters;
 use super::control::Control;
+use crate::auth::Users;
 use crate::config::{Config, RedisSettings};
-use crate::core::Instant;
-use crate::server::auth::Users;
-use crate::server::connection::{Admission, BufferTotals, ClientTls};
-use crate::server::discovery::Discovery;
-use crate::server::frontends::{Scratch, etcd};
-use crate::server::logging::AuditLog;
-use crate::server::shards::Shards;
-use crate::server::stats::Counters;
-use crate::server::stats::latencies::Latencies;
-use crate::server::stats::observers::Observers;
-use crate::server::workers::archive::ArchiveStatus;
-use crate::server::workers::snapshots::SnapshotRequest;
-use crate::wal::Identity;
+use crate::connection::{Admission, BufferTotals, ClientTls};
+use crate::discovery::Discovery;
+use crate::frontends::{Scratch, etcd};
+use crate::logging::AuditLog;
+use crate::shards::Shards;
+use crate::stats::Counters;
+use crate::stats::latencies::Latencies;
+use crate::stats::observers::Observers;
+use crate::workers::archive::ArchiveStatus;
+use crate::workers::snapshots::SnapshotRequest;
+use kvorum_core::Instant;
+use kvorum_storage::wal::Identity;
 
 /// The process-wide state that all connections share.
 #[derive(Debug)]

@@ -14,10 +14,10 @@ use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
 use crate::config;
-use crate::core::{Evict, Instant, Node, Now};
-use crate::server::connection::Connection;
-use crate::server::logging;
-use crate::server::pubsub::PubSub;
+use crate::connection::Connection;
+use crate::logging;
+use crate::pubsub::PubSub;
+use kvorum_core::{Evict, Instant, Node, Now};
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]

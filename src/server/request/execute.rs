@@ -13,15 +13,15 @@ use super::backups::{SnapshotForm, version_of_old_client};
 use super::blocking::{follow_pushes, may_wait};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
-use crate::core::state::store::{Item, KeyHash};
-use crate::core::{
+use crate::auth::{Access, Login, PasswordCheck};
+use crate::connection::{QuotaHandle, TOO_MANY_OF_USER};
+use crate::shards::{self, Routing};
+use crate::stats::latencies::{Group, reason_of};
+use crate::stats::status;
+use kvorum_core::{
     Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
-use crate::server::auth::{Access, Login, PasswordCheck};
-use crate::server::connection::{QuotaHandle, TOO_MANY_OF_USER};
-use crate::server::shards::{self, Routing};
-use crate::server::stats::latencies::{Group, reason_of};
-use crate::server::stats::status;
+use kvorum_state::store::{Item, KeyHash};
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
@@ -96,7 +96,7 @@ pub struct ClientState {
     pub routing: Routing,
     /// Whether it has requested data without routing by slot.
     pub has_used_data: bool,
-    /// The [round](crate::server::presence) until whose end its output is held.
+    /// The [round](crate::presence) until whose end its output is held.
     pub round: Option<u64>,
     /// Its identity and permissions.
     pub access: Access,
@@ -117,7 +117,7 @@ impl ClientState {
         now: Instant,
         access: Access,
     ) -> ClientState {
-        crate::crash::set_user(id, access.user());
+        kvorum_crash::set_user(id, access.user());
         ClientState {
             id,
             number,
@@ -287,7 +287,7 @@ impl ClientState {
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
                 Some(Login::Done) => Response::Ok,
                 Some(Login::Denied) => {
-                    let answer = crate::server::shards::note_denied(turn, user, password.0);
+                    let answer = crate::shards::note_denied(turn, user, password.0);
                     let message = answer.unwrap_or(LOGIN_FAILED);
                     Response::Error { code: ErrorCode::Denied, message }
                 }

@@ -1,10 +1,10 @@
 //! The context in which a frontend serves a connection, and the reasons for which it pauses.
 
 use super::context::{GroupContext, ServerContext};
-use crate::core::{Node, Now};
-use crate::server::connection::Connections;
-use crate::server::peer::Peers;
-use crate::server::pubsub::PubSub;
+use crate::connection::Connections;
+use crate::peer::Peers;
+use crate::pubsub::PubSub;
+use kvorum_core::{Node, Now};
 
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;

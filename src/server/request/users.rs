@@ -5,10 +5,10 @@ use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions, waits};
 use super::turn::Turn;
-use crate::core::{Node, Refusal};
-use crate::server::auth::Unhashed;
-use crate::server::shards::refuse_if_superseded;
-use crate::server::stats::latencies::Group;
+use crate::auth::Unhashed;
+use crate::shards::refuse_if_superseded;
+use crate::stats::latencies::Group;
+use kvorum_core::{Node, Refusal};
 
 impl ClientState {
     /// Like [`write`](ClientState::write), but first replaces passwords with their hashes. In a

@@ -7,9 +7,9 @@ use kvorum_protocol::{ErrorCode, Response, Watch};
 
 use super::execute::ClientState;
 use super::turn::Turn;
-use crate::core::Refusal;
-use crate::server::shards::{Place, place};
-use crate::watch::{Target, TooMany, WatchRequest};
+use crate::shards::{Place, place};
+use kvorum_core::Refusal;
+use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
 impl ClientState {
     /// Whether a watch can begin now. It waits while the slot of its key is arriving.

@@ -14,8 +14,8 @@ use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 
 use super::secret::USER_CHANGED;
 use super::verifier::denial_in;
-use crate::client::{Connection, ConnectionError, Identity, Login, Options, Reason, Reply, Tls};
 use crate::config::{Config, TlsMode};
+use kvorum_client::{Connection, ConnectionError, Identity, Login, Options, Reason, Reply, Tls};
 
 /// The time for a connection and its authentication, after which the next member is tried.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -34,7 +34,7 @@ const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub struct LinkRequest {
     /// The encoded [`Call`].
     pub call: Vec<u8>,
-    /// The [user](crate::server::auth::Access::delegation) of a relayed write.
+    /// The [user](crate::auth::Access::delegation) of a relayed write.
     pub delegation: Option<String>,
     /// The recipient, as the map describes it.
     pub group: Group,

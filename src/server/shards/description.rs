@@ -10,13 +10,13 @@ use kvorum_protocol::shards::{Group, GroupMember, ROOT};
 use kvorum_protocol::{NodeId, Role};
 
 use super::unaware;
+use crate::auth::Access;
 use crate::config::is_wildcard;
-use crate::core::Instant;
-use crate::core::shards::encode_extended;
-use crate::server::auth::Access;
-use crate::server::discovery::{cluster_address, on_host_of};
-use crate::server::request::Turn;
-use crate::server::stats::client_address;
+use crate::discovery::{cluster_address, on_host_of};
+use crate::request::Turn;
+use crate::stats::client_address;
+use kvorum_core::Instant;
+use kvorum_core::shards::encode_extended;
 
 /// The interval at which the members and their reachability are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);

@@ -3,8 +3,8 @@
 
 use kvorum_protocol::shards::{Move, Record, Verdict};
 
-use crate::core::Node;
-use crate::core::shards::without_code;
+use kvorum_core::Node;
+use kvorum_core::shards::without_code;
 
 /// The numbers of the last moves whose start, end and arrival this node has recorded.
 #[derive(Debug, Default)]

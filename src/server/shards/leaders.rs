@@ -12,9 +12,9 @@ use kvorum_commands::host_and_port;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::{Group, GroupMember, Map};
 
-use crate::core::Instant;
-use crate::server::discovery::has_stalled;
-use crate::server::request::Turn;
+use crate::discovery::has_stalled;
+use crate::request::Turn;
+use kvorum_core::Instant;
 
 /// How long the record must be unchanged before a transfer.
 const STABLE_MIN: Duration = Duration::from_secs(3);

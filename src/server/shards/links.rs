@@ -17,8 +17,8 @@ use mio::Waker;
 
 use super::delivery::{LatestLeader, LinkClient, LinkRequest, STACK_BYTES, Undelivered};
 use super::secret::Credentials;
-use crate::client::{Reply, Tls};
-use crate::core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
+use kvorum_client::{Reply, Tls};
+use kvorum_core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
 
 /// The time that a write may take, including its wait in the queue. It exceeds the default quorum
 /// timeout, so that the recipient's own error usually arrives first.

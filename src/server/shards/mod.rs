@@ -26,8 +26,8 @@ use std::collections::HashSet;
 
 use kvorum_protocol::limits::SETTINGS;
 
-use crate::core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
-use crate::server::request::Turn;
+use crate::request::Turn;
+use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 
 pub use delivery::tls_of;
 pub use description::status;

@@ -4,9 +4,9 @@ use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
 use kvorum_protocol::shards::{Group, Map, Phase};
 use kvorum_protocol::{ErrorCode, Response};
 
-use crate::core::shards::Trust;
-use crate::core::state::store::SlotState;
-use crate::core::{Node, Refusal};
+use kvorum_core::shards::Trust;
+use kvorum_core::{Node, Refusal};
+use kvorum_state::store::SlotState;
 
 const UPGRADE: &str =
     "(the store is sharded; upgrade the client to a release that routes requests by slot)";

@@ -9,10 +9,10 @@ use std::time::Duration;
 use kvorum_protocol::shards::{GROUP_USER, ROOT};
 
 use super::verifier::RETRY_INTERVAL;
-use crate::core::shards::{LOST, Rejection, without_code};
-use crate::core::{Instant, Node};
-use crate::server::auth::{DELEGATION, is_same_secret};
-use crate::server::request::Turn;
+use crate::auth::{DELEGATION, is_same_secret};
+use crate::request::Turn;
+use kvorum_core::shards::{LOST, Rejection, without_code};
+use kvorum_core::{Instant, Node};
 
 /// The longest time for which the previous secret stays valid, while the groups get the new one.
 const GRACE: Duration = Duration::from_secs(1);
@@ -28,7 +28,7 @@ const FIRST_QUERY_MAX: Duration = Duration::from_secs(3);
 /// group at its address has tried to log in.
 pub const CLUSTER_PORT_DELAY: Duration = RETRY_INTERVAL.saturating_mul(2);
 
-/// The answer to a [delegation](crate::server::auth::Access::delegation) that is outdated.
+/// The answer to a [delegation](crate::auth::Access::delegation) that is outdated.
 pub(super) const USER_CHANGED: &str =
     "this user was changed or deleted in group 1, and its group has yet to learn of it";
 

@@ -8,10 +8,10 @@ use std::net::IpAddr;
 use std::time::Duration;
 
 use super::Routing;
-use crate::core::Instant;
-use crate::server::connection::Connection;
-use crate::server::console;
-use crate::server::request::Turn;
+use crate::connection::Connection;
+use crate::console;
+use crate::request::Turn;
+use kvorum_core::Instant;
 
 /// How long a client is listed after its last request.
 const LISTED_FOR: Duration = Duration::from_secs(5 * 60);

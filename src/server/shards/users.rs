@@ -18,9 +18,9 @@ use kvorum_protocol::{ErrorCode, Response};
 use super::Links;
 use super::delivery::Undelivered;
 use super::links::Write;
-use crate::client;
-use crate::core::{Instant, Node, Output, Reply, ReplyTo};
-use crate::server::auth::Access;
+use crate::auth::Access;
+use kvorum_client as client;
+use kvorum_core::{Instant, Node, Output, Reply, ReplyTo};
 
 /// The longest time for which the root holds a reply. It is below the clients' default timeout.
 const COPIES_WAIT_MAX: Duration = Duration::from_secs(2);

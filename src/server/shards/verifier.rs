@@ -18,9 +18,9 @@ use mio::Waker;
 
 use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
 use super::secret::{Credentials, parse_answer};
-use crate::client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
-use crate::core::shards::{Rejection, StatusExtension, Trust};
-use crate::core::{self, Node};
+use kvorum_client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
+use kvorum_core::shards::{Rejection, StatusExtension, Trust};
+use kvorum_core::{self as core, Node};
 
 /// The interval between two pings. They find a host that has vanished without closing anything.
 const PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -7,8 +7,8 @@ use mio::net::TcpStream;
 
 use super::error::ServeError;
 use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
-use crate::core::Recovery;
-use crate::server::request::context::ServerContext;
+use crate::request::context::ServerContext;
+use kvorum_core::Recovery;
 
 /// This node's addresses.
 pub struct Addresses {

@@ -12,22 +12,22 @@ use super::data::Opened;
 use super::data::first_members::{self, Start};
 use super::error::ServeError;
 use super::ports::Ports;
+use crate::auth::Users;
+use crate::clock;
 use crate::config::{self, Config, Settings, TlsMode};
-use crate::core::{Evict, Node, NodeConfig};
-use crate::disk::Disk;
-use crate::server::auth::Users;
-use crate::server::clock;
-use crate::server::connection::ClientTls;
-use crate::server::frontends::Port;
-use crate::server::logging::{AuditFile, AuditLog};
-use crate::server::peer::{PeersConfig, load_known};
-use crate::server::reactor::{GroupParts, Parts, Reactor};
-use crate::server::request::ServerContext;
-use crate::server::service_manager::Reload;
-use crate::server::startup::signals::{ControlReceiver, ControlSender};
-use crate::snapshot::SnapshotInfo;
-use crate::storage::archive::{ArchiveConfig, ArchiveSizes};
-use crate::storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+use crate::connection::ClientTls;
+use crate::frontends::Port;
+use crate::logging::{AuditFile, AuditLog};
+use crate::peer::{PeersConfig, load_known};
+use crate::reactor::{GroupParts, Parts, Reactor};
+use crate::request::ServerContext;
+use crate::service_manager::Reload;
+use crate::startup::signals::{ControlReceiver, ControlSender};
+use kvorum_core::{Evict, Node, NodeConfig};
+use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::SnapshotInfo;
+use kvorum_storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -89,7 +89,7 @@ impl Prepared {
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };
         let archive = config.archive_dir.clone().map(|path| (path, archive));
         if archive.is_none() {
-            crate::server::workers::archive_location::warn_if_abandoned(&*disk);
+            crate::workers::archive_location::warn_if_abandoned(&*disk);
         }
         let fsync = config.fsync;
         let is_tls_required = config.client_tls == TlsMode::Required;

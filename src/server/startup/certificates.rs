@@ -8,11 +8,11 @@ use std::thread;
 use std::time::{Duration, SystemTime};
 
 use crate::config::{Config, TlsMode};
-use crate::server::console::ConsoleTls;
-use crate::server::peer;
-use crate::server::service_manager::Reload;
-use crate::server::startup::signals::{Control, ControlSender};
-use crate::tls::{
+use crate::console::ConsoleTls;
+use crate::peer;
+use crate::service_manager::Reload;
+use crate::startup::signals::{Control, ControlSender};
+use kvorum_tls::{
     Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
 };
 
@@ -128,7 +128,7 @@ mod tests {
     use std::fs;
 
     use super::*;
-    use crate::tls::{CertificateAuthority, Subject, days_from_now};
+    use kvorum_tls::{CertificateAuthority, Subject, days_from_now};
 
     #[test]
     fn files_are_read_again_when_they_change_and_a_broken_one_changes_nothing() {

@@ -5,9 +5,9 @@ use kvorum_protocol::peer::Secret;
 
 use super::certificates::{Certificates, Loaded};
 use super::error::ServeError;
+use crate::auth::sha256;
 use crate::config::Config;
-use crate::server::auth::sha256;
-use crate::server::peer::{read_password, read_secret};
+use crate::peer::{read_password, read_secret};
 
 /// The contents of the configured credential files.
 pub struct Credentials {

@@ -3,8 +3,8 @@
 use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::config::Config;
-use crate::server::reactor::SURPLUS_MAX;
-use crate::server::{admin, console, peer};
+use crate::reactor::SURPLUS_MAX;
+use crate::{admin, console, peer};
 
 /// Descriptors for everything but connections: log, listeners, poll and spares.
 const RESERVED: u64 = 64;

@@ -10,12 +10,12 @@ use kvorum_protocol::{MemberList, NodeId};
 
 use super::data::join;
 use crate::config::ConfigError;
-use crate::disk::{Disk, DiskError, advice};
-use crate::server::peer::{KnownError, SecretError, list_members};
-use crate::server::reactor::Fatal;
-use crate::snapshot::SnapshotError;
-use crate::tls::FileError;
-use crate::wal::WalError;
+use crate::peer::{KnownError, SecretError, list_members};
+use crate::reactor::Fatal;
+use kvorum_storage::disk::{Disk, DiskError, advice};
+use kvorum_storage::snapshot::SnapshotError;
+use kvorum_storage::wal::WalError;
+use kvorum_tls::FileError;
 
 /// Why the server could not start, or had to stop.
 #[derive(Debug)]

@@ -6,11 +6,11 @@ use std::net::SocketAddr;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use super::ports::bind;
+use crate::admin::{self, MonitorHandle, StatusResponder};
+use crate::auth::PublishedUsers;
 use crate::config::Config;
-use crate::server::admin::{self, MonitorHandle, StatusResponder};
-use crate::server::auth::PublishedUsers;
-use crate::server::console::{self, Guard};
-use crate::server::listener::Listener;
+use crate::console::{self, Guard};
+use crate::listener::Listener;
 
 /// The reactor's side of the HTTP threads.
 pub struct HttpPorts {

@@ -10,8 +10,8 @@ use super::certificates::Certificates;
 use super::error::ServeError;
 use super::http::HttpPorts;
 use crate::config::{Config, PortAddresses, is_wildcard};
-use crate::server::discovery;
-use crate::server::listener::Listener;
+use crate::discovery;
+use crate::listener::Listener;
 
 /// How long to retry an unresolvable listen address. When containers start together, DNS may lag
 /// behind the processes.

@@ -19,11 +19,11 @@ use super::descriptors;
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::config::{Config, LogFormat, Relaxed, Settings};
-use crate::disk::Disk;
-use crate::server::logging::AuditFile;
-use crate::server::reactor::{Fatal, Reactor};
-use crate::server::service_manager::ServiceManager;
-use crate::server::startup::signals;
+use crate::logging::AuditFile;
+use crate::reactor::{Fatal, Reactor};
+use crate::service_manager::ServiceManager;
+use crate::startup::signals;
+use kvorum_storage::disk::Disk;
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
@@ -96,7 +96,7 @@ fn run(
     manager: &ServiceManager,
 ) -> Result<(), ServeError> {
     let config = &settings.base;
-    crate::crash::install(config.log_format == LogFormat::Json);
+    kvorum_crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(config)?;
     let ports = EarlyPorts::bind(config, credentials.certificates.as_ref())?;
     let opened = data::open(config, ask, manager)?;

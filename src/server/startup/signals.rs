@@ -22,10 +22,10 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use super::certificates::Loaded;
-use crate::server::logging::{AuditFile, Tone, finish, say_event};
-use crate::server::peer::{SecretError, read_password, read_secret};
-use crate::server::service_manager::{Reload, ServiceManager};
-use crate::server::workers::watchdog::Activity;
+use crate::logging::{AuditFile, Tone, finish, say_event};
+use crate::peer::{SecretError, read_password, read_secret};
+use crate::service_manager::{Reload, ServiceManager};
+use crate::workers::watchdog::Activity;
 
 /// The shutdown time limit, even with a stuck disk. With the final log flush it makes two seconds.
 const STOP_MAX: Duration = Duration::from_millis(1750);

@@ -1,7 +1,7 @@
 //! Process-wide counts of connections, requests and bytes.
 
 use super::rate::Rate;
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// Totals since the process started.
 #[derive(Debug, Default)]

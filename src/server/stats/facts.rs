@@ -14,12 +14,12 @@ use kvorum_protocol::peer::NamedClient;
 use log::LevelFilter;
 
 use crate::config::{self, Relaxed};
-use crate::server::discovery::{cluster_address, topology};
-use crate::server::frontends::Frontend;
-use crate::server::logging;
-use crate::server::reactor::READ_BUFFER_BYTES;
-use crate::server::request::{Baseline, ClientState, Turn};
-use crate::server::stats::process::ProcessUse;
+use crate::discovery::{cluster_address, topology};
+use crate::frontends::Frontend;
+use crate::logging;
+use crate::reactor::READ_BUFFER_BYTES;
+use crate::request::{Baseline, ClientState, Turn};
+use crate::stats::process::ProcessUse;
 
 /// Calls `visit` with the current status. `login` is whether the command's password is correct.
 /// Process statistics cost two file reads, so they are included only if `wants_process`.
@@ -224,7 +224,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
         process_id: std::process::id(),
         tcp_port: port.unwrap_or_default(),
         unix_time_us: turn.now.wall_ms * 1000,
-        uptime_s: turn.now.monotonic.since(crate::core::Instant::default()).as_secs(),
+        uptime_s: turn.now.monotonic.since(kvorum_core::Instant::default()).as_secs(),
         fsync: match config.fsync {
             config::Fsync::Always => Fsync::Always,
             config::Fsync::EveryMs(ms) => Fsync::EveryMs(ms),

@@ -11,8 +11,8 @@
 use kvorum_commands::AuditClass;
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Response};
 
-use crate::core::Instant;
-use crate::server::stats::histogram::{Histogram, micros};
+use crate::stats::histogram::{Histogram, micros};
+use kvorum_core::Instant;
 
 /// A class of requests with its own histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 const PERIOD: Duration = Duration::from_secs(1);
 

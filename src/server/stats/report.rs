@@ -9,10 +9,10 @@ use kvorum_protocol::{NodeId, Role, shards};
 
 use super::facts::{client_address, stats_facts, with_cluster};
 use super::latencies::Latencies;
-use crate::server::frontends::etcd::EtcdReport;
-use crate::server::request::{Baseline, Turn};
-use crate::server::stats::process::ProcessUse;
-use crate::server::workers::archive::ArchiveStatus;
+use crate::frontends::etcd::EtcdReport;
+use crate::request::{Baseline, Turn};
+use crate::stats::process::ProcessUse;
+use crate::workers::archive::ArchiveStatus;
 
 /// A node's status at one moment. Contains no keys, values or client addresses.
 #[derive(Clone, Debug)]

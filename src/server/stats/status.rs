@@ -7,8 +7,8 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
 
 use super::facts::{client_address, with_cluster, with_facts};
-use crate::server::peer::Peers;
-use crate::server::request::{ClientState, Turn};
+use crate::peer::Peers;
+use crate::request::{ClientState, Turn};
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
 pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {

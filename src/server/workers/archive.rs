@@ -10,10 +10,10 @@ use std::time::Duration;
 use kvorum_protocol::LogIndex;
 
 use super::archive_location::Location;
-use crate::disk::{Disk, FileDisk};
-use crate::storage::archive::{
+use kvorum_storage::archive::{
     ArchiveConfig, ArchiveError, Archiver, Feed, Located, Order, Progress, directory_name,
 };
+use kvorum_storage::disk::{Disk, FileDisk};
 
 /// The archive counts as lagging when a committed entry has waited this long.
 const LAG_MAX: Duration = Duration::from_secs(60);

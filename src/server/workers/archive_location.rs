@@ -10,8 +10,8 @@ use std::sync::Arc;
 
 use serde_json::{Value, json};
 
-use crate::disk::{Disk, FileDisk, sync_directory};
-use crate::storage::archive::{ArchiveError, Located};
+use kvorum_storage::archive::{ArchiveError, Located};
+use kvorum_storage::disk::{Disk, FileDisk, sync_directory};
 
 const STATE_NAME: &str = "archive.json";
 const STATE_TMP_NAME: &str = "archive.json.tmp";

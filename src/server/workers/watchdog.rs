@@ -4,7 +4,7 @@
 //! they do with Redis, but the other members must not conclude that the node is dead. So the
 //! reactor marks the sections in which it executes commands ([`Activity`]), and a thread samples
 //! the mark twice per heartbeat interval. If one turn spans two samples, the thread sends
-//! [keepalives](crate::core::Keepalive) on the reactor's behalf. It never touches the state.
+//! [keepalives](kvorum_core::Keepalive) on the reactor's behalf. It never touches the state.
 //!
 //! The progress counter is the reactor's CPU time, which covers every command without its
 //! cooperation. Keepalives stop, and a leader is replaced, in three cases:
@@ -22,8 +22,8 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::limits::LONG_COMMAND_MAX;
 
-use crate::server::peer::SharedLinks;
-use crate::server::stats::process::ThreadProbe;
+use crate::peer::SharedLinks;
+use crate::stats::process::ThreadProbe;
 
 /// The reactor counts as busy for this long after the last sample that found it so.
 const BUSY_FOR: Duration = Duration::from_millis(500);

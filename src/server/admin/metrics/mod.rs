@@ -8,8 +8,8 @@ use std::fmt::{Display, Write as _};
 
 use super::history::History;
 use super::pages::View;
-use crate::server::stats::histogram::{BOUNDS_US, Histogram};
-use crate::server::stats::process::{ProcessUse, descriptors};
+use crate::stats::histogram::{BOUNDS_US, Histogram};
+use crate::stats::process::{ProcessUse, descriptors};
 
 /// A metric type.
 #[derive(Clone, Copy)]

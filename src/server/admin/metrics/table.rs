@@ -3,11 +3,11 @@
 
 use super::shards::SHARDS;
 use super::{Kind, Metric, Samples, Source, seconds};
-use crate::server::admin::query::ReactorStatus;
-use crate::server::frontends::etcd::EtcdReport;
-use crate::server::stats::latencies::{Group, reason};
-use crate::server::stats::report::Report;
-use crate::server::workers::archive::ArchiveStatus;
+use crate::admin::query::ReactorStatus;
+use crate::frontends::etcd::EtcdReport;
+use crate::stats::latencies::{Group, reason};
+use crate::stats::report::Report;
+use crate::workers::archive::ArchiveStatus;
 
 pub const fn gauge(
     name: &'static str,
@@ -218,8 +218,7 @@ const CLUSTER: [Metric; 20] = [
 /// Yields each replica's progress, on the leader.
 fn replicas<'a>(
     source: &'a Source<'_>,
-) -> impl Iterator<Item = (kvorum_protocol::NodeId, crate::server::stats::report::CopyReport)> + 'a
-{
+) -> impl Iterator<Item = (kvorum_protocol::NodeId, crate::stats::report::CopyReport)> + 'a {
     let members = source.report().flat_map(|report| &report.members);
     members.filter_map(|member| Some((member.id, member.copy?)))
 }

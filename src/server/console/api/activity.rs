@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 
 use super::bytes::encode;
 use super::{Session, arguments};
-use crate::server::console::error::Error;
-use crate::server::console::reply::Reply;
+use crate::console::error::Error;
+use crate::console::reply::Reply;
 
 /// The number of hot keys and of slow commands that are requested.
 const COUNT: &[u8] = b"100";

@@ -8,7 +8,7 @@ use kvorum_protocol::limits::KEY_BYTES_MAX;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use crate::server::console::reply::Reply;
+use crate::console::reply::Reply;
 
 /// Bytes that a request has in base64.
 #[derive(Default, Deserialize)]

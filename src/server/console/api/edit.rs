@@ -6,8 +6,8 @@ use serde_json::{Value, json};
 
 use super::Session;
 use super::bytes::{Bytes, Key};
-use crate::server::console::error::Error;
-use crate::server::console::reply::{Reply, STRING_BYTES_MAX};
+use crate::console::error::Error;
+use crate::console::reply::{Reply, STRING_BYTES_MAX};
 
 /// The commands that begin and end a transaction. Without one of them, a failed edit could leave
 /// the connection in the middle of it.

@@ -8,8 +8,8 @@ use serde_json::{Value, json};
 use super::Session;
 use super::bytes::{Key, encode};
 use super::scan::SLICE;
-use crate::server::console::error::Error;
-use crate::server::console::reply::Reply;
+use crate::console::error::Error;
+use crate::console::reply::Reply;
 
 /// A response includes no further prefix once it has this many locks.
 const LOCKS_SOFT: usize = 32;

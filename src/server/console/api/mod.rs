@@ -23,8 +23,8 @@ use super::error::Error;
 use super::node::{Node, SHARD_AWARE};
 use super::reply::Reply;
 use super::watch::{Subscription, Watches};
-use crate::server::admin::Request;
-use crate::server::auth::Profile;
+use crate::admin::Request;
+use crate::auth::Profile;
 use bytes::{Bytes, Key, encode};
 
 /// The most prefixes that the page shows and watches for one user.

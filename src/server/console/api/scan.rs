@@ -14,8 +14,8 @@ use serde_json::{Value, json};
 
 use super::bytes::{Bytes, Key, encode};
 use super::{Session, literal_prefix};
-use crate::server::console::error::Error;
-use crate::server::console::reply::Reply;
+use crate::console::error::Error;
+use crate::console::reply::Reply;
 
 /// How long one request lists further pages.
 pub const SLICE: Duration = Duration::from_millis(150);

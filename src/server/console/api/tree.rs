@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::Session;
 use super::bytes::{Key, encode};
 use super::scan::{Page, SLICE};
-use crate::server::console::error::Error;
+use crate::console::error::Error;
 
 /// A response ends once it has this many entries.
 const ENTRIES_SOFT: usize = 100;

@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use super::Session;
 use super::bytes::{Key, encode, encode_start};
 use super::edit::TRANSACTION;
-use crate::server::console::error::Error;
-use crate::server::console::reply::{Reply, STRING_BYTES_MAX};
+use crate::console::error::Error;
+use crate::console::reply::{Reply, STRING_BYTES_MAX};
 
 /// The most elements in a page. A page has fewer if their average size would exceed its size.
 const PAGE_ELEMENTS_MAX: u64 = 100;

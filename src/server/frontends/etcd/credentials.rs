@@ -13,10 +13,10 @@ use kvorum_protocol::{ErrorCode, Request};
 
 use super::status::Status;
 use super::task::Context;
-use crate::server::auth::{Access, EtcdNeed, Login, is_same_secret};
-use crate::server::discovery::token_key;
-use crate::server::request::{ClientState, Turn};
-use crate::server::stats::observers::ACCEPTED;
+use crate::auth::{Access, EtcdNeed, Login, is_same_secret};
+use crate::discovery::token_key;
+use crate::request::{ClientState, Turn};
+use crate::stats::observers::ACCEPTED;
 
 /// The credentials that a connection has presented.
 pub struct Credentials {

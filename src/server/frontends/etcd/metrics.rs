@@ -10,11 +10,11 @@ use kvorum_protocol::NodeId;
 use super::calls::VERSION;
 use super::methods::Method;
 use super::task::Shared;
-use crate::core::Node;
-use crate::server::admin::{Kind, Samples};
-use crate::server::stats::histogram::{Histogram, micros};
-use crate::server::stats::process::ProcessUse;
-use crate::server::workers::wal::SyncTimes;
+use crate::admin::{Kind, Samples};
+use crate::stats::histogram::{Histogram, micros};
+use crate::stats::process::ProcessUse;
+use crate::workers::wal::SyncTimes;
+use kvorum_core::Node;
 
 /// The content type of the page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";

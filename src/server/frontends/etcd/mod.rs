@@ -35,10 +35,10 @@ use mio::net::TcpStream;
 pub use service::{EtcdReport, Service};
 
 use super::Protocol;
-use crate::core::state::store::Item;
-use crate::server::connection::Replies;
-use crate::server::request::{ClientState, Pause, Served, Turn};
-use crate::server::{clock, listener};
+use crate::connection::Replies;
+use crate::request::{ClientState, Pause, Served, Turn};
+use crate::{clock, listener};
+use kvorum_state::store::Item;
 use limits::{HEAD_BYTES_MAX, SERVE_MAX};
 use session::{Endpoint, Session};
 use task::Shared;

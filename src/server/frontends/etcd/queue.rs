@@ -19,13 +19,12 @@ use slab::Slab;
 
 use super::status::Status;
 use super::task::CallId;
-use crate::core::{
-    self, Answer, Instant, Node, Options, Output, Principal, ReadOutcome, Refusal, ReplyTo,
-    WriteOutcome,
+use crate::auth::Access;
+use crate::request::Turn;
+use crate::workers::snapshots::SnapshotRequest;
+use kvorum_core::{
+    Answer, Instant, Node, Options, Output, Principal, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
 };
-use crate::server::auth::Access;
-use crate::server::request::Turn;
-use crate::server::workers::snapshots::SnapshotRequest;
 
 /// The connection ids in the core. No real connection has them.
 const WRITES: u64 = u64::MAX - 16;
@@ -266,7 +265,7 @@ impl Queue {
     }
 
     /// Takes a reply of the core.
-    pub fn on_reply(&mut self, reply: &core::Reply, out: &Output, node: &Node) {
+    pub fn on_reply(&mut self, reply: &kvorum_core::Reply, out: &Output, node: &Node) {
         match reply.answer {
             Answer::Refused(refusal) => {
                 let waiting = self.waiting.remove(reply.to.tag as usize);

@@ -14,9 +14,9 @@ use super::queue::Queue;
 use super::session::{Endpoint, Session};
 use super::task::Shared;
 use super::wire::Buffers;
-use crate::core::{Instant, Node, Output, Reply, ReplyTo};
-use crate::server::request::Turn;
-use crate::server::workers::wal::SyncTimes;
+use crate::request::Turn;
+use crate::workers::wal::SyncTimes;
+use kvorum_core::{Instant, Node, Output, Reply, ReplyTo};
 
 /// The shortest interval between two scans for expired timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(20);

@@ -14,10 +14,10 @@ use super::queue::Reply;
 use super::status::Status;
 use super::task::{CallId, Context, Shared, Step, Task};
 use super::wire::{Buffers, Channel, Head, Route, Stream};
-use crate::core::{Instant, Node};
-use crate::server::clock;
-use crate::server::request::{ClientState, Turn};
-use crate::server::stats::latencies::Group;
+use crate::clock;
+use crate::request::{ClientState, Turn};
+use crate::stats::latencies::Group;
+use kvorum_core::{Instant, Node};
 
 /// The node's end of a connection.
 #[derive(Debug)]

@@ -5,7 +5,7 @@ use std::fmt::Display;
 
 use kvorum_etcd::{Code, Error};
 
-use crate::core::Refusal;
+use kvorum_core::Refusal;
 
 /// A gRPC status other than OK.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -19,9 +19,9 @@ use super::session::Endpoint;
 use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
 use super::wire::{Channel, Message};
-use crate::core::{Authentication, Instant, Principal, Refusal};
-use crate::server::auth::Access;
-use crate::server::request::{ClientState, Turn};
+use crate::auth::Access;
+use crate::request::{ClientState, Turn};
+use kvorum_core::{Authentication, Instant, Principal, Refusal};
 
 /// The interval at which a call checks a condition that wakes no call.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);

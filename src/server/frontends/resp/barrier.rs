@@ -10,16 +10,16 @@ use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
 use super::RespFrontend;
-use crate::core::Refusal;
-use crate::server::auth::Login;
-use crate::server::connection::TOO_MANY_OF_USER;
-use crate::server::discovery::request_transfer;
-use crate::server::frontends::detect::rejection;
-use crate::server::request::{
+use crate::auth::Login;
+use crate::connection::TOO_MANY_OF_USER;
+use crate::discovery::request_transfer;
+use crate::frontends::detect::rejection;
+use crate::request::{
     ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect, collect_script_calls,
 };
-use crate::server::shards;
-use crate::server::stats::with_facts;
+use crate::shards;
+use crate::stats::with_facts;
+use kvorum_core::Refusal;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
@@ -110,7 +110,7 @@ impl RespFrontend {
         }
         if role_of(args.get(0)) == Role::Reset {
             client.access = turn.server.users.anonymous_access();
-            crate::crash::set_user(client.id, client.user());
+            kvorum_crash::set_user(client.id, client.user());
         }
         match after {
             After::Continue => Ok(()),
@@ -171,7 +171,7 @@ impl RespFrontend {
         if client.round.is_some() { Err(Pause::Backlog) } else { Ok(()) }
     }
 
-    /// Waits until the node has [caught up](crate::server::request::CatchUp). Returns false if the
+    /// Waits until the node has [caught up](crate::request::CatchUp). Returns false if the
     /// subscription is refused.
     fn await_catch_up(
         &mut self,

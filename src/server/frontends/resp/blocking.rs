@@ -4,9 +4,9 @@ use kvorum_protocol::resp::{Shape, encode};
 use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 
 use super::RespFrontend;
-use crate::server::connection::Replies;
-use crate::server::request::blocking::{REDIS_PY, is_outage, may_wait};
-use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
+use crate::connection::Replies;
+use crate::request::blocking::{REDIS_PY, is_outage, may_wait};
+use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
     /// Executes a command that can block, depending on its arguments.

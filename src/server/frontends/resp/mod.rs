@@ -27,13 +27,13 @@ use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::config::{FollowerWrites, Fsync};
-use crate::core::state::store::{Item, KeyHash};
-use crate::server::connection::{Replies, ReplyQueue};
-use crate::server::pubsub::{Fanout, Frames};
-use crate::server::request::{
+use crate::connection::{Replies, ReplyQueue};
+use crate::pubsub::{Fanout, Frames};
+use crate::request::{
     CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
 };
-use crate::server::{clock, listener};
+use crate::{clock, listener};
+use kvorum_state::store::{Item, KeyHash};
 
 pub use lookahead::Lookahead;
 

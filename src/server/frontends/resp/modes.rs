@@ -5,9 +5,9 @@ use kvorum_protocol::resp::{Arguments, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 
 use super::RespFrontend;
-use crate::server::discovery::cluster_master;
-use crate::server::request::{ClientState, Turn};
-use crate::server::shards::{Place, Routing, owner_address, place};
+use crate::discovery::cluster_master;
+use crate::request::{ClientState, Turn};
+use crate::shards::{Place, Routing, owner_address, place};
 
 const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };

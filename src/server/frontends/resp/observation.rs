@@ -6,10 +6,10 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{LogIndex, Request};
 
 use super::RespFrontend;
-use crate::core::Instant;
-use crate::server::clock;
-use crate::server::request::{ClientState, Turn};
-use crate::server::stats::observers::{ACCEPTED, DONE, Executed};
+use crate::clock;
+use crate::request::{ClientState, Turn};
+use crate::stats::observers::{ACCEPTED, DONE, Executed};
+use kvorum_core::Instant;
 
 impl RespFrontend {
     /// Counts and ends the current command. `encoded` is its reply, if already encoded.

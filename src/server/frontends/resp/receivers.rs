@@ -8,7 +8,7 @@ use kvorum_protocol::resp::{Reply, Version, elements};
 use kvorum_protocol::{Command, Op, Request, Response};
 
 use super::RespFrontend;
-use crate::server::request::Turn;
+use crate::request::Turn;
 
 /// The position of each `PUBLISH` in a transaction that has receivers, and their number.
 type Counts = Vec<(usize, u32)>;

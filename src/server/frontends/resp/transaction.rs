@@ -13,8 +13,8 @@ use kvorum_protocol::{LogIndex, Request, Response};
 use super::RespFrontend;
 use super::barrier::lists_clients;
 use super::errors::may_have_errors;
-use crate::server::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
-use crate::server::stats::observers::observe_request;
+use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
+use crate::stats::observers::observe_request;
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;

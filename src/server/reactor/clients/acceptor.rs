@@ -9,11 +9,11 @@ use kvorum_protocol::ErrorCode;
 use mio::Registry;
 use mio::net::TcpStream;
 
-use crate::core::Instant;
-use crate::server::frontends::Port;
-use crate::server::listener::{Accepted, Listener};
-use crate::server::reactor::CLIENT_LISTENERS;
-use crate::server::stats::Counters;
+use crate::frontends::Port;
+use crate::listener::{Accepted, Listener};
+use crate::reactor::CLIENT_LISTENERS;
+use crate::stats::Counters;
+use kvorum_core::Instant;
 
 /// Accepts per turn, so that a connection storm does not starve existing clients.
 pub const ACCEPTS_PER_TURN: usize = 64;

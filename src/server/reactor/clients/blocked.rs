@@ -1,15 +1,15 @@
-//! Answers [blocked commands](crate::server::request::blocking).
+//! Answers [blocked commands](crate::request::blocking).
 
 use kvorum_commands::{Mode, each_read_key};
 use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 
 use super::Clients;
-use crate::core::{Answer, Node, Now, Output, Refusal, Reply};
-use crate::server::connection::Connection;
-use crate::server::request::ServerContext;
-use crate::server::request::blocking::{self, Blocked, End, REDIS_PY, is_outage};
-use crate::server::shards::refusal_response;
-use crate::server::stats::latencies::reason_of;
+use crate::connection::Connection;
+use crate::request::ServerContext;
+use crate::request::blocking::{self, Blocked, End, REDIS_PY, is_outage};
+use crate::shards::refusal_response;
+use crate::stats::latencies::reason_of;
+use kvorum_core::{Answer, Node, Now, Output, Refusal, Reply};
 
 /// Completes the request of a connection that is closed instead.
 const NO_REPLY: Response<'_> = Response::Reply { version: LogIndex(0), reply: b"" };

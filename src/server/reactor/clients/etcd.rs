@@ -3,9 +3,9 @@
 use kvorum_protocol::Response;
 
 use super::Clients;
-use crate::core::{Now, ReplyTo};
-use crate::server::frontends::etcd::Service;
-use crate::server::reactor::group::RaftGroup;
+use crate::frontends::etcd::Service;
+use crate::reactor::group::RaftGroup;
+use kvorum_core::{Now, ReplyTo};
 
 impl Clients {
     /// Submits the requests that etcd calls share, and queues the connections whose calls can

@@ -1,12 +1,12 @@
-//! Connects [presence](crate::server::presence) to the peers, the waiters and the connections.
+//! Connects [presence](crate::presence) to the peers, the waiters and the connections.
 
 use kvorum_protocol::peer::{NamedClient, PRESENCE_BYTES_MAX};
 
 use super::Clients;
-use crate::core::Now;
-use crate::server::presence::Topic;
-use crate::server::reactor::group::RaftGroup;
-use crate::server::stats::each_named_client;
+use crate::presence::Topic;
+use crate::reactor::group::RaftGroup;
+use crate::stats::each_named_client;
+use kvorum_core::Now;
 
 /// The lines of named clients fill half of a frame at most.
 const CLIENT_LINE_BYTES_MAX: usize = PRESENCE_BYTES_MAX / 2;

@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::ops::Range;
 
 use super::READ_BUFFER_BYTES;
-use crate::core::Now;
-use crate::core::state::store::{KeyHash, Store};
-use crate::server::connection::Connections;
-use crate::server::request::ServerContext;
+use crate::connection::Connections;
+use crate::request::ServerContext;
+use kvorum_core::Now;
+use kvorum_state::store::{KeyHash, Store};
 
 /// Connections per group. The first waits for the reads of all.
 const CONNECTIONS_MAX: usize = 16;

@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// Connections that are served again after an interval, at the latest.
 pub struct RetryQueue {

@@ -3,10 +3,10 @@
 use kvorum_commands::Mode;
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::core::Now;
-use crate::server::discovery;
-use crate::server::pubsub::PushSender;
-use crate::server::reactor::group::RaftGroup;
+use crate::discovery;
+use crate::pubsub::PushSender;
+use crate::reactor::group::RaftGroup;
+use kvorum_core::Now;
 
 impl Clients {
     /// Runs the checks of [`discovery`] if they are due, and publishes their events.

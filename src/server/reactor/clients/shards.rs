@@ -1,10 +1,10 @@
-//! Runs the server's part of [sharding](crate::server::shards) in the turn.
+//! Runs the server's part of [sharding](crate::shards) in the turn.
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::core::{Instant, Node, Now, Output};
-use crate::server::reactor::group::RaftGroup;
-use crate::server::request::blocking::End;
-use crate::server::shards;
+use crate::reactor::group::RaftGroup;
+use crate::request::blocking::End;
+use crate::shards;
+use kvorum_core::{Instant, Node, Now, Output};
 
 impl Clients {
     /// Returns the next timer deadline of the links, the checks, the logins and the user changes.

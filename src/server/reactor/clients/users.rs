@@ -4,10 +4,10 @@ use foldhash::HashMap;
 use kvorum_protocol::{Read, Request};
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::core::{self, Now, Reply, ReplyTo};
-use crate::server::auth::Answer;
-use crate::server::reactor::group::RaftGroup;
-use crate::server::request::blocking::End;
+use crate::auth::Answer;
+use crate::reactor::group::RaftGroup;
+use crate::request::blocking::End;
+use kvorum_core::{self as core, Now, Reply, ReplyTo};
 
 /// The reply address of the barrier before wrong passwords are refused. No connection has this id.
 const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::core::{Instant, Node, Now};
-use crate::disk::Disk;
-use crate::server::clock;
-use crate::server::workers::archive::{ArchiveStatus, ArchiveThread};
-use crate::storage::archive::{ArchiveConfig, Order, Progress};
+use crate::clock;
+use crate::workers::archive::{ArchiveStatus, ArchiveThread};
+use kvorum_core::{Instant, Node, Now};
+use kvorum_storage::archive::{ArchiveConfig, Order, Progress};
+use kvorum_storage::disk::Disk;
 
 /// The time between orders. Each order with new entries costs two syncs of the archive disk.
 const ORDER_INTERVAL: Duration = Duration::from_millis(500);

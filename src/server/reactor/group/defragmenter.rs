@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::{Instant, Node};
-use crate::server::stats::process::resident_bytes;
+use crate::stats::process::resident_bytes;
+use kvorum_core::{Instant, Node};
 
 /// The time from an entry to the next check.
 const CHECK_DELAY: Duration = Duration::from_secs(4);

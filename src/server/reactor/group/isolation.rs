@@ -5,7 +5,7 @@
 //! a few election timeouts the node closes subscribers and watchers, which reconnect elsewhere, and
 //! invalidates all cached keys. Clients that read with R = 1 have accepted stale data, and stay.
 
-use crate::core::{Instant, Node, Now};
+use kvorum_core::{Instant, Node, Now};
 
 /// The number of election timeouts without a leader after which a node counts as isolated. An
 /// ordinary election, even a repeated one, ends long before.

@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::{Instant, NextSegment, Node, Now, Output, Record, Writers};
-use crate::server::clock;
-use crate::server::workers::wal::{LogThread, SyncTimes};
-use crate::storage::{GROUP_BYTES_MAX, GroupCommit, LogQueue, LogTail};
-use crate::wal::WalError;
+use crate::clock;
+use crate::workers::wal::{LogThread, SyncTimes};
+use kvorum_core::{Instant, NextSegment, Node, Now, Output, Record, Writers};
+use kvorum_storage::wal::WalError;
+use kvorum_storage::{GROUP_BYTES_MAX, GroupCommit, LogQueue, LogTail};
 
 /// Prefetch limit: the items of more writes would be evicted from the CPU cache before they are
 /// applied.

@@ -19,22 +19,22 @@ use kvorum_protocol::{LogIndex, Quorum};
 use super::clients::Clients;
 use super::poller::Poller;
 use super::{Fatal, PEER_LISTENER};
+use crate::clock;
 use crate::config::Fsync;
-use crate::core::{
+use crate::connection::Connections;
+use crate::peer::{Peers, PeersConfig};
+use crate::pubsub::PubSub;
+use crate::request::{GroupContext, ServerContext, Turn, barrier_read};
+use crate::workers::wal::{Fetched, LogReader, LogThread};
+use crate::workers::watchdog::{Activity, Watchdog};
+use kvorum_core::{
     Disagreement, Instant, Node, Now, Options, Output, RaftRole, ReadContext, ReadOutcome, Refusal,
     ReplyTo,
 };
-use crate::disk::Disk;
-use crate::server::clock;
-use crate::server::connection::Connections;
-use crate::server::peer::{Peers, PeersConfig};
-use crate::server::pubsub::PubSub;
-use crate::server::request::{GroupContext, ServerContext, Turn, barrier_read};
-use crate::server::workers::wal::{Fetched, LogReader, LogThread};
-use crate::server::workers::watchdog::{Activity, Watchdog};
-use crate::storage::archive::ArchiveConfig;
-use crate::storage::{LogTail, SnapshotCounts, SnapshotsConfig};
-use crate::wal::Writer;
+use kvorum_storage::archive::ArchiveConfig;
+use kvorum_storage::disk::Disk;
+use kvorum_storage::wal::Writer;
+use kvorum_storage::{LogTail, SnapshotCounts, SnapshotsConfig};
 
 use archive::ArchiveDriver;
 use defragmenter::Defragmenter;
@@ -340,7 +340,7 @@ impl RaftGroup {
     }
 
     /// Runs a section that executes commands. Meanwhile the
-    /// [watchdog](crate::server::workers::watchdog) has the peer connections, so the section must
+    /// [watchdog](crate::workers::watchdog) has the peer connections, so the section must
     /// not use them.
     #[inline]
     pub fn run_commands<R>(&mut self, section: impl FnOnce(&mut RaftGroup) -> R) -> R {

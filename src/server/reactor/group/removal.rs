@@ -3,8 +3,8 @@
 
 use kvorum_protocol::limits::RETIREMENT;
 
-use crate::core::{Instant, Node};
-use crate::server::clock;
+use crate::clock;
+use kvorum_core::{Instant, Node};
 
 /// Whether and when the cluster has removed this node.
 #[derive(Default)]

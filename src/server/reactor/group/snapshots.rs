@@ -8,13 +8,13 @@ use kvorum_protocol::{ClusterId, LogIndex};
 use mio::Waker;
 
 use crate::allocator::release_free_memory;
-use crate::core::{Instant, Node, Now, Output, SessionBounds};
-use crate::disk::Disk;
-use crate::server::clock;
-use crate::server::reactor::clients::Clients;
-use crate::server::request::GroupContext;
-use crate::server::workers::snapshots::{SnapshotReads, SnapshotRequest, SnapshotThread, Streams};
-use crate::storage::{SnapshotCounts, SnapshotWork, Snapshots, SnapshotsConfig};
+use crate::clock;
+use crate::reactor::clients::Clients;
+use crate::request::GroupContext;
+use crate::workers::snapshots::{SnapshotReads, SnapshotRequest, SnapshotThread, Streams};
+use kvorum_core::{Instant, Node, Now, Output, SessionBounds};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::{SnapshotCounts, SnapshotWork, Snapshots, SnapshotsConfig};
 
 /// The snapshot scheduler and the threads that write and read snapshots.
 pub struct SnapshotDriver {

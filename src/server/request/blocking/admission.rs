@@ -16,11 +16,11 @@ use super::slots::foreign_slot;
 use super::source::{Source, Target, item, stream};
 use super::turns::next_ticket;
 use super::{Blocked, Waiters, is_suspended, reply_to};
-use crate::core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal};
-use crate::server::request::execute::{ClientState, Outcome, RequestOptions, waits};
-use crate::server::request::turn::Turn;
-use crate::server::shards::{Place, place};
-use crate::server::stats::latencies::Group;
+use crate::request::execute::{ClientState, Outcome, RequestOptions, waits};
+use crate::request::turn::Turn;
+use crate::shards::{Place, place};
+use crate::stats::latencies::Group;
+use kvorum_core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal};
 
 /// The memory limit of all waiters together.
 const BYTES_MAX: usize = 256 << 20;
@@ -66,7 +66,7 @@ impl ClientState {
     ///
     /// # Errors
     /// The response to a refused command, which is not applied.
-    pub(in crate::server::request) fn block<'t>(
+    pub(in crate::request) fn block<'t>(
         &mut self,
         turn: &'t mut Turn<'_>,
         tag: u32,

@@ -39,7 +39,7 @@
 //!
 //! # Forwarding
 //!
-//! The write of a [forwarding](crate::core::ReplyTo::forwards) connection waits at its own node,
+//! The write of a [forwarding](kvorum_core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
 //! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
 //! flight after an election. The waiters of different nodes take [turns].
@@ -78,14 +78,14 @@ use kvorum_protocol::{
 use super::catch_up::barrier_read;
 use super::context::ServerContext;
 use super::turn::Turn;
-use crate::core::state::history::{Notification, Position, Step};
-use crate::core::{
+use crate::auth::Access;
+use crate::shards::is_fenced;
+use crate::stats::latencies::Group;
+use kvorum_core::{
     Answer, Instant, Node, Now, Options, ReadContext, ReadOutcome, Refusal, Reply, ReplyTo,
     WriteOutcome,
 };
-use crate::server::auth::Access;
-use crate::server::shards::is_fenced;
-use crate::server::stats::latencies::Group;
+use kvorum_state::history::{Notification, Position, Step};
 
 pub use admission::{is_outage, may_wait};
 pub use queues::End;

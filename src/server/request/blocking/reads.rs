@@ -13,7 +13,7 @@ use kvorum_protocol::{LogIndex, Quorum, Read, Response};
 use super::queues::{End, State};
 use super::source::{Source, Target, item, stream};
 use super::{Waiters, reply_to};
-use crate::core::{Node, Now, Options, ReadContext, ReadOutcome};
+use kvorum_core::{Node, Now, Options, ReadContext, ReadOutcome};
 
 impl Waiters {
     /// Replaces the ids of a waiter's `call` with explicit ones, and enqueues the waiter. Returns

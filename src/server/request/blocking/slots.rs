@@ -4,8 +4,8 @@ use kvorum_protocol::shards::hash_slot;
 
 use super::Waiters;
 use super::queues::{End, State};
-use crate::core::{Node, Now, Refusal};
-use crate::server::shards::{Place, place};
+use crate::shards::{Place, place};
+use kvorum_core::{Node, Now, Refusal};
 
 /// Returns the slot of the first key that this group does not serve.
 pub(super) fn foreign_slot<'k>(node: &Node, keys: impl Iterator<Item = &'k [u8]>) -> Option<u16> {

@@ -3,8 +3,8 @@
 use kvorum_collections::stream::{Stream, StreamId};
 use kvorum_collections::{CollectionRef, Kind};
 
-use crate::core::Node;
-use crate::core::state::store::Item;
+use kvorum_core::Node;
+use kvorum_state::store::Item;
 
 /// The most entries that are counted for a consumer group, because counting visits them. It also
 /// limits the group's reads in flight.

@@ -1,7 +1,7 @@
 //! Lets the clients of all nodes take turns at a queue.
 //!
 //! A waiter's *ticket* is the time of its arrival, followed by its node's id. Each node
-//! shares the oldest ticket of each queue through [presence](crate::server::presence). A node
+//! shares the oldest ticket of each queue through [presence](crate::presence). A node
 //! leaves one element for each member with an older ticket, but only for [`TURN_WAIT_MAX`], in case
 //! that member has failed. Tickets affect only fairness: the log decides who gets an element.
 
@@ -12,7 +12,7 @@ use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::Waiters;
 use super::source::{Source, Target};
-use crate::core::{Node, Now};
+use kvorum_core::{Node, Now};
 
 /// How long an element is left for a client of another node.
 pub(super) const TURN_WAIT_MAX: Duration = Duration::from_millis(200);

@@ -11,16 +11,16 @@ use kvorum_protocol::{ClusterId, LogIndex, Lsn};
 
 use super::repair::repair;
 use crate::config::Config;
-use crate::core::SnapshotHead;
-use crate::core::state::State;
-use crate::core::state::store::HashSecret;
-use crate::core::{Recovery, ReplayError, SessionBounds};
-use crate::disk::Disk;
-use crate::server::service_manager::ServiceManager;
-use crate::server::startup::error::ServeError;
-use crate::snapshot::{self, SnapshotError, SnapshotInfo};
-use crate::storage::hash_secret;
-use crate::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
+use crate::service_manager::ServiceManager;
+use crate::startup::error::ServeError;
+use kvorum_core::SnapshotHead;
+use kvorum_core::{Recovery, ReplayError, SessionBounds};
+use kvorum_state::State;
+use kvorum_state::store::HashSecret;
+use kvorum_storage::disk::Disk;
+use kvorum_storage::hash_secret;
+use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
+use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
 
 /// The interval between progress messages during a long recovery.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

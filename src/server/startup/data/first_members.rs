@@ -5,10 +5,10 @@ use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 
 use super::join::Invitation;
 use crate::config::Config;
-use crate::core::Recovery;
-use crate::server::peer::list_members;
-use crate::server::startup::addresses::{advertised, lone};
-use crate::server::startup::error::ServeError;
+use crate::peer::list_members;
+use crate::startup::addresses::{advertised, lone};
+use crate::startup::error::ServeError;
+use kvorum_core::Recovery;
 
 /// The membership that a node uses until its log has a newer one.
 #[derive(Debug)]

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, MembersLine, NodeId};
 
-use crate::disk::Disk;
-use crate::server::service_manager::ServiceManager;
+use crate::service_manager::ServiceManager;
+use kvorum_storage::disk::Disk;
 
 /// The file that records the servers to join, in case the process is killed before it has a log and
 /// restarts without the flag.

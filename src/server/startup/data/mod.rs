@@ -17,12 +17,12 @@ use kvorum_protocol::MemberList;
 
 use super::error::ServeError;
 use crate::config::Config;
-use crate::disk::{Disk, FileDisk};
-use crate::server::service_manager::ServiceManager;
-use crate::wal;
+use crate::service_manager::ServiceManager;
 use directory::Data;
 use first_members::Start;
 use join::{AskMembers, Invitation};
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::wal;
 
 /// Whether log writes bypass the page cache. See `wal/FORMAT.md`.
 const DIRECT_IO: bool = true;

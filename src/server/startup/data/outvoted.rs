@@ -3,7 +3,7 @@
 
 use std::io;
 
-use crate::disk::Disk;
+use kvorum_storage::disk::Disk;
 
 /// The marker file, which holds the error message.
 const NAME: &str = "outvoted";

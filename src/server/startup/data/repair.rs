@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use kvorum_protocol::{LogIndex, MemberList, NodeId};
 
-use crate::core::EntryId;
-use crate::disk::Disk;
-use crate::server::startup::error::ServeError;
-use crate::snapshot::{self, Reader, SnapshotInfo, snapshot_name};
-use crate::wal::{self, Identity, WalConfig, WalError};
+use crate::startup::error::ServeError;
+use kvorum_core::EntryId;
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{self, Reader, SnapshotInfo, snapshot_name};
+use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 /// The result of a repair.
 #[derive(Debug)]

@@ -18,10 +18,10 @@ pub use translate::{command_of, observe_request};
 
 use timing::Timing;
 
-use crate::core::{Instant, Now};
-use crate::server::clock;
-use crate::server::logging::{AuditLog, Entry};
-use crate::server::request::ClientState;
+use crate::clock;
+use crate::logging::{AuditLog, Entry};
+use crate::request::ClientState;
+use kvorum_core::{Instant, Now};
 
 /// The most keys sampled from one command.
 const SAMPLED_KEYS_MAX: usize = 16;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use crate::core::{Instant, Sampling};
+use kvorum_core::{Instant, Sampling};
 
 /// Times some of the requests.
 #[derive(Debug, Default)]

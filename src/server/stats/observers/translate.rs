@@ -5,7 +5,7 @@ use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
 use super::{ACCEPTED, DONE, Executed};
-use crate::server::request::{ClientState, Turn};
+use crate::request::{ClientState, Turn};
 
 pub use kvorum_commands::command_of;
 

@@ -15,9 +15,9 @@ use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
 use mio::Waker;
 
 use super::Format;
-use crate::core::{ReplyTo, SnapshotPart};
-use crate::disk::Disk;
-use crate::snapshot::{PartReader, SnapshotError};
+use kvorum_core::{ReplyTo, SnapshotPart};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{PartReader, SnapshotError};
 
 /// The most reads in flight.
 const READS_MAX: usize = 4;

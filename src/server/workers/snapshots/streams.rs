@@ -17,9 +17,9 @@ use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
 use mio::Waker;
 
 use super::reads::lower_priority;
-use crate::core::{Instant, ReplyTo};
-use crate::disk::Disk;
-use crate::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
+use kvorum_core::{Instant, ReplyTo};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 
 /// The output format of a stream.
 #[derive(Clone, Copy, Debug)]

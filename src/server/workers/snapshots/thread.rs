@@ -11,7 +11,7 @@ use std::thread;
 
 use mio::Waker;
 
-use crate::storage::{SnapshotDone, SnapshotJob, SnapshotWork};
+use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 
 /// The thread's `nice(1)` value: snapshots are less urgent than requests.
 const NICENESS: i32 = 5;

@@ -15,10 +15,10 @@ use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{Batch, LogIndex, NodeId};
 use mio::Waker;
 
-use crate::core::{Fetch, SnapshotFetch, SnapshotPart};
-use crate::disk::Disk;
-use crate::snapshot::PartReader;
-use crate::wal::Fetcher;
+use kvorum_core::{Fetch, SnapshotFetch, SnapshotPart};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::PartReader;
+use kvorum_storage::wal::Fetcher;
 
 /// The thread's `nice(1)` value. The reactor and the log writer go first on a busy machine, but a
 /// lagging member still catches up.
@@ -217,9 +217,9 @@ mod tests {
     use mio::{Events, Poll, Token};
 
     use super::*;
-    use crate::core::{Record, Recovery};
-    use crate::disk::FileDisk;
-    use crate::wal::{self, Identity, WalConfig};
+    use kvorum_core::{Record, Recovery};
+    use kvorum_storage::disk::FileDisk;
+    use kvorum_storage::wal::{self, Identity, WalConfig};
 
     const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -12,18 +12,18 @@ use kvorum_protocol::LogIndex;
 use mio::Waker;
 
 use super::times::SyncTimes;
+use crate::busy_poll::{BusyPoll, Window};
+use crate::clock;
 use crate::config::Fsync;
-use crate::server::busy_poll::{BusyPoll, Window};
-use crate::server::clock;
-use crate::storage::{Group, GroupWriter, LogStatus};
-use crate::wal::{WalError, Writer};
+use kvorum_storage::wal::{WalError, Writer};
+use kvorum_storage::{Group, GroupWriter, LogStatus};
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct SyncTiming {
     /// The time to write and sync it.
     pub sync_time: Duration,
-    /// How long threads [busy-poll](crate::server::busy_poll) after it.
+    /// How long threads [busy-poll](crate::busy_poll) after it.
     pub window: Duration,
 }
 
@@ -306,9 +306,9 @@ mod tests {
     use mio::{Events, Poll, Token};
 
     use super::*;
-    use crate::core::{Record, Recovery};
-    use crate::disk::FileDisk;
-    use crate::wal::{self, Identity, WalConfig};
+    use kvorum_core::{Record, Recovery};
+    use kvorum_storage::disk::FileDisk;
+    use kvorum_storage::wal::{self, Identity, WalConfig};
 
     const PATIENCE: Duration = Duration::from_secs(60);
 

@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::time::{Duration, Instant};
 
-use crate::server::stats::histogram::{BOUNDS_US, Histogram, bucket, micros};
+use crate::stats::histogram::{BOUNDS_US, Histogram, bucket, micros};
 
 /// Sync latencies. Only the log thread writes them.
 #[derive(Debug)]

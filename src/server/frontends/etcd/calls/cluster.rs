@@ -7,12 +7,12 @@ use kvorum_etcd::messages::{
 use kvorum_protocol::{Change, ChangeError, NodeId, Role};
 
 use crate::config::is_wildcard;
-use crate::core::{Instant, Node, TransferError};
-use crate::server::discovery::{etcd_address, member_changes};
-use crate::server::frontends::etcd::queue::Queue;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, task, with_same_users};
-use crate::server::request::Turn;
+use crate::discovery::{etcd_address, member_changes};
+use crate::frontends::etcd::queue::Queue;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task, with_same_users};
+use crate::request::Turn;
+use kvorum_core::{Instant, Node, TransferError};
 
 pub fn member_list(context: &mut Context<'_, '_>, request: &MemberListRequest) -> Advanced {
     context.read(!request.linearizable, task(respond_with_members))

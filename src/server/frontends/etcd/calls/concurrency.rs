@@ -17,12 +17,12 @@ use kvorum_etcd::messages::{
 };
 use kvorum_etcd::{Code, Error, Scan, View, Write};
 
-use crate::server::auth::EtcdNeed;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{
+use crate::auth::EtcdNeed;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{
     Advanced, Context, Shared, Step, Submission, Task, task, view, write,
 };
-use crate::server::frontends::etcd::watch::{Inbox, Watcher};
+use crate::frontends::etcd::watch::{Inbox, Watcher};
 
 /// The TTL of the lease of a candidate that names none, as in etcd.
 const LEASE_SECONDS: i64 = 60;

@@ -6,11 +6,11 @@ use kvorum_etcd::Code;
 use kvorum_etcd::messages::{HealthCheckRequest, HealthCheckResponse};
 
 use super::{VERSION, has_old_members};
-use crate::server::discovery::full_members;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, task};
-use crate::server::frontends::etcd::wire::{Channel, JSON, Probe, TEXT};
-use crate::server::request::Turn;
+use crate::discovery::full_members;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task};
+use crate::frontends::etcd::wire::{Channel, JSON, Probe, TEXT};
+use crate::request::Turn;
 
 const NO_READ: &str = "a linearizable read is not possible";
 

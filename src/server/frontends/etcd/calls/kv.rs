@@ -10,12 +10,10 @@ use kvorum_etcd::messages::{
 };
 
 use super::lease::denied_key;
-use crate::server::auth::EtcdNeed;
-use crate::server::frontends::etcd::methods::Method;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{
-    Advanced, Context, Response, task, view, write_and_respond,
-};
+use crate::auth::EtcdNeed;
+use crate::frontends::etcd::methods::Method;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Response, task, view, write_and_respond};
 
 /// Appends the permissions for changing a range, and for reading it if the caller gets `prev_kv`.
 fn add_write<'a>(key: &'a [u8], range_end: &'a [u8], prev_kv: bool, needs: &mut Vec<EtcdNeed<'a>>) {

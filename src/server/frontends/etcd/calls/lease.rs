@@ -8,12 +8,10 @@ use kvorum_etcd::messages::{
     LeaseTimeToLiveRequest,
 };
 
-use crate::server::auth::EtcdNeed;
-use crate::server::frontends::etcd::queue::Reply;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{
-    Advanced, Context, Step, task, view, write_and_respond,
-};
+use crate::auth::EtcdNeed;
+use crate::frontends::etcd::queue::Reply;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, task, view, write_and_respond};
 
 const WRITER: EtcdNeed<'_> = EtcdNeed::Any(EtcdUse::Write);
 const READER: EtcdNeed<'_> = EtcdNeed::Any(EtcdUse::Read);

@@ -1,18 +1,18 @@
-//! Authenticate, which exchanges a password for a [token](crate::server::auth::Users::issue_token).
+//! Authenticate, which exchanges a password for a [token](crate::auth::Users::issue_token).
 
 use kvorum_etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use kvorum_etcd::{Code, Error};
 use kvorum_protocol::ErrorCode;
 
-use crate::core::Instant;
-use crate::server::auth::Login;
-use crate::server::connection::TOO_MANY_OF_USER;
-use crate::server::discovery::{store_token_key, token_key};
-use crate::server::frontends::etcd::queue::Queue;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task};
-use crate::server::request::Turn;
-use crate::server::stats::observers::DONE;
+use crate::auth::Login;
+use crate::connection::TOO_MANY_OF_USER;
+use crate::discovery::{store_token_key, token_key};
+use crate::frontends::etcd::queue::Queue;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task};
+use crate::request::Turn;
+use crate::stats::observers::DONE;
+use kvorum_core::Instant;
 
 pub fn authenticate(context: &mut Context<'_, '_>, request: AuthenticateRequest) -> Advanced {
     let login = Authenticating { request, is_storing_key: false, admission_deadline: None };

@@ -12,12 +12,12 @@ use kvorum_protocol::{Request, SnapshotRead};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use crate::core::Instant;
-use crate::server::auth::EtcdNeed;
-use crate::server::discovery::full_members;
-use crate::server::frontends::etcd::queue::Reply;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, task, view};
+use crate::auth::EtcdNeed;
+use crate::discovery::full_members;
+use crate::frontends::etcd::queue::Reply;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task, view};
+use kvorum_core::Instant;
 
 /// The release of etcd whose API this is. Clients parse it as three numbers.
 pub const VERSION: &str = "3.6.0";

@@ -24,8 +24,8 @@ use super::status::Status;
 use super::task::{Advanced, Context, Shared, Step, Task, task};
 use super::watch::WatchStream;
 use super::wire::{Channel, Encoding, Route, TEXT};
-use crate::core::Node;
-use crate::server::request::Turn;
+use crate::request::Turn;
+use kvorum_core::Node;
 
 pub use kv::check_write;
 pub use maintenance::VERSION;

@@ -14,11 +14,11 @@ use kvorum_commands::acl::EtcdUse;
 use kvorum_etcd::messages::{KeyValue, RangeRequest, RangeResponse};
 use kvorum_etcd::{Code, Error, Scan};
 
-use crate::server::auth::EtcdNeed;
-use crate::server::frontends::etcd::limits::KEPT_RESPONSE_BYTES_MAX;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, header, task, view};
-use crate::server::frontends::etcd::wire::{Encoding, List};
+use crate::auth::EtcdNeed;
+use crate::frontends::etcd::limits::KEPT_RESPONSE_BYTES_MAX;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task, header, task, view};
+use crate::frontends::etcd::wire::{Encoding, List};
 
 const KVS: List = List { tag: 2, name: "kvs" };
 

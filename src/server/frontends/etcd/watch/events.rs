@@ -5,7 +5,7 @@ use foldhash::HashMap;
 use kvorum_etcd::{Change, Error, View};
 
 use super::Watch;
-use crate::server::frontends::etcd::wire::{Encoding, List};
+use crate::frontends::etcd::wire::{Encoding, List};
 
 pub const EVENTS: List = List { tag: 11, name: "events" };
 

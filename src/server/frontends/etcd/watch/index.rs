@@ -14,9 +14,9 @@ use std::rc::Rc;
 use foldhash::HashMap;
 use kvorum_etcd::{Code, KeyRange, View};
 
-use crate::server::frontends::etcd::limits::WATCH_BYTES_MAX;
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::CallId;
+use crate::frontends::etcd::limits::WATCH_BYTES_MAX;
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::CallId;
 
 /// The lookups and watchers that one call of [`WatchIndex::dispatch`] visits, about a millisecond.
 const DISPATCH_STEPS_MAX: usize = 1 << 15;

@@ -27,9 +27,9 @@ pub use index::{Inbox, WatchIndex, Watcher};
 use super::limits::STREAM_WATCHES_MAX;
 use super::status::Status;
 use super::task::{Advanced, CallId, Context, Shared, Step, Task, header, view};
-use crate::core::Instant;
-use crate::server::auth::EtcdNeed;
+use crate::auth::EtcdNeed;
 use events::{EVENTS, Position, Slice};
+use kvorum_core::Instant;
 
 /// The interval of `progress_notify`.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);

@@ -14,8 +14,8 @@ use kvorum_etcd::{Code, json};
 use super::flow::{Buffers, Chunk, Flow};
 use super::framing::{Encoding, Framer, GRPC_PREFIX_BYTES, Invalid, Message};
 use super::{Received, Stream};
-use crate::server::frontends::etcd::limits::CALL_OUTPUT_BYTES_SOFT;
-use crate::server::frontends::etcd::status::Status;
+use crate::frontends::etcd::limits::CALL_OUTPUT_BYTES_SOFT;
+use crate::frontends::etcd::status::Status;
 
 const GRPC: &str = "application/grpc";
 pub const JSON: &str = "application/json";

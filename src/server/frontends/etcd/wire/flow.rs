@@ -10,7 +10,7 @@ use std::task::{Wake, Waker};
 
 use bytes::{Buf, Bytes};
 
-use crate::server::frontends::etcd::limits::CALL_OUTPUT_BYTES_SOFT;
+use crate::frontends::etcd::limits::CALL_OUTPUT_BYTES_SOFT;
 
 /// The memory that the calls of one connection hold, and the calls that the wire has woken.
 #[derive(Debug, Default)]

@@ -5,8 +5,8 @@ use std::time::Duration;
 use http::{StatusCode, Uri};
 
 use super::Encoding;
-use crate::server::frontends::etcd::methods::{Method, unimplemented};
-use crate::server::frontends::etcd::status::Status;
+use crate::frontends::etcd::methods::{Method, unimplemented};
+use crate::frontends::etcd::status::Status;
 
 /// The prefixes of the gateway's paths. Old clients use those of etcd 3.2 and 3.3.
 const API_VERSIONS: [&str; 3] = ["/v3/", "/v3beta/", "/v3alpha/"];

@@ -11,7 +11,7 @@ use httparse::{EMPTY_HEADER, Status};
 
 use super::flow::Chunk;
 use super::{Head, Polled, Received, Version};
-use crate::server::frontends::etcd::limits::HEAD_BYTES_MAX;
+use crate::frontends::etcd::limits::HEAD_BYTES_MAX;
 
 const HEADERS_MAX: usize = 100;
 

@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use super::authority::AuthorityMask;
 use super::flow::Chunk;
 use super::{Head, Polled, Received, Version};
-use crate::server::frontends::etcd::limits::{HEAD_BYTES_MAX, STREAMS_MAX};
+use crate::frontends::etcd::limits::{HEAD_BYTES_MAX, STREAMS_MAX};
 
 /// The input of one poll, which bounds its time: about two hundred short requests.
 const STEP_BYTES: usize = 16 << 10;

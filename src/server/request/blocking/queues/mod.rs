@@ -13,7 +13,7 @@ use slab::Slab;
 
 use super::source::{Source, Target};
 use super::turns::TURN_WAIT_MAX;
-use crate::core::{Instant, Refusal};
+use kvorum_core::{Instant, Refusal};
 
 /// A [`Source`] that its queue and its waiters share.
 type Name = Rc<Source>;

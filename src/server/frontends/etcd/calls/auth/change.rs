@@ -4,13 +4,13 @@ use kvorum_etcd::messages::EmptyResponse;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 
-use crate::core::Instant;
-use crate::server::auth::Unhashed;
-use crate::server::frontends::etcd::queue::{Queue, Reply};
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Step, Task, with_same_users};
-use crate::server::request::Turn;
-use crate::server::stats::observers::ACCEPTED;
+use crate::auth::Unhashed;
+use crate::frontends::etcd::queue::{Queue, Reply};
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Step, Task, with_same_users};
+use crate::request::Turn;
+use crate::stats::observers::ACCEPTED;
+use kvorum_core::Instant;
 
 /// The arguments of `ACL`; none if the users are already as requested.
 pub type Words = Vec<Vec<u8>>;

@@ -13,10 +13,10 @@ use kvorum_etcd::messages::{
     RoleRequest, RolesResponse, UserRequest, UserRoleRequest, UsersResponse,
 };
 
-use crate::server::auth::{EtcdNeed, sha256};
-use crate::server::frontends::etcd::status::Status;
-use crate::server::frontends::etcd::task::{Advanced, Context, Response, task};
-use crate::server::request::Turn;
+use crate::auth::{EtcdNeed, sha256};
+use crate::frontends::etcd::status::Status;
+use crate::frontends::etcd::task::{Advanced, Context, Response, task};
+use crate::request::Turn;
 use change::{Words, change};
 
 /// The user that etcd requires before it enables authentication.

@@ -12,13 +12,13 @@ use kvorum_protocol::limits::{WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX};
 use kvorum_protocol::{LogIndex, Response, What};
 use slab::Slab;
 
-use crate::core::state::history::{Notification, Position, Step};
-use crate::core::{Instant, Node};
 use crate::watch::change::Change;
 use crate::watch::handover::Marker;
 use crate::watch::index::{Index, Target};
 use crate::watch::progress::Progress;
 use crate::watch::{Backpressure, Listeners};
+use kvorum_core::{Instant, Node};
+use kvorum_state::history::{Notification, Position, Step};
 
 /// Entries that lagging watches read per turn, in total and each. An irrelevant entry takes 20 ns.
 const TURN_ENTRIES: usize = 16_384;

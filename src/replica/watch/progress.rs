@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
 
-use crate::core::Instant;
+use kvorum_core::Instant;
 
 /// The interval between rounds.
 const INTERVAL: Duration = Duration::from_secs(1);

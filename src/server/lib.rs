@@ -1,4 +1,4 @@
-//! The server: sockets, the event loop, and its background threads.
+//! Internal crate, no stable API. The server: sockets, the event loop, and its background threads.
 //!
 //! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. The other
 //! modules are:
@@ -26,9 +26,11 @@
 //! report it durable, the core produces the reply, and the frontend encodes it.
 
 mod admin;
+pub mod allocator;
 mod auth;
 mod busy_poll;
 mod clock;
+pub mod config;
 mod connection;
 mod console;
 mod discovery;
@@ -49,6 +51,6 @@ mod workers;
 pub use logging::{
     Style as LogStyle, Tone, finish as finish_log, say, say_event, start as start_log,
 };
-pub(crate) use shards::new_secret;
+pub use shards::new_secret;
 pub use startup::{AskMembers, Repaired, ServeError, repair, serve, serve_with};
 pub use workers::wal::{Fetched, LogReader};

@@ -48,11 +48,11 @@ use std::sync::LazyLock;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use kvorum_protocol::cluster_version;
 
-use crate::bench;
-use crate::config::{SettingFlags, redacted};
-use crate::server::{self, Tone};
 use access::AccessFlags;
 use error::Error;
+use kvorum_bench as bench;
+use kvorum_server::config::{SettingFlags, redacted};
+use kvorum_server::{self as server, Tone};
 use servers::ClientError;
 use wal::WalCommand;
 

@@ -3,7 +3,7 @@
 use kvorum_protocol::{Event, KeyChange, Response, What};
 
 use super::Listeners;
-use crate::core::state::history::Notification;
+use kvorum_state::history::Notification;
 
 /// An event from the history.
 #[derive(Clone, Copy, Debug)]

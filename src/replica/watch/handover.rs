@@ -4,7 +4,7 @@ use kvorum_protocol::shards::{Handover, Message as _, hash_slot};
 use kvorum_protocol::{LogIndex, Response};
 
 use super::{Listeners, Target};
-use crate::core::{Node, Refusal};
+use kvorum_core::{Node, Refusal};
 
 const PREFIX_IS_SPLIT: &str = "SHARDED the watch has ended, because keys with its prefix may now \
                                be in another group; use `kvorum watch` or the Rust client";

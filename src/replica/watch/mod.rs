@@ -12,7 +12,7 @@ mod watchers;
 
 use kvorum_protocol::{KeyChange, Response};
 
-use crate::core::{Node, Refusal};
+use kvorum_core::{Node, Refusal};
 
 pub use index::{Index, Target};
 pub use watchers::{TooMany, WatchRequest, Watchers};
