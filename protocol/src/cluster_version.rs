@@ -2,7 +2,7 @@
 //!
 //! All nodes apply the same log entries and must reach the same state. A new or changed command
 //! therefore takes effect only from a given *cluster version* on. A log entry raises the version
-//! once all members run a release that supports it.
+//! once all members run a release that supports it. [`Rules`] names what each version changes.
 
 use crate::command::{Transaction, TransactionBuilder};
 
@@ -44,6 +44,157 @@ pub const NEWEST: u16 = RELEASE_0_1_3;
 /// Each release, with the highest version that it supports.
 pub const RELEASES: &[(&str, u16)] =
     &[("0.1.0", OLDEST), ("0.1.1", COUNTED_LOOPS), ("0.1.2", SHARDS), ("0.1.3", RELEASE_0_1_3)];
+
+/// Defines [`Rules`] from a list of versions, each with the rules that hold from it on.
+macro_rules! rules {
+    ($($since:ident { $($(#[$doc:meta])+ $rule:ident,)+ })+) => {
+        /// The behaviour of a cluster version. Other code tests these fields, and never compares
+        /// versions.
+        ///
+        /// `Rules::of(version).has_arrays` compiles to one comparison, so store and pass the
+        /// version rather than its rules.
+        #[derive(Clone, Copy, Debug)]
+        #[non_exhaustive]
+        pub struct Rules {
+            version: u16,
+            $($($(#[$doc])+ pub $rule: bool,)+)+
+        }
+
+        impl Rules {
+            /// Returns the rules of a cluster version.
+            #[inline(always)]
+            #[must_use]
+            pub const fn of(version: u16) -> Rules {
+                Rules { version, $($($rule: version >= $since,)+)+ }
+            }
+        }
+    };
+}
+
+rules! {
+    COMMANDS {
+        /// Entries can hold any command, TTLs and databases, and the state has metadata.
+        has_commands,
+        /// Members exchange their clocks.
+        exchanges_clocks,
+    }
+    COUNTED_LOOPS {
+        /// Script steps count interpreter loops, and all work of a command.
+        counts_loops,
+        /// A `BITFIELD` that changes nothing keeps its key's version.
+        bitfield_skips_unchanged,
+    }
+    HARDENED {
+        /// Scripts run in the hardened interpreter, and pay for scans and keyspace events.
+        hardens_scripts,
+        /// The state holds settings, such as the step limit of scripts.
+        replicates_settings,
+        /// A lease belongs to the user who requested it.
+        leases_have_owners,
+        /// Leases do not age while the cluster has no leader.
+        pauses_leases,
+        /// A lease records its lock, which `SWAPDB` leaves in place.
+        protects_locks,
+        /// An entry carries the memory limit, which is checked when it is applied.
+        checks_memory_on_apply,
+        /// An eviction skips a key that is no longer evictable.
+        rechecks_evictions,
+        /// Followers report their reads to the leader, for LRU and LFU eviction.
+        shares_key_usage,
+        /// `WATCH` detects a `SWAPDB` of two keys with the same version.
+        watch_detects_swaps,
+        /// ACL rules, checks and key specifications match those of Redis and Valkey.
+        has_redis_acl,
+    }
+    COLLECTIONS {
+        /// Hashes, sets, sorted sets and lists exist.
+        has_collections,
+        /// Writes draw random numbers from a generator that the log seeds.
+        seeds_random,
+    }
+    STREAMS {
+        /// Streams and the remaining commands of Redis 7.0 exist.
+        has_streams,
+        /// An entry can name the member that has forwarded it.
+        forwards_writes,
+        /// A session keeps the whole reply of a pop until its next write.
+        sessions_keep_pops,
+        /// `FUNCTION RESTORE` accepts Redis 8 and Valkey 9, and rejects repeated names first.
+        restores_newer_functions,
+        /// `LIST` accepts `WITHTYPES`.
+        lists_types,
+        /// `DEBUG` and `OBJECT IDLETIME` fail with their current messages.
+        has_reworded_errors,
+    }
+    ETCD {
+        /// The etcd keyspace and its ACL rules exist.
+        has_etcd,
+        /// `IMPORT` exists.
+        has_import,
+        /// Internal commands that could escalate privileges need an administrator.
+        guards_internal_commands,
+        /// `LIST` accepts `WITHSIZES`.
+        lists_sizes,
+    }
+    SHARDS {
+        /// A store can have several groups.
+        has_shards,
+    }
+    RELEASE_0_1_3 {
+        /// Arrays exist, with their ACL category and their class of keyspace events.
+        has_arrays,
+        /// A consumer can release a pending stream entry with `XNACK`.
+        has_xnack,
+        /// `BITOP`, `GEOSEARCH` and `HSETEX` accept the options of Redis 8 and Valkey 9.
+        has_redis_8_options,
+        /// Scripts can use `server` and Valkey's other names.
+        has_valkey_names,
+        /// Bit reads accept any offset that Redis accepts.
+        reads_any_bit,
+        /// `SORT ... ALPHA` keeps the order of equal elements.
+        sorts_stably,
+        /// The first `ACL SETUSER default` keeps that user's etcd permission.
+        keeps_default_user,
+        /// Disabling a user closes its connections, even if it is enabled again at once.
+        disabling_renews_user,
+        /// The commands with which clients discover the cluster need fewer permissions.
+        permits_discovery,
+        /// The leader checks the user of a forwarded write.
+        checks_forwarded_users,
+        /// Clients cannot write while an import follows a Redis.
+        import_is_read_only,
+        /// `IMPORT PRUNE` exists, and held hashes keep their version and database for it.
+        prunes_imports,
+        /// Groups exchange the extended steps, which repair a store and check its functions.
+        repairs_shards,
+        /// The lease IDs of a sharded store stay below 2^53.
+        has_short_lease_ids,
+        /// The etcd API can change users, roles and members.
+        administers_etcd,
+        /// The etcd keyspace counts repeated Lock calls.
+        counts_etcd_locks,
+        /// The limits of etcd requests can exceed their defaults.
+        raises_etcd_limits,
+        /// The data directory has a file that stops older releases from opening it.
+        guards_data_directory,
+    }
+}
+
+impl Rules {
+    /// Whether these rules include those of `required`: the version that a row of the command
+    /// table, a snapshot or another node needs.
+    #[inline(always)]
+    #[must_use]
+    pub const fn includes(self, required: u16) -> bool {
+        self.version >= required
+    }
+}
+
+/// Whether this release can apply the entries of `version`.
+#[must_use]
+pub const fn is_supported(version: u16) -> bool {
+    matches!(version, OLDEST..=NEWEST)
+}
 
 /// Returns the first release that supports `version`.
 #[must_use]
@@ -101,6 +252,13 @@ mod tests {
     fn this_release_is_listed_with_the_newest_version() {
         assert_eq!(RELEASES.last(), Some(&(env!("CARGO_PKG_VERSION"), NEWEST)));
         assert_eq!([4, 8, NEWEST + 1].map(first_release), [Some("0.1.2"), Some("0.1.2"), None]);
+    }
+
+    #[test]
+    fn a_rule_holds_from_its_version_on() {
+        let rules = [COUNTED_LOOPS, HARDENED, NEWEST].map(Rules::of);
+        assert_eq!(rules.map(|it| it.leases_have_owners), [false, true, true]);
+        assert_eq!(rules.map(|it| it.includes(HARDENED)), [false, true, true]);
     }
 
     #[test]

@@ -1,8 +1,9 @@
 //! Replicated metadata of the state: the cluster version and the database mapping.
 
+use kvorum_protocol::DecodeError;
+use kvorum_protocol::cluster_version::{self, Rules};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::{DecodeError, cluster_version};
 
 /// Encoded size in a snapshot: `u16` version, a `u8` for each database, six zeros.
 pub const METADATA_BYTES: usize = 24;
@@ -28,6 +29,13 @@ fn db_index(number: usize) -> u8 {
 }
 
 impl StateMetadata {
+    /// Returns the rules of the cluster version in effect.
+    #[inline(always)]
+    #[must_use]
+    pub const fn rules(&self) -> Rules {
+        Rules::of(self.version)
+    }
+
     /// Returns the store index of a database. Internal databases map to themselves.
     #[must_use]
     pub fn db_index(&self, database: u8) -> u8 {
