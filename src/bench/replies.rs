@@ -3,8 +3,15 @@
 use std::fmt;
 
 use kvorum_protocol::binary::{self, CONNECTION_ID, FrameError};
+use kvorum_protocol::resp::{Token, Tokenizer, parse_integer};
 use kvorum_protocol::{ErrorCode, Response};
 use memchr::memchr;
+
+/// The longest RESP line, other than an error, that answers a request of the generator.
+const LINE_BYTES_MAX: usize = 24;
+
+/// Far more than any value has.
+const VALUE_BYTES_MAX: usize = 999_999_999;
 
 /// One reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -199,61 +206,39 @@ impl ReplyDecoder for TextReplies {
 impl ReplyDecoder for RespReplies {
     #[inline]
     fn decode(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
-        // The line is short, so a simple scan is faster than calling `memchr`.
-        let Some(end) = input.iter().take(24).position(|&byte| byte == b'\n') else {
-            return long_resp_line(input);
+        let is_error = input.starts_with(b"-");
+        let mut tokens = Tokenizer::new(input);
+        let outcome = match tokens.token_within(if is_error { usize::MAX } else { LINE_BYTES_MAX })
+        {
+            Some(Token::Simple(_)) => Outcome::Done,
+            Some(Token::Error(line)) => Outcome::Failed(Failure::Line(line)),
+            Some(Token::NullBulk) => Outcome::Absent,
+            Some(Token::Bulk(length @ ..=VALUE_BYTES_MAX)) => match tokens.string(length) {
+                Some(value) => Outcome::Value(value),
+                None => match tokens.rest().get(length..) {
+                    None | Some([] | [b'\r']) => return Ok(None),
+                    Some(rest) => return Err(not_a_reply(rest)),
+                },
+            },
+            Some(Token::Integer(digits)) => match parse_integer(digits).map(usize::try_from) {
+                Some(Ok(count)) => Outcome::Count(count),
+                _ => return incomplete_or_invalid(input),
+            },
+            _ => return incomplete_or_invalid(input),
         };
-        let Some((&kind, line)) = input[..end].strip_suffix(b"\r").and_then(<[u8]>::split_first)
-        else {
-            return Err(not_a_reply(&input[..end]));
-        };
-        let mut length = end + 1;
-        let outcome = match (kind, line) {
-            (b'$', b"-1") => Outcome::Absent,
-            (b'$', _) => {
-                let value_bytes = decimal(line).ok_or_else(|| not_a_reply(&input[..end]))?;
-                let Some((value, rest)) = input[length..].split_at_checked(value_bytes) else {
-                    return Ok(None);
-                };
-                match rest {
-                    [b'\r', b'\n', ..] => length += value_bytes + 2,
-                    [] | [b'\r'] => return Ok(None),
-                    _ => return Err(not_a_reply(rest)),
-                }
-                Outcome::Value(value)
-            }
-            (b'+', _) => Outcome::Done,
-            (b':', _) => Outcome::Count(decimal(line).ok_or_else(|| not_a_reply(&input[..end]))?),
-            (b'-', _) => Outcome::Failed(Failure::Line(line)),
-            _ => return Err(not_a_reply(&input[..end])),
-        };
-        Ok(Some((Reply { id: None, outcome }, length)))
+        Ok(Some((Reply { id: None, outcome }, input.len() - tokens.rest().len())))
     }
 }
 
-/// Handles input with no line end in its first 24 bytes: a long error, a partial line or garbage.
+/// Handles RESP input that does not start with an expected line.
 #[cold]
-fn long_resp_line(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
-    match input {
-        [] => Ok(None),
-        [b'-', line @ ..] => Ok(memchr(b'\n', line).map(|end| {
-            let words = line[..end].strip_suffix(b"\r").unwrap_or(&line[..end]);
-            (Reply { id: None, outcome: Outcome::Failed(Failure::Line(words)) }, end + 2)
-        })),
-        [b'$' | b'+' | b':', ..] if input.len() < 24 => Ok(None),
+fn incomplete_or_invalid(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
+    match (input, input.iter().take(LINE_BYTES_MAX).position(|&byte| byte == b'\n')) {
+        (_, Some(end)) => Err(not_a_reply(&input[..end])),
+        ([] | [b'-', ..], None) => Ok(None),
+        ([b'$' | b'+' | b':', ..], None) if input.len() < LINE_BYTES_MAX => Ok(None),
         _ => Err(not_a_reply(input)),
     }
-}
-
-#[inline]
-fn decimal(digits: &[u8]) -> Option<usize> {
-    // Nine digits are far more than any value has, and cannot overflow.
-    if digits.is_empty() || digits.len() > 9 {
-        return None;
-    }
-    digits.iter().try_fold(0, |number, digit| {
-        digit.is_ascii_digit().then(|| number * 10 + usize::from(digit - b'0'))
-    })
 }
 
 #[cold]

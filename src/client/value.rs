@@ -1,5 +1,7 @@
 //! Decoded command replies.
 
+use kvorum_protocol::resp::{Token, Tokenizer};
+
 /// The maximum nesting depth. Only a runaway script or a faulty server exceeds it.
 const DEPTH_MAX: usize = 128;
 
@@ -51,58 +53,39 @@ impl Value {
 
     /// Decodes exactly one reply. Returns `None` if it is malformed or bytes remain.
     #[doc(hidden)]
-    pub fn decode(mut reply: &[u8]) -> Option<Value> {
-        let value = take(&mut reply, DEPTH_MAX)?;
-        reply.is_empty().then_some(value)
+    pub fn decode(reply: &[u8]) -> Option<Value> {
+        let mut tokens = Tokenizer::new(reply);
+        take(&mut tokens, DEPTH_MAX).filter(|_| tokens.rest().is_empty())
     }
 }
 
-fn take(rest: &mut &[u8], depth: usize) -> Option<Value> {
+fn take(tokens: &mut Tokenizer<'_>, depth: usize) -> Option<Value> {
     let depth = depth.checked_sub(1)?;
-    let (&kind, after) = rest.split_first()?;
-    let end = after.windows(2).position(|bytes| bytes == b"\r\n")?;
-    let line = str::from_utf8(&after[..end]);
-    *rest = &after[end + 2..];
-    if kind == b'-' {
-        return Some(Value::Error(String::from_utf8_lossy(&after[..end]).into_owned()));
-    }
-    let line = line.ok()?;
-    Some(match kind {
-        b'_' => Value::Null,
+    let utf8 = |text| str::from_utf8(text).ok();
+    let token = tokens.token()?;
+    // Collecting into an `Option` reserves no memory for the announced length.
+    let mut element = |_| take(tokens, depth);
+    Some(match token {
+        Token::Null | Token::NullBulk | Token::NullArray => Value::Null,
+        Token::Simple(text) => Value::Status(utf8(text)?.to_owned()),
+        Token::Error(text) => Value::Error(String::from_utf8_lossy(text).into_owned()),
+        Token::Integer(text) => Value::Integer(utf8(text)?.parse().ok()?),
+        Token::Double(text) => Value::Double(utf8(text)?.parse().ok()?),
         // Big numbers have no variant, because only scripts can return them.
-        b'(' => Value::Bytes(line.into()),
-        b'*' | b'$' if line == "-1" => Value::Null,
-        b'+' => Value::Status(line.to_owned()),
-        b':' => Value::Integer(line.parse().ok()?),
-        b',' => Value::Double(line.parse().ok()?),
-        b'#' => Value::Boolean(line == "t"),
-        b'$' => Value::Bytes(take_bytes(rest, line)?.to_vec()),
-        // Skip the four-byte format prefix of a verbatim string.
-        b'=' => Value::Bytes(take_bytes(rest, line)?.get(4..)?.to_vec()),
-        b'*' => Value::Array(take_values(rest, line, depth)?),
-        b'~' => Value::Set(take_values(rest, line, depth)?),
-        b'%' => {
-            let pairs = 0..count(line, rest)?;
-            let pair = |_| Some((take(rest, depth)?, take(rest, depth)?));
-            pairs.map(pair).collect::<Option<_>>().map(Value::Map)?
+        Token::BigNumber(text) => Value::Bytes(utf8(text)?.into()),
+        Token::Boolean(is_true) => Value::Boolean(is_true),
+        Token::Bulk(length) => Value::Bytes(tokens.string(length)?.to_vec()),
+        Token::Verbatim(length) => Value::Bytes(tokens.string(length)?.get(4..)?.to_vec()),
+        Token::Array(length) | Token::Pairs(length) => {
+            Value::Array((0..length).map(element).collect::<Option<_>>()?)
         }
-        _ => return None,
+        Token::Set(length) => Value::Set((0..length).map(element).collect::<Option<_>>()?),
+        Token::Map(keys) | Token::PairedMap(keys) => {
+            let pairs = (0..keys).map(|at| Some((element(at)?, element(at)?)));
+            Value::Map(pairs.collect::<Option<_>>()?)
+        }
+        Token::Unknown => return None,
     })
-}
-
-fn take_bytes<'a>(rest: &mut &'a [u8], length: &str) -> Option<&'a [u8]> {
-    let (bytes, after) = rest.split_at_checked(length.parse().ok()?)?;
-    *rest = after.strip_prefix(b"\r\n")?;
-    Some(bytes)
-}
-
-fn take_values(rest: &mut &[u8], length: &str, depth: usize) -> Option<Vec<Value>> {
-    (0..count(length, rest)?).map(|_| take(rest, depth)).collect()
-}
-
-/// Parses an element count, which cannot exceed the number of remaining bytes.
-fn count(length: &str, rest: &[u8]) -> Option<usize> {
-    length.parse().ok().filter(|count| *count <= rest.len())
 }
 
 #[cfg(test)]

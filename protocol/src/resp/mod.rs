@@ -3,7 +3,7 @@
 //!
 //! [`Decoder::decode`] finds the next command and stores its arguments in [`Args`]. A command
 //! writes its reply with a [`Reply`], and [`encode()`] converts a [`Response`](crate::Response) to
-//! the [`Shape`] that its command expects.
+//! the [`Shape`] that its command expects. Every reader of replies is built on [`Token`].
 
 mod args;
 mod decimal;
@@ -14,6 +14,7 @@ mod long;
 mod neutral;
 mod shape;
 mod slice;
+mod tokenizer;
 
 pub use args::{Args, Arguments};
 pub use decimal::{encode_number, parse_integer};
@@ -24,6 +25,7 @@ pub use encode::{
 };
 pub use inline::split as split_inline;
 pub use long::{LongReply, SharedLongReply};
-pub use neutral::{elements, pair_count};
+pub use neutral::elements;
 pub use shape::Shape;
 pub use slice::Slice;
+pub use tokenizer::{Token, Tokenizer, pair_count};

@@ -8,8 +8,9 @@
 //!   sends it as one flat array. A lenient RESP3 parser reads it as an ordinary array.
 //! - A map whose length has a leading zero, such as `%02`, is an array of pairs in RESP2.
 
-use super::decimal::{encode_number, parse_integer};
+use super::decimal::encode_number;
 use super::encode::{Version, encode_bulk};
+use super::tokenizer::{Token, Tokenizer};
 
 /// Appends a neutral reply (see `run`) in the given RESP version.
 #[inline]
@@ -21,155 +22,91 @@ pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
     }
 }
 
-/// Returns the number of pairs if `length`, the text after an array's `*`, announces an array of
-/// pairs.
-#[must_use]
-pub fn pair_count(length: &[u8]) -> Option<usize> {
-    parse_integer(length.strip_prefix(b"0")?)?.try_into().ok()
-}
-
 /// Returns the elements of a neutral reply that is an array, such as that of a transaction.
 #[must_use]
 pub fn elements(reply: &[u8]) -> Option<impl ExactSizeIterator<Item = &[u8]>> {
-    let (head, mut at) = reply.starts_with(b"*").then(|| element_at(reply, 0))?;
-    let length = usize::try_from(parse_integer(&head[1..])?).ok()?;
-    Some((0..length).map(move |_| {
-        let start = at;
-        at = value_end(reply, start);
-        &reply[start..at]
-    }))
-}
-
-/// Returns the end of the value that starts at `at`, including the values nested in it.
-fn value_end(reply: &[u8], mut at: usize) -> usize {
-    let mut values_left = 1;
-    while values_left > 0 && at < reply.len() {
-        let line;
-        (line, at) = element_at(reply, at);
-        values_left -= 1;
-        if let [kind @ (b'*' | b'~' | b'%'), length @ ..] = line
-            && length != b"-1"
-        {
-            let length = pair_count(length).unwrap_or_else(|| count(length));
-            values_left += if *kind == b'%' { 2 * length } else { length };
-        }
-    }
-    at
+    let mut tokens = Tokenizer::new(reply);
+    let Token::Array(length) = tokens.token()? else { return None };
+    Some((0..length).map(move |_| tokens.values(1)))
 }
 
 /// Rewrites the additions, and copies the bytes between them.
 fn print_resp3(out: &mut Vec<u8>, reply: &[u8]) {
     // The additions begin with `*` or `%`, so most replies need only their first line parsed.
-    let last = memchr::memrchr2(b'*', b'%', reply).unwrap_or(0);
-    let (mut copied, mut at) = (0, 0);
-    while at <= last && at < reply.len() {
-        let (line, next) = element_at(reply, at);
-        let mut replace = |old: usize, new: &[u8]| {
-            out.extend_from_slice(&reply[copied..at]);
-            out.extend_from_slice(new);
-            copied = at + old;
+    let tail = reply.len() - memchr::memrchr2(b'*', b'%', reply).unwrap_or(0);
+    let (mut tokens, mut pending) = (Tokenizer::new(reply), reply);
+    while tokens.rest().len() >= tail {
+        let line = tokens.rest();
+        let (replaced, kind) = match tokens.token() {
+            Some(Token::NullArray) => (3, b'_'),
+            Some(Token::Pairs(_)) => (2, b'*'),
+            Some(Token::PairedMap(_)) => (2, b'%'),
+            Some(Token::Bulk(length) | Token::Verbatim(length)) => {
+                tokens.string(length);
+                continue;
+            }
+            Some(_) => continue,
+            None => break,
         };
-        match line {
-            b"*-1" => replace(3, b"_"),
-            [b'*', b'0', _, ..] => replace(2, b"*"),
-            [b'%', b'0', _, ..] => replace(2, b"%"),
-            _ => {}
-        }
-        at = next;
+        copy_until(out, pending, line).push(kind);
+        pending = &line[replaced..];
     }
-    out.extend_from_slice(&reply[copied..]);
+    out.extend_from_slice(pending);
 }
 
 /// Converts each RESP3-only type to the RESP2 type that Redis sends instead, and copies the bytes
 /// between them.
 fn print_resp2(out: &mut Vec<u8>, reply: &[u8]) {
-    let (mut copied, mut at, mut pairs_left) = (0, 0, 0);
-    while at < reply.len() {
-        if reply[at] == b'$' {
-            at = bulk_at(reply, at).1;
-            continue;
-        }
-        let (line, mut next) = element_at(reply, at);
-        let (kind, word) = (line[0], &line[1..]);
-        let is_unchanged = match kind {
-            b':' | b'+' | b'-' => true,
-            b'*' => pairs_left == 0 && !matches!(word, [b'0', _, ..]),
-            _ => false,
-        };
-        if !is_unchanged {
-            out.extend_from_slice(&reply[copied..at]);
-            copied = next;
-            match kind {
-                // A verbatim string begins with `txt:`.
-                b'=' => encode_bulk(out, &reply[at + line.len() + 6..next - 2]),
-                b'_' => out.extend_from_slice(b"$-1\r\n"),
-                b',' | b'(' => encode_bulk(out, word),
-                b'#' => encode_number(out, b':', u8::from(word == b"t")),
-                b'%' if pair_count(word).is_some() => {
-                    next = print_as_pairs(out, reply, next, count(word));
-                    copied = next;
-                }
-                b'%' => encode_number(out, b'*', 2 * count(word)),
-                b'~' => encode_number(out, b'*', count(word)),
-                b'*' if pairs_left > 0 => pairs_left -= 1,
-                b'*' => {
-                    pairs_left = count(word);
-                    encode_number(out, b'*', 2 * pairs_left);
-                }
-                _ => copied = at,
+    let (mut tokens, mut pending, mut pairs_left) = (Tokenizer::new(reply), reply, 0);
+    while let (line, Some(token)) = (tokens.rest(), tokens.token()) {
+        let copied = |out| copy_until(out, pending, line);
+        match token {
+            Token::Bulk(length) => {
+                tokens.string(length);
+                tokens.skip_short_bulks();
+                continue;
             }
+            Token::Verbatim(length) => {
+                let Some([_, _, _, _, text @ ..]) = tokens.string(length) else { break };
+                encode_bulk(copied(out), text);
+            }
+            Token::Null => copied(out).extend_from_slice(b"$-1\r\n"),
+            Token::Double(text) | Token::BigNumber(text) => encode_bulk(copied(out), text),
+            Token::Boolean(is_true) => encode_number(copied(out), b':', u8::from(is_true)),
+            Token::Set(length) => encode_number(copied(out), b'*', length),
+            Token::Map(keys) => encode_number(copied(out), b'*', keys.saturating_mul(2)),
+            Token::PairedMap(keys) => tokens = print_as_pairs(copied(out), tokens, keys),
+            Token::Pairs(pairs) => {
+                encode_number(copied(out), b'*', pairs.saturating_mul(2));
+                pairs_left = pairs;
+            }
+            // The header of a pair is dropped.
+            Token::Array(_) if pairs_left > 0 => {
+                copied(out);
+                pairs_left -= 1;
+            }
+            _ => continue,
         }
-        at = next;
+        pending = tokens.rest();
     }
-    out.extend_from_slice(&reply[copied..]);
+    out.extend_from_slice(pending);
 }
 
-/// Appends the `keys` entries of a map, which start at `at`, as an array of pairs. Returns the
-/// offset after them.
-fn print_as_pairs(out: &mut Vec<u8>, reply: &[u8], mut at: usize, keys: usize) -> usize {
+/// Appends the next `keys` entries of a map as an array of pairs. Returns the tokens after them.
+fn print_as_pairs<'a>(out: &mut Vec<u8>, mut tokens: Tokenizer<'a>, keys: usize) -> Tokenizer<'a> {
     encode_number(out, b'*', keys);
-    for _ in 0..keys {
-        let (start, mut elements_left) = (at, 2);
-        while elements_left > 0 {
-            let line;
-            (line, at) = element_at(reply, at);
-            if let [b'*', b'0'..=b'9', ..] = line {
-                elements_left += count(&line[1..]);
-            }
-            elements_left -= 1;
-        }
+    for pair in (0..keys).map(|_| tokens.values(2)).take_while(|pair| !pair.is_empty()) {
         out.extend_from_slice(b"*2\r\n");
-        out.extend_from_slice(&reply[start..at]);
+        out.extend_from_slice(pair);
     }
-    at
+    tokens
 }
 
-/// Returns the first line of the element at `at`, without its line end, and the offset of the next
-/// element. The elements of an aggregate follow its line.
-#[inline]
-fn element_at(reply: &[u8], at: usize) -> (&[u8], usize) {
-    let rest = &reply[at..];
-    if let [b'$' | b'=', ..] = rest {
-        let (line_end, next) = bulk_at(reply, at);
-        return (&reply[at..line_end], next);
-    }
-    let end = rest.iter().position(|byte| *byte == b'\n').expect("a reply has whole lines");
-    (&rest[..end - 1], at + end + 1)
-}
-
-/// Returns the end of the first line of the bulk string at `at`, and the offset after the string.
+/// Appends the bytes of `pending` that precede its suffix `rest`.
 #[inline(always)]
-fn bulk_at(reply: &[u8], at: usize) -> (usize, usize) {
-    let (mut length, mut end) = (usize::from(reply[at + 1] & 0xf), at + 2);
-    while reply[end] != b'\r' {
-        length = length.wrapping_mul(10).wrapping_add(usize::from(reply[end] & 0xf));
-        end += 1;
-    }
-    (end, end + length + 4)
-}
-
-fn count(word: &[u8]) -> usize {
-    word.iter().fold(0, |count, digit| 10 * count + usize::from(digit - b'0'))
+fn copy_until<'o>(out: &'o mut Vec<u8>, pending: &[u8], rest: &[u8]) -> &'o mut Vec<u8> {
+    out.extend_from_slice(&pending[..pending.len() - rest.len()]);
+    out
 }
 
 #[cfg(test)]
@@ -195,6 +132,18 @@ mod tests {
         ] {
             assert_eq!(printed(Version::Resp2, neutral), resp2);
             assert_eq!(printed(Version::Resp3, neutral), neutral);
+        }
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn malformed_replies_cause_no_panic(
+            reply in "([-+:,(#_$=*~%x]?(-1|0?[0-4]|0?9223372036854775807|9{19,20})?(\r\n|\r)?){0,9}"
+        ) {
+            printed(Version::Resp2, &reply);
+            printed(Version::Resp3, &reply);
+            let parts = elements(reply.as_bytes()).into_iter().flatten().take(10);
+            assert!(parts.map(<[u8]>::len).sum::<usize>() <= reply.len());
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use kvorum_client::{Login, Value};
 use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::resp::{Reply, Version};
+use kvorum_protocol::resp::{Reply, Token, Version};
 use kvorum_tls::{ClientConfig, Session, Stream};
 
 use super::{Error, Stop};
@@ -438,22 +438,21 @@ fn read_value(
     };
     let line = read_line(input)?;
     spend(size_of::<Value>() + line.len())?;
-    let (kind, text) = line.split_at_checked(1).ok_or_else(invalid)?;
-    let length = || text.parse::<usize>().map_err(|_| invalid());
-    Ok(match kind {
-        "+" => Value::Status(text.into()),
-        "-" => Value::Error(text.into()),
-        ":" => Value::Integer(text.parse().map_err(|_| invalid())?),
-        "$" | "*" if text == "-1" => Value::Null,
-        "$" => {
-            spend(length()?)?;
-            let mut bytes = Vec::with_capacity(length()?.min(BUFFER_BYTES));
-            input.take(length()? as u64).read_to_end(&mut bytes)?;
+    let text = String::from_utf8_lossy;
+    Ok(match Token::parse(line.as_bytes()) {
+        Token::Simple(status) => Value::Status(text(status).into()),
+        Token::Error(error) => Value::Error(text(error).into()),
+        Token::Integer(digits) => Value::Integer(text(digits).parse().map_err(|_| invalid())?),
+        Token::NullBulk | Token::NullArray => Value::Null,
+        Token::Bulk(length) => {
+            spend(length)?;
+            let mut bytes = Vec::with_capacity(length.min(BUFFER_BYTES));
+            input.take(length as u64).read_to_end(&mut bytes)?;
             input.read_exact(&mut [0; 2])?;
             Value::Bytes(bytes)
         }
-        "*" if depth > 0 => {
-            let values = (0..length()?).map(|_| read_value(input, depth - 1, bytes_left));
+        Token::Array(length) if depth > 0 => {
+            let values = (0..length).map(|_| read_value(input, depth - 1, bytes_left));
             Value::Array(values.collect::<io::Result<_>>()?)
         }
         _ => return Err(invalid()),

@@ -4,6 +4,7 @@ use std::ffi::c_int;
 
 use kvorum_commands::acl::check_command;
 use kvorum_commands::{REDIS_VERSION, run_for_script};
+use kvorum_protocol::resp::Tokenizer;
 use sha1::{Digest, Sha1};
 
 use super::BYTES_PER_STEP;
@@ -112,7 +113,7 @@ fn call_command(mut lua: Lua) {
         // Thousands of arguments would leave no stack space for the reply.
         lua.set_top(0);
     }
-    push(lua, lua.reply(), is_resp3);
+    push(lua, &mut Tokenizer::new(lua.reply()), is_resp3);
 }
 
 /// Copies the Lua arguments into the command buffer. If they are invalid, pushes an error reply and
@@ -132,7 +133,7 @@ fn take_command(lua: Lua) -> bool {
             run.reply.clear();
             run.reply.extend_from_slice(words);
         });
-        push(lua, lua.reply(), false);
+        push(lua, &mut Tokenizer::new(lua.reply()), false);
         return false;
     }
     lua.run(|run| run.args.clear());

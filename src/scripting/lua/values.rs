@@ -3,7 +3,7 @@
 use std::ffi::c_int;
 
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
-use kvorum_protocol::resp::{encode_bulk, encode_number, pair_count, parse_integer};
+use kvorum_protocol::resp::{Token, Tokenizer, encode_bulk, encode_number, parse_integer};
 
 use super::api::{Kind, Lua};
 use crate::numbers::{digits_17, to_integer};
@@ -205,74 +205,45 @@ fn put_verbatim(lua: Lua) {
     lua.pop(if format.is_some() { 4 } else { 3 });
 }
 
-/// Pushes the first version-neutral reply in `reply` as a Lua value, and returns the remaining
-/// bytes.
-pub fn push(lua: Lua, reply: &[u8], is_resp3: bool) -> &[u8] {
+/// Pushes the next value of a neutral reply, which a command of this node wrote.
+pub fn push(lua: Lua, tokens: &mut Tokenizer<'_>, is_resp3: bool) {
+    const VALID: &str = "a command writes a valid reply";
     lua.make_room(6);
-    let end = reply.iter().position(|byte| *byte == b'\r').expect("a reply has whole lines");
-    let (word, rest) = (&reply[1..end], &reply[end + 2..]);
-    match reply[0] {
-        b'$' => {
-            let (text, rest) = rest.split_at(count(word));
-            lua.push_text(text);
-            return &rest[2..];
+    match tokens.token().expect(VALID) {
+        Token::Bulk(length) => lua.push_text(tokens.string(length).expect(VALID)),
+        Token::Verbatim(length) => {
+            push_verbatim(lua, tokens.string(length).expect(VALID), is_resp3)
         }
-        b':' => lua.push_integer(number(word)),
-        b'+' => push_named(lua, b"ok", word),
-        b'-' => {
-            push_named(lua, b"err", word);
+        Token::Integer(digits) => lua.push_integer(parse_integer(digits).expect(VALID)),
+        Token::Simple(text) => push_named(lua, b"ok", text),
+        Token::Error(text) => {
+            push_named(lua, b"err", text);
             lua.push_boolean(true);
             lua.set_name(-2, b"ignore_error_stats_update");
         }
-        b'_' => push_null(lua, is_resp3),
-        b'*' if word == b"-1" => push_null(lua, is_resp3),
-        b'*' => {
-            return match pair_count(word) {
-                Some(pairs) if !is_resp3 => push_flattened(lua, rest, pairs),
-                pairs => push_list(lua, rest, pairs.unwrap_or_else(|| count(word)), is_resp3),
-            };
+        Token::Null | Token::NullBulk | Token::NullArray if is_resp3 => lua.push_nil(),
+        Token::Null | Token::NullBulk | Token::NullArray => lua.push_boolean(false),
+        Token::Pairs(pairs) if !is_resp3 => push_flattened(lua, tokens, pairs),
+        Token::Array(length) | Token::Pairs(length) => push_list(lua, tokens, length, is_resp3),
+        Token::Set(length) if is_resp3 => push_members(lua, tokens, length, false),
+        Token::Set(length) => push_list(lua, tokens, length, false),
+        Token::Map(keys) | Token::PairedMap(keys) if is_resp3 => {
+            push_members(lua, tokens, keys, true)
         }
-        b'%' if pair_count(word).is_some() => {
-            let pairs = count(&word[1..]);
-            return if is_resp3 {
-                push_members(lua, rest, pairs, true)
-            } else {
-                push_pairs(lua, rest, pairs)
-            };
-        }
-        b'~' if !is_resp3 => return push_list(lua, rest, count(word), is_resp3),
-        b'%' if !is_resp3 => return push_list(lua, rest, 2 * count(word), is_resp3),
-        b'%' | b'~' => return push_members(lua, rest, count(word), reply[0] == b'%'),
-        b'#' if is_resp3 => lua.push_boolean(word == b"t"),
-        b'#' => lua.push_integer(i64::from(word == b"t")),
-        b',' if is_resp3 => {
-            let number = std::str::from_utf8(word).ok().and_then(|word| word.parse().ok());
+        Token::Map(keys) => push_list(lua, tokens, 2 * keys, false),
+        Token::PairedMap(keys) => push_pairs(lua, tokens, keys),
+        Token::Boolean(is_true) if is_resp3 => lua.push_boolean(is_true),
+        Token::Boolean(is_true) => lua.push_integer(i64::from(is_true)),
+        Token::Double(text) if is_resp3 => {
+            let number = str::from_utf8(text).ok().and_then(|text| text.parse().ok());
             lua.push_table(0, 1);
-            lua.push_number(number.expect("a double is a number"));
+            lua.push_number(number.expect(VALID));
             lua.set_name(-2, b"double");
         }
-        b'(' if is_resp3 => push_named(lua, b"big_number", word),
-        b',' | b'(' => lua.push_text(word),
-        b'=' => {
-            let (text, rest) = rest.split_at(count(word));
-            push_verbatim(lua, text, is_resp3);
-            return &rest[2..];
-        }
-        other => unreachable!("no reply begins with {other}"),
+        Token::BigNumber(text) if is_resp3 => push_named(lua, b"big_number", text),
+        Token::Double(text) | Token::BigNumber(text) => lua.push_text(text),
+        Token::Unknown => unreachable!("{VALID}"),
     }
-    rest
-}
-
-fn number(word: &[u8]) -> i64 {
-    parse_integer(word).expect("a reply has a number here")
-}
-
-fn count(word: &[u8]) -> usize {
-    usize::try_from(number(word)).expect("a length is not negative")
-}
-
-fn push_null(lua: Lua, is_resp3: bool) {
-    if is_resp3 { lua.push_nil() } else { lua.push_boolean(false) }
 }
 
 fn push_named(lua: Lua, name: &[u8], word: &[u8]) {
@@ -282,50 +253,49 @@ fn push_named(lua: Lua, name: &[u8], word: &[u8]) {
 }
 
 /// Pushes an array of pairs as one flat list, as RESP2 has it.
-fn push_flattened(lua: Lua, mut rest: &[u8], pairs: usize) -> &[u8] {
+fn push_flattened(lua: Lua, tokens: &mut Tokenizer<'_>, pairs: usize) {
     lua.push_table(2 * pairs, 0);
     for (number, at) in (1..).zip(0..2 * pairs) {
-        let header = if at % 2 == 0 { b"*2\r\n".len() } else { 0 };
-        rest = push(lua, &rest[header..], false);
+        if at % 2 == 0 {
+            // Skips the header of the pair.
+            tokens.token();
+        }
+        push(lua, tokens, false);
         lua.set_at(-2, number);
     }
-    rest
 }
 
 /// Pushes the keys and values of a map as a list of pairs, as RESP2 has the reply of `XREAD`.
-fn push_pairs(lua: Lua, mut rest: &[u8], pairs: usize) -> &[u8] {
+fn push_pairs(lua: Lua, tokens: &mut Tokenizer<'_>, pairs: usize) {
     lua.push_table(pairs, 0);
     for (number, _) in (1..).zip(0..pairs) {
-        rest = push_list(lua, rest, 2, false);
+        push_list(lua, tokens, 2, false);
         lua.set_at(-2, number);
     }
-    rest
 }
 
-fn push_list(lua: Lua, mut rest: &[u8], count: usize, is_resp3: bool) -> &[u8] {
+fn push_list(lua: Lua, tokens: &mut Tokenizer<'_>, count: usize, is_resp3: bool) {
     lua.push_table(count, 0);
     for (number, _) in (1..).zip(0..count) {
-        rest = push(lua, rest, is_resp3);
+        push(lua, tokens, is_resp3);
         lua.set_at(-2, number);
     }
-    rest
 }
 
 /// Pushes `{map = {key = value}}` or `{set = {member = true}}`.
-fn push_members(lua: Lua, mut rest: &[u8], count: usize, is_map: bool) -> &[u8] {
+fn push_members(lua: Lua, tokens: &mut Tokenizer<'_>, count: usize, is_map: bool) {
     lua.push_table(0, 1);
     lua.push_table(0, count);
     for _ in 0..count {
-        rest = push(lua, rest, true);
+        push(lua, tokens, true);
         if is_map {
-            rest = push(lua, rest, true);
+            push(lua, tokens, true);
         } else {
             lua.push_boolean(true);
         }
         lua.set(-3);
     }
     lua.set_name(-2, if is_map { b"map" } else { b"set" });
-    rest
 }
 
 /// `text` starts with its format, such as `txt:`.

@@ -3,6 +3,8 @@
 
 use std::io::{self, BufRead, ErrorKind, Read as _};
 
+use kvorum_protocol::resp::{Token, parse_integer};
+
 use super::error::Error;
 
 /// The most bytes kept of one string.
@@ -86,17 +88,13 @@ fn read_nested(input: &mut impl BufRead, used: &mut usize, depth: usize) -> io::
     let mut line = Vec::new();
     input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     let line = line.strip_suffix(b"\r\n").filter(|_| depth > 0);
-    let (kind, rest) = line.and_then(<[u8]>::split_first).ok_or(ErrorKind::InvalidData)?;
-    let text = String::from_utf8_lossy(rest);
-    let length = || text.parse::<usize>().map_err(|_| ErrorKind::InvalidData);
-    Ok(match kind {
-        b'+' => Reply::String(rest.to_vec(), rest.len()),
-        b'-' => Reply::Error(text.into_owned()),
-        b':' => Reply::Integer(text.parse().map_err(|_| ErrorKind::InvalidData)?),
-        b'$' | b'*' if rest == b"-1" => Reply::Null,
-        b'$' => {
+    Ok(match line.map_or(Token::Unknown, Token::parse) {
+        Token::Simple(text) => Reply::String(text.to_vec(), text.len()),
+        Token::Error(text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
+        Token::Integer(text) => Reply::Integer(parse_integer(text).ok_or(ErrorKind::InvalidData)?),
+        Token::NullBulk | Token::NullArray => Reply::Null,
+        Token::Bulk(length) => {
             let limit = if *used < REPLY_BYTES_SOFT { STRING_BYTES_MAX } else { PREVIEW_BYTES };
-            let length = length()?;
             let mut bytes = vec![0; length.min(limit)];
             input.read_exact(&mut bytes)?;
             let rest = (length - bytes.len()) as u64;
@@ -105,9 +103,9 @@ fn read_nested(input: &mut impl BufRead, used: &mut usize, depth: usize) -> io::
             *used += bytes.len();
             Reply::String(bytes, length)
         }
-        b'*' => {
+        Token::Array(length) => {
             let mut elements = Vec::new();
-            for index in 0..length()? {
+            for index in 0..length {
                 let element = read_nested(input, used, depth - 1)?;
                 elements.extend((index < ELEMENTS_MAX).then_some(element));
             }
