@@ -9,9 +9,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use kvorum_client as client;
-use kvorum_client::Reply;
 use kvorum_client::greeting::Home;
+use kvorum_client::{self as client, Link, Reply};
 use kvorum_protocol::Request;
 use kvorum_protocol::binary::RequestHead;
 
@@ -184,9 +183,9 @@ fn open_on_request(
 
 /// Polls one server's status until the view is dropped.
 fn watch(view: &Weak<Mutex<View>>, server: usize, address: &str, home: &Home) {
-    let mut connection = None;
+    let mut link = Link::default();
     loop {
-        let received = ask(&mut connection, address, home);
+        let received = status(&mut link, address, home);
         let Some(view) = view.upgrade() else { return };
         lock(&view).servers[server] = received;
         drop(view);
@@ -194,20 +193,16 @@ fn watch(view: &Weak<Mutex<View>>, server: usize, address: &str, home: &Home) {
     }
 }
 
-fn ask(connection: &mut Option<client::Connection>, address: &str, home: &Home) -> Server {
+fn status(link: &mut Link, address: &str, home: &Home) -> Server {
     let deadline = Instant::now() + WATCH_TIMEOUT;
-    let open = match connection.take() {
-        Some(open) => Ok(open),
-        None => client::Connection::open_at_home(address, home, deadline),
-    };
-    let Ok(mut open) = open else { return Server::default() };
-    match open.call(RequestHead::default(), &Request::Status, deadline) {
-        Ok(Reply::Status(line)) => {
-            *connection = Some(open);
-            Server { is_alive: true, leads_in: leads_in(&line) }
+    let open = || client::Connection::open_at_home(address, home, deadline).map_err(drop);
+    let server = link.call(address, open, |connection| {
+        match connection.call(RequestHead::default(), &Request::Status, deadline) {
+            Ok(Reply::Status(line)) => Ok(Server { is_alive: true, leads_in: leads_in(&line) }),
+            _ => Err(()),
         }
-        _ => Server::default(),
-    }
+    });
+    server.unwrap_or_default()
 }
 
 /// Returns the term from a STATUS line, if the node is the leader.

@@ -13,7 +13,7 @@
 use std::collections::HashMap;
 use std::fmt;
 use std::io::{self, ErrorKind};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, PrefaceError, RequestHead, encode_request,
@@ -27,6 +27,9 @@ use super::input::Input;
 use super::options::Options;
 use super::reply::Reply;
 use super::socket::Socket;
+
+/// How often a cancellable call checks whether it is cancelled.
+const CANCEL_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Identifies an in-flight request on its connection.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -214,6 +217,26 @@ impl Connection {
         self.receive_for(id, deadline)
     }
 
+    /// Like `call`, but times out early once `is_cancelled` returns true.
+    #[doc(hidden)]
+    pub fn call_cancellable(
+        &mut self,
+        head: RequestHead,
+        request: &Request<'_>,
+        deadline: Instant,
+        is_cancelled: impl Fn() -> bool,
+    ) -> Result<Reply, ConnectionError> {
+        let id = self.send(head, request, deadline)?;
+        loop {
+            let check_at = deadline.min(Instant::now() + CANCEL_CHECK_INTERVAL);
+            match self.receive_for(id, check_at) {
+                Err(ConnectionError::Lost { reason: Reason::Deadline, .. })
+                    if check_at < deadline && !is_cancelled() => {}
+                reply => return reply,
+            }
+        }
+    }
+
     fn lost(&self, failure: Failure) -> ConnectionError {
         ConnectionError::Lost { address: self.address.clone(), reason: failure.into() }
     }
@@ -290,7 +313,6 @@ mod tests {
     use std::io::{Read as _, Write as _};
     use std::net::{TcpListener, TcpStream};
     use std::thread;
-    use std::time::Duration;
 
     use kvorum_protocol::binary::{PREFACE, decode_request, encode_response};
     use kvorum_protocol::limits::KEY_BYTES_MAX;

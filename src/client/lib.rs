@@ -100,6 +100,7 @@ pub mod greeting;
 mod input;
 mod keeper;
 mod lease;
+mod link;
 mod list;
 mod lock;
 mod options;
@@ -130,6 +131,8 @@ pub use kvorum_protocol::{
 };
 pub use kvorum_tls::Identity;
 pub use lease::Lease;
+#[doc(hidden)]
+pub use link::Link;
 pub use list::{List, ListKeys};
 pub use lock::{Lock, LockOptions};
 pub use options::{CallOptions, Options};

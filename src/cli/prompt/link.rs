@@ -16,19 +16,15 @@ use super::interrupt::Interrupt;
 use super::table::wait_of;
 use crate::servers::{ClientError, ClientFlags, pause_until};
 use kvorum_client::greeting::Home;
-use kvorum_client::route::{Course, End, EndReason, Heard, Kind, NodeIndex, ReadFrom, Step};
+use kvorum_client::route::{End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Step};
 use kvorum_client::route::{Router, Verdict};
 use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 
 /// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A connection that was idle for this long is pinged before use. The server may have died
-/// meanwhile, which would leave a write's outcome unknown.
+/// A connection that was idle for this long is pinged before use.
 const IDLE_MAX: Duration = Duration::from_millis(500);
-
-/// How often a waiting command checks for Ctrl-C.
-const INTERRUPT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The most `MOVED` replies that one request follows.
 const REDIRECTS_MAX: usize = 8;
@@ -45,7 +41,7 @@ pub(super) struct Link {
     others: Vec<Link>,
     /// The server that has answered last: the next request goes there.
     at: Option<NodeIndex>,
-    open: Option<Open>,
+    server: client::Link,
     write_quorum: Option<Quorum>,
     read_quorum: Option<Quorum>,
     voters: Vec<NodeId>,
@@ -55,12 +51,6 @@ pub(super) struct Link {
     refused: Option<(ErrorCode, String)>,
     /// A pending notice about a change of server.
     notice: Option<String>,
-}
-
-struct Open {
-    node: NodeIndex,
-    connection: Connection,
-    used_at: Instant,
 }
 
 /// The reason that a server did not reply.
@@ -105,7 +95,7 @@ impl Link {
             options,
             others: Vec::new(),
             at: None,
-            open: None,
+            server: client::Link::default(),
             write_quorum: None,
             read_quorum: None,
             voters: Vec::new(),
@@ -193,9 +183,9 @@ impl Link {
             self.router.leads(node);
         }
         let head = RequestHead { level, ..RequestHead::default() };
-        let mut course = Course::new(kind, deadline);
+        let mut retry = RetryState::new(kind, deadline);
         loop {
-            let node = match course.next(&mut self.router, Instant::now()) {
+            let node = match retry.next(&mut self.router, Instant::now()) {
                 Step::Send(node) => node,
                 Step::Wait(until) => {
                     pause_until(until);
@@ -207,9 +197,9 @@ impl Link {
             let answer = self.send(node, head, request, deadline);
             if let (Some(wait), Ok(_) | Err(Missed::Lost(_))) = (wait_of(request), &answer) {
                 deadline += sent_at.elapsed().min(wait);
-                course.extend_to(deadline);
+                retry.extend_to(deadline);
             }
-            if let Some(result) = self.evaluate(&mut course, node, answer) {
+            if let Some(result) = self.evaluate(&mut retry, node, answer) {
                 if let (Ok(Reply::Ok), Request::Quorum { write, read }) = (&result, request) {
                     self.write_quorum = write.or(self.write_quorum);
                     self.read_quorum = read.or(self.read_quorum);
@@ -223,10 +213,10 @@ impl Link {
     fn authenticate(&mut self, login: Login) -> Result<Reply, Failure> {
         let other = self.home.as_user(login.clone());
         let before = std::mem::replace(&mut self.home, other);
-        let connection = self.open.take();
+        let connection = std::mem::take(&mut self.server);
         let answer = self.ask(&Request::Ping);
         if answer.is_err() {
-            (self.home, self.open) = (before, connection);
+            (self.home, self.server) = (before, connection);
         } else {
             self.options.login = Some(login);
             self.others.clear();
@@ -237,7 +227,7 @@ impl Link {
     /// Evaluates an attempt. Returns the final result, or `None` to retry.
     fn evaluate(
         &mut self,
-        course: &mut Course,
+        retry: &mut RetryState,
         node: NodeIndex,
         answer: Result<Reply, Missed>,
     ) -> Option<Result<Reply, Failure>> {
@@ -252,21 +242,21 @@ impl Link {
                     Reply::Error { message, .. } => self.last_failure.clone_from(message),
                     _ => {}
                 }
-                course.heard(&mut self.router, node, &Heard::from(reply), None, now)
+                retry.heard(&mut self.router, node, &Heard::from(reply), None, now)
             }
             Err(Missed::Unreachable(failure)) => {
                 self.refused = failure.refused_login();
                 self.last_failure = format!("{}: {failure}", self.router.address(node));
                 match failure.is_lasting() {
-                    true => course.met_stranger(&mut self.router, node, now),
-                    false => course.lost(&mut self.router, node, false, now),
+                    true => retry.met_stranger(&mut self.router, node, now),
+                    false => retry.lost(&mut self.router, node, false, now),
                 }
             }
             Err(Missed::Lost(ConnectionError::WrongUsage(error))) => {
                 return Some(Err(Failure { code: error.code().word(), words: error.to_string() }));
             }
             Err(Missed::Interrupted) => {
-                let end = course.late(&mut self.router, node);
+                let end = retry.late(&mut self.router, node);
                 let open =
                     if end.is_open { "; an element that was popped just then is lost" } else { "" };
                 let words = format!("the wait was cancelled{open}");
@@ -275,23 +265,23 @@ impl Link {
             Err(Missed::Lost(error)) => {
                 self.last_failure = error.to_string();
                 if let ConnectionError::Lost { reason: Reason::Deadline, .. } = error {
-                    Verdict::Fail(course.late(&mut self.router, node))
+                    Verdict::Fail(retry.late(&mut self.router, node))
                 } else {
-                    course.lost(&mut self.router, node, error.outcome_is_open(), now)
+                    retry.lost(&mut self.router, node, error.outcome_is_open(), now)
                 }
             }
         };
         match verdict {
             Verdict::Again => None,
             Verdict::Done => {
-                self.stay_with(node, course.deadline());
+                self.stay_with(node, retry.deadline());
                 answer.ok().map(Ok)
             }
             Verdict::Fail(end) => {
                 let is_answered = answer.is_ok();
                 let failure = self.failure(end);
                 if is_answered {
-                    self.stay_with(node, course.deadline());
+                    self.stay_with(node, retry.deadline());
                 }
                 Some(Err(failure))
             }
@@ -309,24 +299,19 @@ impl Link {
             self.notice =
                 Some(format!("moved to {}: {}", self.router.address(node), self.last_failure));
         }
-        self.learn_members(deadline);
+        self.learn_members(node, deadline);
     }
 
     /// Discovers the other members. A failure is ignored and not retried.
-    fn learn_members(&mut self, deadline: Instant) {
-        let Some(open) = &mut self.open else { return };
+    fn learn_members(&mut self, node: NodeIndex, deadline: Instant) {
         let now = Instant::now();
         let deadline = deadline.min(now + GREETING_TIMEOUT);
-        match open.connection.call(RequestHead::default(), &Request::Members, deadline) {
-            Ok(Reply::Members(line)) => {
-                let Ok(line) = MembersLine::parse(&line) else { return };
-                self.router.met(open.node, line.id);
-                self.router.learn_members(&line, now);
-                self.voters = line.members.voters().map(|member| member.id).collect();
-            }
-            Ok(_) => {}
-            Err(_) => self.open = None,
-        }
+        let reply = self.send(node, RequestHead::default(), &Request::Members, deadline);
+        let Ok(Reply::Members(line)) = reply else { return };
+        let Ok(line) = MembersLine::parse(&line) else { return };
+        self.router.met(node, line.id);
+        self.router.learn_members(&line, now);
+        self.voters = line.members.voters().map(|member| member.id).collect();
     }
 
     fn send(
@@ -337,29 +322,32 @@ impl Link {
         deadline: Instant,
     ) -> Result<Reply, Missed> {
         let greeting = deadline.min(Instant::now() + GREETING_TIMEOUT);
-        let kept = self.open.take().filter(|open| open.node == node);
-        let alive = kept.and_then(|mut open| open.is_alive(greeting).then_some(open));
-        let mut open = match alive {
-            Some(open) => open,
-            None => {
-                let address = self.router.address(node);
-                let connection = Connection::open_at_home(address, &self.home, greeting)
-                    .map_err(Missed::Unreachable)?;
-                Open { node, connection, used_at: Instant::now() }
-            }
-        };
-        let reply = match wait_of(request) {
-            None => open.connection.call(head, request, deadline).map_err(Missed::Lost)?,
-            Some(wait) => {
-                self.interrupt.set_waiting(true);
-                let reply = open.wait(head, request, deadline + wait, &self.interrupt);
-                self.interrupt.set_waiting(false);
-                reply?
-            }
-        };
-        open.used_at = Instant::now();
-        self.open = Some(open);
-        Ok(reply)
+        let address = self.router.address(node);
+        if self.server.address() == Some(address)
+            && self.server.probe(IDLE_MAX, greeting).is_some_and(|reply| reply != Reply::Ok)
+        {
+            self.server.close();
+        }
+        let open =
+            || Connection::open_at_home(address, &self.home, greeting).map_err(Missed::Unreachable);
+        self.server.call(address, open, |connection| {
+            let Some(wait) = wait_of(request) else {
+                return connection.call(head, request, deadline).map_err(Missed::Lost);
+            };
+            let is_interrupted = || self.interrupt.has_occurred();
+            self.interrupt.set_waiting(true);
+            let reply =
+                match connection.call_cancellable(head, request, deadline + wait, is_interrupted) {
+                    Err(ConnectionError::Lost { reason: Reason::Deadline, .. })
+                        if is_interrupted() =>
+                    {
+                        Err(Missed::Interrupted)
+                    }
+                    reply => reply.map_err(Missed::Lost),
+                };
+            self.interrupt.set_waiting(false);
+            reply
+        })
     }
 
     fn failure(&self, end: End) -> Failure {
@@ -382,34 +370,5 @@ impl Link {
             EndReason::Late => ("TIMEOUT", format!("{last_failure}{open}")),
         };
         Failure { code, words }
-    }
-}
-
-impl Open {
-    /// Sends a blocking command, and waits for its reply, the deadline or Ctrl-C.
-    fn wait(
-        &mut self,
-        head: RequestHead,
-        request: &Request<'_>,
-        deadline: Instant,
-        interrupt: &Interrupt,
-    ) -> Result<Reply, Missed> {
-        let id = self.connection.send(head, request, deadline).map_err(Missed::Lost)?;
-        while !interrupt.has_occurred() {
-            let check = deadline.min(Instant::now() + INTERRUPT_CHECK_INTERVAL);
-            match self.connection.receive_for(id, check) {
-                Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) if check < deadline => {
-                }
-                reply => return reply.map_err(Missed::Lost),
-            }
-        }
-        Err(Missed::Interrupted)
-    }
-
-    /// Whether the connection is alive. Pings the server only if the connection was idle.
-    fn is_alive(&mut self, deadline: Instant) -> bool {
-        let head = RequestHead::default();
-        self.used_at.elapsed() < IDLE_MAX
-            || matches!(self.connection.call(head, &Request::Ping, deadline), Ok(Reply::Ok))
     }
 }

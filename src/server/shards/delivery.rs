@@ -15,7 +15,7 @@ use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 use super::secret::USER_CHANGED;
 use super::verifier::denial_in;
 use crate::config::{Config, TlsMode};
-use kvorum_client::{Connection, ConnectionError, Identity, Login, Options, Reason, Reply, Tls};
+use kvorum_client::{Connection, ConnectionError, Identity, Link, Login, Options, Reply, Tls};
 
 /// The time for a connection and its authentication, after which the next member is tried.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
@@ -23,12 +23,8 @@ pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);
 /// The stack of a thread that talks to another group.
 pub(super) const STACK_BYTES: usize = 512 << 10;
 
-/// A connection that was idle for this long is tested first, because a write on a broken one has an
-/// unknown outcome.
+/// A connection that was idle for this long is pinged before use.
 const TRUSTED_IDLE_MAX: Duration = Duration::from_secs(1);
-
-/// The interval at which a thread that waits for a reply checks whether the leader has changed.
-const LEADER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A write for another group.
 pub struct LinkRequest {
@@ -62,6 +58,12 @@ impl LatestLeader {
     /// Records the leader of a group.
     pub fn set(&self, group: &Group) {
         leader_of(group).clone_into(&mut self.lock());
+    }
+
+    /// Whether the map has named a new leader since the request was made, at another address.
+    fn is_replaced(&self, address: &str, request: &LinkRequest) -> bool {
+        let latest = self.lock();
+        *latest != leader_of(&request.group) && *latest != address
     }
 
     fn lock(&self) -> MutexGuard<'_, String> {
@@ -131,14 +133,17 @@ fn delegate(
 pub struct LinkClient {
     tls: Option<Tls>,
     latest_leader: LatestLeader,
-    /// The connection of the last reply, the group's term and the secrets then, and the time.
-    kept: Option<(Connection, (u64, Vec<String>), Instant)>,
+    /// The connection to the leader.
+    link: Link,
+    /// The group's term and the secrets of the last request. A change closes the connection.
+    term: u64,
+    secrets: Vec<String>,
 }
 
 impl LinkClient {
     /// Creates a client without a connection.
     pub fn new(tls: Option<Tls>, latest_leader: LatestLeader) -> LinkClient {
-        LinkClient { tls, latest_leader, kept: None }
+        LinkClient { tls, latest_leader, link: Link::default(), term: 0, secrets: Vec::new() }
     }
 
     /// Tries each member at most once, the leader first, and follows their redirects.
@@ -148,8 +153,12 @@ impl LinkClient {
     pub fn deliver(&mut self, request: &LinkRequest) -> Result<Reply, Undelivered> {
         let mut members: Vec<_> = request.group.members.iter().collect();
         members.sort_by_key(|it| (it.id != request.group.leader, !it.is_reachable, !it.is_voter));
-        let mut kept = self.take_connection(request);
-        let addresses = kept.iter().map(Connection::address);
+        if (self.term, &self.secrets) != (request.group.term, &request.secrets) {
+            (self.term, self.secrets) = (request.group.term, request.secrets.clone());
+            self.link.close();
+        }
+        self.link.probe(TRUSTED_IDLE_MAX, Instant::now() + CONNECT_MAX);
+        let addresses = self.link.address().into_iter();
         let addresses = addresses.chain(members.iter().map(|member| &*member.client));
         let mut addresses: VecDeque<String> = addresses.map(str::to_owned).collect();
         // A redirect may name a leader that the map does not have yet.
@@ -159,8 +168,7 @@ impl LinkClient {
             if tried.contains(&address) || Instant::now() >= request.deadline {
                 continue;
             }
-            let connection = kept.take().map_or_else(|| self.connect(&address, request), Ok);
-            match connection.and_then(|connection| self.exchange(connection, request)) {
+            match self.send(&address, request) {
                 Ok(Reply::NotLeader { leader }) => addresses.push_front(leader),
                 Ok(Reply::Error { code: ErrorCode::NoLeader, .. }) => {}
                 // The member may be one that lags.
@@ -179,53 +187,22 @@ impl LinkClient {
         denial.ok_or(Undelivered { cause, is_in_doubt: false })
     }
 
-    /// Returns the last connection, unless it is broken, or predates an election or a rotation.
-    fn take_connection(&mut self, request: &LinkRequest) -> Option<Connection> {
-        let (mut connection, (term, secrets), used_at) = self.kept.take()?;
-        if (term, &secrets) != (request.group.term, &request.secrets) {
-            return None;
-        }
-        if used_at.elapsed() > TRUSTED_IDLE_MAX {
-            let deadline = Instant::now() + CONNECT_MAX;
-            connection.call(RequestHead::default(), &Request::Ping, deadline).ok()?;
-        }
-        Some(connection)
-    }
-
-    fn connect(&self, address: &str, request: &LinkRequest) -> Result<Connection, ConnectionError> {
-        let deadline = request.deadline.min(Instant::now() + CONNECT_MAX);
-        log_in(address, self.tls.as_ref(), &request.secrets, deadline)
-    }
-
     /// Sends the write, and waits for its reply. Keeps the connection if it is to the leader.
-    fn exchange(
-        &mut self,
-        mut connection: Connection,
-        request: &LinkRequest,
-    ) -> Result<Reply, ConnectionError> {
-        if let Some(denial) = delegate(&mut connection, request)? {
-            return Ok(denial);
-        }
-        let write = Request::Write(Command::new(Op::Call(Call::trusted(&request.call))));
-        let id = connection.send(RequestHead::default(), &write, request.deadline)?;
-        let reply = loop {
-            let check_at = request.deadline.min(Instant::now() + LEADER_CHECK_INTERVAL);
-            match connection.receive_for(id, check_at) {
-                Err(ConnectionError::Lost { reason: Reason::Deadline, address })
-                    if check_at < request.deadline && !self.is_replaced(&address, request) => {}
-                reply => break reply?,
+    fn send(&mut self, address: &str, request: &LinkRequest) -> Result<Reply, ConnectionError> {
+        let connect_by = request.deadline.min(Instant::now() + CONNECT_MAX);
+        let open = || log_in(address, self.tls.as_ref(), &request.secrets, connect_by);
+        let reply = self.link.call(address, open, |connection| {
+            if let Some(denial) = delegate(connection, request)? {
+                return Ok(denial);
             }
-        };
-        if matches!(reply, Reply::Value { .. }) {
-            let setting = (request.group.term, request.secrets.clone());
-            self.kept = Some((connection, setting, Instant::now()));
+            let write = Request::Write(Command::new(Op::Call(Call::trusted(&request.call))));
+            connection.call_cancellable(RequestHead::default(), &write, request.deadline, || {
+                self.latest_leader.is_replaced(address, request)
+            })
+        })?;
+        if !matches!(reply, Reply::Value { .. }) {
+            self.link.close();
         }
         Ok(reply)
-    }
-
-    /// Whether the map has named a new leader since the request was made, at another address.
-    fn is_replaced(&self, address: &str, request: &LinkRequest) -> bool {
-        let latest = self.latest_leader.lock();
-        *latest != leader_of(&request.group) && *latest != address
     }
 }
