@@ -1,3 +1,17 @@
-//! Internal crate, no stable API. The parts of a member that the server and the simulator share.
+//! Internal crate, no stable API. One member of a Raft group, without I/O.
+//!
+//! The server and the simulator run the same [`Replica`]. Each of them is a [`Host`], which
+//! supplies the disk, the network, the clients and the clock. `turn.rs` has the order of a turn.
 
+pub mod blocking;
+mod host;
+mod origin;
+mod replica;
+pub mod slots;
+mod turn;
 pub mod watch;
+
+pub use host::{Host, LogJob};
+pub use origin::{Origin, barrier_read};
+pub use replica::Replica;
+pub use turn::RETRIED_BYTES_MIN;

@@ -166,6 +166,8 @@ pub enum Bug {
     TrustsLaggingMember,
     /// The leader appends writes after a user change that it has not applied yet.
     WritesPassUserChange,
+    /// An applied change does not wake the commands that are blocked on its key.
+    WakeUpLost,
     /// The owner of a slot is checked only when a write is admitted.
     OwnershipOnlyAtAdmission,
     /// The source sends `Take` before the move is committed.
@@ -196,7 +198,7 @@ pub enum Bug {
 
 impl Bug {
     /// All bugs.
-    pub const ALL: [Bug; 79] = [
+    pub const ALL: [Bug; 80] = [
         Bug::VoteBeforeDurable,
         Bug::OwnVoteBeforeDurable,
         Bug::TermNotPersisted,
@@ -276,6 +278,7 @@ impl Bug {
         Bug::EtcdReadIsLocal,
         Bug::TrustsLaggingMember,
         Bug::WritesPassUserChange,
+        Bug::WakeUpLost,
     ];
 
     /// The bugs that need a store of several groups.

@@ -5,28 +5,21 @@ use std::time::Duration;
 
 use kvorum_collections::Kind;
 use kvorum_commands::{Blocking, blocking_of};
+use kvorum_core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal, ReplyTo};
 use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
-use kvorum_protocol::resp::Args;
-use kvorum_protocol::{Command, ErrorCode, LogIndex, Quorum, Read, Response, SessionSequence};
+use kvorum_protocol::resp::{Args, WRONG_TYPE};
+use kvorum_protocol::{LogIndex, Quorum, Read, SessionSequence};
 
-use super::slots::foreign_slot;
 use super::source::{Source, Target, item, stream};
 use super::turns::next_ticket;
-use super::{Blocked, Waiters, is_suspended, reply_to};
-use crate::request::execute::{ClientState, Outcome, RequestOptions, waits};
-use crate::request::turn::Turn;
-use crate::shards::{Place, place};
-use crate::stats::latencies::Group;
-use kvorum_core::{Node, Now, Options, ReadContext, ReadOutcome, Refusal};
+use super::{Blocked, Credentials, End, Waiters, is_suspended, reply_to};
+use crate::slots::{Place, foreign_slot, place};
 
 /// The memory limit of all waiters together.
 const BYTES_MAX: usize = 256 << 20;
-
-const OVER_LIMIT: &str = "the blocked commands on this node have reached their memory limit of \
-                          256 MiB; wait on fewer keys, or try again later";
 
 /// The approximate memory of a waiter, and of each of its keys, beyond their bytes.
 const OVERHEAD_BYTES: usize = 512;
@@ -43,160 +36,123 @@ pub fn may_wait(call: Call<'_>) -> bool {
     matches!(blocking_of(Args::new().load(call)), Some(Ok(_)))
 }
 
-/// Whether a response reports that the cluster cannot serve a blocked command now.
-pub fn is_outage(response: &Response<'_>) -> bool {
-    use ErrorCode::{Busy, LeaderChanged, NoLeader, QuorumTimeout};
-    matches!(
-        response,
-        Response::Error { code: Busy | LeaderChanged | NoLeader | QuorumTimeout, message }
-            if *message != OVER_LIMIT
-    )
+/// An authorized blocking command.
+pub struct BlockRequest<'a, C = ()> {
+    /// The client's reply address.
+    pub to: ReplyTo,
+    /// The command. It may be a read, if it [may wait](may_wait).
+    pub call: Call<'a>,
+    /// Its position in a client session.
+    pub session: Option<SessionSequence>,
+    /// The identity of the client.
+    pub credentials: C,
+    /// The write quorum and the quorum timeout.
+    pub options: Options,
+    /// The read quorum, unless it is the node's default.
+    pub read_quorum: Option<Quorum>,
+    /// The last entry that the command must see, such as the client's last write.
+    pub after: LogIndex,
+    /// Whether the slow log needs the duration of its entry.
+    pub is_timed: bool,
 }
 
-impl ClientState {
-    /// Whether a blocking command must wait until the leader has applied the connection's last
-    /// write, which it answers earlier if W is below a majority. The wait ends at the quorum
-    /// timeout.
-    pub fn awaits_own_writes(&mut self, turn: &Turn<'_>) -> bool {
-        turn.node.leads() && self.await_own_writes(turn, None) == Ok(false)
-    }
+/// The result of [`Waiters::block`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Admission {
+    /// The command is a waiter, until [`Waiters::on_reply`] or [`Waiters::take_ended`] returns it.
+    Waiting,
+    /// The command does not wait, or fails like any other write. The caller submits it as one.
+    Write,
+    /// The node cannot take the command now. The caller retries it.
+    Later,
+    /// The waiters have reached their memory limit.
+    OverLimit,
+    /// The core has refused the command.
+    Refused(Refusal),
+}
 
-    /// Makes a blocking command a waiter, whose reply comes under `tag`. The command may be a read,
-    /// if it [may wait](may_wait).
-    ///
-    /// # Errors
-    /// The response to a refused command, which is not applied.
-    pub(in crate::request) fn block<'t>(
-        &mut self,
-        turn: &'t mut Turn<'_>,
-        tag: u32,
-        (command, call): (&Command<'_>, Call<'_>),
-        options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
+impl<C: Credentials> Waiters<C> {
+    /// Makes a blocking command a waiter, if it can wait at this node.
+    pub fn block(&mut self, now: &Now, node: &mut Node, request: BlockRequest<'_, C>) -> Admission {
+        let BlockRequest { to, call, session, credentials, options, after, .. } = request;
         let (mut args, is_read) = (Args::new(), is_read(call));
-        let forwards = self.may_forward() && (is_read || turn.node.forwards_writes());
-        let can_wait = is_read || forwards || turn.node.leads() && turn.node.supports(COLLECTIONS);
+        let forwards = to.forwards && (is_read || node.forwards_writes());
+        let can_wait = is_read || forwards || node.leads() && node.supports(COLLECTIONS);
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
-            // The command does not wait, or fails with the error of any other write.
-            return self.write(turn, tag, command, options);
+            return Admission::Write;
         };
         // The leader's applied state must include the entries of earlier terms.
-        if is_suspended(turn.node) || !is_read && turn.node.leads() && !turn.node.is_ready() {
-            return self.retry_later(turn, options);
+        if is_suspended(node) || !is_read && node.leads() && !node.is_ready() {
+            return Admission::Later;
         }
         // On any other node, the read by which it catches up returns `MOVED`.
         if !is_read
-            && turn.node.leads()
-            && let Some(slot) = foreign_slot(turn.node, blocking.keys())
+            && node.leads()
+            && let Some(slot) = foreign_slot(node, blocking.keys())
         {
-            return match place(turn.node, slot) {
-                Place::Arriving => self.retry_later(turn, options),
-                _ => self.write(turn, tag, command, options),
+            return match place(node, slot) {
+                Place::Arriving => Admission::Later,
+                _ => Admission::Write,
             };
         }
         let group_bytes = blocking.consumer.map_or(0, |(group, _)| group.len());
         let bytes = 3 * call.as_bytes().len()
             + (1 + blocking.keys().len()) * (OVERHEAD_BYTES + group_bytes);
-        if turn.server.waiters.queues.bytes() + bytes > BYTES_MAX {
-            return Err(Response::Error { code: ErrorCode::Busy, message: OVER_LIMIT });
+        if self.queues.bytes() + bytes > BYTES_MAX {
+            return Admission::OverLimit;
         }
-        let wait_max = command.session.map_or(Duration::MAX, |name| wait_max(turn.node, name));
+        let wait_max = session.map_or(Duration::MAX, |name| wait_max(node, name));
         let wait = blocking.timeout_ms.map_or(Duration::MAX, Duration::from_millis).min(wait_max);
-        let read_quorum = match turn.node.config().read_quorum {
-            _ if is_read => options.level.or(self.read_quorum),
-            _ if !forwards => self.read_quorum,
+        let read_quorum = match node.config().read_quorum {
+            _ if is_read || !forwards => request.read_quorum,
             // A write must not act on a stale state, whatever R is.
             Quorum::Count(1) => Some(Quorum::Majority),
             _ => None,
         };
         let blocked = Blocked {
-            connection: self.id,
-            tag,
+            connection: to.connection,
+            tag: to.tag,
             index: LogIndex(0),
-            access: self.access.without_quota(),
+            credentials,
             is_tracked: false,
             is_read,
-            is_timed: turn.server.control.slow_log.times(options.command, call.len()),
+            is_timed: request.is_timed,
             forwards,
             is_confirmed: false,
             call: call.as_bytes().into(),
-            session: command.session,
-            options: self.write_options(options),
+            session,
+            options,
             read_quorum,
         };
-        let (now, node, server) = (turn.now, &mut *turn.node, &mut *turn.server);
-        let stamp = server.latencies.stamp(if is_read { Group::Read } else { Group::Write });
-        let waiters = &mut server.waiters;
-        if waiters.is_empty() {
-            (waiters.position, waiters.leaderless) = (Some(node.here()), None);
+        if self.is_empty() {
+            (self.position, self.leaderless) = (Some(node.here()), None);
         }
         let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
-        let slot = waiters.queues.add(blocked, self.id, ticket, deadline, bytes);
-        let asker = ReadContext {
-            to: reply_to(slot, stamp, forwards),
-            after: self.last_write.max(options.min_version),
+        let slot = self.queues.add(blocked, to.connection, ticket, deadline, bytes);
+        let context = ReadContext {
+            to: reply_to(slot, to.stamp, forwards),
+            after,
             hash: None,
             options: Options { quorum: read_quorum, timeout: options.timeout },
         };
         let is_current = match !is_read && node.leads() {
             true => Ok(true),
-            false => catch_up(call.database(), &blocking, &asker, now, node),
+            false => catch_up(call.database(), &blocking, &context, now, node),
         };
         match is_current {
-            Ok(true) => waiters.start(slot, now, node, stamp),
+            Ok(true) => self.start(slot, now, node, to.stamp),
             Ok(false) => {}
             Err(refusal) => {
-                waiters.queues.remove(slot);
+                self.queues.remove(slot);
                 return match refusal {
-                    Refusal::Busy => self.retry_later(turn, options),
-                    _ => Err(self.refused(turn, refusal)),
+                    Refusal::Busy => Admission::Later,
+                    _ => Admission::Refused(refusal),
                 };
             }
         }
-        self.admission_deadline = None;
-        Ok(waits(turn))
+        Admission::Waiting
     }
 
-    fn retry_later<'t>(
-        &mut self,
-        turn: &'t mut Turn<'_>,
-        options: &RequestOptions,
-    ) -> Result<Outcome, Response<'t>> {
-        let admission = self.await_admission(turn, options.timeout);
-        admission.map(|()| Outcome::Later).map_err(|refusal| self.refused(turn, refusal))
-    }
-}
-
-/// Returns how long a write of a session may wait.
-fn wait_max(node: &Node, name: SessionSequence) -> Duration {
-    match node.sessions().get(LogIndex(name.session)).filter(|it| it.is_new(name.sequence)) {
-        Some(session) if session.keeps_pops(node.state().metadata.version) => POP_SESSION_WAIT_MAX,
-        Some(_) => SESSION_WAIT_MAX,
-        // The reply is the first one or an error, whatever the keys hold.
-        None => Duration::ZERO,
-    }
-}
-
-/// Starts a read that brings this node up to date. Returns whether it is complete already.
-fn catch_up(
-    database: u8,
-    blocking: &Blocking<'_>,
-    asker: &ReadContext,
-    now: &Now,
-    node: &mut Node,
-) -> Result<bool, Refusal> {
-    // Naming the keys makes the leader expire those whose TTL has passed.
-    let words: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(blocking.keys()).collect();
-    let mut exists = Vec::new();
-    Call::encode(database, words.into_iter(), &mut exists);
-    match node.read(now, asker, &Read::Call(Call::trusted(&exists)), &mut Vec::new())? {
-        ReadOutcome::Ready(..) => Ok(true),
-        ReadOutcome::Waiting { .. } => Ok(false),
-        ReadOutcome::Later => Err(Refusal::Busy),
-    }
-}
-
-impl Waiters {
     /// Enqueues a waiter that has caught up, and runs it if it need not wait.
     pub(super) fn start(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
         let (blocked, mut args) = (self.queues.request(slot), Args::new());
@@ -224,6 +180,67 @@ impl Waiters {
             }
         }
         self.run_ready(now, node, stamp);
+    }
+
+    /// Replaces the ids of a waiter's `call` with explicit ones, and enqueues the waiter. Returns
+    /// false if its wait has ended instead.
+    fn enqueue_read(
+        &mut self,
+        slot: usize,
+        call: Call<'_>,
+        blocking: &Blocking<'_>,
+        node: &Node,
+    ) -> bool {
+        let (database, mut resolved) = (call.database(), Vec::new());
+        let ids = blocking.positions(|key| stream(node, database, key));
+        let texts: Vec<_> = ids.iter().map(|id| id.text()).collect();
+        let mut words: Vec<&[u8]> = call.iter().take(call.len() - ids.len()).collect();
+        words.extend(texts.iter().map(|text| &**text));
+        Call::encode(database, words.into_iter(), &mut resolved);
+        self.queues.request_mut(slot).call = resolved.into();
+
+        let is_wrong =
+            |key| item(node, database, key).is_some() && stream(node, database, key).is_none();
+        if blocking.keys().any(is_wrong) {
+            self.queues.finish(slot, End::Reply(format!("-{WRONG_TYPE}\r\n").into_bytes().into()));
+            false
+        } else {
+            let source = |(key, id): (&[u8], _)| Source {
+                database,
+                key: key.into(),
+                target: Target::After(id),
+            };
+            self.queues.enqueue(slot, blocking.keys().zip(ids).map(source))
+        }
+    }
+}
+
+/// Returns how long a write of a session may wait.
+fn wait_max(node: &Node, name: SessionSequence) -> Duration {
+    match node.sessions().get(LogIndex(name.session)).filter(|it| it.is_new(name.sequence)) {
+        Some(session) if session.keeps_pops(node.state().metadata.version) => POP_SESSION_WAIT_MAX,
+        Some(_) => SESSION_WAIT_MAX,
+        // The reply is the first one or an error, whatever the keys hold.
+        None => Duration::ZERO,
+    }
+}
+
+/// Starts a read that brings this node up to date. Returns whether it is complete already.
+fn catch_up(
+    database: u8,
+    blocking: &Blocking<'_>,
+    context: &ReadContext,
+    now: &Now,
+    node: &mut Node,
+) -> Result<bool, Refusal> {
+    // Naming the keys makes the leader expire those whose TTL has passed.
+    let words: Vec<&[u8]> = std::iter::once(&b"EXISTS"[..]).chain(blocking.keys()).collect();
+    let mut exists = Vec::new();
+    Call::encode(database, words.into_iter(), &mut exists);
+    match node.read(now, context, &Read::Call(Call::trusted(&exists)), &mut Vec::new())? {
+        ReadOutcome::Ready(..) => Ok(true),
+        ReadOutcome::Waiting { .. } => Ok(false),
+        ReadOutcome::Later => Err(Refusal::Busy),
     }
 }
 

@@ -6,7 +6,7 @@
 //! to submit: the log decides which client gets an element, so no element is delivered twice.
 //! `XREADGROUP` is a pop whose elements are the entries that its group has not delivered.
 //!
-//! `XREAD` shares the queues, but it is a [read](reads). It starts as `CatchingUp`, runs on the
+//! `XREAD` shares the queues, but it is a [read](#reads). It starts as `CatchingUp`, runs on the
 //! applied state, and needs no confirmation of its timeout.
 //!
 //! # States
@@ -37,12 +37,21 @@
 //! `Confirming` makes the null linearizable without a log entry: the keys were empty at the
 //! timeout, and the read proves that no other node was the leader by then.
 //!
+//! # Reads
+//!
+//! `XREAD` with `BLOCK` waits on any node and writes nothing to the log.
+//!
+//! The command first waits for its read quorum, as every read does. From then on the applied state
+//! is at least as new as every write that was acknowledged before the command began, and it only
+//! moves forward. So the ids `$` and `+` are resolved at that point, and the reply comes from the
+//! applied state without another quorum, whichever node is the leader by then.
+//!
 //! # Forwarding
 //!
 //! The write of a [forwarding](kvorum_core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
 //! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
-//! flight after an election. The waiters of different nodes take [turns].
+//! flight after an election. The waiters of different nodes take turns (`turns.rs`).
 //!
 //! Redis sends a blocked client no error because of an outage, and some workers exit at one. So a
 //! RESP connection is closed instead, and its library reconnects.
@@ -60,8 +69,6 @@
 
 mod admission;
 mod queues;
-mod reads;
-mod slots;
 mod source;
 mod turns;
 
@@ -69,33 +76,24 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum_commands::each_push;
+use kvorum_core::{
+    Answer, Instant, Node, Now, Options, Principal, ReadContext, ReadOutcome, Refusal, Reply,
+    ReplyTo, WriteOutcome,
+};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{Args, WRONG_TYPE};
 use kvorum_protocol::{
     Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response, SessionSequence, What,
 };
-
-use super::catch_up::barrier_read;
-use super::context::ServerContext;
-use super::turn::Turn;
-use crate::auth::Access;
-use crate::shards::is_fenced;
-use crate::stats::latencies::Group;
-use kvorum_core::{
-    Answer, Instant, Node, Now, Options, ReadContext, ReadOutcome, Refusal, Reply, ReplyTo,
-    WriteOutcome,
-};
 use kvorum_state::history::{Notification, Position, Step};
 
-pub use admission::{is_outage, may_wait};
+use crate::origin::{Origin, barrier_read};
+use crate::slots::{foreign_slot, is_fenced};
+
+pub use admission::{Admission, BlockRequest, may_wait};
 pub use queues::End;
 use queues::{Queues, State};
-
-/// The connection id under which the core replies to waiters. No connection has this id.
-pub const WAITERS: u64 = u64::MAX - 3;
-
-/// The library of RQ and Celery, whose workers exit at `TRYAGAIN` but reconnect after a close.
-pub const REDIS_PY: &str = "redis-py";
 
 /// The retry interval of commands that the core cannot take now.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -104,9 +102,21 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// reconnects sends other commands first, which would fail during the outage.
 const LEADERLESS_TIMEOUTS: u32 = 12;
 
+/// The identity under which a waiter submits its writes.
+pub trait Credentials {
+    /// Returns the user for which the command was authorized, if there is one.
+    fn principal(&self) -> Option<Principal<'_>>;
+}
+
+impl Credentials for () {
+    fn principal(&self) -> Option<Principal<'_>> {
+        None
+    }
+}
+
 /// A blocking command and its reply address.
 #[derive(Debug)]
-pub struct Blocked {
+pub struct Blocked<C = ()> {
     /// The id of its connection.
     pub connection: u64,
     /// The tag under which its reply is expected.
@@ -115,7 +125,8 @@ pub struct Blocked {
     pub index: LogIndex,
     /// Whether its connection caches the reply, and so needs an invalidation for the next change.
     pub is_tracked: bool,
-    access: Access,
+    /// The identity of its client.
+    pub credentials: C,
     is_read: bool,
     /// Whether the slow log needs the duration of its entry.
     is_timed: bool,
@@ -129,7 +140,7 @@ pub struct Blocked {
     read_quorum: Option<Quorum>,
 }
 
-impl Blocked {
+impl<C> Blocked<C> {
     /// Returns the command as a request.
     pub fn request(&self) -> Request<'_> {
         if self.is_read {
@@ -149,12 +160,12 @@ impl Blocked {
 }
 
 /// All blocked commands of this node.
-#[derive(Debug, Default)]
-pub struct Waiters {
-    queues: Queues<Blocked>,
+#[derive(Debug)]
+pub struct Waiters<C = ()> {
+    queues: Queues<Blocked<C>>,
     /// The history position up to which changes are noted. It is stale while nothing waits.
     position: Option<Position>,
-    /// The slots of the waiters that have caught up, and are enqueued by the next [`advance`].
+    /// The slots of the waiters that have caught up, and are enqueued by the next `advance`.
     caught_up: Vec<usize>,
     /// The earliest time of the next attempt to run commands.
     retry_at: Instant,
@@ -164,12 +175,29 @@ pub struct Waiters {
     leaderless: Option<(Instant, u32)>,
     /// Whether a slot may have moved since the waiters' keys were checked.
     have_slots_changed: bool,
-    /// Whether a redis-py client has sent a blocking command since the node started.
-    pub has_python_workers: bool,
     args: Args,
+    #[cfg(feature = "seeded-bugs")]
+    pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
 }
 
-impl Waiters {
+impl<C> Default for Waiters<C> {
+    fn default() -> Waiters<C> {
+        Waiters {
+            queues: Queues::default(),
+            position: None,
+            caught_up: Vec::new(),
+            retry_at: Instant::default(),
+            needs_leadership: false,
+            leaderless: None,
+            have_slots_changed: false,
+            args: Args::default(),
+            #[cfg(feature = "seeded-bugs")]
+            bug: None,
+        }
+    }
+}
+
+impl<C: Credentials> Waiters<C> {
     /// Returns the number of blocked commands.
     pub fn len(&self) -> usize {
         self.queues.len()
@@ -188,9 +216,9 @@ impl Waiters {
 
     /// Returns the connection that a pending write belongs to, even if a waiter has submitted it.
     pub fn connection_of(&self, to: ReplyTo) -> u64 {
-        match to.connection {
-            WAITERS => self.queues.request(to.tag as usize).connection,
-            connection => connection,
+        match Origin::of(to) {
+            Origin::Waiters => self.queues.request(to.tag as usize).connection,
+            _ => to.connection,
         }
     }
 
@@ -200,7 +228,7 @@ impl Waiters {
         self.is_empty() && !self.queues.has_ended()
     }
 
-    /// Returns when [`advance`] or [`take_ended`](Waiters::take_ended) has work.
+    /// Returns when `advance` or [`take_ended`](Waiters::take_ended) has work.
     #[inline]
     pub fn deadline(&self) -> Instant {
         if self.is_idle() {
@@ -220,13 +248,17 @@ impl Waiters {
         self.queues.end_connection(connection, end);
     }
 
-    /// Ends the waits of a connection that its new permissions do not allow.
-    pub fn authorize(&mut self, connection: u64, access: &Access) {
+    /// Authorizes the waits of a connection again. `check` updates the credentials of each, and
+    /// returns an error message if they no longer permit its request.
+    pub fn authorize(
+        &mut self,
+        connection: u64,
+        check: impl Fn(&mut Blocked<C>) -> Option<String>,
+    ) {
         let slots: Vec<usize> = self.queues.of_connection(connection).collect();
         for slot in slots {
-            self.queues.request_mut(slot).access = access.without_quota();
-            if let Some(denial) = access.denial_of(&self.queues.request(slot).request()) {
-                self.queues.end(slot, End::Denied(denial.to_string()));
+            if let Some(denial) = check(self.queues.request_mut(slot)) {
+                self.queues.end(slot, End::Denied(denial));
             }
         }
     }
@@ -238,14 +270,14 @@ impl Waiters {
     }
 
     /// Takes the commands that must be answered without a response from the core.
-    pub fn take_ended(&mut self) -> Vec<(Blocked, End)> {
+    pub fn take_ended(&mut self) -> Vec<(Blocked<C>, End)> {
         self.queues.take_ended()
     }
 
     /// Notes the changes of the entries that were applied since the last call, or the loss of
     /// leadership.
     #[inline]
-    pub fn note_applied(&mut self, node: &Node) {
+    pub(crate) fn note_applied(&mut self, node: &Node) {
         if !self.is_empty() {
             self.read_history(node);
         }
@@ -256,6 +288,7 @@ impl Waiters {
         if !node.leads() && std::mem::take(&mut self.needs_leadership) {
             queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && !blocked.forwards);
         }
+        inject_bug!(self, WakeUpLost, return);
         while !node.is_loading() {
             node.skip_sets(position, |key| queues.has_key(key));
             let step = node.read_whole_history(position, |notification| match *notification {
@@ -293,7 +326,7 @@ impl Waiters {
         reply: &Reply,
         response: &Response<'_>,
         node: &Node,
-    ) -> Option<Blocked> {
+    ) -> Option<Blocked<C>> {
         let slot = reply.to.tag as usize;
         let is_moved = matches!(reply.answer, Answer::Refused(Refusal::Moved { .. }));
         let is_speculative = match self.queues.state(slot) {
@@ -365,13 +398,43 @@ impl Waiters {
         if now.monotonic.since(*since) >= node.config().quorum_timeout {
             (*since, *timeouts) = (now.monotonic, (*timeouts + 1) % LEADERLESS_TIMEOUTS);
             let (default, ends_all) = (node.config().read_quorum, *timeouts == 0);
-            let ends = |blocked: &Blocked| ends_all || !blocked.forwards;
+            let ends = |blocked: &Blocked<C>| ends_all || !blocked.forwards;
             self.queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && ends(blocked));
             self.queues.end_if(&End::Refused(Refusal::NoLeader), |blocked| {
                 let is_local = blocked.read_quorum.unwrap_or(default) == Quorum::Count(1);
                 blocked.is_read && !is_local && ends(blocked)
             });
         }
+    }
+
+    /// Runs the commands for which there are elements, and handles timeouts.
+    pub(crate) fn advance(&mut self, now: &Now, node: &mut Node, stamp: u32) {
+        self.end_if_isolated(now, node);
+        if is_suspended(node) {
+            self.retry_at = now.monotonic.after(RETRY_INTERVAL);
+            return;
+        }
+        if std::mem::take(&mut self.have_slots_changed) {
+            self.redirect_all(now, node, stamp);
+        }
+        for slot in std::mem::take(&mut self.caught_up) {
+            self.start(slot, now, node, stamp);
+        }
+        self.queues.end_deferrals(now.monotonic);
+        self.run_ready(now, node, stamp);
+        while let Some(slot) = self.queues.next_timeout(now.monotonic) {
+            self.time_out(slot, now, node, stamp);
+        }
+    }
+
+    /// Submits the pops of the waiters to which a newly admitted write pushes.
+    pub fn follow_pushes(&mut self, now: &Now, node: &mut Node, command: &Command<'_>, stamp: u32) {
+        match command.op {
+            Op::Call(call) => self.expect(call),
+            Op::Transaction(transaction) => transaction.calls(true).for_each(|it| self.expect(it)),
+            _ => return,
+        }
+        self.run_ready(now, node, stamp);
     }
 
     /// Notes the elements that an admitted call pushes.
@@ -413,7 +476,7 @@ impl Waiters {
             return self.read(slot, now, node, stamp);
         }
         let to = reply_to(slot, stamp, blocked.forwards);
-        let principal = blocked.access.principal();
+        let principal = blocked.credentials.principal();
         let mut options = blocked.options;
         if blocked.forwards && node.leader().is_some() {
             // A pop that times out may have taken an element, which no client would get.
@@ -442,6 +505,30 @@ impl Waiters {
         true
     }
 
+    /// Runs a waiter's command on the applied state. Returns false if that is not possible now.
+    fn read(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) -> bool {
+        let options = Options { quorum: Some(Quorum::Count(1)), timeout: None };
+        let context = ReadContext {
+            to: reply_to(slot, stamp, false),
+            after: LogIndex(0),
+            hash: None,
+            options,
+        };
+        let (read, mut scratch) = (Read::Call(self.queues.request(slot).call()), Vec::new());
+        match node.read(now, &context, &read, &mut scratch) {
+            Ok(ReadOutcome::Ready(Response::Reply { reply, .. }, _)) => {
+                self.queues.finish(slot, End::Reply(reply.to_vec().into()));
+            }
+            Ok(ReadOutcome::Ready(..)) => unreachable!("a call returns a reply"),
+            Ok(ReadOutcome::Waiting { .. }) => {
+                self.queues.begin(slot, State::Running { is_speculative: false });
+            }
+            Ok(ReadOutcome::Later) => return false,
+            Err(refusal) => self.queues.finish(slot, End::Refused(refusal)),
+        }
+        true
+    }
+
     /// Submits a waiter's command out of turn, or refuses it if the log has no capacity.
     fn submit_now(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) {
         if !self.submit(slot, State::Running { is_speculative: false }, now, node, stamp) {
@@ -459,53 +546,59 @@ impl Waiters {
             return self.queues.finish(slot, End::Timeout);
         }
         let options = Options { quorum: blocked.read_quorum, ..blocked.options };
-        let asker = ReadContext {
+        let context = ReadContext {
             to: reply_to(slot, stamp, blocked.forwards),
             after: LogIndex(0),
             hash: None,
             options,
         };
-        if node.is_full_of_reads(asker.after) {
+        if node.is_full_of_reads(context.after) {
             return self.queues.finish(slot, End::Refused(Refusal::Busy));
         }
-        match node.read(now, &asker, &barrier_read(), &mut Vec::new()) {
+        match node.read(now, &context, &barrier_read(), &mut Vec::new()) {
             Ok(ReadOutcome::Ready(..)) => self.queues.finish(slot, End::Timeout),
             Ok(ReadOutcome::Waiting { .. }) => self.queues.begin(slot, State::Confirming),
             Ok(ReadOutcome::Later) | Err(_) => self.queues.finish(slot, End::NotLeader),
         }
     }
-}
 
-/// Runs the commands for which there are elements, and handles timeouts.
-pub fn advance(server: &mut ServerContext, now: &Now, node: &mut Node) {
-    let (waiters, stamp) = (&mut server.waiters, server.latencies.stamp(Group::Write));
-    waiters.end_if_isolated(now, node);
-    if is_suspended(node) {
-        waiters.retry_at = now.monotonic.after(RETRY_INTERVAL);
-        return;
+    /// Records that the state of a slot has changed.
+    pub fn note_changed_slots(&mut self) {
+        self.have_slots_changed |= !self.is_empty();
     }
-    if std::mem::take(&mut waiters.have_slots_changed) {
-        waiters.redirect_all(now, node, stamp);
-    }
-    for slot in std::mem::take(&mut waiters.caught_up) {
-        waiters.start(slot, now, node, stamp);
-    }
-    waiters.queues.end_deferrals(now.monotonic);
-    waiters.run_ready(now, node, stamp);
-    while let Some(slot) = waiters.queues.next_timeout(now.monotonic) {
-        waiters.time_out(slot, now, node, stamp);
-    }
-}
 
-/// Submits the pops of the waiters to which a newly admitted write pushes.
-pub(super) fn follow_pushes(turn: &mut Turn<'_>, command: &Command<'_>) {
-    let waiters = &mut turn.server.waiters;
-    match command.op {
-        Op::Call(call) => waiters.expect(call),
-        Op::Transaction(transaction) => transaction.calls(true).for_each(|it| waiters.expect(it)),
-        _ => return,
+    /// Redirects the waiters of other groups' slots, and checks the keys of the others: a slot may
+    /// have left and returned, and keys arrive without events.
+    fn redirect_all(&mut self, now: &Now, node: &mut Node, stamp: u32) {
+        for slot in self.queues.slots() {
+            self.redirect(slot, now, node, stamp);
+        }
+        self.queues.note_unknown_changes();
     }
-    waiters.run_ready(turn.now, turn.node, turn.server.latencies.stamp(Group::Write));
+
+    /// Ends a wait if another group has one of its keys, and returns whether one has.
+    fn redirect(&mut self, slot: usize, now: &Now, node: &mut Node, stamp: u32) -> bool {
+        let keys = self.queues.sources(slot).map(|source| &*source.key);
+        let Some(foreign) = foreign_slot(node, keys) else { return false };
+        if self.queues.request(slot).session.is_none() {
+            self.queues.end(slot, End::Refused(Refusal::Moved { slot: foreign }));
+        } else if self.queues.state(slot) == State::Waiting {
+            self.submit_now(slot, now, node, stamp);
+        }
+        true
+    }
+
+    /// Returns the first invariant that does not hold between two turns.
+    pub(crate) fn check_invariants(&self, node: &Node) -> Result<(), &'static str> {
+        if !self.queues.is_consistent() {
+            return Err("a waiter is in the queues of its keys, and in no others");
+        }
+        let has_seen_all = !node.is_loading() && !node.is_midway() && !self.have_slots_changed;
+        if has_seen_all && self.queues.has_missed_element(|source| source.supply(node)) {
+            return Err("a waiter whose key has an element is woken");
+        }
+        Ok(())
+    }
 }
 
 /// Whether the core cannot run commands for a short while, during which waiters do not advance.
@@ -519,5 +612,5 @@ fn is_suspended(node: &Node) -> bool {
 
 fn reply_to(slot: usize, stamp: u32, forwards: bool) -> ReplyTo {
     let tag = u32::try_from(slot).expect("the memory of waiters is bounded");
-    ReplyTo { connection: WAITERS, tag, stamp, forwards }
+    ReplyTo { connection: Origin::Waiters.id(), tag, stamp, forwards }
 }

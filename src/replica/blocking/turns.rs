@@ -1,7 +1,7 @@
 //! Lets the clients of all nodes take turns at a queue.
 //!
 //! A waiter's *ticket* is the time of its arrival, followed by its node's id. Each node
-//! shares the oldest ticket of each queue through [presence](crate::presence). A node
+//! shares the oldest ticket of each queue through the server's presence messages. A node
 //! leaves one element for each member with an older ticket, but only for [`TURN_WAIT_MAX`], in case
 //! that member has failed. Tickets affect only fairness: the log decides who gets an element.
 
@@ -22,7 +22,7 @@ pub(super) fn next_ticket(now: &Now, node: &Node) -> u64 {
     now.wall_ms << 16 | u64::from(node.config().id.0)
 }
 
-impl Waiters {
+impl<C> Waiters<C> {
     /// Calls `visit` with the name and the oldest ticket of each queue that has gained or lost a
     /// waiter. The ticket of an empty queue is 0.
     pub fn take_changed_tickets(&mut self, mut visit: impl FnMut(&Arc<[u8]>, u64)) {

@@ -23,6 +23,7 @@ use sha2::Sha256;
 
 use crate::connection::QuotaHandle;
 use kvorum_core::{Authentication, Node, Principal};
+use kvorum_replica::blocking::Credentials;
 
 use confirmations::Confirmations;
 pub use hashes::{HashThread, is_same_secret, sha256};
@@ -104,6 +105,12 @@ pub struct Access {
     pub secret_version: u64,
     /// The handle on the user's quota. `None` before authentication, or without per-user limits.
     pub quota: Option<QuotaHandle>,
+}
+
+impl Credentials for Access {
+    fn principal(&self) -> Option<Principal<'_>> {
+        Access::principal(self)
+    }
 }
 
 impl Access {

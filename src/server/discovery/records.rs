@@ -11,10 +11,11 @@ use kvorum_protocol::{Command, LogIndex, NodeId, Op};
 use crate::auth::Access;
 use crate::request::Turn;
 use kvorum_core::{Authentication, Options, Principal, ReplyTo};
+use kvorum_replica::Origin;
 use kvorum_state::settings;
 
-/// The reply address of these writes. No connection has this id, so the replies are dropped.
-pub(super) const RECORDS: ReplyTo = ReplyTo { forwards: true, ..ReplyTo::new(u64::MAX - 4, 0) };
+/// The reply address of these writes.
+pub(super) const RECORDS: ReplyTo = ReplyTo { forwards: true, ..Origin::Discovery.reply_to(0) };
 
 /// The interval at which a node repeats the write of its addresses until it has applied them.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,7 @@
 //! Notifies clients of changes: watches, pub/sub and client-side caching.
 //!
-//! [`Watchers`] receive their events once per turn, after everything is applied.
+//! [Watchers](kvorum_replica::watch) receive their events once per turn, after everything is
+//! applied.
 //!
 //! Pub/sub `subscribers` and `trackers` (client-side caching, by key or by prefix) are
 //! notified earlier, before the replies to the applied entries. So by the time a write is answered,
@@ -20,9 +21,7 @@ pub use self::frames::{Fanout, Frames};
 pub use self::sender::PushSender;
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
-use crate::connection::Connection;
 use kvorum_core::{Instant, Node};
-use kvorum_replica::watch::Watchers;
 use kvorum_state::history::{Notification, Position, Step};
 
 /// Returns the slots of an encoded handover, if this group is its source.
@@ -31,11 +30,9 @@ fn given_slots(handover: &[u8], node: &Node) -> Option<SlotSet> {
     (order.source == node.store().record()?.map.own).then_some(order.slots)
 }
 
-/// All watchers, subscribers and tracking clients.
+/// All subscribers and tracking clients.
 #[derive(Default)]
 pub struct PubSub {
-    /// Key watches.
-    pub watchers: Watchers,
     /// History position already sent to subscribers and tracking clients, which are notified before
     /// replies. `None` without any.
     position: Option<Position>,
@@ -104,26 +101,12 @@ impl PubSub {
     /// Returns the next timer deadline.
     #[inline]
     pub fn deadline(&self) -> Instant {
-        self.watchers.deadline().min(self.subscribers.presence.deadline())
+        self.subscribers.presence.deadline()
     }
 
-    /// Resumes a connection's paused watches if its client has read enough.
-    #[inline]
-    pub fn resume_watches(&mut self, connection: &mut Connection) {
-        if connection.unpause_watches() {
-            self.watchers.resume(connection.id());
-        }
-    }
-
-    /// Whether a connection watches keys.
-    pub fn has_watcher(&self, connection: u64) -> bool {
-        self.watchers.has(connection)
-    }
-
-    /// Removes a closed connection's watches, subscriptions and tracking.
+    /// Removes a closed connection's subscriptions and tracking.
     #[inline]
     pub fn remove(&mut self, connection: u64) {
-        self.watchers.forget(connection);
         if !self.is_idle() {
             self.subscribers.remove_all(connection);
             self.trackers.disable(connection);

@@ -7,9 +7,10 @@ use crate::logging::log_cluster_event;
 use crate::request::ServerContext;
 use crate::stats::report::Report;
 use kvorum_core::{Answer, EventReason, Node, Now, Reply, ReplyTo};
+use kvorum_replica::Origin;
 
-/// The reply address of the health check's read. No connection has this id.
-const HEALTH_CHECK: ReplyTo = ReplyTo::new(u64::MAX - 1, 0);
+/// The reply address of the health check's read.
+const HEALTH_CHECK: ReplyTo = Origin::HealthCheck.reply_to(0);
 
 /// The reason why a node no longer serves clients.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -42,6 +43,9 @@ impl Admin {
     /// Logs the core's new cluster events, and keeps them for the status page.
     #[inline]
     pub fn report_events(&mut self, now: &Now, node: &mut Node, server: &mut ServerContext) {
+        if let Some(jump) = node.take_clock_jump() {
+            log::warn!("{jump}");
+        }
         while let Some(event) = node.take_event() {
             log_cluster_event(&event);
             if event.reason == EventReason::DiskStalled && server.shards.is_sharded() {
@@ -56,7 +60,7 @@ impl Admin {
     /// Answers pending status queries.
     pub fn answer_queries(&mut self, now: &Now, clients: &mut Clients, group: &mut RaftGroup) {
         let Some(responder) = &mut self.responder else { return };
-        responder.note_leader(group.node.leader());
+        responder.note_leader(group.replica.node.leader());
         if !responder.has_query() {
             return;
         }
@@ -70,16 +74,14 @@ impl Admin {
                 true => Some(ShutdownReason::Removed),
                 false => self.is_stopping.then_some(ShutdownReason::Stopping),
             };
-            responder.send_status(report, group.snapshot_counts(), ending);
+            responder.send_status(report, group.replica.snapshots.counts(), ending);
         }
     }
 
-    /// Handles a reply without a connection, which may be for the health check.
+    /// Takes the reply to the health check's read.
     #[cold]
     pub fn on_reply(&self, reply: &Reply) {
-        if let Some(responder) = &self.responder
-            && reply.to.connection == HEALTH_CHECK.connection
-        {
+        if let Some(responder) = &self.responder {
             responder.send_read(match reply.answer {
                 Answer::Refused(refusal) => Err(refusal),
                 _ => Ok(()),

@@ -1,14 +1,8 @@
-//! The server's event loop. All client work happens in [`Reactor::turn`], on one thread:
+//! The server's event loop. One thread sleeps until a socket, the log thread, a signal or a timer
+//! has an event, and then runs a [turn](kvorum_replica::Replica::turn) of the replica.
 //!
-//! 1. sleep until a socket, the log thread, a signal or a timer has an event;
-//! 2. process log completions and peer messages; apply committed entries and reply;
-//! 3. read each ready connection once, a few at a time, and serve all its buffered requests;
-//! 4. seal the turn's writes into one batch, unless group commit expects more, and pass it to the
-//!    log thread and the peers;
-//! 5. send watch events, and do background work.
-//!
-//! The state belongs to two parts: [`Clients`] has the connections, and [`RaftGroup`] has the core
-//! with its log, peers and snapshots. This file orders their steps and passes output between them.
+//! The replica orders the steps of the turn, and the [`Reactor`] does their I/O as its [`Host`].
+//! [`Clients`] has the connections, and [`RaftGroup`] has the replica with its threads and peers.
 //!
 //! Events are edge-triggered: a connection that is not drained stays in the ready queue, and the
 //! next turn does not sleep.
@@ -30,13 +24,15 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
 use crate::admin::StatusResponder;
-use crate::auth::sha256;
+use crate::auth::{Access, sha256};
 use crate::frontends::Port;
 use crate::listener::Listener;
 use crate::request::ServerContext;
 use crate::startup::signals::{Control, ControlReceiver};
+use crate::stats::latencies::Group;
 use crate::{busy_poll, clock, peer};
-use kvorum_core::{Instant, Node, Now};
+use kvorum_core::{Instant, Now};
+use kvorum_replica::{Host, LogJob};
 
 pub use admin::ShutdownReason;
 pub use clients::{READ_BUFFER_BYTES, SURPLUS_MAX};
@@ -45,7 +41,7 @@ pub use group::GroupParts;
 
 use admin::Admin;
 use clients::Clients;
-use group::RaftGroup;
+use group::{RaftGroup, Replica};
 use poller::Poller;
 use stored_version::StoredVersion;
 
@@ -64,6 +60,7 @@ const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 /// The event loop, which owns all server state.
 pub struct Reactor {
     poller: Poller,
+    events: Events,
     /// Commands from the signal thread.
     signals: ControlReceiver,
     clients: Clients,
@@ -87,16 +84,6 @@ pub struct Parts {
     pub responder: Option<StatusResponder>,
 }
 
-/// The group commit decision for one turn. When the reactor is the bottleneck, the writers are
-/// split into halves, so that the disk writes one half while the reactor answers the other.
-#[derive(Clone, Copy)]
-struct Halving {
-    /// The number of writers in one half; `None` if they are not halved.
-    half: Option<usize>,
-    /// Whether this turn has already answered one half.
-    has_answered_half: bool,
-}
-
 impl Reactor {
     /// Registers the sockets and starts the background threads. Serves nothing yet.
     ///
@@ -110,13 +97,22 @@ impl Reactor {
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
-        server.etcd.iter_mut().for_each(|etcd| etcd.set_sync_times(group.log.sync_times()));
+        server.etcd.iter_mut().for_each(|etcd| etcd.set_sync_times(group.log.times()));
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
-            responder.begin(Arc::clone(waker), group.log.sync_times(), signals.activity());
+            responder.begin(Arc::clone(waker), group.log.times(), signals.activity());
         }
         let admin = Admin::new(responder);
-        Ok(Reactor { poller, signals, clients, group, admin, stored_version, is_stopping: false })
+        Ok(Reactor {
+            poller,
+            events: Events::with_capacity(1024),
+            signals,
+            clients,
+            group,
+            admin,
+            stored_version,
+            is_stopping: false,
+        })
     }
 
     /// Runs until a single node is the leader and has applied its log. A cluster member runs until
@@ -128,9 +124,8 @@ impl Reactor {
     pub fn run_until_ready(&mut self) -> Result<bool, Fatal> {
         self.signals.begin();
         self.clients.acceptor.delay_until(clock::monotonic().after(ACCEPT_DELAY_MAX));
-        let mut events = Events::with_capacity(16);
         loop {
-            let node = &self.group.node;
+            let node = &self.group.replica.node;
             if node.is_ready() || !node.is_alone() && node.status().durable > LogIndex(0) {
                 if node.is_blank() {
                     let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);
@@ -143,13 +138,13 @@ impl Reactor {
             if self.must_exit() {
                 return Ok(false);
             }
-            self.turn(&mut events)?;
+            self.turn()?;
         }
     }
 
     /// Warns if the node is open to remote clients, or if no user can authenticate.
     pub fn warn_about_access(&mut self) {
-        self.clients.server.users.reload(&self.group.node);
+        self.clients.server.users.reload(&self.group.replica.node);
         self.clients.server.warn_about_access();
     }
 
@@ -158,14 +153,14 @@ impl Reactor {
     /// # Errors
     /// A fatal error.
     pub fn update_own_addresses(&mut self, own: &Member) -> Result<(), Fatal> {
-        if !self.group.node.move_lone(&clock::now(), &own.client, &own.peer) {
+        if !self.group.replica.node.move_lone(&clock::now(), &own.client, &own.peer) {
             return Ok(());
         }
-        let mut events = Events::with_capacity(16);
-        while self.group.node.committed_members().0 < self.group.node.members_index()
+        while self.group.replica.node.committed_members().0
+            < self.group.replica.node.members_index()
             && !self.is_stopping
         {
-            self.turn(&mut events)?;
+            self.turn()?;
         }
         log::info!("other nodes can now join this node at {}", own.peer);
         Ok(())
@@ -176,11 +171,10 @@ impl Reactor {
     /// # Errors
     /// A fatal error.
     pub fn run(&mut self) -> Result<(), Fatal> {
-        let mut events = Events::with_capacity(1024);
         while !self.must_exit() {
-            self.turn(&mut events)?;
+            self.turn()?;
         }
-        self.shut_down(&mut events)?;
+        self.shut_down()?;
         if self.group.removal.is_removed() { Err(Fatal::Removed) } else { Ok(()) }
     }
 
@@ -188,106 +182,30 @@ impl Reactor {
         self.is_stopping || self.group.removal.must_exit()
     }
 
-    /// Runs one iteration of the event loop.
-    fn turn(&mut self, events: &mut Events) -> Result<(), Fatal> {
-        let (mut now, is_idle) = self.wait_for_events(events)?;
-        let halving = self.apply_committed(events, &mut now)?;
-        self.serve_clients(&mut now, halving);
-        self.replicate_writes(&mut now, halving)?;
-        self.notify_and_maintain(&now, is_idle);
-        Ok(())
-    }
-
-    /// Step 1. Returns the turn's time, and whether the poll ended without an event.
-    fn wait_for_events(&mut self, events: &mut Events) -> Result<(Now, bool), Fatal> {
-        let has_writes = self.group.has_writes_in_flight();
-        let window = self.poller.busy_poll_window(has_writes, self.group.log.busy_poll_window());
+    /// Waits for an event or a timer, and runs one turn.
+    fn turn(&mut self) -> Result<(), Fatal> {
+        let has_writes = self.group.replica.has_writes_in_flight();
+        let window = self.poller.busy_poll_window(has_writes, self.group.busy_poll_window);
         let window = window.map(|window| window.min(self.timeout().unwrap_or(Duration::MAX)));
-        if !self.poller.busy_poll(events, window)? {
+        if !self.poller.busy_poll(&mut self.events, window)? {
             let timeout = self.timeout();
-            self.poller.wait(events, timeout, self.group.log.gathers_until())?;
+            self.poller.wait(
+                &mut self.events,
+                timeout,
+                self.group.replica.group_commit.deadline(),
+            )?;
         }
         self.group.activity.begin_turn();
         let now = clock::now();
-        self.clients.server.begin_turn(now.monotonic, self.group.node.state().bytes());
-        let is_idle = events.is_empty();
-        self.dispatch_events(events, &now);
-        if self.group.has_expired_timer(&now) && !self.group.node.is_alone() {
+        self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
+        let is_idle = self.events.is_empty();
+        self.dispatch_events(&now);
+        if self.group.replica.has_expired_timer(&now) && !self.group.replica.node.is_alone() {
             // This thread may have been descheduled since the poll. Receive pending peer messages
             // before checking timeouts, so that live peers do not appear silent.
-            self.poll_again(events, &now)?;
+            self.poll_again(&now)?;
         }
-        Ok((now, is_idle))
-    }
-
-    /// Step 2. Passes all input to the core, applies committed entries, and sends their replies.
-    fn apply_committed(&mut self, events: &mut Events, now: &mut Now) -> Result<Halving, Fatal> {
-        let halving = self.begin_group_commit(events, now)?;
-        self.group.receive(now)?;
-        self.clients.receive_presence(now, &mut self.group);
-        self.clients.receive_from_groups(now, &mut self.group);
-        self.group.tick(now);
-        if !self.group.node.leads() && !self.group.log.is_busy() {
-            // Write the leader's new entries while the committed ones are applied.
-            self.submit(now);
-        }
-        self.drain_output(now);
-        self.group.skip_long_command(now);
-        Ok(halving)
-    }
-
-    /// Step 3. Accepts connections, and serves status queries and ready connections.
-    fn serve_clients(&mut self, now: &mut Now, halving: Halving) {
-        let Reactor { clients, group, admin, .. } = self;
-        clients.resume_paused(now, &group.node);
-        clients.serve_blocked(now, &mut group.node);
-        if group.isolation.check(now, &group.node) {
-            clients.notify_of_isolation(&group.node);
-        }
-        clients.accept(now);
-        admin.answer_queries(now, clients, group);
-        clients.advance_etcd(now, group);
-        let writes_max = halving.half.filter(|_| !group.log.is_busy());
-        group.run_commands(|group| clients.serve(now, group, writes_max));
-        group.skip_long_command(now);
-        clients.check_passwords(now, group);
-        clients.advance_etcd(now, group);
-    }
-
-    /// Step 4. Passes the turn's writes to the log thread and the peers.
-    fn replicate_writes(&mut self, now: &mut Now, halving: Halving) -> Result<(), Fatal> {
-        if !self.group.node.is_alone() {
-            // Send the quorum checks of reads in the turn that admitted them.
-            self.drain_output(now);
-        }
-        // Do not answer both halves of the writers in one turn: they would merge. A log completion
-        // since the first check wakes the next poll.
-        if !halving.has_answered_half {
-            self.on_log_progress(now)?;
-        }
-        self.group.skip_long_command(now);
-        self.submit(now);
-        self.clients.send_presence(now, &mut self.group);
-        self.group.flush_peers(now);
-        Ok(())
-    }
-
-    /// Step 5. Sends watch events and `MONITOR` lines, advances snapshots, and checks timeouts.
-    fn notify_and_maintain(&mut self, now: &Now, is_idle: bool) {
-        self.stored_version.follow(&self.group.node);
-        self.admin.report_events(now, &mut self.group.node, &mut self.clients.server);
-        self.clients.follow_cluster(now, &mut self.group);
-        self.clients.maintain_store(now, &mut self.group);
-        self.clients.notify_watchers(now, &self.group.node);
-        self.clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&self.group.node));
-        self.clients.notify_observers(now, &mut self.group.node);
-        self.group.advance_snapshots(now, is_idle, &mut self.clients);
-        self.group.defragmenter.check(now.monotonic, &mut self.group.node);
-        if !self.group.out.replies.is_empty() || self.clients.has_unflushed() {
-            self.clients.follow_store(now, &mut self.group);
-            self.deliver_replies();
-        }
-        self.clients.sweep(now);
+        Replica::turn(self, now, is_idle)
     }
 
     // Polling
@@ -309,19 +227,13 @@ impl Reactor {
         (deadline < Instant::NEVER).then(|| deadline.since(now))
     }
 
-    /// Adds the events that have occurred since the turn's poll, without waiting.
-    fn poll_again(&mut self, events: &mut Events, now: &Now) -> Result<(), Fatal> {
-        self.poller.wait(events, Some(Duration::ZERO), None)?;
-        self.dispatch_events(events, now);
-        Ok(())
-    }
-
-    fn dispatch_events(&mut self, events: &Events, now: &Now) {
-        for event in events {
+    fn dispatch_events(&mut self, now: &Now) {
+        let mut has_signals = false;
+        for event in &self.events {
             match event.token() {
                 CLIENT_LISTENERS => self.clients.acceptor.on_event(now.monotonic),
                 WAKER => {}
-                SIGNALS => self.on_signals(),
+                SIGNALS => has_signals = true,
                 PEER_LISTENER => {
                     if let Some(peers) = &mut self.group.peers {
                         peers.on_pending_connection(now);
@@ -332,8 +244,11 @@ impl Reactor {
                         peers.on_event(id as u64, event);
                     }
                 }
-                Token(id) => self.clients.on_event(id as u64, event),
+                Token(id) => self.clients.on_event(id as u64, event, &mut self.group.replica),
             }
+        }
+        if has_signals {
+            self.on_signals();
         }
     }
 
@@ -362,105 +277,141 @@ impl Reactor {
         }
     }
 
-    // The log and the core's output
+    /// Passes the core's replies to their connections, and flushes them.
+    fn deliver_replies(&mut self) {
+        let replica = &mut self.group.replica;
+        self.clients.queue_replies(replica, |reply| self.admin.on_reply(reply));
+        self.clients.flush(replica);
+    }
+}
 
-    /// Processes log completions at the start of a turn, so that durable writes do not time out.
-    /// But when group commit halves the writers, they wait until one half is read: the disk then
-    /// writes that half while the other is answered.
-    fn begin_group_commit(&mut self, events: &mut Events, now: &mut Now) -> Result<Halving, Fatal> {
-        let half = self.group.log.half_of_writers();
-        if half.is_some() && self.clients.has_ready() && !self.group.has_expired_timer(now) {
-            return Ok(Halving { half, has_answered_half: false });
-        }
-        let applied = self.group.node.applied();
-        self.on_log_progress(now)?;
-        if self.group.skip_long_command(now) {
-            // The timers must see the messages that arrived during the command.
-            self.poll_again(events, now)?;
-        }
-        let has_answered_half = half.is_some() && self.group.node.applied() > applied;
-        Ok(Halving { half, has_answered_half })
+impl Host for Reactor {
+    type Credentials = Access;
+    type Error = Fatal;
+
+    fn replica(&mut self) -> &mut Replica {
+        &mut self.group.replica
     }
 
-    /// Reports durable records to the core, and delivers its output.
-    fn on_log_progress(&mut self, now: &Now) -> Result<(), Fatal> {
-        if !self.group.take_log_progress()? {
-            return Ok(());
-        }
-        if self.admin.is_enabled() {
+    fn poll_log(&mut self) -> Result<bool, Fatal> {
+        let has_progress = self.group.take_log_progress()?;
+        if has_progress && self.admin.is_enabled() {
             self.clients.server.latencies.advance(clock::monotonic());
         }
-        if self.group.node.is_alone() {
-            // The disk writes the next group while this one is applied and answered.
-            self.submit(now);
+        Ok(has_progress)
+    }
+
+    fn write_log(&mut self, job: LogJob) {
+        match job {
+            LogJob::Reserve(batch_bytes) => self.group.log.make_space(batch_bytes),
+            LogJob::Append(group) => self.group.log.submit(group),
+            LogJob::Release(upto) => self.group.log.release(upto),
         }
-        self.drain_output(now);
-        self.clients.retry_backlog(self.group.node.write_capacity_bytes());
+    }
+
+    fn receive(&mut self, now: &Now) -> Result<(), Fatal> {
+        self.group.receive(now)?;
+        self.clients.receive_presence(now, &mut self.group);
+        self.clients.receive_from_groups(now, &mut self.group);
         Ok(())
     }
 
-    /// Seals the open batch, unless it should still grow, and passes the queued records to the log
-    /// thread, unless it is busy.
-    fn submit(&mut self, now: &Now) {
-        let RaftGroup { log, node, out, .. } = &mut self.group;
-        let writers = node.writers();
-        if log.keeps_batch_open(node) {
-            return;
+    fn serve(&mut self, now: &mut Now, writes_max: Option<usize>) -> Result<(), Fatal> {
+        let Reactor { clients, group, admin, .. } = self;
+        clients.resume_paused(now, &group.replica.node);
+        if !group.replica.waiters.is_idle() {
+            clients.answer_ended(&mut group.replica);
         }
-        if log.seal(now, node, out) {
-            self.deliver(now);
-            // Send before waking the log thread: the path to a follower's disk is longer.
-            self.group.flush_peers(now);
+        if group.isolation.check(now, &group.replica.node) {
+            clients.notify_of_isolation(&group.replica);
         }
-        self.group.log.write(&mut self.group.node, writers, !self.clients.has_ready());
+        clients.accept(now);
+        admin.answer_queries(now, clients, group);
+        clients.advance_etcd(now, group);
+        group.run_commands(|group| clients.serve(now, group, writes_max));
+        group.skip_long_command(now);
+        clients.check_passwords(now, group);
+        clients.advance_etcd(now, group);
+        Ok(())
     }
 
-    /// Applies committed entries and delivers the core's output.
-    fn drain_output(&mut self, now: &Now) {
-        let node = &mut self.group.node;
-        let (waiting, applied_before) = (node.writers().waiting, node.applied());
-        let began = (waiting > 0).then(clock::monotonic);
-        let is_full = |node: &Node| {
-            node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full() || node.is_throttled()
-        };
-        let was_full = self.clients.has_backlog() && is_full(node);
-        node.decide();
-        while self.group.run_commands(|group| group.node.poll(&mut group.out)) {
-            self.deliver(now);
-        }
-        let answered = waiting.saturating_sub(self.group.node.writers().waiting);
-        let applying = began.filter(|_| answered > 0).map(|began| (began, clock::monotonic()));
-        self.deliver(now);
-        if let Some((began, applied)) = applying {
-            self.group.log.record_replies(waiting, answered, [began, applied, clock::monotonic()]);
-        }
-        let node = &self.group.node;
-        if was_full && !is_full(node) {
-            self.clients.retry_backlog(clients::RETRIED_BYTES_MIN);
-        }
-        // Applied entries may have freed memory for the writers that wait for it.
-        if node.config().memory_max.is_some() && node.applied() > applied_before {
-            self.clients.retry_backlog(node.write_capacity_bytes());
-        }
+    fn send(&mut self, now: &Now) -> Result<(), Fatal> {
+        let Reactor { clients, group, .. } = self;
+        group.route_output(now);
+        clients.follow_users(&mut group.replica);
+        clients.follow_store(now, &mut group.replica);
+        clients.note_forwarded(&group.replica.node, &group.replica.out.forwarded);
+        clients.notify_before_replies(now, &mut group.replica);
+        Ok(())
     }
 
-    /// Routes the core's output to the log, peers, snapshots, other groups and clients.
-    fn deliver(&mut self, now: &Now) {
-        self.group.route_output(now);
-        self.clients.follow_users(&mut self.group);
-        self.clients.follow_store(now, &mut self.group);
-        self.clients.note_forwarded(&self.group.node, &self.group.out.forwarded);
-        self.clients.notify_before_replies(now, &mut self.group.node);
-        self.clients.server.waiters.note_applied(&self.group.node);
-        self.clients.note_applied(now, &mut self.group.out.timed);
+    fn reply(&mut self, now: &Now) -> Result<(), Fatal> {
+        self.clients.note_applied(now, &mut self.group.replica);
         self.deliver_replies();
+        Ok(())
     }
 
-    /// Passes the core's replies to their connections, and flushes them.
-    fn deliver_replies(&mut self) {
-        let RaftGroup { node, out, .. } = &mut self.group;
-        self.clients.queue_replies(node, out, |reply| self.admin.on_reply(reply));
-        out.clear();
-        self.clients.flush();
+    fn notify(&mut self, now: &Now) -> Result<(), Fatal> {
+        let Reactor { clients, group, admin, .. } = self;
+        clients.send_presence(now, group);
+        group.flush_peers(now);
+        self.stored_version.follow(&group.replica.node);
+        admin.report_events(now, &mut group.replica.node, &mut clients.server);
+        clients.follow_cluster(now, group);
+        clients.maintain_store(now, group);
+        clients.notify_watchers(now, &mut group.replica);
+        clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&group.replica.node));
+        clients.notify_observers(now, &mut group.replica);
+        group.request_snapshots(now);
+        Ok(())
+    }
+
+    fn end_turn(&mut self, now: &Now) -> Result<(), Fatal> {
+        self.group.advance_snapshots(now, &mut self.clients);
+        self.group.defragmenter.check(now.monotonic, &mut self.group.replica.node);
+        if !self.group.replica.out.replies.is_empty() || self.clients.has_unflushed() {
+            self.clients.follow_store(now, &mut self.group.replica);
+            self.deliver_replies();
+        }
+        self.clients.sweep(now, &mut self.group.replica);
+        Ok(())
+    }
+
+    fn flush_peers(&mut self, now: &Now) {
+        self.group.flush_peers(now);
+    }
+
+    fn has_ready(&self) -> bool {
+        self.clients.has_ready()
+    }
+
+    fn has_backlog(&self) -> bool {
+        self.clients.has_backlog()
+    }
+
+    fn retry_backlog(&mut self, bytes: usize) {
+        self.clients.retry_backlog(bytes);
+    }
+
+    fn clock(&mut self, _: &Now) -> impl Fn() -> Instant + 'static {
+        clock::monotonic
+    }
+
+    fn write_stamp(&self) -> u32 {
+        self.clients.server.latencies.stamp(Group::Write)
+    }
+
+    fn run_commands<R>(&mut self, section: impl FnOnce(&mut Replica) -> R) -> R {
+        self.group.run_commands(|group| section(&mut group.replica))
+    }
+
+    fn skip_long_command(&mut self, now: &mut Now) -> bool {
+        self.group.skip_long_command(now)
+    }
+
+    fn poll_again(&mut self, now: &Now) -> Result<(), Fatal> {
+        self.poller.wait(&mut self.events, Some(Duration::ZERO), None)?;
+        self.dispatch_events(now);
+        Ok(())
     }
 }

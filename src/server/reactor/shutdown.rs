@@ -8,8 +8,6 @@
 
 use std::time::Duration;
 
-use mio::Events;
-
 use super::{Fatal, Reactor};
 use crate::clock;
 use crate::startup::signals::FINISH_MAX;
@@ -28,17 +26,17 @@ impl Reactor {
     ///
     /// # Errors
     /// The last writes may not be durable.
-    pub(super) fn shut_down(&mut self, events: &mut Events) -> Result<(), Fatal> {
+    pub(super) fn shut_down(&mut self) -> Result<(), Fatal> {
         let now = clock::now();
         let start = now.monotonic;
         self.is_stopping = true;
         // Closing a port resets the connections in its accept queue.
         self.clients.accept(&now);
         self.clients.acceptor.close();
-        self.turn(events)?;
-        self.transfer_leadership(events, start)?;
-        self.turn_until(events, start.after(DRAIN_MAX), |reactor| {
-            reactor.clients.close_drained();
+        self.turn()?;
+        self.transfer_leadership(start)?;
+        self.turn_until(start.after(DRAIN_MAX), |reactor| {
+            reactor.clients.close_drained(&reactor.group.replica);
             !reactor.clients.has_pending_output()
         })?;
         self.clients.close_all();
@@ -46,32 +44,32 @@ impl Reactor {
 
         log::info!("stopping: flushing the log");
         let deadline = start.after(FINISH_MAX);
-        while self.group.log.is_busy() || self.group.node.has_records() {
-            self.turn(events)?;
+        while self.group.replica.log.is_busy() || self.group.replica.node.has_records() {
+            self.turn()?;
             if clock::monotonic() > deadline && !self.group.activity.is_busy() {
                 return Err(Fatal::LogStuck(FINISH_MAX));
             }
         }
-        self.turn_until(events, deadline, |reactor| !reactor.clients.has_pending_output())?;
+        self.turn_until(deadline, |reactor| !reactor.clients.has_pending_output())?;
         let deadline = deadline.min(clock::monotonic().after(LINGER_MAX));
-        self.turn_until(events, deadline, |reactor| reactor.clients.is_empty())?;
+        self.turn_until(deadline, |reactor| reactor.clients.is_empty())?;
         self.group.log.stop().map_err(Fatal::Log)?;
         self.group.finish_archive(start.after(FINISH_MAX));
         Ok(())
     }
 
     /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.
-    fn transfer_leadership(&mut self, events: &mut Events, start: Instant) -> Result<(), Fatal> {
+    fn transfer_leadership(&mut self, start: Instant) -> Result<(), Fatal> {
         let now = clock::now();
-        if !self.group.is_leader() || self.group.node.transfer(&now, None).is_err() {
+        if !self.group.is_leader() || self.group.replica.node.transfer(&now, None).is_err() {
             return Ok(());
         }
         log::info!("stopping: transferring leadership");
-        let timeout = self.group.node.config().election_timeout;
+        let timeout = self.group.replica.node.config().election_timeout;
         // Wait for the successor, whose election may need this node's vote.
         let deadline = now.monotonic.after(timeout).min(start.after(TRANSFER_MAX));
-        self.turn_until(events, deadline, |reactor| {
-            !reactor.group.is_leader() && reactor.group.node.leader().is_some()
+        self.turn_until(deadline, |reactor| {
+            !reactor.group.is_leader() && reactor.group.replica.node.leader().is_some()
         })
     }
 
@@ -79,21 +77,20 @@ impl Reactor {
     /// busy. Only a sole voter can still commit; any other node fails its pending requests.
     fn leave_peers(&mut self) {
         let had_peers = self.group.peers.take().is_some();
-        let commits_alone = self.group.is_leader() && self.group.node.voters().len() == 1;
+        let commits_alone = self.group.is_leader() && self.group.replica.node.voters().len() == 1;
         if had_peers && !commits_alone && self.clients.has_pending_output() {
-            self.group.node.retire(&clock::now());
+            self.group.replica.node.retire(&clock::now());
         }
     }
 
     /// Runs the event loop until `is_done` or the deadline.
     fn turn_until(
         &mut self,
-        events: &mut Events,
         deadline: Instant,
         mut is_done: impl FnMut(&mut Reactor) -> bool,
     ) -> Result<(), Fatal> {
         while !is_done(self) && clock::monotonic() < deadline {
-            self.turn(events)?;
+            self.turn()?;
         }
         Ok(())
     }

@@ -4,11 +4,12 @@
 //! lags, or replays its log after a restart, would deliver messages that were acknowledged earlier.
 //! So `SUBSCRIBE` first makes a linearizable read, whose reply the client does not see.
 
-use kvorum_protocol::{KeyList, Quorum, Read, Request, Response};
+use kvorum_protocol::{Quorum, Request, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
 use kvorum_core::Instant;
+use kvorum_replica::barrier_read;
 
 /// The state of that read, for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,12 +87,6 @@ impl CatchUp {
             *self = if is_success(response) { CatchUp::Done } else { CatchUp::Refused(deadline) };
         }
     }
-}
-
-/// Returns a read that serves only to wait for a read quorum. It names no key, so it succeeds in
-/// every group.
-pub fn barrier_read() -> Read<'static> {
-    Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
 }
 
 fn is_success(response: &Response<'_>) -> bool {

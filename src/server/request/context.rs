@@ -7,7 +7,6 @@ use kvorum_commands::CommandNumber;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
 
-use super::blocking::Waiters;
 use super::control::Control;
 use crate::auth::Users;
 use crate::config::{Config, RedisSettings};
@@ -57,8 +56,8 @@ pub struct ServerContext {
     pub users: Users,
     /// State that clients control at runtime.
     pub control: Control,
-    /// Blocked commands.
-    pub waiters: Waiters,
+    /// Whether a redis-py client has sent a blocking command since the node started.
+    pub has_python_workers: bool,
     /// Counts of connections, requests and bytes.
     pub counters: Counters,
     /// Request and turn latencies.
@@ -94,7 +93,7 @@ impl ServerContext {
             buffers: BufferTotals::new(&config),
             users,
             control: Control::default(),
-            waiters: Waiters::default(),
+            has_python_workers: false,
             counters: Counters::default(),
             latencies: Latencies::default(),
             observers: Observers::new(audit),

@@ -9,7 +9,6 @@ use kvorum_commands::{
 use log::LevelFilter;
 use signal_hook::consts::SIGTERM;
 
-use super::blocking::End;
 use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
@@ -18,6 +17,7 @@ use crate::connection::Connection;
 use crate::logging;
 use crate::pubsub::PubSub;
 use kvorum_core::{Evict, Instant, Node, Now};
+use kvorum_replica::blocking::End;
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
@@ -113,7 +113,7 @@ pub fn apply_effect(
         ServerEffect::Unblock { id, with_error } => {
             if let Some(other) = turn.clients.iter().find(|other| other.client().number == id) {
                 let end = if with_error { End::Unblocked } else { End::Timeout };
-                turn.server.waiters.end(other.id(), &end);
+                turn.waiters.end(other.id(), &end);
             }
         }
         ServerEffect::Pause { for_ms, writes_only } => {

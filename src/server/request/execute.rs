@@ -10,7 +10,6 @@ use kvorum_commands::{CommandNumber, ExportCommand};
 use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 
 use super::backups::{SnapshotForm, version_of_old_client};
-use super::blocking::{follow_pushes, may_wait};
 use super::cluster::{change_refused, cluster_version_error, transfer};
 use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
 use crate::auth::{Access, Login, PasswordCheck};
@@ -21,6 +20,8 @@ use crate::stats::status;
 use kvorum_core::{
     Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_replica::blocking::may_wait;
+use kvorum_replica::slots::is_fenced;
 use kvorum_state::store::{Item, KeyHash};
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
@@ -281,7 +282,7 @@ impl ClientState {
                 Err(refusal) => self.refused(turn, refusal),
             },
             Request::Unwatch(tag) => {
-                turn.pubsub.watchers.end(self.id, *tag);
+                turn.watchers.end(self.id, *tag);
                 Response::Ok
             }
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
@@ -374,9 +375,7 @@ impl ClientState {
     ) -> Result<Outcome, Response<'t>> {
         let options = self.write_options(options);
         let to = self.reply_to(turn, tag, Group::of(command));
-        let outcome = match shards::is_fenced(turn.node)
-            && self.needs_all_keys(&Request::Write(*command))
-        {
+        let outcome = match is_fenced(turn.node) && self.needs_all_keys(&Request::Write(*command)) {
             // Its entry could follow the one that splits the store, and then miss keys.
             true => WriteOutcome::Later,
             // The core forwards some commands for any client.
@@ -395,8 +394,9 @@ impl ClientState {
                 self.admission_deadline = None;
                 self.unapplied_value_bytes =
                     self.unapplied_value_bytes.max(command.op.value_bytes());
-                if !turn.server.waiters.is_empty() {
-                    follow_pushes(turn, command);
+                if !turn.waiters.is_empty() {
+                    let stamp = turn.server.latencies.stamp(Group::Write);
+                    turn.waiters.follow_pushes(turn.now, turn.node, command, stamp);
                 }
                 return Ok(waits(turn));
             }

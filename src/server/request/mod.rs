@@ -15,7 +15,7 @@ mod turn;
 mod users;
 mod watch;
 
-pub use catch_up::{CatchUp, Step, barrier_read};
+pub use catch_up::{CatchUp, Step};
 pub use cluster::is_node_command;
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};

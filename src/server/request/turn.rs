@@ -1,10 +1,13 @@
 //! The context in which a frontend serves a connection, and the reasons for which it pauses.
 
 use super::context::{GroupContext, ServerContext};
+use crate::auth::Access;
 use crate::connection::Connections;
 use crate::peer::Peers;
 use crate::pubsub::PubSub;
 use kvorum_core::{Node, Now};
+use kvorum_replica::blocking::Waiters;
+use kvorum_replica::watch::Watchers;
 
 /// A connection whose unsent replies hold more than this is not served until it reads.
 pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
@@ -63,7 +66,11 @@ pub struct Turn<'a> {
     pub outbox_end: usize,
     /// The script step count at which this turn stops serving.
     pub script_steps_end: u64,
-    /// Watchers, subscribers and tracking clients.
+    /// Blocked commands.
+    pub waiters: &'a mut Waiters<Access>,
+    /// Key watches.
+    pub watchers: &'a mut Watchers,
+    /// Subscribers and tracking clients.
     pub pubsub: &'a mut PubSub,
     /// Scratch buffer for building replies; its contents do not last between calls.
     pub scratch: &'a mut Vec<u8>,

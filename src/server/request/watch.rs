@@ -7,8 +7,8 @@ use kvorum_protocol::{ErrorCode, Response, Watch};
 
 use super::execute::ClientState;
 use super::turn::Turn;
-use crate::shards::{Place, place};
 use kvorum_core::Refusal;
+use kvorum_replica::slots::{Place, place};
 use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
 impl ClientState {
@@ -55,12 +55,12 @@ impl ClientState {
         watch: &Watch<'_>,
         with_collections: bool,
     ) -> Response<'static> {
-        let live = turn.pubsub.watchers.open(turn.node);
+        let live = turn.watchers.open(turn.node);
         let from = watch.from.unwrap_or(turn.node.applied());
         let Watch { database, prefix, is_whole_key, .. } = *watch;
         let target = Target { database, is_whole_key, prefix: prefix.into() };
         let request = WatchRequest { connection: self.id, tag, target, with_collections };
-        match turn.pubsub.watchers.begin(request, from, watch.from.is_some(), live) {
+        match turn.watchers.begin(request, from, watch.from.is_some(), live) {
             Ok(()) => Response::Watching { from },
             Err(TooMany::OfConnection) => Response::Error {
                 code: ErrorCode::BadRequest,

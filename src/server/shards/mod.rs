@@ -32,10 +32,7 @@ use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 pub use delivery::tls_of;
 pub use description::status;
 pub use links::Links;
-pub use routing::{
-    Place, Routing, is_fenced, owner_address, place, refusal_response, refuse_if_superseded,
-    trusted_map,
-};
+pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded, trusted_map};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
 pub use verifier::Verifier;
 

@@ -1,12 +1,11 @@
 //! Sends clients to the group that owns a slot.
 
 use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
-use kvorum_protocol::shards::{Group, Map, Phase};
+use kvorum_protocol::shards::{Group, Map};
 use kvorum_protocol::{ErrorCode, Response};
 
 use kvorum_core::shards::Trust;
 use kvorum_core::{Node, Refusal};
-use kvorum_state::store::SlotState;
 
 const UPGRADE: &str =
     "(the store is sharded; upgrade the client to a release that routes requests by slot)";
@@ -43,34 +42,6 @@ impl Routing {
     pub fn is_aware(self) -> bool {
         matches!(self, Routing::Aware | Routing::Cluster)
     }
-}
-
-/// The owner of a slot, according to a node's applied state.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Place {
-    /// The node's own group.
-    Here,
-    /// Another group, which may already have given the slot to this one.
-    Arriving,
-    /// Another group.
-    Elsewhere,
-}
-
-/// Returns where a slot is served.
-#[inline]
-pub fn place(node: &Node, slot: u16) -> Place {
-    match node.store().slot_state(slot) {
-        SlotState::Served | SlotState::Fenced => Place::Here,
-        SlotState::Awaited => Place::Arriving,
-        SlotState::Foreign | SlotState::Arriving => Place::Elsewhere,
-    }
-}
-
-/// Whether the group is about to give slots away, so that writes to them wait.
-#[inline]
-pub fn is_fenced(node: &Node) -> bool {
-    let departure = node.store().record().and_then(|record| record.departure.as_ref());
-    departure.is_some_and(|departure| departure.phase() == Phase::Fenced)
 }
 
 /// Returns the address at which a client reaches the owner of a slot.

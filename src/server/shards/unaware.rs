@@ -72,8 +72,8 @@ pub(super) fn list(turn: &Turn<'_>) -> Vec<String> {
     let is_recent = |last: Instant| turn.now.monotonic.since(last) < LISTED_FOR;
     let open = turn.clients.iter().filter(|connection| {
         is_recent(connection.client().served_at)
-            || turn.pubsub.has_watcher(connection.id())
-            || turn.server.waiters.has(connection.id())
+            || turn.watchers.has(connection.id())
+            || turn.waiters.has(connection.id())
     });
     let closed = turn.server.shards.closed_clients.0.iter().filter(|(_, last)| is_recent(**last));
     let clients = open.filter_map(Client::of).chain(closed.map(|(client, _)| client.clone()));

@@ -210,7 +210,7 @@ fn client_facts<'a>(
         local_address,
         age_s: now.since(client.since).as_secs(),
         idle_s: now.since(client.served_at).as_secs(),
-        is_blocked: turn.server.waiters.has(client.id),
+        is_blocked: turn.waiters.has(client.id),
         socket,
     }
 }
@@ -258,7 +258,7 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         channels: listeners(SubscriptionKind::Channel),
         patterns: listeners(SubscriptionKind::Pattern),
         shard_channels: listeners(SubscriptionKind::ShardChannel),
-        blocked_clients: (server.waiters.len() + server.control.delayed(turn.now.monotonic)) as u64,
+        blocked_clients: (turn.waiters.len() + server.control.delayed(turn.now.monotonic)) as u64,
         tracking_clients: turn.pubsub.trackers.len() as u64,
         tracked_keys: turn.pubsub.trackers.keys() as u64,
         tracked_items: turn.pubsub.trackers.items() as u64,

@@ -113,7 +113,7 @@ impl Report {
             ("history", state.history.bytes()),
             ("buffers", server.buffers.bytes()),
             ("log", node.log_memory_bytes()),
-            ("watches", turn.pubsub.watchers.bytes() + etcd_watch_bytes),
+            ("watches", turn.watchers.bytes() + etcd_watch_bytes),
         ];
         with_cluster(turn, Mode::Standalone, |cluster| Report {
             id: cluster.node_id,
@@ -133,7 +133,7 @@ impl Report {
             memory_max: server.config.memory_bytes_max,
             evicts: server.config.evict != crate::config::Evict::None,
             is_open: server.is_open(),
-            watches: turn.pubsub.watchers.len() as u64,
+            watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
             throttled_time: turn.node.throttled_time(),

@@ -492,6 +492,35 @@ impl<T> Queues<T> {
         }
         waiter.request
     }
+
+    // Invariants
+
+    /// Whether the queues list exactly their waiters, each according to its state.
+    pub fn is_consistent(&self) -> bool {
+        let mut entries = 0;
+        let are_listed = self.waiters.iter().all(|(slot, waiter)| {
+            entries += waiter.names.len();
+            waiter.names.iter().all(|name| {
+                let Some(Queue { waiting, in_flight, .. }) = self.queues.get(name) else {
+                    return false;
+                };
+                let list = if waiter.state == State::Waiting { waiting } else { in_flight };
+                list.get(&waiter.arrival) == Some(&slot)
+            })
+        });
+        let lengths = self.queues.values().map(|queue| queue.waiting.len() + queue.in_flight.len());
+        are_listed && entries == lengths.sum::<usize>()
+    }
+
+    /// Whether a queue has a waiter and an unclaimed element, but no check is scheduled for it.
+    pub fn has_missed_element(&self, supply: impl Fn(&Source) -> usize) -> bool {
+        self.queues.iter().any(|(name, queue)| {
+            !queue.waiting.is_empty()
+                && supply(name) > queue.in_flight.len()
+                && !self.ready.iter().any(|(_, ready)| ready == name)
+                && !self.deferred.iter().any(|(_, deferred)| deferred == name)
+        })
+    }
 }
 
 impl Queue {

@@ -25,10 +25,11 @@ use crate::workers::snapshots::SnapshotRequest;
 use kvorum_core::{
     Answer, Instant, Node, Options, Output, Principal, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
 };
+use kvorum_replica::Origin;
 
 /// The connection ids in the core. No real connection has them.
-const WRITES: u64 = u64::MAX - 16;
-const BARRIERS: u64 = u64::MAX - 17;
+const WRITES: u64 = Origin::Service(0).id();
+const BARRIERS: u64 = Origin::Service(1).id();
 
 /// The interval at which a shared request is retried while the core has no capacity.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -83,10 +84,6 @@ pub struct Queue {
 }
 
 impl Queue {
-    pub fn is_addressed_by(to: ReplyTo) -> bool {
-        matches!(to.connection, WRITES | BARRIERS)
-    }
-
     /// Returns the reply address of the next request.
     fn next_address(&self, connection: u64) -> ReplyTo {
         let tag = u32::try_from(self.waiting.vacant_key()).expect("the core limits its requests");

@@ -10,7 +10,6 @@ use kvorum_etcd::Stats;
 use kvorum_etcd::limits::Limits;
 use kvorum_protocol::Response;
 
-use super::queue::Queue;
 use super::session::{Endpoint, Session};
 use super::task::Shared;
 use super::wire::Buffers;
@@ -153,11 +152,6 @@ impl Service {
         let (check_at, may_release) = self.retention_check;
         let check_at = if may_release { check_at } else { Instant::NEVER };
         timer.min(check_at).min(self.shared.queue.deadline())
-    }
-
-    /// Whether a reply of the core is for this service.
-    pub fn is_addressed_by(to: ReplyTo) -> bool {
-        Queue::is_addressed_by(to)
     }
 
     /// Passes a reply of the core to the calls that wait for it.

@@ -2,10 +2,11 @@
 
 use kvorum_protocol::resp::{Shape, encode};
 use kvorum_protocol::{Command, Op, Quorum, Read, Request};
+use kvorum_replica::blocking::may_wait;
 
 use super::RespFrontend;
 use crate::connection::Replies;
-use crate::request::blocking::{REDIS_PY, is_outage, may_wait};
+use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 
 impl RespFrontend {
@@ -25,7 +26,7 @@ impl RespFrontend {
         if !may_wait(call) {
             return self.request(client, turn, request, None, shape, out);
         }
-        turn.server.waiters.has_python_workers |= self.state.uses_library(REDIS_PY);
+        turn.server.has_python_workers |= self.state.uses_library(REDIS_PY);
         // The earlier commands decide whether this one waits.
         if !self.replies.is_empty() {
             return Err(Pause::Replies);
@@ -50,7 +51,7 @@ impl RespFrontend {
             self.is_blocked = true;
             client.pause_until_answered();
             if self.state.remembers_keys() {
-                turn.server.waiters.track(client.id);
+                turn.waiters.track(client.id);
             }
         }
         self.replies.settle(outcome, (version, shape))

@@ -7,7 +7,8 @@ use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use super::RespFrontend;
 use crate::discovery::cluster_master;
 use crate::request::{ClientState, Turn};
-use crate::shards::{Place, Routing, owner_address, place};
+use crate::shards::{Routing, owner_address};
+use kvorum_replica::slots::{Place, place};
 
 const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };

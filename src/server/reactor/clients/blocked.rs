@@ -1,15 +1,18 @@
-//! Answers [blocked commands](crate::request::blocking).
+//! Answers [blocked commands](kvorum_replica::blocking).
 
 use kvorum_commands::{Mode, each_read_key};
 use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
 
 use super::Clients;
+use crate::auth::Access;
 use crate::connection::Connection;
+use crate::reactor::group::Replica;
 use crate::request::ServerContext;
-use crate::request::blocking::{self, Blocked, End, REDIS_PY, is_outage};
+use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::shards::refusal_response;
 use crate::stats::latencies::reason_of;
-use kvorum_core::{Answer, Node, Now, Output, Refusal, Reply};
+use kvorum_core::{Answer, Node, Output, Refusal, Reply};
+use kvorum_replica::blocking::{Blocked, End, Waiters};
 
 /// Completes the request of a connection that is closed instead.
 const NO_REPLY: Response<'_> = Response::Reply { version: LogIndex(0), reply: b"" };
@@ -31,7 +34,7 @@ pub(super) fn closes_for_outage(
 ) -> bool {
     is_outage(response)
         && node.leader().is_none()
-        && (server.waiters.has_python_workers || server.redis.reports_master)
+        && (server.has_python_workers || server.redis.reports_master)
         && connection.client().forwards
         && connection
             .frontend()
@@ -41,33 +44,29 @@ pub(super) fn closes_for_outage(
 }
 
 impl Clients {
-    /// Runs the blocked commands that are ready, and answers those whose wait has ended. Runs after
-    /// the users are reloaded, so that no pop is submitted with revoked permissions.
-    #[inline]
-    pub fn serve_blocked(&mut self, now: &Now, node: &mut Node) {
-        if !self.server.waiters.is_idle() {
-            blocking::advance(&mut self.server, now, node);
-            self.answer_ended(node);
-        }
-    }
-
     /// Ends the waits of a connection that either side is closing. The commands after a blocked
     /// one are then dropped, as in Redis.
     #[inline]
-    pub(super) fn unblock_if_closing(&mut self, id: u64) {
-        if self.server.waiters.is_empty() {
+    pub(super) fn unblock_if_closing(&mut self, id: u64, replica: &mut Replica) {
+        if replica.waiters.is_empty() {
             return;
         }
         let is_closing = self.connections.get_mut(id).is_none_or(|it| it.is_closing());
         if is_closing {
-            self.server.waiters.end(id, &End::Closed);
+            replica.waiters.end(id, &End::Closed);
         }
     }
 
     /// Takes the core's reply to a waiter.
-    pub(super) fn on_waiter_reply(&mut self, reply: &Reply, out: &Output, node: &Node) {
+    pub(super) fn on_waiter_reply(
+        &mut self,
+        reply: &Reply,
+        out: &Output,
+        node: &Node,
+        waiters: &mut Waiters<Access>,
+    ) {
         let response = out.response(&reply.answer, node.members());
-        let Some(blocked) = self.server.waiters.on_reply(reply, &response, node) else { return };
+        let Some(blocked) = waiters.on_reply(reply, &response, node) else { return };
         self.server.latencies.complete(reply.to.stamp);
         match reply.answer {
             Answer::Refused(refusal) => self.refuse(&blocked, refusal, node),
@@ -75,8 +74,10 @@ impl Clients {
         }
     }
 
-    fn answer_ended(&mut self, node: &Node) {
-        for (blocked, end) in self.server.waiters.take_ended() {
+    /// Answers the commands whose wait has ended without a reply from the core.
+    pub fn answer_ended(&mut self, replica: &mut Replica) {
+        let Replica { node, waiters, .. } = replica;
+        for (blocked, end) in waiters.take_ended() {
             let Some(connection) = self.connections.get_mut(blocked.connection) else { continue };
             let is_resp = connection.frontend().resp().is_some();
             let reply = |reply| Response::Reply { version: node.applied(), reply };
@@ -104,13 +105,13 @@ impl Clients {
         }
     }
 
-    fn refuse(&mut self, blocked: &Blocked, refusal: Refusal, node: &Node) {
+    fn refuse(&mut self, blocked: &Blocked<Access>, refusal: Refusal, node: &Node) {
         let Some(connection) = self.connections.get_mut(blocked.connection) else { return };
         let (routing, mut text) = (connection.client().routing, Vec::new());
         self.answer(blocked, &refusal_response(refusal, routing, node, &mut text), node);
     }
 
-    fn answer(&mut self, blocked: &Blocked, mut response: &Response<'_>, node: &Node) {
+    fn answer(&mut self, blocked: &Blocked<Access>, mut response: &Response<'_>, node: &Node) {
         let Some(connection) = self.connections.mark_dirty(blocked.connection) else { return };
         self.server.latencies.refuse(reason_of(response));
         if is_outage(response) && connection.frontend().resp().is_some() {

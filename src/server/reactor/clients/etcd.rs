@@ -6,6 +6,7 @@ use super::Clients;
 use crate::frontends::etcd::Service;
 use crate::reactor::group::RaftGroup;
 use kvorum_core::{Now, ReplyTo};
+use kvorum_replica::Origin;
 
 impl Clients {
     /// Submits the requests that etcd calls share, and queues the connections whose calls can
@@ -30,7 +31,7 @@ impl Clients {
 
     /// Passes a reply without a connection to the service, if it is addressed to that.
     pub(super) fn pass_to_etcd(&mut self, to: ReplyTo, response: &Response<'_>) {
-        if let Some(service) = self.server.etcd.as_mut().filter(|_| Service::is_addressed_by(to)) {
+        if let (Origin::Service(_), Some(service)) = (Origin::of(to), &mut self.server.etcd) {
             service.on_snapshot_part(to, response);
         }
     }

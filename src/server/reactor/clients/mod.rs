@@ -21,20 +21,19 @@ use kvorum_protocol::{LogIndex, Response};
 use mio::event::Event;
 use mio::net::TcpStream;
 
-use super::group::RaftGroup;
+use super::group::{RaftGroup, Replica};
 use super::poller::Poller;
 use crate::auth::HashThread;
 use crate::clock;
 use crate::connection::{Connection, Connections, Next, OutboxPool};
 use crate::frontends::Port;
-use crate::frontends::etcd::Service;
 use crate::listener::Listener;
 use crate::pubsub::{PubSub, PushSender};
-use crate::request::blocking::WAITERS;
 use crate::request::{ClientState, ServerContext, Turn, collect_script_calls};
 use crate::shards::{Links, Verifier, refusal_response, tls_of};
 use crate::stats::latencies::reason_of;
 use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
+use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
 use read_ahead::ReadAhead;
@@ -42,9 +41,6 @@ use retry_queue::RetryQueue;
 
 /// The most connections beyond `--connections-max` that stay open to read their error reply.
 pub const SURPLUS_MAX: usize = 32;
-
-/// Minimum bytes of backlogged requests per retry, even if the log has no space.
-pub const RETRIED_BYTES_MIN: usize = 4 << 20;
 
 /// The most that one turn reads from a connection, which also keeps turns fair.
 pub const READ_BUFFER_BYTES: usize = 128 << 10;
@@ -160,7 +156,6 @@ impl Clients {
             .min(self.acceptor.deadline())
             .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
-            .min(self.server.waiters.deadline())
             .min(self.server.etcd.as_ref().map_or(Instant::NEVER, |etcd| etcd.deadline()))
             .min(self.store_deadline())
             .min(self.backlog.deadline())
@@ -221,14 +216,14 @@ impl Clients {
 
     /// Records a readiness event, and queues the connection.
     #[inline]
-    pub fn on_event(&mut self, id: u64, event: &Event) {
+    pub fn on_event(&mut self, id: u64, event: &Event, replica: &mut Replica) {
         let Some(connection) = self.connections.enqueue(id) else { return };
         let has_ended = event.is_read_closed() || event.is_error();
         // Treat a broken connection as writable: the write then returns the error.
         let is_writable = event.is_writable() || event.is_error();
         connection.on_event(event.is_readable(), has_ended, is_writable);
         if has_ended {
-            self.unblock_if_closing(id);
+            self.unblock_if_closing(id, replica);
         }
     }
 
@@ -268,13 +263,20 @@ impl Clients {
     /// `writes_max` entries.
     pub fn serve(&mut self, now: &Now, group: &mut RaftGroup, writes_max: Option<usize>) {
         self.server.tls.iter_mut().for_each(|tls| tls.handshakes.begin_turn());
-        let script_steps_end = group.node.state().script_steps() + group.node.config().slice_steps;
+        let script_steps_end =
+            group.replica.node.state().script_steps() + group.replica.node.config().slice_steps;
         let ready = self.connections.ready().len();
         for served in 0..ready {
             if self.read_ahead.is_empty() {
-                self.flush();
+                self.flush(&mut group.replica);
                 let Clients { connections, server, .. } = self;
-                self.read_ahead.fill(now, ready - served, connections, server, group.node.store());
+                self.read_ahead.fill(
+                    now,
+                    ready - served,
+                    connections,
+                    server,
+                    group.replica.node.store(),
+                );
             }
             let Some(id) = self.connections.dequeue() else { break };
             let Some(buffer_bytes) = self.serve_one(id, now, group, script_steps_end) else {
@@ -283,16 +285,16 @@ impl Clients {
             let reads_clock =
                 served % CLOCK_EVERY == CLOCK_EVERY - 1 || buffer_bytes > LARGE_BUFFER_BYTES;
             if self.server.buffers.are_full()
-                || writes_max.is_some_and(|max| group.node.writers().open >= max)
-                || group.node.state().script_steps() >= script_steps_end
+                || writes_max.is_some_and(|max| group.replica.node.writers().open >= max)
+                || group.replica.node.state().script_steps() >= script_steps_end
                 || group.activity.is_long()
                 || reads_clock && clock::monotonic().since(now.monotonic) > TURN_MAX
             {
                 break;
             }
         }
-        self.flush();
-        self.evict_stalled(now.monotonic);
+        self.flush(&mut group.replica);
+        self.evict_stalled(now.monotonic, &mut group.replica);
     }
 
     /// Serves a connection that was just dequeued. Returns the size of its buffers, or `None` if it
@@ -305,7 +307,7 @@ impl Clients {
         group: &mut RaftGroup,
         script_steps_end: u64,
     ) -> Option<usize> {
-        let input = self.read_ahead.take(id, group.node.store());
+        let input = self.read_ahead.take(id, group.replica.node.store());
         let mut connection = self.connections.take(id)?;
         if connection.client().is_rate_limited(now.monotonic) {
             self.server.counters.rate_limit_pauses += 1;
@@ -334,75 +336,82 @@ impl Clients {
         }
         connection.update_totals(&mut self.server);
         if connection.is_open() {
-            self.pubsub.resume_watches(&mut connection);
+            if connection.unpause_watches() {
+                group.replica.watchers.resume(id);
+            }
         } else {
             // Unsubscribe now: the client may close the socket much later.
+            group.replica.watchers.forget(id);
             self.pubsub.remove(id);
             self.cancel_etcd_calls(id);
         }
         self.connections.put_back(connection);
-        self.unblock_if_closing(id);
-        self.schedule(id, next);
+        self.unblock_if_closing(id, &mut group.replica);
+        self.schedule(id, next, &mut group.replica);
         while let Some(killed) = self.server.control.killed.pop() {
             // Flush earlier replies first.
-            self.flush();
-            self.remove(killed);
+            self.flush(&mut group.replica);
+            self.remove(killed, &mut group.replica);
         }
         Some(buffer_bytes)
     }
 
-    fn schedule(&mut self, id: u64, next: Next) {
+    fn schedule(&mut self, id: u64, next: Next, replica: &mut Replica) {
         match next {
             Next::Wait => {}
             Next::AwaitClient => self.sweep_within(clock::monotonic(), STALL_CHECK_INTERVAL),
             Next::Deliver => _ = self.connections.mark_dirty(id),
             Next::Again => _ = self.connections.enqueue(id),
             Next::AwaitBacklog => self.backlog.push(id, clock::monotonic),
-            Next::Drop => self.remove(id),
+            Next::Drop => self.remove(id, replica),
         }
     }
 
     // Replies and pushes
 
-    /// Encodes the core's replies for their connections. Calls `unclaimed` for each reply without
-    /// a connection.
-    pub fn queue_replies(&mut self, node: &Node, out: &Output, unclaimed: impl Fn(&Reply)) {
-        let (applied, mut text) = (node.applied(), Vec::new());
+    /// Passes each of the core's replies to its origin.
+    pub fn queue_replies(&mut self, replica: &mut Replica, on_health_check: impl Fn(&Reply)) {
+        let (Replica { node, out, waiters, .. }, mut text) = (replica, Vec::new());
         for reply in &out.replies {
-            let Some(connection) = self.connections.mark_dirty(reply.to.connection) else {
-                if reply.to.connection == WAITERS {
-                    self.on_waiter_reply(reply, out, node);
-                    continue;
+            match Origin::of(reply.to) {
+                Origin::Client(_) => self.on_client_reply(reply, out, node, &mut text),
+                Origin::Waiters => self.on_waiter_reply(reply, out, node, waiters),
+                Origin::HealthCheck => on_health_check(reply),
+                Origin::Logins => self.server.users.logins.end_catch_up(),
+                Origin::Confirmations => {
+                    let has_succeeded = !matches!(reply.answer, Answer::Refused(_));
+                    self.end_confirmation(reply.to.tag, has_succeeded, waiters);
                 }
-                if let Some(etcd) = &mut self.server.etcd
-                    && Service::is_addressed_by(reply.to)
-                {
-                    etcd.on_reply(reply, out, node);
-                    continue;
+                Origin::Discovery => {}
+                Origin::Service(_) => {
+                    self.server.etcd.iter_mut().for_each(|etcd| etcd.on_reply(reply, out, node));
                 }
-                self.on_login_barrier(reply);
-                unclaimed(reply);
-                continue;
-            };
-            self.server.latencies.complete(reply.to.stamp);
-            if let Answer::LongReply { version, number } = reply.answer {
-                let long = out.values.long_reply(number);
-                connection.complete_long(reply.to.tag, long, version, &mut self.pool);
-                continue;
             }
-            let response = match reply.answer {
-                Answer::Refused(refusal) => {
-                    refusal_response(refusal, connection.client().routing, node, &mut text)
-                }
-                _ => out.response(&reply.answer, node.members()),
-            };
-            self.server.latencies.refuse(reason_of(&response));
-            if blocked::closes_for_outage(connection, &response, &self.server, node) {
-                connection.close_without_replies();
-            }
-            let item = out.values.item(&reply.answer);
-            connection.complete(reply.to.tag, &response, item, applied, &mut self.pool);
         }
+    }
+
+    /// Encodes a reply for its connection. `text` is a buffer for error messages.
+    #[inline]
+    fn on_client_reply(&mut self, reply: &Reply, out: &Output, node: &Node, text: &mut Vec<u8>) {
+        let Some(connection) = self.connections.mark_dirty(reply.to.connection) else { return };
+        self.server.latencies.complete(reply.to.stamp);
+        if let Answer::LongReply { version, number } = reply.answer {
+            let long = out.values.long_reply(number);
+            connection.complete_long(reply.to.tag, long, version, &mut self.pool);
+            return;
+        }
+        let response = match reply.answer {
+            Answer::Refused(refusal) => {
+                refusal_response(refusal, connection.client().routing, node, text)
+            }
+            _ => out.response(&reply.answer, node.members()),
+        };
+        self.server.latencies.refuse(reason_of(&response));
+        if blocked::closes_for_outage(connection, &response, &self.server, node) {
+            connection.close_without_replies();
+        }
+        let item = out.values.item(&reply.answer);
+        connection.complete(reply.to.tag, &response, item, node.applied(), &mut self.pool);
     }
 
     /// Records the indexes of the forwarded writes that were just applied.
@@ -426,46 +435,48 @@ impl Clients {
     }
 
     /// Sends the queued replies and pushes, with one write per connection.
-    pub fn flush(&mut self) {
+    pub fn flush(&mut self, replica: &mut Replica) {
         while let Some(connection) = self.connections.pop_dirty() {
             let (id, next) = (connection.id(), connection.deliver(&mut self.pool));
             connection.update_totals(&mut self.server);
-            self.pubsub.resume_watches(connection);
-            self.schedule(id, next);
+            if connection.unpause_watches() {
+                replica.watchers.resume(id);
+            }
+            self.schedule(id, next, replica);
         }
     }
 
     /// Notifies subscribers and tracking clients of applied entries. These pushes are flushed
     /// together with the replies, and precede them.
-    pub fn notify_before_replies(&mut self, now: &Now, node: &mut Node) {
-        collect_script_calls(now, node, &mut self.server, &mut self.pubsub);
+    pub fn notify_before_replies(&mut self, now: &Now, replica: &mut Replica) {
+        collect_script_calls(now, &mut replica.node, &mut self.server, &mut self.pubsub);
         if self.pubsub.is_idle() {
             return;
         }
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
         let tracked_keys_max = self.server.control.settings.tracked_keys_max;
-        self.pubsub.notify_before_replies(node, tracked_keys_max, &mut sender);
+        self.pubsub.notify_before_replies(&mut replica.node, tracked_keys_max, &mut sender);
         let disconnected = sender.into_disconnected();
-        self.disconnect(disconnected);
+        self.disconnect(disconnected, replica);
     }
 
     /// Sends watch events for the entries applied in this turn.
-    pub fn notify_watchers(&mut self, now: &Now, node: &Node) {
-        if self.pubsub.watchers.is_empty() {
+    pub fn notify_watchers(&mut self, now: &Now, replica: &mut Replica) {
+        if replica.watchers.is_empty() {
             return;
         }
         let is_over_limit = self.server.buffers.is_over_output_max();
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
-        self.pubsub.watchers.listen(now.monotonic, node, &mut sender);
-        self.flush();
+        replica.watchers.listen(now.monotonic, &replica.node, &mut sender);
+        self.flush(replica);
     }
 
     /// Records the durations of applied writes in the statistics and the slow log.
     #[inline]
-    pub fn note_applied(&mut self, now: &Now, timed: &mut Vec<TimedWrite>) {
-        for TimedWrite { command, took, sender, slow } in timed.drain(..) {
+    pub fn note_applied(&mut self, now: &Now, replica: &mut Replica) {
+        for TimedWrite { command, took, sender, slow } in replica.out.timed.drain(..) {
             self.server.observers.commands.time(command, Work::Apply, took);
-            let id = sender.map(|to| self.server.waiters.connection_of(to));
+            let id = sender.map(|to| replica.waiters.connection_of(to));
             let connection = id.and_then(|id| self.connections.get_mut(id));
             let resp = connection.and_then(|connection| connection.frontend().resp());
             let names = resp.map_or(["", ""], |resp| resp.slow_log_names());
@@ -474,9 +485,9 @@ impl Clients {
     }
 
     /// Sends this turn's commands to monitors, and flushes them to the audit log.
-    pub fn notify_observers(&mut self, now: &Now, node: &mut Node) {
+    pub fn notify_observers(&mut self, now: &Now, replica: &mut Replica) {
         // This turn's reads may have run scripts, or overfilled the tracking table.
-        self.notify_before_replies(now, node);
+        self.notify_before_replies(now, replica);
         self.server.observers.end_turn();
         if self.server.observers.monitors.is_empty() {
             return;
@@ -484,19 +495,19 @@ impl Clients {
         let is_over_limit = self.server.buffers.is_over_output_max();
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, is_over_limit);
         self.server.observers.monitors.send(now.wall_ms, |id, lines| sender.offer(id, lines));
-        self.flush();
+        self.flush(replica);
     }
 
     /// Closes subscribers and watchers, and invalidates client-side caches, because this node has
     /// lost contact with its cluster.
     #[cold]
-    pub fn notify_of_isolation(&mut self, node: &Node) {
+    pub fn notify_of_isolation(&mut self, replica: &Replica) {
         let mut closed = 0;
         self.connections.enqueue_if(|connection| {
-            let is_affected =
-                connection.is_open() && !connection.accepts_stale_reads(node.config().read_quorum);
+            let is_affected = connection.is_open()
+                && !connection.accepts_stale_reads(replica.node.config().read_quorum);
             if is_affected {
-                let watches = self.pubsub.has_watcher(connection.id());
+                let watches = replica.watchers.has(connection.id());
                 closed += usize::from(connection.notify_of_isolation(watches, &mut self.pool));
             }
             is_affected
@@ -509,23 +520,24 @@ impl Clients {
     // Closing
 
     /// Drops the connections that cannot take their pushes, and logs each reason.
-    fn disconnect(&mut self, connections: Vec<(u64, &str)>) {
+    fn disconnect(&mut self, connections: Vec<(u64, &str)>, replica: &mut Replica) {
         for (id, reason) in connections {
             let Some(connection) = self.connections.get_mut(id) else { continue };
             log::warn!("{}: closed: {reason}", connection.client().peer);
-            self.remove(id);
+            self.remove(id, replica);
         }
     }
 
-    fn remove(&mut self, id: u64) {
+    fn remove(&mut self, id: u64, replica: &mut Replica) {
         let Some(connection) = self.connections.remove(id) else { return };
         connection.remove_from_totals(&mut self.server);
         self.server.shards.closed_clients.note(&connection);
+        replica.watchers.forget(id);
         self.pubsub.remove(id);
         self.cancel_etcd_calls(id);
         self.server.observers.remove_monitor(id);
         self.server.control.remove(id);
-        self.unblock_if_closing(id);
+        self.unblock_if_closing(id, replica);
     }
 
     fn sweep_within(&mut self, now: Instant, interval: Duration) {
@@ -533,7 +545,7 @@ impl Clients {
     }
 
     /// Drops connections whose request or close has timed out, and queues stalled ones.
-    pub fn sweep(&mut self, now: &Now) {
+    pub fn sweep(&mut self, now: &Now, replica: &mut Replica) {
         if self.sweep_at > now.monotonic {
             return;
         }
@@ -550,7 +562,7 @@ impl Clients {
             can_stall |= must_serve == Some(false) || is_detecting;
             must_serve == Some(true) || is_detecting
         });
-        timed_out.into_iter().for_each(|id| self.remove(id));
+        timed_out.into_iter().for_each(|id| self.remove(id, replica));
         if can_stall {
             self.sweep_within(now.monotonic, STALL_CHECK_INTERVAL);
         } else if can_time_out {
@@ -559,7 +571,7 @@ impl Clients {
     }
 
     /// Evicts stalled clients, largest output first, while the total exceeds `--client-output-max`.
-    fn evict_stalled(&mut self, now: Instant) {
+    fn evict_stalled(&mut self, now: Instant, replica: &mut Replica) {
         if !self.server.buffers.is_over_output_max() {
             return;
         }
@@ -583,7 +595,7 @@ impl Clients {
             connection.abandon(now, &message, &mut self.pool);
             connection.update_totals(&mut self.server);
             if connection.unread_bytes() > EVICTED_BYTES_MAX {
-                self.remove(id);
+                self.remove(id, replica);
             }
             self.cancel_etcd_calls(id);
         }

@@ -19,8 +19,9 @@ impl Clients {
         if group.peers.is_none() && presence.is_idle() {
             return;
         }
-        presence.receive(now.monotonic, &group.node, group.peers.as_mut());
-        presence.take_changed_queues(|name, tickets| self.server.waiters.set_rivals(name, tickets));
+        presence.receive(now.monotonic, &group.replica.node, group.peers.as_mut());
+        presence
+            .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));
         while let Some((id, round)) = presence.end_round(now.monotonic) {
             self.connections.enqueue(id).into_iter().for_each(|it| it.end_round(round));
         }
@@ -30,10 +31,10 @@ impl Clients {
     #[inline]
     pub fn send_presence(&mut self, now: &Now, group: &mut RaftGroup) {
         if group.peers.is_none() {
-            return self.server.waiters.forget_changed_tickets();
+            return group.replica.waiters.forget_changed_tickets();
         }
         let presence = &mut self.pubsub.subscribers.presence;
-        let waiters = &mut self.server.waiters;
+        let waiters = &mut group.replica.waiters;
         waiters.take_changed_tickets(|name, ticket| presence.set(Topic::Queue, name, ticket));
         let (mut clients, mut bytes) = (Vec::new(), 0);
         if presence.owes_clients() {
@@ -43,7 +44,7 @@ impl Clients {
             });
         }
         if let Some(peers) = &mut group.peers {
-            let interval = group.node.config().election_timeout;
+            let interval = group.replica.node.config().election_timeout;
             self.pubsub.subscribers.presence.send(now.monotonic, interval, &clients, peers);
         }
     }

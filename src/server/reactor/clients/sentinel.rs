@@ -12,7 +12,7 @@ impl Clients {
     /// Runs the checks of [`discovery`] if they are due, and publishes their events.
     #[inline]
     pub fn follow_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
-        if self.server.discovery.needs_check(now.monotonic, &group.node) {
+        if self.server.discovery.needs_check(now.monotonic, &group.replica.node) {
             self.check_cluster(now, group);
         }
     }
@@ -20,16 +20,17 @@ impl Clients {
     #[cold]
     fn check_cluster(&mut self, now: &Now, group: &mut RaftGroup) {
         let was_leaderless = self.server.discovery.is_leaderless();
-        let was_leader = self.server.discovery.last_leader() == Some(group.node.config().id);
+        let was_leader =
+            self.server.discovery.last_leader() == Some(group.replica.node.config().id);
         let events = discovery::check(&mut self.turn(now, group));
-        if !events.is_empty() || was_leaderless && group.node.leader().is_some() {
+        if !events.is_empty() || was_leaderless && group.replica.node.leader().is_some() {
             // Queries for the leader wait in the backlog, and so do writes during a transfer.
             self.retry_backlog(RETRIED_BYTES_MIN);
         }
         let mut sender = PushSender::new(&mut self.connections, &mut self.pool, false);
         events.iter().for_each(|event| self.pubsub.subscribers.announce(event, &mut sender));
         let disconnected = sender.into_disconnected();
-        self.disconnect(disconnected);
+        self.disconnect(disconnected, &mut group.replica);
         if group.is_leader() && (was_leaderless || !was_leader) && !self.server.redis.reports_master
         {
             self.close_clients_that_cache_roles();

@@ -1,10 +1,10 @@
 //! Runs the server's part of [sharding](crate::shards) in the turn.
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::reactor::group::RaftGroup;
-use crate::request::blocking::End;
+use crate::reactor::group::{RaftGroup, Replica};
 use crate::shards;
-use kvorum_core::{Instant, Node, Now, Output};
+use kvorum_core::{Instant, Now};
+use kvorum_replica::blocking::End;
 
 impl Clients {
     /// Returns the next timer deadline of the links, the checks, the logins and the user changes.
@@ -21,8 +21,8 @@ impl Clients {
         if !self.server.shards.is_sharded() {
             return;
         }
-        self.verifier.receive(now.monotonic, &mut group.node);
-        for (to, result) in self.links.receive(now, &mut group.node) {
+        self.verifier.receive(now.monotonic, &mut group.replica.node);
+        for (to, result) in self.links.receive(now, &mut group.replica.node) {
             let catch_up = || group.read_barrier(now, to, None).is_none();
             self.server.shards.users.on_relayed(to, result, catch_up);
         }
@@ -31,14 +31,14 @@ impl Clients {
     /// Follows the changes of the record, and sends the core's steps. Runs before the replies in
     /// the same output are delivered.
     #[inline]
-    pub fn follow_store(&mut self, now: &Now, group: &mut RaftGroup) {
-        let RaftGroup { node, out, .. } = group;
-        if self.server.shards.is_outdated(node) {
-            self.refresh_shards(now, node);
+    pub fn follow_store(&mut self, now: &Now, replica: &mut Replica) {
+        if self.server.shards.is_outdated(&replica.node) {
+            self.refresh_shards(now, replica);
         }
         if self.server.shards.logins.end_grace(now.monotonic) {
-            self.close_outdated_groups(node, out);
+            self.close_outdated_groups(replica);
         }
+        let Replica { node, out, .. } = replica;
         if !out.steps.is_empty() {
             out.steps.drain(..).for_each(|step| self.links.send_step(now.monotonic, node, step));
         }
@@ -48,7 +48,8 @@ impl Clients {
     }
 
     #[cold]
-    fn refresh_shards(&mut self, now: &Now, node: &mut Node) {
+    fn refresh_shards(&mut self, now: &Now, replica: &mut Replica) {
+        let Replica { node, waiters, .. } = replica;
         self.verifier.follow(now.monotonic, node);
         let changes = self.server.shards.refresh(now.monotonic, node);
         node.store().record().into_iter().for_each(|record| self.links.note_map(&record.map));
@@ -59,21 +60,22 @@ impl Clients {
             });
         }
         if changes.slots {
-            self.server.waiters.note_changed_slots();
+            waiters.note_changed_slots();
             self.retry_backlog(node.write_capacity_bytes().max(RETRIED_BYTES_MIN));
         }
     }
 
     /// Closes the connections of the groups that have presented an earlier secret.
     #[cold]
-    fn close_outdated_groups(&mut self, node: &mut Node, out: &mut Output) {
+    fn close_outdated_groups(&mut self, replica: &mut Replica) {
+        let Replica { node, out, waiters, .. } = replica;
         let (secret_version, mut closed) = (node.store().extension().secret_version, Vec::new());
         self.connections.enqueue_if(|connection| {
             let access = &connection.client().access;
             let is_outdated = access.is_group && access.secret_version != secret_version;
             if is_outdated {
                 connection.close();
-                self.server.waiters.end(connection.id(), &End::Closed);
+                waiters.end(connection.id(), &End::Closed);
                 closed.push(connection.id());
             }
             is_outdated
@@ -84,12 +86,12 @@ impl Clients {
     /// Describes the group, spreads the leaders, and advances the user changes.
     #[inline]
     pub fn maintain_store(&mut self, now: &Now, group: &mut RaftGroup) {
-        self.server.shards.logins.expire_lost(now.monotonic, &mut group.node);
+        self.server.shards.logins.expire_lost(now.monotonic, &mut group.replica.node);
         if !self.server.shards.is_sharded() {
             return;
         }
         shards::maintain(&mut self.turn(now, group));
-        let node = &group.node;
+        let node = &group.replica.node;
         for (to, outcome) in self.server.shards.users.advance(now.monotonic, node, &mut self.links)
         {
             self.queue_reply(to, &outcome.response(node), node.applied());

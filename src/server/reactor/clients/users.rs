@@ -4,16 +4,11 @@ use foldhash::HashMap;
 use kvorum_protocol::{Read, Request};
 
 use super::{Clients, RETRIED_BYTES_MIN};
-use crate::auth::Answer;
-use crate::reactor::group::RaftGroup;
-use crate::request::blocking::End;
-use kvorum_core::{self as core, Now, Reply, ReplyTo};
-
-/// The reply address of the barrier before wrong passwords are refused. No connection has this id.
-const LOGINS: ReplyTo = ReplyTo::new(u64::MAX - 2, 0);
-
-/// The connection id of the barriers that confirm correct passwords.
-const CONFIRMATIONS: u64 = u64::MAX - 24;
+use crate::auth::{Access, Answer};
+use crate::reactor::group::{RaftGroup, Replica};
+use kvorum_core::{Now, ReplyTo};
+use kvorum_replica::Origin;
+use kvorum_replica::blocking::{End, Waiters};
 
 /// The number of election timeouts for which a correct password waits for its barrier.
 const CONFIRMATION_ELECTION_TIMEOUTS: u32 = 2;
@@ -22,11 +17,11 @@ impl Clients {
     /// Follows the user changes that the core has applied. Runs after each poll, before its replies
     /// and pushes are delivered.
     #[inline]
-    pub fn follow_users(&mut self, group: &mut RaftGroup) {
-        if self.server.users.are_outdated(&group.node) {
-            self.reload_users(group);
+    pub fn follow_users(&mut self, replica: &mut Replica) {
+        if self.server.users.are_outdated(&replica.node) {
+            self.reload_users(replica);
         }
-        let node = &group.node;
+        let node = &replica.node;
         if self.last_user_change != node.last_user_change() && !node.awaits_user_change() {
             // The held writes precede the next change of the connection that is answered now.
             self.last_user_change = node.last_user_change();
@@ -35,14 +30,14 @@ impl Clients {
     }
 
     #[cold]
-    fn reload_users(&mut self, group: &mut RaftGroup) {
-        self.server.users.reload(&group.node);
+    fn reload_users(&mut self, replica: &mut Replica) {
+        self.server.users.reload(&replica.node);
         self.server.etcd.iter_mut().for_each(|etcd| etcd.wake_all());
         // The new access of each affected connection; `None` if it is closed.
         let mut changed = HashMap::default();
         self.connections.enqueue_if(|connection| {
             let (id, former) = (connection.id(), connection.client().access.without_quota());
-            let watches = self.pubsub.has_watcher(id);
+            let watches = replica.watchers.has(id);
             let must_close = !connection.renew_access(&self.server.users, watches);
             let access = &connection.client().access;
             if must_close {
@@ -51,17 +46,17 @@ impl Clients {
                 if !self.server.shards.users.defer_closing(id) {
                     connection.close();
                 }
-                self.server.waiters.end(id, &End::Closed);
+                replica.waiters.end(id, &End::Closed);
                 changed.insert(id, None);
             } else {
-                self.server.waiters.authorize(id, access);
+                authorize(&mut replica.waiters, id, access);
                 changed.extend(
                     (!access.is_same_as(&former)).then(|| (id, Some(access.without_quota()))),
                 );
             }
             must_close
         });
-        group.node.refuse_reads(&mut group.out, |to, read| match changed.get(&to.connection) {
+        replica.node.refuse_reads(&mut replica.out, |to, read| match changed.get(&to.connection) {
             None => false,
             // A barrier returns no data.
             Some(_) if matches!(read, Read::Exists(keys) if keys.is_empty()) => false,
@@ -81,31 +76,31 @@ impl Clients {
                 logins.on_result(job.fail());
             }
         }
-        if logins.begin_catch_up() && group.read_barrier(now, LOGINS, None).is_some() {
+        let to = Origin::Logins.reply_to(0);
+        if logins.begin_catch_up() && group.read_barrier(now, to, None).is_some() {
             logins.end_catch_up();
         }
-        if let Some(tag) = self.server.users.confirmations.begin(|| group.node.leader().is_some()) {
+        if let Some(tag) =
+            self.server.users.confirmations.begin(|| group.replica.node.leader().is_some())
+        {
             // The barrier outlasts a change of leader.
-            let to = ReplyTo { forwards: true, ..ReplyTo::new(CONFIRMATIONS, tag) };
-            let config = group.node.config();
+            let to = ReplyTo { forwards: true, ..Origin::Confirmations.reply_to(tag) };
+            let config = group.replica.node.config();
             let timeout = config.election_timeout * CONFIRMATION_ELECTION_TIMEOUTS;
             let timeout = timeout.min(config.quorum_timeout);
             if let Some(result) = group.read_barrier(now, to, Some(timeout)) {
-                self.end_confirmation(tag, result.is_ok());
+                self.end_confirmation(tag, result.is_ok(), &mut group.replica.waiters);
             }
         }
     }
 
-    /// Takes a reply of the core, if it ends a barrier of logins.
-    pub(super) fn on_login_barrier(&mut self, reply: &Reply) {
-        if reply.to == LOGINS {
-            self.server.users.logins.end_catch_up();
-        } else if reply.to.connection == CONFIRMATIONS {
-            self.end_confirmation(reply.to.tag, !matches!(reply.answer, core::Answer::Refused(_)));
-        }
-    }
-
-    fn end_confirmation(&mut self, tag: u32, has_succeeded: bool) {
+    /// Takes the result of a barrier that confirms correct passwords.
+    pub(super) fn end_confirmation(
+        &mut self,
+        tag: u32,
+        has_succeeded: bool,
+        waiters: &mut Waiters<Access>,
+    ) {
         let (tickets, barrier) = self.server.users.confirmations.end(tag, has_succeeded);
         for ticket in tickets {
             if let Some(connection) = self.connections.enqueue(ticket.connection) {
@@ -115,8 +110,16 @@ impl Clients {
         let Some(barrier) = barrier else { return };
         self.connections.enqueue_if(|connection| {
             connection.confirm_login(barrier);
-            self.server.waiters.authorize(connection.id(), &connection.client().access);
+            authorize(waiters, connection.id(), &connection.client().access);
             false
         });
     }
+}
+
+/// Ends the waits of a connection that its new permissions do not allow.
+fn authorize(waiters: &mut Waiters<Access>, connection: u64, access: &Access) {
+    waiters.authorize(connection, |blocked| {
+        blocked.credentials = access.without_quota();
+        access.denial_of(&blocked.request()).map(|denial| denial.to_string())
+    });
 }

@@ -1,10 +1,8 @@
-//! This node's member of a Raft group: the core, and the I/O that it needs for its log, peers and
-//! snapshots.
+//! This node's member of a Raft group: the replica, and the I/O for its log, peers and snapshots.
 
 mod archive;
 mod defragmenter;
 mod isolation;
-mod log_writer;
 mod removal;
 mod snapshots;
 
@@ -19,32 +17,36 @@ use kvorum_protocol::{LogIndex, Quorum};
 use super::clients::Clients;
 use super::poller::Poller;
 use super::{Fatal, PEER_LISTENER};
+use crate::auth::Access;
 use crate::clock;
 use crate::config::Fsync;
 use crate::connection::Connections;
 use crate::peer::{Peers, PeersConfig};
 use crate::pubsub::PubSub;
-use crate::request::{GroupContext, ServerContext, Turn, barrier_read};
+use crate::request::{GroupContext, ServerContext, Turn};
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
 use kvorum_core::{
-    Disagreement, Instant, Node, Now, Options, Output, RaftRole, ReadContext, ReadOutcome, Refusal,
-    ReplyTo,
+    Disagreement, Instant, NextSegment, Node, Now, Options, RaftRole, ReadContext, ReadOutcome,
+    Refusal, ReplyTo,
 };
+use kvorum_replica::barrier_read;
 use kvorum_storage::archive::ArchiveConfig;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::wal::Writer;
-use kvorum_storage::{LogTail, SnapshotCounts, SnapshotsConfig};
+use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail, Snapshots, SnapshotsConfig};
 
 use archive::ArchiveDriver;
 use defragmenter::Defragmenter;
 use isolation::Isolation;
-use log_writer::LogWriter;
 use removal::Removal;
 use snapshots::SnapshotDriver;
 
 /// Commands that block a turn for this long are logged.
 const LONG_COMMAND_LOGGED_MIN: Duration = Duration::from_secs(1);
+
+/// A replica whose blocked commands carry their clients' permissions.
+pub type Replica = kvorum_replica::Replica<Access>;
 
 /// The components of a Raft group.
 pub struct GroupParts {
@@ -64,17 +66,19 @@ pub struct GroupParts {
     pub archive: Option<(PathBuf, ArchiveConfig)>,
 }
 
-/// The core of one Raft group, with its log, peers and snapshots.
+/// The replica of one Raft group, with its threads and peer connections.
 pub struct RaftGroup {
     /// Signals long commands to other threads.
     pub activity: Arc<Activity>,
     _watchdog: Watchdog,
-    /// The core.
-    pub node: Node,
-    /// The core's output that is not delivered yet.
-    pub out: Output,
-    /// The write path of the log.
-    pub log: LogWriter,
+    /// The state that needs no I/O.
+    pub replica: Replica,
+    /// Writes the log.
+    pub log: LogThread,
+    /// How long to busy-poll while writes are in flight, derived from the last sync.
+    pub busy_poll_window: Duration,
+    /// Whether the log's next segment could not be created.
+    is_disk_full: bool,
     /// The peer connections; `None` without a peer port.
     pub peers: Option<Peers>,
     /// Reads the log and snapshots for lagging members; `None` without a peer port.
@@ -104,10 +108,12 @@ impl RaftGroup {
         let GroupParts { node, writer, fsync, peers, snapshots, disk, archive } = parts;
         let waker = || Arc::clone(poller.waker());
         let context = GroupContext::new(writer.identity());
-        let log = LogWriter::new(&node, LogThread::start(writer, fsync, window_max, waker())?);
+        let log = LogThread::start(writer, fsync, window_max, waker())?;
+        let queue = LogQueue::new(&node, GROUP_BYTES_MAX);
+        let scheduler = Snapshots::new(snapshots, &clock::now());
         let start_archive = |(path, config)| ArchiveDriver::start(path, config, Arc::clone(&disk));
         let archive = archive.map(start_archive).transpose()?;
-        let snapshots = SnapshotDriver::start(snapshots, context.cluster_id, disk, poller.waker())?;
+        let snapshots = SnapshotDriver::start(context.cluster_id, disk, poller.waker())?;
         let start_reader = |peers: &PeersConfig| LogReader::start(Arc::clone(&peers.disk), waker());
         let reader = peers.as_ref().map(start_reader).transpose()?;
         let start_peers =
@@ -118,9 +124,10 @@ impl RaftGroup {
         Ok(RaftGroup {
             activity,
             _watchdog: watchdog,
-            node,
-            out: Output::default(),
+            replica: Replica::new(node, queue, scheduler),
             log,
+            busy_poll_window: Duration::ZERO,
+            is_disk_full: false,
             peers,
             reader,
             snapshots,
@@ -135,51 +142,40 @@ impl RaftGroup {
 
     /// Whether this node has the leader role.
     pub fn is_leader(&self) -> bool {
-        matches!(self.node.status().role, RaftRole::Leader { .. })
-    }
-
-    /// Whether a write waits for the disk or for its reply.
-    pub fn has_writes_in_flight(&self) -> bool {
-        self.log.is_busy() || self.node.writers().waiting > 0
+        matches!(self.replica.node.status().role, RaftRole::Leader { .. })
     }
 
     /// Whether the next turn has work without an event.
     pub fn has_work(&self) -> bool {
-        self.peers.as_ref().is_some_and(Peers::has_work) || self.snapshots.has_work()
-    }
-
-    /// Whether a timer of the core has expired.
-    pub fn has_expired_timer(&self, now: &Now) -> bool {
-        self.node.deadline() <= now.monotonic
+        self.peers.as_ref().is_some_and(Peers::has_work) || self.replica.snapshots.has_work()
     }
 
     /// Returns the next timer deadline.
     pub fn deadline(&self) -> Instant {
-        self.node
+        self.replica
             .deadline()
-            .min(self.log.deadline(&self.node))
-            .min(self.snapshots.deadline())
             .min(self.archive.as_ref().map_or(Instant::NEVER, ArchiveDriver::deadline))
             .min(self.peers.as_ref().map_or(Instant::NEVER, Peers::deadline))
             .min(self.removal.deadline())
             .min(self.defragmenter.deadline())
     }
 
-    /// Returns the snapshot and log statistics.
-    pub fn snapshot_counts(&self) -> SnapshotCounts {
-        self.snapshots.counts()
-    }
-
     // Input
 
     /// Reports the log thread's progress to the core. Returns whether there was any.
     pub fn take_log_progress(&mut self) -> Result<bool, Fatal> {
-        let Some(progress) = self.log.take_progress(&mut self.node).map_err(Fatal::Log)? else {
-            return Ok(false);
-        };
-        self.snapshots.record_log_size(progress.appended_bytes, progress.log_bytes);
-        if let Some((tail, peers)) = progress.durable.zip(self.peers.as_mut()) {
-            peers.set_durable(LogTail { last: tail.last.max(self.node.lost_until()), ..tail });
+        let Some(status) = self.log.status().map_err(Fatal::Log)? else { return Ok(false) };
+        self.is_disk_full = status.next_segment == NextSegment::Lacking;
+        let durable = self.replica.on_log_status(&status, || {
+            let timing = self.log.timing();
+            self.busy_poll_window = timing.window;
+            timing.sync_time
+        });
+        if let Some((tail, peers)) = durable.zip(self.peers.as_mut()) {
+            peers.set_durable(LogTail {
+                last: tail.last.max(self.replica.node.lost_until()),
+                ..tail
+            });
         }
         Ok(true)
     }
@@ -190,16 +186,16 @@ impl RaftGroup {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
             match fetched {
                 Fetched::Log { member, from, batches } => {
-                    self.node.fetched(now, member, from, batches);
+                    self.replica.node.fetched(now, member, from, batches);
                 }
                 Fetched::Snapshot { member, part } => {
-                    self.node.snapshot_fetched(now, member, part);
+                    self.replica.node.snapshot_fetched(now, member, part);
                 }
             }
         }
         self.receive_from_peers(now)?;
-        self.snapshots.take_results(now, &mut self.node, &mut self.out, &mut self.context);
-        if self.removal.is_in_log(&self.node) {
+        self.snapshots.take_results(now, &mut self.replica, &mut self.context);
+        if self.removal.is_in_log(&self.replica.node) {
             self.retire(now);
         }
         Ok(())
@@ -207,7 +203,7 @@ impl RaftGroup {
 
     fn receive_from_peers(&mut self, now: &Now) -> Result<(), Fatal> {
         let Some(peers) = &mut self.peers else { return Ok(()) };
-        peers.receive(now, &mut self.node);
+        peers.receive(now, &mut self.replica.node);
         match peers.take_fatal_rejection() {
             Some(rejection) if rejection.reason == Reason::Removed => {
                 log::info!("{rejection}");
@@ -216,7 +212,7 @@ impl RaftGroup {
             Some(rejection) => return Err(Fatal::DataLost(rejection)),
             None => {}
         }
-        match self.node.take_disagreement() {
+        match self.replica.node.take_disagreement() {
             Some(outvoted @ Disagreement::Outvoted { .. }) => Err(Fatal::Outvoted(outvoted)),
             Some(split) => {
                 log::error!("{split}");
@@ -229,7 +225,7 @@ impl RaftGroup {
     /// Leaves the cluster. Until the process exits, clients are redirected to the remaining
     /// members.
     fn retire(&mut self, now: &Now) {
-        self.node.retire(now);
+        self.replica.node.retire(now);
         if let Some(peers) = self.peers.take() {
             // Redirected clients need these to recognize the cluster.
             self.context.incarnations.extend(peers.incarnations());
@@ -237,61 +233,54 @@ impl RaftGroup {
         self.removal.record(now.monotonic);
     }
 
-    /// Runs the core's timers.
-    pub fn tick(&mut self, now: &Now) {
-        if self.node.has_queued_writes() {
-            self.run_commands(|group| group.node.tick(now));
-        } else {
-            self.node.tick(now);
-        }
-        if let Some(jump) = self.node.take_clock_jump() {
-            log::warn!("{jump}");
-        }
-    }
-
     // Output
 
-    /// Routes the core's output, except its replies, to the log, the peers and the snapshots.
+    /// Passes the core's messages to the peers, and its fetches to the log reader.
     pub fn route_output(&mut self, now: &Now) {
-        self.log.push(&mut self.out);
+        let out = &mut self.replica.out;
         if let Some(peers) = &mut self.peers {
-            for (to, message) in &self.out.messages {
+            for (to, message) in &out.messages {
                 peers.send(now, *to, message);
             }
         }
         if let Some(reader) = &mut self.reader {
-            self.out.fetches.drain(..).for_each(|fetch| reader.submit(fetch));
-            self.out.snapshot_fetches.drain(..).for_each(|fetch| reader.submit_snapshot(fetch));
+            out.fetches.drain(..).for_each(|fetch| reader.submit(fetch));
+            out.snapshot_fetches.drain(..).for_each(|fetch| reader.submit_snapshot(fetch));
         }
-        self.snapshots.store_chunks(&mut self.out);
     }
 
     /// Flushes the queued peer messages, with one write per connection.
     pub fn flush_peers(&mut self, now: &Now) {
         if let Some(peers) = &mut self.peers {
-            peers.flush(now, &mut self.node);
+            peers.flush(now, &mut self.replica.node);
         }
     }
 
-    /// Advances the archive, the current snapshot and the clients' snapshot requests, and compacts
-    /// the log that snapshots cover.
-    pub fn advance_snapshots(&mut self, now: &Now, is_idle: bool, clients: &mut Clients) {
-        let RaftGroup { node, out, context, .. } = self;
+    /// Advances the archive, and requests the snapshots that it or a client needs.
+    pub fn request_snapshots(&mut self, now: &Now) {
+        let Replica { node, snapshots, .. } = &mut self.replica;
         if let Some(archive) = self.archive.as_mut().filter(|it| it.deadline() <= now.monotonic) {
-            let progress = context.archive.insert(archive.step(now, node)).progress;
+            let progress = self.context.archive.insert(archive.step(now, node)).progress;
             // On a full data disk, new writes matter more than a gap in the archive.
-            let archived = Some(progress.copied).filter(|_| !self.log.is_disk_full());
-            self.snapshots.serve_archive(archived, progress.wants_snapshot_after);
+            snapshots.note_archived(Some(progress.copied).filter(|_| !self.is_disk_full));
+            let newest = snapshots.facts();
+            let is_needed = progress.wants_snapshot_after.is_some_and(|it| newest.index <= it);
+            if is_needed && !newest.in_progress {
+                snapshots.save();
+            }
         }
-        if let Some(upto) = self.snapshots.step(now, is_idle, node, out, context, clients) {
-            self.log.compact(upto);
-        }
+        self.snapshots.start_requests(now, &mut self.replica, &mut self.context);
+    }
+
+    /// Starts the snapshot jobs, and advances the clients' backups and exports.
+    pub fn advance_snapshots(&mut self, now: &Now, clients: &mut Clients) {
+        self.snapshots.advance(now, &mut self.replica, &mut self.context, clients);
     }
 
     /// Archives the rest of the log, until `deadline` at the latest.
     pub fn finish_archive(&self, deadline: Instant) {
         if let Some(archive) = &self.archive {
-            archive.finish(&self.node, deadline);
+            archive.finish(&self.replica.node, deadline);
         }
     }
 
@@ -308,11 +297,13 @@ impl RaftGroup {
     ) -> Turn<'a> {
         Turn {
             now,
-            node: &mut self.node,
+            node: &mut self.replica.node,
             group: &mut self.context,
             peers: self.peers.as_ref(),
             server,
             clients,
+            waiters: &mut self.replica.waiters,
+            watchers: &mut self.replica.watchers,
             pubsub,
             outbox_end: usize::MAX,
             script_steps_end: u64::MAX,
@@ -330,8 +321,8 @@ impl RaftGroup {
         timeout: Option<Duration>,
     ) -> Option<Result<(), Refusal>> {
         let options = Options { quorum: Some(Quorum::Majority), timeout };
-        let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
-        match self.node.read(now, &asker, &barrier_read(), &mut self.scratch) {
+        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
+        match self.replica.node.read(now, &context, &barrier_read(), &mut self.scratch) {
             Ok(ReadOutcome::Ready(..)) => Some(Ok(())),
             Ok(ReadOutcome::Waiting { .. }) => None,
             Ok(ReadOutcome::Later) => Some(Err(Refusal::Busy)),
@@ -345,7 +336,7 @@ impl RaftGroup {
     #[inline]
     pub fn run_commands<R>(&mut self, section: impl FnOnce(&mut RaftGroup) -> R) -> R {
         if let Some(peers) = &mut self.peers {
-            peers.lend_links(self.node.keepalive());
+            peers.lend_links(self.replica.node.keepalive());
         }
         self.activity.set_in_commands(true);
         let result = section(self);
@@ -366,7 +357,7 @@ impl RaftGroup {
         }
         let before = std::mem::replace(now, clock::now());
         let took = now.monotonic.since(before.monotonic);
-        self.node.note_long_command(now, took);
+        self.replica.node.note_long_command(now, took);
         if took >= LONG_COMMAND_LOGGED_MIN {
             let seconds = took.as_secs_f64();
             log::warn!("long commands blocked all clients of this node for {seconds:.1} s");

@@ -1,0 +1,78 @@
+//! Passes blocking commands to the replica's [waiters](kvorum_replica::blocking).
+
+use kvorum_core::ReplyTo;
+use kvorum_protocol::catalog::is_read;
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Command, ErrorCode, Response};
+use kvorum_replica::blocking::{Admission, BlockRequest};
+
+use super::execute::{ClientState, Outcome, RequestOptions, waits};
+use super::turn::Turn;
+use crate::stats::latencies::Group;
+
+/// The library of RQ and Celery, whose workers exit at `TRYAGAIN` but reconnect after a close.
+pub const REDIS_PY: &str = "redis-py";
+
+const OVER_LIMIT: &str = "the blocked commands on this node have reached their memory limit of \
+                          256 MiB; wait on fewer keys, or try again later";
+
+/// Whether a response reports that the cluster cannot serve a blocked command now.
+pub fn is_outage(response: &Response<'_>) -> bool {
+    use ErrorCode::{Busy, LeaderChanged, NoLeader, QuorumTimeout};
+    matches!(
+        response,
+        Response::Error { code: Busy | LeaderChanged | NoLeader | QuorumTimeout, message }
+            if *message != OVER_LIMIT
+    )
+}
+
+impl ClientState {
+    /// Whether a blocking command must wait until the leader has applied the connection's last
+    /// write, which it answers earlier if W is below a majority. The wait ends at the quorum
+    /// timeout.
+    pub fn awaits_own_writes(&mut self, turn: &Turn<'_>) -> bool {
+        turn.node.leads() && self.await_own_writes(turn, None) == Ok(false)
+    }
+
+    /// Makes a blocking command a waiter, whose reply comes under `tag`. The command may be a read,
+    /// if it [may wait](kvorum_replica::blocking::may_wait).
+    ///
+    /// # Errors
+    /// The response to a refused command, which is not applied.
+    pub(super) fn block<'t>(
+        &mut self,
+        turn: &'t mut Turn<'_>,
+        tag: u32,
+        (command, call): (&Command<'_>, Call<'_>),
+        options: &RequestOptions,
+    ) -> Result<Outcome, Response<'t>> {
+        let (group, level) =
+            if is_read(call) { (Group::Read, options.level) } else { (Group::Write, None) };
+        let stamp = turn.server.latencies.stamp(group);
+        let request = BlockRequest {
+            to: ReplyTo { connection: self.id, tag, stamp, forwards: self.may_forward() },
+            call,
+            session: command.session,
+            credentials: self.access.without_quota(),
+            options: self.write_options(options),
+            read_quorum: level.or(self.read_quorum),
+            after: self.last_write.max(options.min_version),
+            is_timed: turn.server.control.slow_log.times(options.command, call.len()),
+        };
+        match turn.waiters.block(turn.now, turn.node, request) {
+            Admission::Waiting => {
+                self.admission_deadline = None;
+                Ok(waits(turn))
+            }
+            Admission::Write => self.write(turn, tag, command, options),
+            Admission::Later => match self.await_admission(turn, options.timeout) {
+                Ok(()) => Ok(Outcome::Later),
+                Err(refusal) => Err(self.refused(turn, refusal)),
+            },
+            Admission::OverLimit => {
+                Err(Response::Error { code: ErrorCode::Busy, message: OVER_LIMIT })
+            }
+            Admission::Refused(refusal) => Err(self.refused(turn, refusal)),
+        }
+    }
+}
