@@ -2,13 +2,13 @@
 //! descriptor, even if the test crashes.
 
 use std::fs::File;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::fd::{AsFd as _, AsRawFd as _};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use crate::support::child::Watchdog;
+use crate::support::process::Process;
 
 /// A network namespace.
 pub struct Namespace {
@@ -21,23 +21,15 @@ impl Namespace {
     /// # Errors
     /// What the kernel says when it gives none.
     pub fn new() -> Result<Namespace, String> {
-        // A process that repeats a byte is in its new namespace. It ends with its input.
-        let mut child = Command::new("unshare")
-            .args(["--net", "cat"])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
+        // Once `cat` echoes a line, it runs in the new namespace.
+        let mut cat = Process::try_start(Command::new("unshare").args(["--net", "cat"]))
             .map_err(|error| format!("unshare: {error}"))?;
-        let _watchdog = Watchdog::over(&child);
-        let mut byte = [b'.'];
-        // Without a namespace it has ended, which the read tells.
-        let _ = child.stdin.as_mut().expect("piped").write_all(&byte);
-        let echoed = child.stdout.as_mut().expect("piped").read_exact(&mut byte);
-        let file = echoed.and_then(|()| File::open(format!("/proc/{}/ns/net", child.id())));
-        let output = child.wait_with_output().map_err(|error| format!("unshare: {error}"))?;
+        // If `unshare` has failed, the read detects it.
+        let _ = writeln!(cat.stdin());
+        let file =
+            cat.stdout.next().and_then(|_| File::open(format!("/proc/{}/ns/net", cat.id())).ok());
         file.map(|file| Namespace { file })
-            .map_err(|_| String::from_utf8_lossy(&output.stderr).trim().to_owned())
+            .ok_or_else(|| String::from_utf8_lossy(&cat.output().stderr).trim().to_owned())
     }
 
     /// Does this in the namespace: on a thread of its own, whose children stay there.

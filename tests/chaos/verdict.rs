@@ -6,10 +6,10 @@ use std::path::Path;
 
 use super::traffic::{KEYS, key_name};
 use super::trial::Trial;
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
 use crate::support::history::Operation;
 use crate::support::linearizable::STEPS_MAX;
+use crate::support::process::Run as _;
 use crate::support::register::{Action, Answer, Call, check_store};
 use crate::support::server::kvorum;
 use crate::support::until;
@@ -60,8 +60,7 @@ struct Log {
 
 impl Log {
     fn read(directory: &Path) -> Log {
-        let output =
-            kvorum().args(["wal", "dump"]).arg(directory).output_in_time().expect("it runs");
+        let output = kvorum().args(["wal", "dump"]).arg(directory).run();
         assert!(output.status.success(), "{output:?}");
         let text = String::from_utf8(output.stdout).expect("a dump is UTF-8");
         let mut log = Log { entries: BTreeMap::new(), committed: 0 };

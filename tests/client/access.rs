@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::path::PathBuf;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
@@ -11,10 +11,10 @@ use kvorum::client::{
 };
 
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
-use crate::support::{PATIENCE, Raises, until};
+use crate::support::{PATIENCE, SetOnDrop, until};
 
 /// Files of nodes that serve nobody without TLS.
 struct Access {
@@ -82,7 +82,7 @@ fn a_program_goes_on_when_the_leader_dies() {
     let lock = client.lock("a lock").unwrap();
     let is_over = AtomicBool::new(false);
     std::thread::scope(|scope| {
-        let raises = Raises(&is_over);
+        let raises = SetOnDrop(&is_over);
         for thread in 0..4 {
             let (client, is_over) = (&client, &is_over);
             scope.spawn(move || {
@@ -168,7 +168,7 @@ fn every_command_gets_in() {
     let cluster = access.cluster();
     let servers = cluster.servers();
     let run = |arguments: &[&str]| {
-        let output = access.command(&servers, arguments).output_in_time().unwrap();
+        let output = access.command(&servers, arguments).run();
         succeeds(&output)
     };
     leader(&connect(&cluster, access.options()));
@@ -205,7 +205,7 @@ fn every_command_gets_in() {
     let lines = directory.path().join("lines");
     fs::write(&lines, "GET k\nPING\n").unwrap();
     prompt.stdin(fs::File::open(&lines).unwrap());
-    assert_eq!(succeeds(&prompt.output_in_time().unwrap()), "VALUE w\nPONG\n");
+    assert_eq!(succeeds(&prompt.run()), "VALUE w\nPONG\n");
 }
 
 /// The command of a watch is handed what the flags say.
@@ -220,12 +220,9 @@ fn a_watch_hands_its_way_in_on() {
     let mut watch = kvorum();
     watch.args(["watch", "asked", "--from", "0", "--servers", server.address()]);
     watch.args(["--tls-ca-cert-file", &authority]);
-    let watch = watch.args(["--", &binary, "set", "answered", "w"]).stdout(Stdio::null()).spawn();
-    let mut watch = watch.unwrap();
+    let _watch = Process::start(watch.args(["--", &binary, "set", "answered", "w"]));
     let found = until("it is answered", || client.get("answered").unwrap());
     assert_eq!(found.value, b"w");
-    watch.kill().unwrap();
-    watch.wait().unwrap();
 }
 
 /// A node that joins asks the others as it serves: with its own certificate.
@@ -237,7 +234,7 @@ fn a_node_joins_a_cluster_that_lets_nobody_in_without_tls() {
     let id = cluster.add_node();
     let place = format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id));
     let add = ["member", "add", "--learner", &place, "--timeout-ms", "30000"];
-    succeeds(&access.command(&cluster.servers(), &add).output_in_time().unwrap());
+    succeeds(&access.command(&cluster.servers(), &add).run());
     cluster.start_node(id);
 }
 

@@ -5,14 +5,13 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 
 /// Returns the exit code, and standard output followed by standard error.
 fn run(line: &str, variables: &[(&str, &str)]) -> (i32, String) {
     let mut command = kvorum();
-    let output = command.args(line.split(' ')).envs(variables.iter().copied()).output_in_time();
-    let output = output.unwrap();
+    let output = command.args(line.split(' ')).envs(variables.iter().copied()).run();
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     (output.status.code().unwrap(), text)
 }

@@ -1,12 +1,9 @@
 //! `kvorum bench` during a leader failure, and alternating between two servers.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::Stdio;
-
 use serde_json::Value;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::tool;
 
@@ -22,7 +19,7 @@ fn the_variable_of_the_client_commands_names_the_servers() {
     let load = "bench --connections 1 --seconds 1 --warmup-seconds 0 --key-space 10 --quiet";
     let mut command = kvorum();
     command.args(load.split(' ')).env("KVORUM_SERVERS", server.address());
-    let output = command.output_in_time().unwrap();
+    let output = command.run();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(server.status_number("keys") > 0, "it was not this server");
 }
@@ -36,26 +33,18 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     let picture = picture.to_str().unwrap();
     let load = "--follow --spread-reads --read-quorum 1 --connections 6 --get 1 --set 1 \
                 --key-space 1000 --seconds 6 --warmup-seconds 0 --timeline 20 --json";
-    let mut child = kvorum()
-        .args(["bench", "--servers", &cluster.servers(), "--svg", picture])
-        .args(load.split_ascii_whitespace())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut bench = kvorum();
+    bench.args(["bench", "--servers", &cluster.servers(), "--svg", picture]);
+    let mut bench = Process::start(bench.args(load.split_ascii_whitespace()));
     // A line of progress each second.
-    let mut progress = BufReader::new(child.stderr.take().unwrap()).lines();
-    for _ in 0..2 {
-        progress.next().expect("it runs for longer").unwrap();
-    }
+    bench.stderr.nth(1).expect("the benchmark is still running");
     // A leader that is killed may be replaced within one interval. One that falls silent first is
     // waited for as long as the election timeout says.
     cluster.pause(leader);
     cluster.leader_of(&followers);
     cluster.kill(leader);
-    let rest: Vec<String> = progress.map(Result::unwrap).collect();
-    let output = child.wait_with_output().unwrap();
-    assert_eq!(output.status.code(), Some(0), "{rest:?}");
+    let output = bench.output();
+    assert_eq!(output.status.code(), Some(0), "{output:?}");
 
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let timeline = &report["timeline"];
@@ -91,8 +80,7 @@ fn writes_find_the_leader_by_themselves() {
         let output = kvorum()
             .args(["bench", "--servers", &servers, "--protocol", protocol])
             .args(load.split_ascii_whitespace())
-            .output_in_time()
-            .unwrap();
+            .run();
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
         assert_eq!(report["errors"], 0, "{report}");
@@ -110,8 +98,7 @@ fn two_servers_are_compared_in_turns() {
         .args(["bench", "--servers", a.address(), "--beside", b.address()])
         .args(["--beside-protocol", "resp"])
         .args(load.split_ascii_whitespace())
-        .output_in_time()
-        .unwrap();
+        .run();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
     assert!(report["ratio"]["requests_per_s"]["median"].is_f64(), "{report}");
@@ -135,8 +122,7 @@ fn a_person_sees_the_timeline_in_lines() {
     let output = kvorum()
         .args(["bench", "--servers", &cluster.servers()])
         .args(load.split_ascii_whitespace())
-        .output()
-        .unwrap();
+        .run();
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     let text = String::from_utf8(output.stdout).unwrap();
     let (_, lines) = text.split_once("  time s ").expect("a timeline");

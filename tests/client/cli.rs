@@ -2,19 +2,18 @@
 //! commands.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::path::Path;
 use std::process::{Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::support::child::{Ends as _, Watchdog};
 use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 
 fn run(arguments: &[&str]) -> Output {
-    kvorum().args(arguments).output_in_time().expect("the binary can be run")
+    kvorum().args(arguments).run()
 }
 
 #[track_caller]
@@ -60,9 +59,9 @@ fn wrong_usage_and_configuration_exit_with_2() {
     ] {
         refuses(&run(arguments), 2, expected);
     }
-    let output = kvorum().env("KVORUM_LISSEN", "a:1").output_in_time().unwrap();
+    let output = kvorum().env("KVORUM_LISSEN", "a:1").run();
     refuses(&output, 2, "KVORUM_LISSEN is not a setting; did you mean KVORUM_LISTEN?");
-    let output = kvorum().env("KVORUM_CONNECTIONS_MAX", "none").output_in_time().unwrap();
+    let output = kvorum().env("KVORUM_CONNECTIONS_MAX", "none").run();
     refuses(&output, 2, "KVORUM_CONNECTIONS_MAX: 'none'");
 }
 
@@ -105,25 +104,16 @@ fn a_flag_beats_the_environment_and_the_environment_beats_the_file() {
         "id = 3\nlisten = '127.0.0.1:0'\nkey_bytes_max = 10\nvalue_bytes_max = 10\n",
     )
     .unwrap();
-    let mut child = kvorum()
-        .current_dir(path)
-        .args(["--key-bytes-max", "30"])
-        .env("KVORUM_CONFIG", "node.toml")
-        .env("KVORUM_DATA", "from-environment")
-        .env("KVORUM_KEY_BYTES_MAX", "20")
-        .env("KVORUM_VALUE_BYTES_MAX", "20")
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&child);
-    let mut line = String::new();
-    let mut stdout = child.stdout.take().unwrap();
-    while !line.ends_with('\n') {
-        let mut byte = [0];
-        assert_eq!(stdout.read(&mut byte).unwrap(), 1, "ended before it was ready: {line}");
-        line.push(char::from(byte[0]));
-    }
+    let mut child = Process::start(
+        kvorum()
+            .current_dir(path)
+            .args(["--key-bytes-max", "30"])
+            .env("KVORUM_CONFIG", "node.toml")
+            .env("KVORUM_DATA", "from-environment")
+            .env("KVORUM_KEY_BYTES_MAX", "20")
+            .env("KVORUM_VALUE_BYTES_MAX", "20"),
+    );
+    let line = child.line();
     let address = line.trim_end().strip_prefix("kvorum ready id=3 listen=").expect(&line);
     let mut client = crate::support::client::Text::connect(address);
     assert_eq!(client.ask(&format!("SET {} v", "k".repeat(30))), "OK");
@@ -131,8 +121,6 @@ fn a_flag_beats_the_environment_and_the_environment_beats_the_file() {
     assert_eq!(client.ask(&format!("SET k {}", "v".repeat(20))), "OK");
     assert!(client.ask(&format!("SET k {}", "v".repeat(21))).starts_with("ERROR TOO_LARGE "));
     assert!(path.join("from-environment").is_dir());
-    child.kill().unwrap();
-    child.wait().unwrap();
 }
 
 /// Whoever starts in another folder than the last time should not think that the data is lost.
@@ -142,20 +130,13 @@ fn a_start_says_where_the_data_is_and_whether_there_is_any() {
     let folder = folder.path().canonicalize().unwrap();
     let data = folder.join("kvorum-data");
     let start = || {
-        let mut child = kvorum()
-            .current_dir(&folder)
-            .args(["--listen", "127.0.0.1:0"])
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let _watchdog = Watchdog::over(&child);
-        let mut ready = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        let mut child =
+            Process::start(kvorum().current_dir(&folder).args(["--listen", "127.0.0.1:0"]));
+        let ready = child.line();
         let address = ready.trim_end().rsplit('=').next().unwrap().to_owned();
         assert_eq!(crate::support::client::Text::connect(&address).ask("SET k v"), "OK");
-        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-        let output = child.wait_with_output().unwrap();
+        child.signal(Signal::TERM);
+        let output = child.output();
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stderr).unwrap()
     };
@@ -245,9 +226,8 @@ fn a_data_directory_that_is_a_file_is_refused() {
 #[test]
 fn get_set_and_delete_talk_to_a_server() {
     let server = Server::start(&[]);
-    let call = |arguments: &[&str]| {
-        kvorum().args(arguments).env("KVORUM_SERVERS", server.address()).output_in_time().unwrap()
-    };
+    let call =
+        |arguments: &[&str]| kvorum().args(arguments).env("KVORUM_SERVERS", server.address()).run();
     let says = |output: &Output, stdout: &str| {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stdout), stdout);
@@ -277,7 +257,7 @@ fn values_end_count_and_depend_on_versions_from_a_script_too() {
     let server = Server::start(&[]);
     let run = |words: &str| {
         let words = words.split(' ').chain(["--servers", server.address()]);
-        kvorum().args(words).output_in_time().unwrap()
+        kvorum().args(words).run()
     };
     let says = |words: &str, stdout: &str| {
         let output = run(words);
@@ -319,16 +299,10 @@ fn values_end_count_and_depend_on_versions_from_a_script_too() {
 #[test]
 fn set_reads_a_value_from_standard_input() {
     let server = Server::start(&[]);
-    let mut child = kvorum()
-        .args(["set", "--servers", server.address(), "blob", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&child);
     let blob: Vec<u8> = (0..100_000_u32).map(|n| n.to_le_bytes()[0]).collect();
-    child.stdin.take().unwrap().write_all(&blob).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0));
+    let set =
+        kvorum().args(["set", "--servers", server.address(), "blob", "-"]).run_with_input(&blob);
+    assert_eq!(set.status.code(), Some(0));
     let output = run(&["get", "--servers", server.address(), "blob"]);
     assert_eq!(output.stdout, [&blob[..], b"\n"].concat());
 }
@@ -340,15 +314,10 @@ fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
     assert_eq!(first.terminate().code, Some(0));
     // There is a segment in reserve, made for the old limit.
     let server = Server::start_in(first.data(), &["--value-bytes-max", "64mb"]);
-    let mut child = kvorum()
+    let set = kvorum()
         .args(["set", "--servers", server.address(), "--timeout-ms", "30000", "blob", "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&child);
-    child.stdin.take().unwrap().write_all(&vec![b'v'; 30 << 20]).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0));
+        .run_with_input(vec![b'v'; 30 << 20]);
+    assert_eq!(set.status.code(), Some(0));
 }
 
 #[test]
@@ -468,18 +437,11 @@ fn a_closed_pipe_is_no_crash() {
     let server = Server::start(&[]);
     let value = "v".repeat(1 << 20);
     assert_eq!(server.text().ask(&format!("SET k {value}")), "OK");
-    let mut child = kvorum()
-        .args(["get", "--servers", server.address(), "k"])
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&child);
-    drop(child.stdout.take());
-    let mut stderr = String::new();
-    child.stderr.take().unwrap().read_to_string(&mut stderr).unwrap();
-    assert_eq!(child.wait().unwrap().code(), Some(0), "{stderr}");
-    assert_eq!(stderr, "");
+    let (_, closed) = std::io::pipe().unwrap();
+    let mut get = kvorum();
+    get.args(["get", "--servers", server.address(), "k"]).stdout(closed).stderr(Stdio::piped());
+    let output = Process::spawn(&mut get).output();
+    assert!(output.status.success() && output.stderr.is_empty(), "{output:?}");
 }
 
 #[test]
@@ -491,8 +453,7 @@ fn bench_measures_a_server_in_every_protocol() {
             .args(["bench", "--servers", server.address(), "--protocol", protocol])
             .args(load.split(' '))
             .args(["--warmup-seconds", "0", "--json", "--quiet"])
-            .output_in_time()
-            .unwrap();
+            .run();
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         let json: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one object");
         assert!(json.is_object());

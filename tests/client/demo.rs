@@ -1,53 +1,39 @@
 //! The output and cleanup of `kvorum demo`.
 
-use std::io::{BufRead as _, BufReader, Lines};
 use std::path::{Path, PathBuf};
-use std::process::{Child, ChildStdout, Stdio};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
-use crate::support::child::{Ends as _, Watchdog};
 use crate::support::ports::free_demo_port;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::kvorum;
 use crate::support::until;
 
 struct Demo {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
+    process: Process,
     /// The processes of the nodes, as they were at the start.
     pids: Vec<i32>,
     /// The address that is suggested first.
     first: String,
     servers: String,
     directory: PathBuf,
-    /// Ends the wait for lines that never come.
-    _watchdog: Watchdog,
 }
 
 impl Demo {
-    /// Starts it, and reads nothing yet.
-    fn spawn(flags: &[&str]) -> Demo {
-        let mut child = kvorum().arg("demo").args(flags).stdout(Stdio::piped()).spawn().unwrap();
-        let watchdog = Watchdog::over(&child);
-        let lines = BufReader::new(child.stdout.take().expect("piped")).lines();
-        let (pids, first, servers, directory) = Default::default();
-        Demo { child, lines, pids, first, servers, directory, _watchdog: watchdog }
-    }
-
     /// Starts it and reads its introduction.
     fn start(flags: &[&str]) -> Demo {
-        let mut demo = Demo::spawn(flags);
-        let Demo { lines, pids, directory, .. } = &mut demo;
+        let mut process = Process::start(kvorum().arg("demo").args(flags));
+        let (mut pids, mut directory) = (Vec::new(), PathBuf::new());
         let mut first = None;
         let servers = loop {
-            let line = lines.next().expect("it goes on").unwrap();
+            let line = process.line();
             if let Some(host) = word_after(&line, "nc") {
                 first.get_or_insert_with(|| format!("{host}:{}", word_after(&line, host).unwrap()));
             }
             if let Some(pid) = word_after(&line, "pid") {
                 pids.push(pid.parse().unwrap());
                 let log = Path::new(word_after(&line, "log").expect("a log")).to_owned();
-                *directory = log.parent().expect("a directory").to_owned();
+                directory = log.parent().expect("a directory").to_owned();
             }
             if let Some(servers) = line.trim().strip_prefix("export KVORUM_SERVERS=") {
                 break servers.to_owned();
@@ -55,30 +41,7 @@ impl Demo {
         };
         assert_eq!(pids.len(), 3);
         assert!(directory.is_dir());
-        (demo.first, demo.servers) = (first.expect("a first suggestion"), servers);
-        demo
-    }
-
-    /// The next line that has these words.
-    fn line_with(&mut self, words: &str) -> String {
-        loop {
-            let line = self.lines.next().unwrap_or_else(|| panic!("it ends before {words}"));
-            let line = line.unwrap();
-            if line.contains(words) {
-                return line;
-            }
-        }
-    }
-
-    fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-}
-
-impl Drop for Demo {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
+        Demo { process, pids, first: first.expect("a first suggestion"), servers, directory }
     }
 }
 
@@ -99,7 +62,7 @@ fn is_gone(raw: i32) -> bool {
 #[test]
 fn an_election_is_shown_and_nothing_is_left_behind() {
     let mut demo = Demo::start(&[]);
-    let line = demo.line_with(" leads in term ");
+    let line = demo.process.stdout.wait_for(" leads in term ");
     let leader = word_after(&line, "node").unwrap().to_owned();
     let number: usize = leader.parse().unwrap();
     let address = demo.servers.split(',').nth(number - 1).unwrap();
@@ -107,23 +70,24 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     let victim: i32 = line.trim_end_matches(')').rsplit(' ').next().unwrap().parse().unwrap();
     assert!(demo.pids.contains(&victim), "{line}");
     let call = |arguments: &[&str]| {
-        let output = kvorum().args(arguments).env("KVORUM_SERVERS", &demo.servers).output_in_time();
-        String::from_utf8(output.unwrap().stdout).unwrap()
+        let output = kvorum().args(arguments).env("KVORUM_SERVERS", &demo.servers).run();
+        String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(call(&["set", "greeting", "hello"]), "OK\n");
     kill_process(pid(victim), Signal::KILL).unwrap();
     assert_eq!(call(&["set", "greeting", "after its death"]), "OK\n");
     assert_eq!(call(&["get", "greeting"]), "after its death\n");
-    demo.line_with(&format!("node {leader} was killed (signal 9); it starts again in 5 s"));
-    let line = demo.line_with(" leads in term ");
+    demo.process
+        .stdout
+        .wait_for(&format!("node {leader} was killed (signal 9); it starts again in 5 s"));
+    let line = demo.process.stdout.wait_for(" leads in term ");
     assert!(line.contains(&format!(" ms after node {leader} died")), "{line}");
     // The new leader has a successor, too, once the dead one is back.
-    let line = demo.line_with(&format!("node {leader} restarted (pid "));
+    let line = demo.process.stdout.wait_for(&format!("node {leader} restarted (pid "));
     let again = line.trim_end_matches(')').rsplit(' ').next().unwrap().parse().unwrap();
-    demo.line_with(&format!("node {leader} follows node "));
+    demo.process.stdout.wait_for(&format!("node {leader} follows node "));
     demo.pids.push(again);
-    demo.signal(Signal::INT);
-    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
+    assert_eq!(demo.process.stop(Signal::INT).code(), Some(0));
     assert!(demo.pids.iter().all(|&pid| is_gone(pid)), "{:?}", demo.pids);
     assert!(!demo.directory.exists());
 
@@ -132,17 +96,16 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     let mut demo = Demo::start(&["--port", &port.to_string()]);
     let expected = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));
     assert_eq!(demo.servers, expected.join(","));
-    let second = kvorum().args(["demo", "--port", &port.to_string()]).output_in_time().unwrap();
+    let second = kvorum().args(["demo", "--port", &port.to_string()]).run();
     assert_eq!(second.status.code(), Some(1), "{second:?}");
     let words = String::from_utf8(second.stderr).unwrap();
     assert!(words.starts_with(&format!("kvorum: cannot listen on port {port}: ")), "{words}");
-    demo.signal(Signal::HUP);
-    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
+    assert_eq!(demo.process.stop(Signal::HUP).code(), Some(0));
     assert!(demo.pids.iter().all(|&pid| is_gone(pid)), "{:?}", demo.pids);
     assert!(!demo.directory.exists());
 
     let demo = Demo::start(&[]);
-    demo.signal(Signal::KILL);
+    demo.process.signal(Signal::KILL);
     for &pid in &demo.pids {
         until("the nodes end with the demo", || is_gone(pid).then_some(()));
     }
@@ -152,19 +115,18 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
 #[test]
 fn a_sharded_store_is_rebalanced_and_loses_no_write() {
     let port = free_demo_port().to_string();
-    let mut demo = Demo::spawn(&["--shards", "3", "--port", &port]);
-    demo.line_with("added group 3");
+    let mut process = Process::start(kvorum().args(["demo", "--shards", "3", "--port", &port]));
+    process.stdout.wait_for("added group 3");
     for _ in 0..2 {
-        demo.line_with("): done");
+        process.stdout.wait_for("): done");
     }
-    demo.line_with("killing the leader of group ");
-    demo.line_with("was killed (signal 9)");
-    let verdict = demo.line_with("read back 10000 loaded keys and ");
+    process.stdout.wait_for("killing the leader of group ");
+    process.stdout.wait_for("was killed (signal 9)");
+    let verdict = process.stdout.wait_for("read back 10000 loaded keys and ");
     assert!(word_after(&verdict, "and").unwrap().parse::<u64>().unwrap() >= 300, "{verdict}");
     assert!(verdict.contains("none is lost"), "{verdict}");
-    let last = demo.line_with("group 3  node 3  pid ");
+    let last = process.stdout.wait_for("group 3  node 3  pid ");
     let log = Path::new(word_after(&last, "log").unwrap());
-    demo.signal(Signal::INT);
-    assert_eq!(demo.child.wait().unwrap().code(), Some(0));
+    assert_eq!(process.stop(Signal::INT).code(), Some(0));
     assert!(is_gone(word_after(&last, "pid").unwrap().parse().unwrap()) && !log.exists());
 }

@@ -1,18 +1,17 @@
 //! What users of redis-cli and etcdctl expect: aliases, patterns, `--json` and short help.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Output, Stdio};
+use std::process::Output;
 
 use serde_json::{Value, json};
 
-use crate::support::child::{Ends as _, Watchdog};
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 
 fn run(server: &str, line: &str) -> Output {
-    kvorum().args(line.split(' ')).env("KVORUM_SERVERS", server).output_in_time().unwrap()
+    kvorum().args(line.split(' ')).env("KVORUM_SERVERS", server).run()
 }
 
 #[track_caller]
@@ -79,15 +78,13 @@ fn commands_that_print_data_print_json() {
     assert_eq!(one(&format!("snapshot verify {}", backup.display())), summary);
 
     let mut watch = kvorum();
-    watch.args(["watch", "n", "--from", "0", "--json", "-u", address]).stdout(Stdio::piped());
-    let mut watch = watch.spawn().unwrap();
-    let _watchdog = Watchdog::over(&watch);
-    let events = BufReader::new(watch.stdout.take().unwrap()).lines();
-    let mut events = events.map(|line| serde_json::from_str::<Value>(&line.unwrap()).unwrap());
+    let mut watch =
+        Process::start(watch.args(["watch", "n", "--from", "0", "--json", "-u", address]));
+    let mut events =
+        watch.stdout.by_ref().map(|line| serde_json::from_str::<Value>(&line).unwrap());
     let set = events.find(|event| event["kind"] != "reset").unwrap();
     assert_eq!(set, json!({ "kind": "set", "key": "n", "value": "1", "version": version }));
-    watch.kill().unwrap();
-    watch.wait().unwrap();
+    watch.kill();
 
     assert_eq!(server.text().ask("SET k v"), "OK");
     assert_eq!(one("del k"), json!({ "deleted": 1 }));
@@ -115,7 +112,7 @@ fn restore_reads_the_configuration_file() {
 #[test]
 fn help_fits_the_screen() {
     let help = |line: &str| {
-        let output = kvorum().args(line.split(' ')).env("COLUMNS", "80").output_in_time().unwrap();
+        let output = kvorum().args(line.split(' ')).env("COLUMNS", "80").run();
         let help = String::from_utf8(output.stdout).unwrap();
         assert!(help.lines().all(|line| line.chars().count() <= 80), "{help}");
         help

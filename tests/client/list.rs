@@ -2,11 +2,11 @@
 
 use std::process::Output;
 
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 
 fn run(arguments: &[&str]) -> Output {
-    kvorum().args(arguments).output_in_time().expect("the binary can be run")
+    kvorum().args(arguments).run()
 }
 
 #[test]

@@ -1,13 +1,12 @@
 //! `kvorum lock`: commands that run on one machine at a time.
 
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::os::unix::process::ExitStatusExt as _;
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 
 use kvorum::client::{Client, Options, Value};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::child::{Ends as _, Watchdog, end_of};
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 use crate::support::until;
@@ -22,38 +21,30 @@ fn locked(server: &Server, flags: &[&str], script: &str) -> Command {
 }
 
 /// Starts it, and waits for its first line.
-fn begin(mut command: Command) -> (Child, BufReader<ChildStdout>, Watchdog, String) {
-    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().unwrap();
-    let watchdog = Watchdog::over(&child);
-    let mut lines = BufReader::new(child.stdout.take().unwrap());
-    let mut line = String::new();
-    lines.read_line(&mut line).unwrap();
-    (child, lines, watchdog, line.trim().to_owned())
-}
-
-fn tell(child: &Child, signal: Signal) {
-    kill_process(Pid::from_child(child), signal).expect("the child is ours");
+fn start(mut command: Command) -> (Process, String) {
+    let mut child = Process::start(&mut command);
+    let line = child.line().trim().to_owned();
+    (child, line)
 }
 
 #[test]
 fn a_command_knows_its_lock_and_others_wait() {
     let server = Server::start(&[]);
     let script = "echo $KVORUM_LOCK_NAME $KVORUM_LOCK_TOKEN; read line; exit 3";
-    let (mut child, _lines, _watchdog, line) = begin(locked(&server, &[], script));
+    let (mut child, line) = start(locked(&server, &[], script));
     let client = Client::connect([server.address()], Options::default()).unwrap();
     let holder = client.elected("job").unwrap().unwrap();
     assert_eq!(line, format!("job {}", holder.version));
 
-    let refused = locked(&server, &["--wait", "0"], "echo no").output_in_time().unwrap();
+    let refused = locked(&server, &["--wait", "0"], "echo no").run();
     let words = String::from_utf8(refused.stderr).unwrap();
     assert_eq!((refused.status.code(), refused.stdout), (Some(1), Vec::new()));
     assert_eq!(words, format!("LOCKED by {}\n", String::from_utf8(holder.value).unwrap()));
 
-    child.stdin.take().unwrap().write_all(b"go on\n").unwrap();
-    assert_eq!(end_of(&mut child).code(), Some(3));
+    child.send("go on\n");
+    assert_eq!(child.wait().code(), Some(3));
     let next = locked(&server, &[], "\"$1\" set --servers \"$2\" --if-locked k v");
-    let next = { next }.output_in_time().unwrap();
+    let next = { next }.run();
     assert_eq!((next.status.code(), &next.stdout[..]), (Some(0), &b"OK\n"[..]), "{next:?}");
     assert!(client.elected("job").unwrap().is_none(), "it is released");
 }
@@ -61,15 +52,13 @@ fn a_command_knows_its_lock_and_others_wait() {
 #[test]
 fn a_command_gets_the_signals_and_its_end_is_told() {
     let server = Server::start(&[]);
-    let script = "trap 'echo told; exit 5' USR1; echo ready; while :; do sleep 0.05; done";
-    let (mut child, mut lines, _watchdog, _) = begin(locked(&server, &[], script));
-    tell(&child, Signal::USR1);
-    let mut line = String::new();
-    lines.read_line(&mut line).unwrap();
-    assert_eq!((line.as_str(), end_of(&mut child).code()), ("told\n", Some(5)));
-    let (mut child, ..) = begin(locked(&server, &[], "echo ready; exec sleep 60"));
-    tell(&child, Signal::TERM);
-    assert_eq!(end_of(&mut child).code(), Some(128 + 15));
+    let script = "trap 'echo trapped; exit 5' USR1; echo ready; while :; do sleep 0.05; done";
+    let (mut child, _) = start(locked(&server, &[], script));
+    child.signal(Signal::USR1);
+    assert_eq!((child.line().as_str(), child.wait().code()), ("trapped", Some(5)));
+    let (mut child, ..) = start(locked(&server, &[], "echo ready; exec sleep 60"));
+    child.signal(Signal::TERM);
+    assert_eq!(child.wait().code(), Some(128 + 15));
 }
 
 /// Nobody has to wait until its place in the queue ends by itself.
@@ -78,7 +67,7 @@ fn who_is_told_to_end_while_it_waits_leaves_the_queue() {
     let server = Server::start(&[]);
     let client = Client::connect([server.address()], Options::default()).unwrap();
     let first = client.lock("job").unwrap();
-    let mut waiting = locked(&server, &["--ttl", "1h"], "echo no").spawn().unwrap();
+    let mut waiting = Process::start(&mut locked(&server, &["--ttl", "1h"], "echo no"));
     let waits = || {
         // Its lease is one of the next entries.
         let mut ids = first.token().0 + 1..first.token().0 + 20;
@@ -86,8 +75,8 @@ fn who_is_told_to_end_while_it_waits_leaves_the_queue() {
         ids.any(|id| info(id) != Value::Null)
     };
     until("it waits", || waits().then_some(()));
-    tell(&waiting, Signal::TERM);
-    assert_eq!(end_of(&mut waiting).signal(), Some(15));
+    waiting.signal(Signal::TERM);
+    assert_eq!(waiting.wait().signal(), Some(15));
     assert!(!waits());
 }
 
@@ -96,7 +85,7 @@ fn a_command_that_can_not_be_run_is_named() {
     let server = Server::start(&[]);
     let mut command = kvorum();
     command.args(["lock", "--servers", server.address(), "job", "--", "/no/such/command"]);
-    let output = command.output_in_time().unwrap();
+    let output = command.run();
     let words = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(1), "{words}");
     assert!(words.contains("/no/such/command"), "{words}");
@@ -122,8 +111,8 @@ fn connect(server: &Server) -> Client {
 }
 
 #[track_caller]
-fn assert_lost(child: Child, cause: &str) {
-    let output = child.output_in_time().unwrap();
+fn assert_lost(mut child: Process, cause: &str) {
+    let output = child.output();
     let words = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.code().is_some_and(|code| code != 0), "{}: {words}", output.status);
     assert!(words.contains(&format!("the lock job is lost because {cause}")), "{words}");
@@ -132,12 +121,11 @@ fn assert_lost(child: Child, cause: &str) {
 #[test]
 fn sigterm_ends_all_processes_before_the_lock_is_released() {
     let server = Server::start(&[]);
-    let (mut child, _lines, _watchdog, ids) =
-        begin(locked(&server, &["--grace", "300ms"], WITH_CHILDREN));
-    tell(&child, Signal::TERM);
+    let (mut child, ids) = start(locked(&server, &["--grace", "300ms"], WITH_CHILDREN));
+    child.signal(Signal::TERM);
     let _next = connect(&server).lock("job").unwrap();
     assert!(!any_runs(&ids));
-    assert_eq!(end_of(&mut child).code(), Some(0));
+    assert_eq!(child.wait().code(), Some(0));
 }
 
 #[test]
@@ -145,31 +133,29 @@ fn the_lock_is_held_for_background_children_but_not_for_daemons() {
     let server = Server::start(&[]);
     // `cat` ends when the test closes its pipe.
     let script = "exec 3<&0; timeout 600 cat <&3 & echo $$ $!; exit 4";
-    let (mut child, _lines, _watchdog, ids) = begin(locked(&server, &[], script));
+    let (mut child, ids) = start(locked(&server, &[], script));
     until("the shell exits", || (!any_runs(ids.split(' ').next().unwrap())).then_some(()));
     assert!(connect(&server).try_lock("job").unwrap().is_none());
-    drop(child.stdin.take());
-    assert_eq!(end_of(&mut child).code(), Some(4));
+    child.close_stdin();
+    assert_eq!(child.wait().code(), Some(4));
 
     let script = "exec 3<&0; setsid cat <&3 & echo $!";
-    let (mut child, _lines, _watchdog, daemon) = begin(locked(&server, &[], script));
-    let _input = child.stdin.take();
-    assert!(end_of(&mut child).success() && any_runs(&daemon));
+    let (mut child, daemon) = start(locked(&server, &[], script));
+    assert!(child.wait().success() && any_runs(&daemon));
 }
 
 #[test]
 fn all_processes_die_when_kvorum_lock_or_its_supervisor_is_killed() {
     let server = Server::start(&[]);
     let script = format!("echo $PPID; {WITH_CHILDREN}");
-    let (mut child, lines, _watchdog, supervisor) = begin(locked(&server, &[], &script));
-    let ids = lines.lines().next().unwrap().unwrap();
+    let (mut child, supervisor) = start(locked(&server, &[], &script));
+    let ids = child.line();
     kill_process(Pid::from_raw(supervisor.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
-    assert_eq!((end_of(&mut child).code(), any_runs(&ids)), (Some(1), false));
+    assert_eq!((child.wait().code(), any_runs(&ids)), (Some(1), false));
 
-    let (mut child, _lines, _watchdog, ids) =
-        begin(locked(&server, &["--ttl", "1h"], WITH_CHILDREN));
-    tell(&child, Signal::KILL);
-    end_of(&mut child);
+    let (mut child, ids) = start(locked(&server, &["--ttl", "1h"], WITH_CHILDREN));
+    child.signal(Signal::KILL);
+    child.wait();
     until("the processes die", || (!any_runs(&ids)).then_some(()));
 }
 
@@ -177,7 +163,7 @@ fn all_processes_die_when_kvorum_lock_or_its_supervisor_is_killed() {
 fn a_lost_lock_kills_all_processes_and_fails() {
     let server = Server::start(&[]);
     let flags = ["--ttl", "3s", "--grace", "1h"];
-    let (child, _lines, _watchdog, ids) = begin(locked(&server, &flags, WITH_CHILDREN));
+    let (child, ids) = start(locked(&server, &flags, WITH_CHILDREN));
     server.pause();
     assert_lost(child, "it could not be renewed");
     assert!(!any_runs(&ids));
@@ -187,7 +173,7 @@ fn a_lost_lock_kills_all_processes_and_fails() {
 fn a_lock_whose_key_is_removed_is_lost() {
     let server = Server::start(&[]);
     let flags = ["--ttl", "1h", "--grace", "1h"];
-    let (child, _lines, _watchdog, ids) = begin(locked(&server, &flags, WITH_CHILDREN));
+    let (child, ids) = start(locked(&server, &flags, WITH_CHILDREN));
     connect(&server).command(&["FLUSHALL"]).unwrap();
     assert_lost(child, "its key was removed");
     assert!(!any_runs(&ids));
@@ -196,10 +182,10 @@ fn a_lock_whose_key_is_removed_is_lost() {
 #[test]
 fn the_command_of_a_stopped_holder_is_killed() {
     let server = Server::start(&[]);
-    let (child, _lines, _watchdog, ids) = begin(locked(&server, &["--ttl", "3s"], WITH_CHILDREN));
-    tell(&child, Signal::STOP);
+    let (child, ids) = start(locked(&server, &["--ttl", "3s"], WITH_CHILDREN));
+    child.signal(Signal::STOP);
     until("the processes die", || (!any_runs(&ids)).then_some(()));
-    tell(&child, Signal::CONT);
+    child.signal(Signal::CONT);
     assert_lost(child, "it could not be renewed");
 }
 
@@ -212,7 +198,7 @@ fn a_stale_token_cannot_write() {
     let mut late = kvorum();
     late.args(["set", "--servers", server.address(), "--if-locked", "k", "late"]);
     late.env("KVORUM_LOCK_NAME", "job").env("KVORUM_LOCK_TOKEN", stale.to_string());
-    let output = late.output_in_time().unwrap();
+    let output = late.run();
     assert_eq!((output.status.code(), &output.stderr[..]), (Some(1), &b"LOCKED\n"[..]));
 }
 
@@ -222,7 +208,7 @@ fn a_guarded_write_that_the_server_rejects_is_a_failure() {
     let program = kvorum().get_program().to_str().unwrap().to_owned();
     let address = server.address();
     let script = format!("{program} set --servers {address} --if-locked --ttl 106751991167d k v");
-    let output = locked(&server, &[], &script).output_in_time().unwrap();
+    let output = locked(&server, &[], &script).run();
     assert!(!output.status.success() && output.stdout.is_empty(), "{output:?}");
     assert_eq!(server.text().ask("GET k"), "NOT_FOUND");
 }
@@ -230,25 +216,25 @@ fn a_guarded_write_that_the_server_rejects_is_a_failure() {
 #[test]
 fn hold_at_least_keeps_the_lock_after_the_command() {
     let server = Server::start(&[]);
-    let (mut child, _lines, _watchdog, ids) =
-        begin(locked(&server, &["--hold-at-least", "1h"], "echo $$ $PPID; exit 3"));
+    let (mut child, ids) =
+        start(locked(&server, &["--hold-at-least", "1h"], "echo $$ $PPID; exit 3"));
     until("the command and its supervisor exit", || (!any_runs(&ids)).then_some(()));
-    let second = locked(&server, &["--wait", "0"], "true").output_in_time().unwrap();
+    let second = locked(&server, &["--wait", "0"], "true").run();
     assert!(second.stderr.starts_with(b"LOCKED by"), "{second:?}");
-    tell(&child, Signal::TERM);
-    assert_eq!(end_of(&mut child).code(), Some(3));
+    child.signal(Signal::TERM);
+    assert_eq!(child.wait().code(), Some(3));
     let mut third = locked(&server, &["--wait", "0", "--hold-at-least", "50ms"], "true");
-    assert!(third.output_in_time().unwrap().status.success());
+    assert!(third.run().status.success());
 }
 
 #[test]
 fn a_lock_that_is_lost_after_the_command_but_within_hold_at_least_is_a_failure() {
     let server = Server::start(&[]);
-    let (mut child, _lines, _watchdog, ids) =
-        begin(locked(&server, &["--ttl", "5s", "--hold-at-least", "8s"], "echo $$ $PPID"));
+    let (mut child, ids) =
+        start(locked(&server, &["--ttl", "5s", "--hold-at-least", "8s"], "echo $$ $PPID"));
     until("the command and its supervisor exit", || (!any_runs(&ids)).then_some(()));
     assert_eq!(server.text().ask("DELETE job"), "OK");
-    assert_eq!(end_of(&mut child).code(), Some(1));
+    assert_eq!(child.wait().code(), Some(1));
 }
 
 #[test]

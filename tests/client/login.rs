@@ -1,16 +1,15 @@
 //! Authentication from the library and the command line, and its error messages.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::Instant;
 
 use kvorum::client::{Cause, Client, ErrorKind, Login, Options, PipelineOptions};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::support::child::{Ends as _, Watchdog};
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 use crate::support::{PATIENCE, until};
@@ -83,7 +82,7 @@ fn commands_take_the_password_from_a_file_a_variable_or_a_terminal() {
     let get = |variables: &[(&str, &str)]| {
         let mut command = kvorum();
         command.args(["get", "k", "--servers", server.address()]);
-        let output = command.envs(variables.iter().copied()).output_in_time().unwrap();
+        let output = command.envs(variables.iter().copied()).run();
         String::from_utf8(output.stderr).unwrap()
     };
     assert!(get(&[]).contains("LOGIN_REQUIRED log in with --user"));
@@ -108,13 +107,11 @@ fn only_the_shared_variable_sets_the_password_of_a_server_and_that_is_logged() {
     {
         let mut serve = kvorum();
         serve.current_dir(&directory).args(["--listen", "127.0.0.1:0"]).env(variable, &file);
-        let mut child = serve.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let _watchdog = Watchdog::over(&child);
-        let mut ready = String::new();
-        BufReader::new(child.stdout.take().unwrap()).read_line(&mut ready).unwrap();
+        let mut child = Process::start(&mut serve);
+        let ready = child.line();
         let reply = Text::connect(ready.trim_end().rsplit('=').next().unwrap()).ask("GET k");
-        kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
-        let log = String::from_utf8(child.wait_with_output().unwrap().stderr).unwrap();
+        child.signal(Signal::TERM);
+        let log = String::from_utf8(child.output().stderr).unwrap();
         assert_eq!(reply.starts_with("ERROR LOGIN_REQUIRED"), is_set, "{reply}");
         assert_eq!(log.contains("KVORUM_PASSWORD_FILE sets the password"), is_set, "{log}");
     }

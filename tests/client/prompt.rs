@@ -5,7 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{TcpListener, TcpStream};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::thread;
@@ -16,6 +16,7 @@ use kvorum_protocol::{ErrorCode, Response};
 use crate::support::cluster::Cluster;
 use crate::support::mock::{MARK, greet};
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
@@ -36,15 +37,7 @@ fn script(servers: &str, lines: &[u8]) -> Output {
 
 fn script_with(servers: &str, arguments: &[&str], lines: &[u8]) -> Output {
     let state = tempfile::tempdir().unwrap();
-    let mut child = cli(servers, state.path())
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    child.stdin.take().unwrap().write_all(lines).unwrap();
-    let output = child.wait_with_output().unwrap();
+    let output = cli(servers, state.path()).args(arguments).run_with_input(lines);
     assert!(!state.path().join("kvorum").exists(), "a script has no history");
     output
 }
@@ -81,7 +74,7 @@ fn a_value_that_no_line_can_hold_is_escaped_in_a_script() {
     let server = Server::start(&[]);
     let mut set = kvorum();
     set.args(["set", "--servers", server.address(), "k", "a\nb"]);
-    assert_eq!(set.output().unwrap().stdout, b"OK\n");
+    assert_eq!(set.run().stdout, b"OK\n");
     says(&script(server.address(), b"GET k\n"), 0, "VALUE_ESCAPED a\\nb\n");
 }
 
@@ -94,7 +87,7 @@ fn a_key_in_quotes_may_have_spaces() {
     says(&script(server.address(), lines), 0, expected);
     let mut set = kvorum();
     set.args(["set", "--servers", server.address(), "my key", "from the shell"]);
-    assert_eq!(set.output().unwrap().stdout, b"OK\n");
+    assert_eq!(set.run().stdout, b"OK\n");
     let state = tempfile::tempdir().unwrap();
     let mut terminal = Terminal::start(&mut cli(server.address(), state.path()));
     terminal.expect("> ");
@@ -239,7 +232,7 @@ fn a_line_that_was_cut_off_is_not_sent() {
 fn without_any_server_a_script_says_so_once() {
     let dead = free_address();
     let mut command = cli(&dead, Path::new("/nowhere"));
-    let output = command.args(["--timeout-ms", "200"]).output().unwrap();
+    let output = command.args(["--timeout-ms", "200"]).run();
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     assert!(output.stdout.is_empty(), "{output:?}");
     let stderr = String::from_utf8_lossy(&output.stderr);

@@ -9,9 +9,9 @@ use kvorum_protocol::{
     ClusterMark, Command, ErrorCode, LogIndex, MembersLine, NodeId, Op, Quorum, Read, Request,
 };
 
-use crate::support::child::Ends as _;
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 use crate::support::{deadline, until};
 
@@ -53,7 +53,7 @@ impl Resp {
 }
 
 fn run(cluster: &Cluster, arguments: &[&str]) -> Output {
-    kvorum().args(arguments).env("KVORUM_SERVERS", cluster.servers()).output_in_time().unwrap()
+    kvorum().args(arguments).env("KVORUM_SERVERS", cluster.servers()).run()
 }
 
 #[track_caller]
@@ -274,7 +274,7 @@ fn the_commands_find_the_leader_past_dead_nodes_and_through_elections() {
     }
     let follower = cluster.followers()[0];
     let only = cluster.address(follower).to_owned();
-    let output = kvorum().args(["delete", "k", "--servers", &only]).output_in_time().unwrap();
+    let output = kvorum().args(["delete", "k", "--servers", &only]).run();
     prints(&output, "OK\n");
     // With nobody to elect a leader the command gives up, and says what is true.
     let left = cluster.leader();

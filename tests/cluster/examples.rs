@@ -4,6 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 
 /// Cargo builds the examples with the tests, beside them.
 fn example(name: &str) -> PathBuf {
@@ -16,8 +17,7 @@ fn example(name: &str) -> PathBuf {
 
 fn run(name: &str) {
     let cluster = Cluster::start(3);
-    let output =
-        Command::new(example(name)).env("KVORUM_SERVERS", cluster.servers()).output().unwrap();
+    let output = Command::new(example(name)).env("KVORUM_SERVERS", cluster.servers()).run();
     let said = String::from_utf8_lossy(&output.stdout);
     let complaint = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{said}{complaint}");

@@ -3,6 +3,7 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
+use crate::support::SetOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::resp::Resp;
 use crate::support::until;
@@ -103,15 +104,9 @@ fn count_during(
     nodes: &[usize],
     trouble: impl FnOnce(&mut Cluster, &dyn Fn()),
 ) {
-    struct Stop<'a>(&'a AtomicBool);
-    impl Drop for Stop<'_> {
-        fn drop(&mut self) {
-            self.0.store(true, SeqCst);
-        }
-    }
     let (is_over, counts) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 5]);
     thread::scope(|scope| {
-        let _stop = Stop(&is_over);
+        let _stop = SetOnDrop(&is_over);
         for &id in nodes {
             let (mut client, is_over, count) = (connect(cluster, id), &is_over, &counts[id]);
             scope.spawn(move || {

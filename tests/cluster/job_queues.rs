@@ -1,25 +1,15 @@
 //! Job queues, unmodified, on three nodes. Producers and workers use one follower while the leader
 //! is killed, and every job runs. `tests/run` installs the libraries.
 
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::until;
 
 /// The number of jobs that each phase enqueues. A job adds its number to the set `done`.
 const JOBS: usize = 10;
-
-/// A worker process, which is killed when the test ends.
-struct Worker(Child);
-
-impl Drop for Worker {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// Returns a command that finds the application in this directory and its server at `address`.
 fn command(line: &str, address: &str) -> Command {
@@ -35,15 +25,14 @@ fn command(line: &str, address: &str) -> Command {
 fn jobs_survive_their_leader(enqueue: &str, work: &str) {
     let enqueue = |first: usize, address: &str| {
         let line = format!("{enqueue} {first} {}", first + JOBS - 1);
-        let output = command(&line, address).output_in_time().expect("the interpreter starts");
+        let output = command(&line, address).run();
         assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     };
     let mut cluster = Cluster::start(3);
     let address = &cluster.address(cluster.followers()[0]).to_owned();
     enqueue(0, address);
 
-    let mut work = command(work, address);
-    let _worker = Worker(work.stdout(Stdio::null()).spawn().expect("the worker starts"));
+    let _worker = Process::start(&mut command(work, address));
     let mut client = Resp::connect(address);
     // The worker is in the middle of its jobs, or blocked in a pop.
     until("a job has run", || (client.ask(&["EXISTS", "done"]) == [":1 "]).then_some(()));

@@ -1,11 +1,10 @@
 //! Libraries for Redis in Python and Node.js, unmodified, most of them while the leader is killed.
 //! `tests/run` installs them.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 
@@ -23,7 +22,7 @@ fn script((program, ending): (&str, &str), phase: &str, address: &str) -> Comman
 
 fn run_all(phase: &str, address: &str) {
     for language in LANGUAGES {
-        let output = script(language, phase, address).output_in_time().expect(language.0);
+        let output = script(language, phase, address).run();
         let said = [output.stdout, output.stderr].concat();
         assert!(output.status.success(), "{phase}: {}", String::from_utf8_lossy(&said));
     }
@@ -43,11 +42,7 @@ fn client_side_caches_stay_right_across_a_failover() {
     for language in LANGUAGES {
         let mut cluster = Cluster::start(3);
         let mut command = script(language, "cache", cluster.address(cluster.followers()[0]));
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        // It ends with its input.
-        let mut reader = command.spawn().expect(language.0);
-        let mut input = reader.stdin.take().unwrap();
-        let mut seen = BufReader::new(reader.stdout.take().unwrap()).lines();
+        let mut reader = Process::start(&mut command);
         for number in 0..20 {
             if number == 10 {
                 cluster.kill(cluster.leader());
@@ -55,11 +50,11 @@ fn client_side_caches_stay_right_across_a_failover() {
             let value = number.to_string();
             let mut writer = Resp::connect(cluster.address(cluster.leader()));
             assert_eq!(writer.ask(&["SET", "copy", &value]), ["+OK "]);
-            writeln!(input, "{value}").unwrap();
-            assert_eq!(seen.next().expect(language.0).unwrap(), value);
+            reader.send(format!("{value}\n"));
+            assert_eq!(reader.line(), value, "{}", language.0);
         }
-        drop(input);
-        assert!(reader.wait().unwrap().success());
+        reader.close_stdin();
+        assert!(reader.wait().success());
     }
 }
 
@@ -68,6 +63,6 @@ fn libraries_that_need_collections_work_as_documented() {
     let server = Server::start(&[]);
     let (_, port) = server.address().rsplit_once(':').unwrap();
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/collection_libraries.py");
-    let output = Command::new("python3").args([script, port]).output_in_time().expect("python3");
+    let output = Command::new("python3").args([script, port]).run();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }

@@ -1,6 +1,7 @@
 //! A command that runs for many election timeouts delays clients, and does nothing else.
 
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
@@ -66,7 +67,7 @@ fn a_leader_that_commits_a_long_entry_by_its_own_sync_stays_the_leader() {
         let leader = cluster.leader();
         let mut transfer = crate::support::server::kvorum();
         let servers = cluster.address(leader);
-        transfer.args(["transfer", "--to", "1", "--servers", servers]).output().unwrap();
+        transfer.args(["transfer", "--to", "1", "--servers", servers]).run();
         (leader == 1).then_some(())
     });
     let term = cluster.node(1).status_number("term");

@@ -7,15 +7,15 @@ use std::thread;
 use kvorum::client::{Client, Options};
 use kvorum_protocol::cluster_version::NEWEST;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum, kvorum_at};
 use crate::support::store::{Group, Store};
 use crate::support::terminal::Terminal;
-use crate::support::{PATIENCE, Raises, program, until};
+use crate::support::{PATIENCE, SetOnDrop, program, until};
 
 const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
@@ -29,7 +29,7 @@ fn ask(cluster: &Cluster, id: usize, command: &str) -> String {
 
 /// Returns the standard output and the standard error of `kvorum status`.
 fn status(cluster: &Cluster) -> [String; 2] {
-    let output = kvorum().args(["status", "-u", &cluster.servers()]).output_in_time().unwrap();
+    let output = kvorum().args(["status", "-u", &cluster.servers()]).run();
     assert!(output.status.success(), "{output:?}");
     [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
 }
@@ -37,7 +37,7 @@ fn status(cluster: &Cluster) -> [String; 2] {
 fn transfer(cluster: &Cluster, to: usize) {
     cluster.wait_until_applied(&[to]);
     let arguments = ["transfer", "-u", &cluster.servers(), "--to", &to.to_string()];
-    let output = kvorum().args(arguments).output_in_time().unwrap();
+    let output = kvorum().args(arguments).run();
     assert!(output.status.success(), "{output:?}");
 }
 
@@ -61,7 +61,7 @@ fn await_member_versions(cluster: &Cluster, leader: usize, expected: &str) {
 
 #[test]
 fn a_node_reports_its_release_and_the_cluster_version() {
-    let version = kvorum().arg("--version").output_in_time().unwrap().stdout;
+    let version = kvorum().arg("--version").run().stdout;
     assert_eq!(version, format!("kvorum {RELEASE} (cluster version {NEWEST})\n").as_bytes());
 
     let http = free_address();
@@ -176,7 +176,7 @@ fn slots_do_not_leave_a_held_group_for_a_newer_one_by_mistake() {
     store.join(second);
     // The move itself would raise this group's version.
     restart(store.group_mut(second), 1, &[]);
-    let status = store.command(&["status"]).output_in_time().unwrap();
+    let status = store.command(&["status"]).run();
     let notes = String::from_utf8(status.stderr).unwrap();
     assert!(
         notes.contains("group 1: --hold") && notes.contains("group 2: no member has"),
@@ -256,7 +256,7 @@ mod previous_release {
         until("all members have reported", || client.command(&["SADD", "set", "m"]).ok());
         let (is_done, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
         thread::scope(|scope| {
-            let _done = Raises(&is_done);
+            let _done = SetOnDrop(&is_done);
             for writer in 0..2 {
                 let (client, is_done, rounds) = (&client, &is_done, &rounds);
                 scope.spawn(move || {
@@ -294,7 +294,7 @@ mod previous_release {
         let directory = tempfile::tempdir().unwrap();
         let mut backup = kvorum_at(Path::new(&old));
         backup.args(["backup", "-u", &cluster.servers()]).arg(directory.path().join("backup"));
-        let backup = backup.output_in_time().unwrap();
+        let backup = backup.run();
         assert!(backup.status.success(), "{backup:?}");
 
         // The old release no longer touches the directory, which it would take for damaged.
@@ -306,7 +306,7 @@ mod previous_release {
         let restore = |source: &Path, target: &str| {
             let mut restore = kvorum_at(Path::new(&old));
             restore.arg("restore").arg(source).arg("--data").arg(directory.path().join(target));
-            restore.output_in_time().unwrap().status.success()
+            restore.run().status.success()
         };
         assert!(!restore(&cluster.data(1), "truncated"));
         // Its own backup is the remaining way back.

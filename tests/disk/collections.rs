@@ -9,8 +9,8 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::{Transaction, TransactionBuilder};
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, deadline, program, until};
@@ -29,7 +29,7 @@ const LINES: [&str; 6] = [
 fn run(directory: &Path, servers: &str, line: &str) -> Output {
     let mut command = kvorum();
     command.current_dir(directory).env("KVORUM_SERVERS", servers).stdin(Stdio::null());
-    command.args(line.split(' ')).output_in_time().unwrap()
+    command.args(line.split(' ')).run()
 }
 
 /// A server and a working directory for the command line.
@@ -324,7 +324,7 @@ mod previous_release {
         let backup = |name: &str| {
             let mut command = Command::new(&old);
             command.args(["backup", name, "--servers", setup.server.address()]);
-            command.current_dir(&setup.directory).output_in_time().unwrap()
+            command.current_dir(&setup.directory).run()
         };
         setup.output("cli XADD s 1 f v");
         setup.output("cli XGROUP CREATE s g 0");

@@ -3,10 +3,9 @@
 
 use std::fs;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
 
-use crate::support::child::{Watchdog, end_of};
 use crate::support::cluster::Cluster;
+use crate::support::process::{OUTPUT_TIMEOUT, Process};
 use crate::support::resources::resident_bytes;
 use crate::support::server::{Server, kvorum};
 
@@ -20,36 +19,10 @@ fn disk_bytes(data: &Path) -> u64 {
 }
 
 /// Writes from several connections, in the background.
-struct Load {
-    bench: Child,
-    watchdog: Option<Watchdog>,
-}
-
-impl Load {
-    fn start(servers: &str, arguments: &[&str]) -> Load {
-        let mut command: Command = kvorum();
-        command.args(["bench", "--servers", servers, "--set", "1", "--get", "0"]);
-        command.args(["--warmup-seconds", "0"]).args(arguments);
-        let bench = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let watchdog = Some(Watchdog::over(&bench));
-        Load { bench, watchdog }
-    }
-
-    fn is_running(&mut self) -> bool {
-        self.bench.try_wait().unwrap().is_none()
-    }
-
-    fn wait(mut self) {
-        assert!(end_of(&mut self.bench).success(), "the load has failed");
-        self.watchdog = None;
-    }
-}
-
-impl Drop for Load {
-    fn drop(&mut self) {
-        let _ = self.bench.kill();
-        let _ = self.bench.wait();
-    }
+fn start_load(servers: &str, arguments: &[&str]) -> Process {
+    let mut command = kvorum();
+    command.args(["bench", "--servers", servers, "--set", "1", "--get", "0"]);
+    Process::start(command.args(["--warmup-seconds", "0"]).args(arguments))
 }
 
 #[test]
@@ -58,17 +31,19 @@ fn an_endless_overwrite_takes_bounded_disk_and_memory() {
     // 2,000 keys of a KiB, each overwritten some 300 times: 600 MiB of log.
     let arguments = ["-c", "8", "-p", "16", "--key-space", "2000", "--value-bytes", "1024"];
     let requests = ["--requests", "600000"];
-    let mut load = Load::start(server.address(), &[&arguments[..], &requests].concat());
+    let mut load = start_load(server.address(), &[&arguments[..], &requests].concat());
     let (mut disk_max, mut memory_max) = (0, 0);
     server.wait_for_status("keys", |keys| keys == 2000);
     let memory_before = resident_bytes(server.pid());
+    let deadline = std::time::Instant::now() + OUTPUT_TIMEOUT;
     while load.is_running() {
+        assert!(std::time::Instant::now() < deadline, "the load does not finish");
         // Asking paces the loop.
         server.status("snapshot");
         disk_max = disk_max.max(disk_bytes(server.data()));
         memory_max = memory_max.max(resident_bytes(server.pid()));
     }
-    load.wait();
+    assert!(load.wait().success());
     assert!(server.status_number("snapshot") > 100_000, "snapshots are taken all the time");
     // Segments of 64 MiB: the one that is written, the next one, and what 16 MiB of growth between
     // two snapshots and the older one of two need.
@@ -90,7 +65,7 @@ fn a_follower_that_was_away_for_two_million_writes_gets_a_snapshot_under_load() 
     let servers = staying.iter().map(|id| cluster.address(*id)).collect::<Vec<_>>().join(",");
     let arguments = ["--follow", "-c", "20", "-p", "32", "--key-space", "50000"];
     let sizes = ["--value-bytes", "16", "--requests", "1000000000"];
-    let mut load = Load::start(&servers, &[&arguments[..], &sizes].concat());
+    let mut load = start_load(&servers, &[&arguments[..], &sizes].concat());
     // The log goes on without it, but only after a while is nothing kept for it any more.
     // Each step has its own time limit, because the whole takes minutes on a busy machine.
     for written in (100_000..=2_000_000).step_by(100_000) {
@@ -120,7 +95,7 @@ fn an_installed_snapshot_survives_restarts_and_is_handed_on() {
     let gone_at = cluster.node(leader).status_number("last");
     let load = ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
     let servers = format!("{},{}", cluster.address(leader), cluster.address(other));
-    Load::start(&servers, &load).wait();
+    assert!(start_load(&servers, &load).wait().success());
     for id in [leader, other] {
         cluster.node(id).wait_for_status("log_from", |from| from > gone_at + 1000);
     }

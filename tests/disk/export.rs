@@ -1,7 +1,6 @@
 //! The contents and permissions of an export, and what an import restores.
 
 use std::fs;
-use std::io::Write as _;
 use std::process::{Output, Stdio};
 
 use kvorum::client::{Client, Options, Reply};
@@ -9,8 +8,8 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::limits::EXPORTS_MAX;
 use kvorum_protocol::{LogIndex, Quorum, Read, Request, SnapshotRead};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::{deadline, until};
@@ -25,7 +24,7 @@ fn run(server: &Server, line: &str) -> Output {
     if line.contains("--user") {
         command.env("KVORUM_PASSWORD", "any");
     }
-    command.args(line.split(' ')).output_in_time().unwrap()
+    command.args(line.split(' ')).run()
 }
 
 /// Returns the sorted lines of a command that succeeds.
@@ -152,7 +151,7 @@ fn every_member_exports_all_acknowledged_writes() {
     let client = Client::connect(servers.split(','), Options::default()).unwrap();
     for (count, address) in servers.split(',').enumerate() {
         client.set(address, "v").unwrap();
-        let output = kvorum().args(["export", "--servers", address, "-"]).output_in_time().unwrap();
+        let output = kvorum().args(["export", "--servers", address, "-"]).run();
         assert_eq!(
             String::from_utf8_lossy(&output.stdout).lines().count(),
             count + 1,
@@ -340,16 +339,14 @@ fn an_import_fails_if_its_temporary_key_disappears() {
     let line = |n| format!("{{\"key\":\"k\",\"offset\":{n},\"total\":3,\"list\":[\"a\"]}}\n");
     let mut command = kvorum();
     command.args(["import", "--servers", server.address(), "-"]);
-    let mut child = command.stdin(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let mut input = child.stdin.take().unwrap();
-    input.write_all((line(0) + &line(1)).as_bytes()).unwrap();
+    let mut child = Process::start(&mut command);
+    child.send(line(0) + &line(1));
     until("a part is stored", || (ask(&mut redis, "DBSIZE") == ":1 ").then_some(()));
     assert_eq!(ask(&mut redis, "EXISTS k"), ":0 ");
     assert!(lines(&server, "export -")[0].contains("expires_at_ms"));
     ask(&mut redis, "FLUSHALL");
-    input.write_all(line(2).as_bytes()).unwrap();
-    drop(input);
-    let error = String::from_utf8(child.output_in_time().unwrap().stderr).unwrap();
+    child.send(line(2));
+    let error = String::from_utf8(child.output().stderr).unwrap();
     assert!(error.contains("temporary key"), "{error}");
     assert_eq!(ask(&mut redis, "DBSIZE"), ":0 ");
 }

@@ -15,7 +15,7 @@ use kvorum_protocol::{
     BatchBuilder, ClusterId, Command, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Op, Term,
 };
 
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 const SECRET: &str = "the secret of the store";
@@ -52,7 +52,7 @@ fn backup_of(snapshots: [Vec<u8>; 2]) -> Vec<u8> {
 
 /// Runs a command in a directory, and returns its exit code and all of its output.
 fn run(directory: &Path, line: &str) -> (i32, String) {
-    let output = kvorum().args(line.split(' ')).current_dir(directory).output_in_time().unwrap();
+    let output = kvorum().args(line.split(' ')).current_dir(directory).run();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     (output.status.code().unwrap(), text)
 }

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
@@ -31,7 +32,7 @@ fn damage(path: &Path, block: usize) {
 
 /// Runs `kvorum repair`: its exit code, and what it says.
 fn repair(data: &Path) -> (Option<i32>, String) {
-    let output = kvorum().arg("repair").arg("--data").arg(data).output().unwrap();
+    let output = kvorum().arg("repair").arg("--data").arg(data).run();
     let words = [output.stdout, output.stderr].concat();
     (output.status.code(), String::from_utf8(words).unwrap())
 }
@@ -134,7 +135,7 @@ fn a_snapshot_that_the_log_begins_behind_is_damaged_and_a_peer_has_another() {
     let load = ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
     let mut bench = kvorum();
     bench.args(["bench", "--servers", &servers, "--set", "1", "--get", "0"]).args(load);
-    assert!(bench.output().unwrap().status.success());
+    assert!(bench.run().status.success());
     // The load may have caused an election.
     let leader = cluster.leader();
     let hurt = cluster.followers()[0];

@@ -5,8 +5,8 @@ use std::process::Output;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Exit, Server, kvorum};
 
@@ -19,7 +19,7 @@ fn text(path: &Path) -> &str {
 /// Runs a command in which the seeded crash is armed.
 fn run(arguments: &[&str]) -> Output {
     let mut command = kvorum();
-    command.env("SEEDED_CRASH", "overflow").args(arguments).output_in_time().expect("it runs")
+    command.env("SEEDED_CRASH", "overflow").args(arguments).run()
 }
 
 #[track_caller]

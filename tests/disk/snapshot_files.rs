@@ -11,6 +11,7 @@ use kvorum::wal;
 use kvorum_protocol::{ClusterId, LogIndex};
 
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
+use crate::support::process::Run as _;
 use crate::support::snapshot_workload::{CLUSTER, Living, encoded_sessions, load};
 
 /// A snapshot of a few blocks with a chunk of every kind.
@@ -307,7 +308,7 @@ fn snapshots_on_real_files_are_listed_loaded_and_none_of_the_log_s_business() {
 
 fn verify_command(file: &Path) -> Output {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
-    command.args(["snapshot", "verify"]).arg(file).output().unwrap()
+    command.args(["snapshot", "verify"]).arg(file).run()
 }
 
 #[test]

@@ -15,8 +15,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use support::child::Ends as _;
 use support::server::kvorum;
+
+use support::process::Run as _;
 
 /// What a person sees before the first command of a page: a node on the default port, and patience
 /// until the nodes that were started say that they are ready.
@@ -164,8 +165,7 @@ fn run(script: &str) -> Result<(), String> {
     for (name, _) in std::env::vars_os().filter(|(name, _)| is_ours(name)) {
         command.env_remove(name);
     }
-    let output = command.current_dir(&work).stdin(Stdio::null()).output_in_time();
-    let output = output.unwrap_or_else(|error| panic!("unshare: {error}"));
+    let output = command.current_dir(&work).stdin(Stdio::null()).run();
     let said = fs::read_to_string(directory.path().join("said")).unwrap_or_default();
     let complaint = String::from_utf8_lossy(&output.stderr);
     if output.status.success() { Ok(()) } else { Err(format!("{said}{complaint}")) }

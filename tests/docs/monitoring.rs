@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use crate::reference::{cell, check};
 use crate::root;
-use crate::support::child::Ends as _;
 use crate::support::cluster::Place;
 use crate::support::http::get;
+use crate::support::process::Run as _;
 use crate::support::server::Server;
 
 /// What a server tells of its metrics: name, kind, meaning.
@@ -65,8 +65,7 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
 
 /// Runs promtool on something, and panics with what it has against it.
 fn promtool(arguments: &[&str]) {
-    let output = Command::new("promtool").args(arguments).stdin(Stdio::null()).output_in_time();
-    let output = output.unwrap_or_else(|error| panic!("promtool: {error}; tests/run installs it"));
+    let output = Command::new("promtool").args(arguments).stdin(Stdio::null()).run();
     let said = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "promtool {arguments:?}: {said}");
 }

@@ -10,7 +10,7 @@ use kvorum::config::SettingFlags;
 use serde_json::Value;
 
 use crate::root;
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 
 const BEGIN: &str = "<!-- made from the program: UPDATE_GOLDENFILES=1 cargo test --test docs -->\n";
@@ -54,7 +54,7 @@ fn every_setting_is_in_the_manual() {
 
 #[test]
 fn every_subcommand_is_in_the_manual() {
-    let output = kvorum().arg("help").output_in_time().expect("the binary runs");
+    let output = kvorum().arg("help").run();
     let help = String::from_utf8(output.stdout).expect("UTF-8");
     let commands = help.split("Commands:\n").nth(1).expect("it lists them");
     let mut table = String::from("| command | what it does |\n|---|---|\n");
@@ -73,8 +73,7 @@ fn every_redis_command_is_in_the_manual() {
     let port = server.address().rsplit_once(':').expect("HOST:PORT").1;
     let output = std::process::Command::new("redis-cli")
         .args(["-p", port, "--json", "COMMAND", "DOCS"])
-        .output_in_time()
-        .unwrap_or_else(|error| panic!("redis-cli: {error}; tests/run installs it"));
+        .run();
     let docs: Value = serde_json::from_slice(&output.stdout).expect("it is JSON");
     let mut commands = Vec::new();
     for (name, command) in docs.as_object().expect("a map") {

@@ -3,11 +3,12 @@
 use std::process::Command;
 
 use kvorum_etcd::messages::RangeRequest;
+use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::harness::{Kvorum, Process, Unary as _, delete, get, get_from, output, put};
-use crate::support::child::Ends as _;
+use crate::harness::{Kvorum, Unary as _, delete, get, get_from, output, put};
 use crate::support::ports::free_address;
+use crate::support::process::{Process, Run as _};
 use crate::support::{server, until};
 
 /// Builds a command from words that are separated by spaces.
@@ -21,7 +22,7 @@ pub fn etcdctl(endpoints: &str, words: &str) -> Command {
 /// Runs a command that must fail, and asserts a part of its error.
 #[track_caller]
 fn fails(endpoints: &str, words: &str, part: &str) {
-    let output = etcdctl(endpoints, words).output_in_time().unwrap();
+    let output = etcdctl(endpoints, words).run();
     let error = String::from_utf8_lossy(&output.stderr);
     assert!(!output.status.success() && error.contains(part), "{words}: {error}");
 }
@@ -40,7 +41,7 @@ fn a_saved_snapshot_is_a_backup() {
     let summary = output(server::kvorum().args(["snapshot", "verify"]).arg(&file));
     assert!(summary.ends_with(" etcd_keys=1 etcd_revision=5\n"), "{summary}");
     for source in [["--from", file.to_str().unwrap()], ["--servers", &kvorum.cluster.servers()]] {
-        let export = server::kvorum().args(["export", "-"]).args(source).output_in_time().unwrap();
+        let export = server::kvorum().args(["export", "-"]).args(source).run();
         let warning = String::from_utf8_lossy(&export.stderr);
         assert!(export.status.success() && warning.contains("omits the etcd"), "{warning}");
     }
@@ -83,8 +84,8 @@ fn hashes_leadership_and_members() {
     fails(&endpoint, &format!("member promote {other}"), "in sync with leader");
     kvorum.cluster.start_node(other);
     until("the learner is promoted", || {
-        let promoted = etcdctl(&endpoint, &format!("member promote {other}")).output_in_time();
-        promoted.unwrap().status.success().then_some(())
+        let promoted = etcdctl(&endpoint, &format!("member promote {other}")).run();
+        promoted.status.success().then_some(())
     });
     assert!(
         output(&mut etcdctl(&endpoint, &format!("member remove {member}"))).contains("removed")
@@ -192,21 +193,21 @@ fn locks_elections_and_watches_survive_a_failover() {
     let start = |words| Process::start(&mut etcdctl(&urls, words));
     // The watcher starts at the node that will be killed, and has to reconnect.
     let leader = kvorum.endpoint(kvorum.cluster.leader()).to_owned();
-    let watcher = Process::start(&mut etcdctl(&leader, "watch --rev=1 config"));
+    let mut watcher = Process::start(&mut etcdctl(&leader, "watch --rev=1 config"));
     let write = |value: &str| {
         output(&mut etcdctl(&urls, &format!("put config {value}")));
     };
-    let expect = |value| assert_eq!([(); 3].map(|()| watcher.line()), ["PUT", "config", value]);
+    let mut expect = |value| assert_eq!([(); 3].map(|()| watcher.line()), ["PUT", "config", value]);
     write("before");
     expect("before");
 
-    let (holder, winner) = (start("lock --ttl=600 job"), start("elect primary first"));
+    let (mut holder, mut winner) = (start("lock --ttl=600 job"), start("elect primary first"));
     assert!(holder.line().starts_with("job/") && winner.line().starts_with("primary/"));
-    let (waiter, candidate) = (start("lock --ttl=600 job"), start("elect primary second"));
+    let (mut waiter, mut candidate) = (start("lock --ttl=600 job"), start("elect primary second"));
     let (client, waiting) =
         (kvorum.client(1), RangeRequest { count_only: true, ..get_from("job") });
     until("all four have a key", || (waiting.send(&client).count == 4).then_some(()));
-    let observer = start("elect --listen primary");
+    let mut observer = start("elect --listen primary");
     assert_eq!([observer.line(), observer.line()][1], "first");
 
     let killed = kvorum.kill_leader();
@@ -214,10 +215,10 @@ fn locks_elections_and_watches_survive_a_failover() {
     kvorum.cluster.start_node(killed);
     expect("after");
 
-    assert!(!waiter.has_line() && !candidate.has_line());
-    holder.interrupt();
+    assert!(!waiter.stdout.has_line() && !candidate.stdout.has_line());
+    holder.stop(Signal::INT);
     assert!(waiter.line().starts_with("job/"));
-    winner.interrupt();
+    winner.stop(Signal::INT);
     assert_eq!([candidate.line(), candidate.line()][1], "second");
     assert_eq!([observer.line(), observer.line()][1], "second");
 }

@@ -31,7 +31,7 @@ use rand::seq::{IndexedRandom as _, SliceRandom as _};
 use rand::{RngExt as _, SeedableRng as _};
 
 use crate::harness::{Kvorum, Unary as _, bytes, delete, get_from, put, txn};
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 const WRITERS: u64 = 3;
 
@@ -284,7 +284,7 @@ fn run(seed: u64) {
     kvorum.start_all();
     let run = &Run { endpoints: kvorum.endpoints.clone(), ..Run::default() };
     let streams: Vec<Stream> = thread::scope(|scope| {
-        let _stop = (Raises(&run.stops_writers), Raises(&run.stops_watchers));
+        let _stop = (SetOnDrop(&run.stops_writers), SetOnDrop(&run.stops_watchers));
         for writer in 0..WRITERS {
             let random = StdRng::seed_from_u64(random.random());
             scope.spawn(move || run.write(writer, random));

@@ -7,7 +7,7 @@ use kvorum_etcd::messages::*;
 use kvorum_migrate::etcd::{Client, Options};
 
 use crate::harness::{Kvorum, Unary as _, get, open_watch, output, put, txn, watch_from};
-use crate::support::{Raises, server, until};
+use crate::support::{SetOnDrop, server, until};
 
 /// A client that resumes after the header of every response, as npm's `etcd3` does.
 struct Watcher {
@@ -48,7 +48,7 @@ fn a_watch_resumes_across_failovers_and_a_restart_of_all_nodes() {
     let mut watcher = Watcher { next_revision: 1, events: Vec::new() };
     let (endpoints, is_done) = (kvorum.endpoints.clone(), AtomicBool::new(false));
     thread::scope(|scope| {
-        let _stop = Raises(&is_done);
+        let _stop = SetOnDrop(&is_done);
         scope.spawn(|| write_until(&endpoints, &is_done));
         for _ in 0..2 {
             let leader = kvorum.client(kvorum.cluster.leader());

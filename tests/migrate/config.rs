@@ -8,7 +8,7 @@ use std::process::Command;
 use kvorum::config::{Config, RawConfig, ServeFlags};
 
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::program;
 use crate::support::redis::Redis;
 use crate::support::resp::Resp;
@@ -46,7 +46,7 @@ impl Files {
 
     /// Runs `kvorum` in the directory. Returns its exit code, standard output and standard error.
     fn run(&self, arguments: &[&str]) -> (i32, String, String) {
-        let output = kvorum().args(arguments).current_dir(self.0.path()).output_in_time().unwrap();
+        let output = kvorum().args(arguments).current_dir(self.0.path()).run();
         let [stdout, stderr] =
             [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
         (output.status.code().unwrap(), stdout, stderr)
@@ -74,7 +74,7 @@ impl Files {
             self.write("commands", self.run(&["convert-config", "--acl", "redis.conf"]).1);
         let mut cli = Command::new("redis-cli");
         cli.args(["-u", &format!("redis://{}", server.address())]).env("REDISCLI_AUTH", password);
-        let output = cli.stdin(fs::File::open(commands).unwrap()).output_in_time().unwrap();
+        let output = cli.stdin(fs::File::open(commands).unwrap()).run();
         String::from_utf8(output.stdout).unwrap()
     }
 
@@ -188,7 +188,7 @@ fn tls_is_required_and_keeps_its_client_certificates() {
     let ping = |flags: &[String]| {
         let mut ping = kvorum();
         ping.args(["ping", "--timeout-ms=20000", "--servers", server.address()]).args(flags);
-        ping.output_in_time().unwrap().status.success()
+        ping.run().status.success()
     };
     let flags = certificates.flags("ada");
     assert_eq!([ping(&flags), ping(&flags[4..]), ping(&[])], [true, false, false]);
@@ -317,7 +317,7 @@ fn every_directive_of_the_real_servers_is_known() {
         let redis = Redis::start_program(&server, &[]);
         let mut cli = Command::new("redis-cli");
         cli.args(["-u", &format!("redis://{}", redis.address()), "CONFIG", "GET", "*"]);
-        let all = String::from_utf8(cli.output_in_time().unwrap().stdout).unwrap();
+        let all = String::from_utf8(cli.run().stdout).unwrap();
         let all: Vec<&str> = all.lines().collect();
         assert!(all.len() > 300, "{server}: {all:?}");
         let unknown = all.iter().step_by(2).filter(|it| !kvorum_migrate::config::is_directive(it));

@@ -3,8 +3,8 @@
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 
@@ -89,7 +89,7 @@ fn a_line_end_is_no_part_of_a_password() {
     let run = |variable: &str, value: &str, words: &[&str]| {
         let mut command = kvorum();
         command.args(words).args(["--servers", server.address()]).env(variable, value);
-        let output = command.output_in_time().unwrap();
+        let output = command.run();
         String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
     };
     for text in ["secret", "secret\n", "secret\r\n", "secret\r", "secret\n\n"] {

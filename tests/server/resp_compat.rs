@@ -4,12 +4,12 @@
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use redis::{Commands as _, Connection, ErrorKind, RedisResult, ServerErrorKind};
 
-use crate::support::child::{Ends as _, Watchdog};
+use crate::support::process::Run as _;
 use crate::support::{PATIENCE, until};
 
 /// A server of its own for each test, and the programs that talk to it.
@@ -37,17 +37,10 @@ impl Server {
 
     /// Runs a program with `-p` and this server's port in front of `args`.
     fn run(&self, program: &str, args: &[&str], stdin: &str) -> Output {
-        let mut child = Command::new(program)
+        let output = Command::new(program)
             .args(["-h", "127.0.0.1", "-p", self.port()])
             .args(args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .unwrap_or_else(|error| panic!("{program}: {error}; install redis-tools"));
-        let _watchdog = Watchdog::over(&child);
-        child.stdin.take().unwrap().write_all(stdin.as_bytes()).unwrap();
-        let output = child.wait_with_output().unwrap();
+            .run_with_input(stdin);
         assert!(output.status.success(), "{program} {args:?}: {output:?}");
         output
     }
@@ -60,10 +53,7 @@ impl Server {
     /// Runs a script of this directory with the port as its argument.
     fn run_python(&self, script: &str) {
         let path = format!("{}/tests/server/{script}", env!("CARGO_MANIFEST_DIR"));
-        let output = Command::new("python3")
-            .args([&path, self.port()])
-            .output_in_time()
-            .unwrap_or_else(|error| panic!("python3: {error}; install Python 3"));
+        let output = Command::new("python3").args([&path, self.port()]).run();
         assert!(
             output.status.success(),
             "{}{}",

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 
@@ -26,7 +27,7 @@ fn scripts_of_cluster_version_3_replay_to_the_same_contents() {
     file.set_len(SEGMENT_BYTES).unwrap();
 
     let server = Server::start_in(data.path(), &[]);
-    let export = kvorum().args(["export", "--servers", server.address(), "-"]).output().unwrap();
+    let export = kvorum().args(["export", "--servers", server.address(), "-"]).run();
     let export = String::from_utf8(export.stdout).unwrap();
     let mut lines: Vec<&str> = export.lines().collect();
     lines.sort_unstable();

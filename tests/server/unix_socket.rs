@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 use tempfile::{TempDir, tempdir};
 
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::resp::{bulk, spell};
 use crate::support::server::{Server, kvorum};
 
@@ -64,7 +64,7 @@ fn all_protocols_are_served_in_plaintext_even_if_tcp_requires_tls() {
     ] {
         let mut command = kvorum();
         command.current_dir(directory.path()).env("KVORUM_SERVERS", "./kvorum.sock");
-        let output = command.args(arguments).output_in_time().unwrap();
+        let output = command.args(arguments).run();
         let stdout = String::from_utf8_lossy(&output.stdout);
         assert!(output.status.success() && stdout.contains(expected), "{arguments:?}: {output:?}");
     }

@@ -12,8 +12,8 @@ use kvorum_protocol::{
     SnapshotRead, Watch,
 };
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::{deadline, until};
@@ -407,7 +407,7 @@ fn the_command_line_makes_users() {
         let servers = ["--servers", server.address()];
         let mut command = kvorum();
         command.args(&arguments[..2]).args(servers).args(&arguments[2..]);
-        let output = command.output_in_time().unwrap();
+        let output = command.run();
         let said = [output.stdout, output.stderr].concat();
         (output.status.code(), String::from_utf8(said).unwrap())
     };
@@ -441,8 +441,7 @@ fn redis_cli_logs_in() {
         let output = command
             .args(["-h", "127.0.0.1", "-p", port, "--user", "admin", "--pass", password])
             .args(["--no-auth-warning", "ACL", "WHOAMI"])
-            .output_in_time()
-            .unwrap_or_else(|error| panic!("redis-cli: {error}; install redis-tools"));
+            .run();
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(ask(SECRET), "admin\n");

@@ -1,23 +1,23 @@
 //! A headless browser, driven over the DevTools protocol: NUL-terminated JSON messages on its file
 //! descriptors 3 and 4.
 
-use std::fs::File;
 use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, Command, Stdio};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::process::Command;
 
 use serde_json::{Value, json};
 
-use super::child::{Watchdog, try_end_of};
-use super::{tool, until};
+use super::process::{OUTPUT_TIMEOUT, Process};
+use super::until;
 
 /// A page in Chromium.
 pub struct Browser {
-    child: Child,
-    _watchdog: Watchdog,
+    _process: Process,
     /// It has a new profile of its own.
     _directory: tempfile::TempDir,
-    to: File,
-    from: BufReader<File>,
+    to: UnixStream,
+    from: BufReader<UnixStream>,
     session: Value,
     asked: u64,
 }
@@ -26,28 +26,24 @@ impl Browser {
     /// Opens a page.
     pub fn open(address: &str) -> Browser {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
-        let path = |name: &str| directory.path().join(name).to_str().expect("UTF-8").to_owned();
-        let [to, from, profile] = ["to", "from", "profile"].map(path);
-        tool("mkfifo", &[&to, &from]);
-        // The shell puts the pipes where they belong. Chromium has no sandbox for root, and only
-        // for root.
+        // Chromium expects the DevTools connection on descriptors 3 and 4, and has no sandbox for
+        // root.
         let script = "[ \"$(id -u)\" -ne 0 ] || set -- \"$@\" --no-sandbox; \
-            exec chromium $4 --headless --disable-gpu --disable-quic \
+            exec chromium $2 --headless --disable-gpu --disable-quic \
             --no-first-run --disable-background-networking --disable-component-update \
             --disable-sync --disable-dev-shm-usage --remote-debugging-pipe \
-            --user-data-dir=\"$3\" about:blank 3<\"$1\" 4>\"$2\"";
-        let child = Command::new("sh")
-            .args(["-c", script, "sh", &to, &from, &profile])
-            .stdin(Stdio::null())
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
-            .spawn()
-            .expect("every system has a shell");
-        let watchdog = Watchdog::over(&child);
-        let to = File::options().write(true).open(&to).expect("the shell opens it");
-        let from = BufReader::new(File::open(&from).expect("the shell opens it"));
-        let (_watchdog, _directory, session) = (watchdog, directory, Value::Null);
-        let mut browser = Browser { child, _watchdog, _directory, to, from, session, asked: 0 };
+            --user-data-dir=\"$1\" about:blank 3<&0 4<&0 </dev/null >/dev/null 2>&1";
+        let (to, remote) = UnixStream::pair().unwrap();
+        to.set_read_timeout(Some(OUTPUT_TIMEOUT)).unwrap();
+        let _process = Process::spawn(
+            Command::new("sh")
+                .args(["-c", script, "sh"])
+                .arg(directory.path())
+                .stdin(OwnedFd::from(remote)),
+        );
+        let from = BufReader::new(to.try_clone().unwrap());
+        let (_directory, session) = (directory, Value::Null);
+        let mut browser = Browser { _process, _directory, to, from, session, asked: 0 };
         let target = until("the browser has a page", || {
             let found = browser.call("Target.getTargets", json!({}));
             let pages = found["targetInfos"].as_array()?.iter();
@@ -134,12 +130,5 @@ impl Browser {
     pub fn text(&mut self, id: &str) -> String {
         let value = self.value(&format!("document.getElementById('{id}')?.textContent"));
         value.as_str().unwrap_or_default().to_owned()
-    }
-}
-
-impl Drop for Browser {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = try_end_of(&mut self.child);
     }
 }

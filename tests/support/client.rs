@@ -5,6 +5,7 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 use super::PATIENCE;
+use super::resp::Reply;
 
 /// A connection for bytes of any kind.
 pub struct Raw {
@@ -51,6 +52,11 @@ impl Raw {
 
     pub fn line(&mut self) -> Option<String> {
         self.line_bytes().map(|line| String::from_utf8(line).expect("replies are UTF-8 here"))
+    }
+
+    /// Reads a RESP reply.
+    pub fn resp_reply(&mut self) -> std::io::Result<Reply> {
+        Reply::read(&mut self.stream)
     }
 
     /// All that comes until the server closes the connection.

@@ -6,9 +6,9 @@ use std::process::Command;
 
 use kvorum_protocol::{Member, MemberList, Role};
 
-use super::child::succeeds;
 use super::client::Text;
 use super::ports::free_address;
+use super::process::succeeds;
 use super::server::{Exit, Server, kvorum_at};
 use super::until;
 

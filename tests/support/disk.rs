@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
-use super::child::Ends as _;
+use super::process::Run as _;
 use super::{tool, try_tool};
 
 /// No journal and no reserved blocks: nearly all of it is for files.
@@ -101,7 +101,7 @@ pub struct Frozen {
 
 impl Drop for Frozen {
     fn drop(&mut self) {
-        let _ = Command::new("fsfreeze").arg("-u").arg(&self.path).output_in_time();
+        Command::new("fsfreeze").arg("-u").arg(&self.path).run();
     }
 }
 
@@ -124,5 +124,5 @@ impl Drop for SmallDisk {
 
 fn unmount(path: &Path) {
     // Lazily: a test that has failed may still have files open there.
-    let _ = Command::new("umount").arg("-l").arg(path).output_in_time();
+    Command::new("umount").arg("-l").arg(path).run();
 }

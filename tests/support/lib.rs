@@ -12,7 +12,6 @@
 
 pub mod browser;
 pub mod certificates;
-pub mod child;
 pub mod client;
 pub mod cluster;
 pub mod disk;
@@ -25,6 +24,7 @@ pub mod mirror;
 pub mod mock;
 pub mod package;
 pub mod ports;
+pub mod process;
 pub mod production;
 #[path = "../../src/commands/tests/beside_redis/programs.rs"]
 mod programs;
@@ -46,7 +46,7 @@ use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use self::child::Ends as _;
+use self::process::Run as _;
 pub use self::programs::program;
 
 /// How long anything may take before the test gives up. Far above what it takes on a busy machine:
@@ -72,11 +72,11 @@ pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
 }
 
 /// Raises a flag when it is dropped, also in a panic: for threads that run until it is raised.
-pub struct Raises<'a>(pub &'a AtomicBool);
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for Raises<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.0.store(true, Ordering::SeqCst);
     }
 }
 
@@ -105,11 +105,7 @@ pub fn tool(program: &str, arguments: &[&str]) {
 /// # Errors
 /// What it said when it failed.
 pub fn try_tool(program: &str, arguments: &[&str]) -> Result<(), String> {
-    let output = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output_in_time()
-        .unwrap_or_else(|error| panic!("{program}: {error}; `tests/run` installs it"));
+    let output = Command::new(program).args(arguments).stdin(Stdio::null()).run();
     if output.status.success() {
         return Ok(());
     }

@@ -12,7 +12,7 @@ use kvorum_client::{Client, LogIndex, Options, SetOptions, Value, Watch, WatchEv
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::{PATIENCE, Raises, until};
+use super::{PATIENCE, SetOnDrop, until};
 
 /// Those that end by themselves begin with this: a listing misses them a little earlier than the
 /// log removes them.
@@ -45,7 +45,7 @@ pub fn mirror_during(servers: &str, play: impl FnOnce()) -> Told {
     let end = AtomicU64::new(0);
     thread::scope(|scope| {
         let (is_over, end, connect) = (&is_over, &end, &connect);
-        let over = Raises(is_over);
+        let over = SetOnDrop(is_over);
         let watcher = scope.spawn(move || {
             let watch = connect().watch_from("m:", WatchFrom::AllKeys);
             watch_until(watch.expect("it makes sense"), end)

@@ -5,7 +5,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 
 use super::certificates::Certificates;
-use super::child::output_of;
+use super::process::output_of;
 use super::server::kvorum;
 
 /// The certificates and the passwords of an installation.

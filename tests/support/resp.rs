@@ -1,14 +1,23 @@
-//! A RESP client that returns replies and push messages verbatim.
+//! A RESP reader and client, which share no code with the product.
 
-use std::io::{BufRead as _, BufReader, Read as _, Write as _};
+use std::io::{self, BufRead, BufReader, ErrorKind, Write as _};
 use std::net::TcpStream;
 
 use super::PATIENCE;
 
-/// A command as it is sent.
+/// Encodes a command.
+pub fn encode(words: &[&[u8]]) -> Vec<u8> {
+    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
+    for word in words {
+        bytes.extend([format!("${}\r\n", word.len()).as_bytes(), word, b"\r\n"].concat());
+    }
+    bytes
+}
+
+/// Like [`encode`], for text.
 pub fn spell(words: &[&str]) -> String {
-    let strings = words.iter().map(|word| bulk(word));
-    format!("*{}\r\n{}", words.len(), strings.collect::<String>())
+    String::from_utf8(encode(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()))
+        .unwrap()
 }
 
 /// A string as it is sent.
@@ -20,6 +29,46 @@ pub fn bulk(word: &str) -> String {
 pub fn numbered(mark: char, bytes: usize) -> String {
     let numbers = (0..).flat_map(|number| format!("{mark}{number}").into_bytes());
     String::from_utf8(numbers.take(bytes).collect()).unwrap()
+}
+
+/// A RESP2 or RESP3 reply, or a push message.
+pub struct Reply {
+    /// The first line without its CRLF, such as `+OK` or `$5`.
+    pub header: String,
+    /// The contents of a bulk or verbatim string.
+    pub bulk: Option<Vec<u8>>,
+    elements: Vec<Reply>,
+}
+
+impl Reply {
+    /// Reads one reply. Fails if the input ends before the reply does.
+    pub fn read(input: &mut impl BufRead) -> io::Result<Reply> {
+        let mut line = String::new();
+        input.read_line(&mut line)?;
+        let header = line.strip_suffix("\r\n").ok_or(ErrorKind::UnexpectedEof)?.trim_end();
+        let mut bulk = None;
+        let count = match (header.as_bytes()[0], header[1..].parse::<usize>()) {
+            (b'$' | b'=', Ok(length)) => {
+                let bytes = bulk.insert(vec![0; length + 2]);
+                input.read_exact(bytes)?;
+                assert_eq!(bytes.split_off(length), b"\r\n", "wrong length: {header}");
+                0
+            }
+            (b'*' | b'>' | b'~', Ok(length)) => length,
+            (b'%', Ok(length)) => 2 * length,
+            _ => 0,
+        };
+        let elements = (0..count).map(|_| Reply::read(input)).collect::<io::Result<_>>()?;
+        Ok(Reply { header: header.to_owned(), bulk, elements })
+    }
+
+    fn flatten_into(&self, text: &mut String) {
+        text.extend([&self.header, " "]);
+        if let Some(bulk) = &self.bulk {
+            text.extend([&String::from_utf8_lossy(bulk), " "]);
+        }
+        self.elements.iter().for_each(|element| element.flatten_into(text));
+    }
 }
 
 pub struct Resp {
@@ -44,36 +93,12 @@ impl Resp {
     /// ended.
     pub fn try_next(&mut self) -> Option<String> {
         let mut text = String::new();
-        self.read_into(&mut text).then_some(text)
+        Reply::read(&mut self.stream).ok()?.flatten_into(&mut text);
+        Some(text)
     }
 
     pub fn next(&mut self) -> String {
         self.try_next().expect("the connection goes on")
-    }
-
-    fn read_into(&mut self, text: &mut String) -> bool {
-        let mut line = String::new();
-        if self.stream.read_line(&mut line).is_err() || !line.ends_with("\r\n") {
-            return false;
-        }
-        let line = line.trim_end();
-        *text += line;
-        text.push(' ');
-        let length = line[1..].parse().unwrap_or(0_i64);
-        match line.as_bytes()[0] {
-            b'$' | b'=' if length >= 0 => {
-                let mut bytes = vec![0; usize::try_from(length).unwrap() + 2];
-                if self.stream.read_exact(&mut bytes).is_err() {
-                    return false;
-                }
-                *text += &String::from_utf8_lossy(&bytes[..bytes.len() - 2]);
-                text.push(' ');
-                true
-            }
-            b'*' | b'>' | b'~' => (0..length).all(|_| self.read_into(text)),
-            b'%' => (0..2 * length).all(|_| self.read_into(text)),
-            _ => true,
-        }
     }
 
     /// All that has come before the answer to a PING that is sent now.

@@ -1,20 +1,16 @@
 //! A `kvorum serve` process.
 
-use std::io::{BufRead as _, BufReader, Read as _};
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
-use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::thread::{self, JoinHandle};
+use std::process::{Command, Stdio};
 
 use kvorum_client::Connection;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use super::child::{end_of, try_end_of};
 use super::client::{Raw, Text};
-use super::resources::is_stopped;
+use super::process::Process;
 use super::strace::Strace;
-use super::{PATIENCE, deadline, until};
+use super::{deadline, until};
 
 /// The binary under test, with none of this environment's settings. `TEST_KVORUM` selects another
 /// build of it.
@@ -76,88 +72,23 @@ pub struct Exit {
 }
 
 impl Exit {
+    /// Waits for a process to exit.
+    fn of(process: &mut Process) -> Exit {
+        let output = process.output();
+        Exit {
+            code: output.status.code(),
+            signal: output.status.signal(),
+            stdout: String::from_utf8_lossy(&output.stdout).lines().collect::<Vec<_>>().join("\n"),
+            stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
+        }
+    }
+
     /// The one line on standard error that the contract asks of a process that stops; the lines of
     /// the log before it begin with a time.
     pub fn last_words(&self) -> &str {
         let words = self.stderr.lines().last().unwrap_or_default();
         assert!(words.starts_with("kvorum: "), "no last words:\n{}", self.stderr);
         words
-    }
-}
-
-/// A child whose output is read while it runs, so that it never waits for us.
-struct Process {
-    child: Child,
-    lines: Receiver<String>,
-    stdout: Vec<String>,
-    stderr: Option<JoinHandle<String>>,
-}
-
-impl Process {
-    fn spawn(mut command: Command) -> Process {
-        let mut child = command
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary under test can be started");
-        let (sender, lines) = channel();
-        let stdout = BufReader::new(child.stdout.take().expect("piped"));
-        // Ends with the process; the channel's end is how its exit is noticed.
-        thread::spawn(move || {
-            for line in stdout.lines().map_while(Result::ok) {
-                if sender.send(line).is_err() {
-                    break;
-                }
-            }
-        });
-        let mut stderr = child.stderr.take().expect("piped");
-        let stderr = thread::spawn(move || {
-            let mut text = Vec::new();
-            let _ = stderr.read_to_end(&mut text);
-            String::from_utf8_lossy(&text).into_owned()
-        });
-        Process { child, lines, stdout: Vec::new(), stderr: Some(stderr) }
-    }
-
-    /// The next line on standard output; `None` at its end.
-    fn line(&mut self) -> Option<String> {
-        match self.lines.recv_timeout(PATIENCE) {
-            Ok(line) => {
-                self.stdout.push(line.clone());
-                Some(line)
-            }
-            Err(RecvTimeoutError::Disconnected) => None,
-            Err(RecvTimeoutError::Timeout) => panic!("the process says nothing and does not end"),
-        }
-    }
-
-    fn wait(&mut self) -> Exit {
-        while self.line().is_some() {}
-        let status = end_of(&mut self.child);
-        let stderr = self.stderr.take().map(|reader| reader.join().expect("the reader lives"));
-        Exit {
-            code: status.code(),
-            signal: status.signal(),
-            stdout: self.stdout.join("\n"),
-            stderr: stderr.unwrap_or_default(),
-        }
-    }
-
-    /// Kills it unless it has ended.
-    fn end(&mut self) {
-        let _ = self.child.kill();
-        let _ = try_end_of(&mut self.child);
-    }
-
-    fn signal(&self, signal: Signal) {
-        let pid = Pid::from_child(&self.child);
-        kill_process(pid, signal).expect("the child is ours and was not waited for");
-    }
-}
-
-impl Drop for Process {
-    fn drop(&mut self) {
-        self.end();
     }
 }
 
@@ -217,10 +148,10 @@ impl Server {
     ) -> Exit {
         let mut command = kvorum();
         command.arg("serve").arg("--data").arg(data).args(arguments);
-        let mut process = Process::spawn(command);
+        let mut process = Process::start(&mut command);
         until("it is time to kill it", || is_time().then_some(()));
         process.signal(Signal::KILL);
-        process.wait()
+        Exit::of(&mut process)
     }
 
     /// Starts a server on this directory with this command, which may fail.
@@ -237,8 +168,8 @@ impl Server {
         arguments: &[&str],
     ) -> Result<Server, Exit> {
         command.arg("serve").arg("--data").arg(data).args(arguments);
-        let mut process = Process::spawn(command);
-        let Some(ready_line) = process.line() else { return Err(process.wait()) };
+        let mut process = Process::start(&mut command);
+        let Some(ready_line) = process.stdout.next() else { return Err(Exit::of(&mut process)) };
         let address = ready_line
             .split(' ')
             .find_map(|word| word.strip_prefix("listen="))
@@ -261,7 +192,7 @@ impl Server {
 
     /// Waits for its next line on standard output; `None` when it has ended.
     pub fn next_line(&mut self) -> Option<String> {
-        self.process.line()
+        self.process.stdout.next()
     }
 
     /// Its client port.
@@ -275,7 +206,7 @@ impl Server {
     }
 
     pub fn pid(&self) -> u32 {
-        self.process.child.id()
+        self.process.id()
     }
 
     /// A new connection that speaks the text protocol.
@@ -296,7 +227,7 @@ impl Server {
     /// Kills it as a crash does, without a chance to finish anything.
     pub fn kill(&mut self) -> Exit {
         self.process.signal(Signal::KILL);
-        self.process.wait()
+        Exit::of(&mut self.process)
     }
 
     /// Kills it while system calls of it are being delayed, which are then never executed.
@@ -304,27 +235,23 @@ impl Server {
         self.process.signal(Signal::KILL);
         // It holds up the end of what it traces.
         delay.kill();
-        self.process.wait()
+        Exit::of(&mut self.process)
     }
 
     /// Kills it unless it has ended.
     pub fn make_sure_it_is_gone(&mut self) {
-        self.process.end();
+        self.process.kill();
     }
 
     /// Asks it to stop, as an operator does.
     pub fn terminate(&mut self) -> Exit {
         self.process.signal(Signal::TERM);
-        self.process.wait()
+        Exit::of(&mut self.process)
     }
 
     /// Stops it in its tracks; [`resume`](Server::resume) lets it go on.
-    ///
-    /// The kernel hands the signal to one thread, and on a busy machine the others run on until
-    /// that one has had its turn: a write that is sent meanwhile may still be answered.
     pub fn pause(&self) {
-        self.process.signal(Signal::STOP);
-        until("every thread has stopped", || is_stopped(self.process.child.id()).then_some(()));
+        self.process.pause();
     }
 
     pub fn resume(&self) {
@@ -333,12 +260,12 @@ impl Server {
 
     pub fn interrupt(&mut self) -> Exit {
         self.process.signal(Signal::INT);
-        self.process.wait()
+        Exit::of(&mut self.process)
     }
 
     /// Waits until it ends by itself.
     pub fn wait(&mut self) -> Exit {
-        self.process.wait()
+        Exit::of(&mut self.process)
     }
 
     /// Starts it again on the same directory after it has ended, on a port of its own choice.

@@ -8,9 +8,9 @@ use kvorum_protocol::shards::{
     Envelope, Message as _, Move, Plan, ROOT, SlotSet, Status, Step, hash_slot,
 };
 
-use super::child::Ends as _;
 use super::cluster::{Cluster, Place};
 use super::ports::free_address;
+use super::process::Run as _;
 use super::resp::{Resp, spell};
 use super::server::kvorum;
 use super::until;
@@ -53,10 +53,9 @@ impl Group {
     pub fn shard_status(&self, id: usize) -> Status {
         let mut client = self.node(id).raw();
         client.send(spell(&["SHARD", "STATUS"]).as_bytes());
-        let head = client.line().expect("the node replies");
-        let length = head.strip_prefix('$').and_then(|it| it.trim_end().parse().ok());
-        let reply = client.bytes(length.unwrap_or_else(|| panic!("SHARD STATUS: {head}")));
-        Status::decode(&reply[..]).expect("the reply is a status")
+        let reply = client.resp_reply().expect("the node replies");
+        let status = reply.bulk.unwrap_or_else(|| panic!("SHARD STATUS: {}", reply.header));
+        Status::decode(&status[..]).expect("the reply is a status")
     }
 }
 
@@ -146,7 +145,7 @@ impl Store {
 
     /// Runs `kvorum shard ARGUMENTS`, which may fail.
     pub fn try_shard(&self, arguments: &[&str]) -> Output {
-        self.command(&["shard"]).args(arguments).output_in_time().expect("the binary starts")
+        self.command(&["shard"]).args(arguments).run()
     }
 
     /// Runs `kvorum shard ARGUMENTS`, which must succeed, and returns its standard output.

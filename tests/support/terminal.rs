@@ -3,7 +3,7 @@
 use std::fs::File;
 use std::io::{Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
-use std::process::{Child, Command, Stdio};
+use std::process::{Command, Stdio};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::thread;
 use std::time::Instant;
@@ -12,11 +12,12 @@ use rustix::pty::{OpenptFlags, grantpt, openpt, ptsname, unlockpt};
 use rustix::termios::{Winsize, tcsetwinsize};
 
 use super::deadline;
+use super::process::Process;
 
 pub struct Terminal {
     keyboard: File,
     screen: Receiver<Vec<u8>>,
-    child: Child,
+    child: Process,
     /// What was printed and not expected yet.
     unread: String,
 }
@@ -34,13 +35,9 @@ impl Terminal {
         let name = ptsname(&master, Vec::new()).expect("it has a name");
         let path = std::ffi::OsStr::from_bytes(name.as_bytes());
         let open = || File::options().read(true).write(true).open(path).expect("the other side");
-        let child = command
-            .env("TERM", "xterm")
-            .stdin(open())
-            .stdout(open())
-            .stderr(open())
-            .spawn()
-            .expect("the program starts");
+        let child = Process::spawn(
+            command.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()),
+        );
         // The command would keep its side of the terminal open behind the program's end.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let keyboard = File::from(master);
@@ -82,7 +79,7 @@ impl Terminal {
     pub fn end(mut self) -> (Option<i32>, String) {
         let deadline = deadline();
         while self.read(deadline) {}
-        let status = self.child.wait().expect("it has ended");
+        let status = self.child.wait();
         (status.code(), std::mem::take(&mut self.unread))
     }
 
@@ -97,13 +94,5 @@ impl Terminal {
             Err(RecvTimeoutError::Disconnected) => false,
             Err(RecvTimeoutError::Timeout) => panic!("silent behind {:?}", self.unread),
         }
-    }
-}
-
-/// What a test has left is not waited for.
-impl Drop for Terminal {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
     }
 }

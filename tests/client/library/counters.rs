@@ -10,7 +10,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{connect, connect_with, number, options};
 use crate::support::cluster::Cluster;
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 const WRITERS: usize = 6;
 
@@ -81,7 +81,7 @@ fn counters_lose_nothing_and_count_nothing_twice() {
             let (counters, client) = (&counters, &clients[writer % clients.len()]);
             scope.spawn(move || counters.add(writer, client));
         }
-        let _over = Raises(&counters.is_over);
+        let _over = SetOnDrop(&counters.is_over);
         counters.wait_for_progress();
         while Instant::now() < end {
             let first = chance.random_range(1..=3);

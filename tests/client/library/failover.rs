@@ -7,7 +7,7 @@ use kvorum::client::{CallOptions, Client, Quorum, ReadFrom};
 
 use super::{TIMEOUT, connect, number, options};
 use crate::support::cluster::{Cluster, Place};
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 const THREADS: usize = 8;
 
@@ -69,7 +69,7 @@ impl Load {
                 let load = &self;
                 scope.spawn(move || load.run(thread));
             }
-            let over = Raises(&self.is_over);
+            let over = SetOnDrop(&self.is_over);
             self.wait_for_progress();
             happens(&self);
             self.wait_for_progress();

@@ -1,9 +1,9 @@
 //! The port for Redis Cluster clients.
 
 use super::{Nodes, ask, assert_contains, port};
-use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::{tool, until};
@@ -168,7 +168,7 @@ fn the_log_has_the_current_addresses_of_the_current_members() {
 
     let directory = tempfile::tempdir().unwrap();
     let run = |words: &[&str]| {
-        let output = kvorum().args(words).current_dir(&directory).output_in_time().unwrap();
+        let output = kvorum().args(words).current_dir(&directory).run();
         assert!(output.status.success(), "{output:?}");
     };
     run(&["backup", "backup.kv", "--servers", &cluster.servers()]);

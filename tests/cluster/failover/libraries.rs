@@ -1,11 +1,11 @@
 //! Sentinel clients and cluster clients, unmodified, while the leader is killed. `tests/run`
 //! installs them.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use super::{Nodes, ask};
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
+use crate::support::process::Process;
 use crate::support::resp::Resp;
 use crate::support::until;
 
@@ -39,8 +39,7 @@ fn writers_follow_the_leader(
             command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/failover"));
             command.args([script, library, mode, servers, &key]).envs(variables.iter().copied());
             // A writer ends with its input.
-            let writer = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-            writers.push((key, writer.expect(interpreter)));
+            writers.push((key, Process::start(&mut command)));
         }
     }
     let await_progress = |client: &mut Resp| {
@@ -57,10 +56,11 @@ fn writers_follow_the_leader(
     let leader = until("there is a leader", || clients.iter_mut().position(is_leader));
     nodes.cluster.kill(leader + 1);
     await_progress(&mut clients[(leader + 1) % 3]);
-    writers.iter_mut().for_each(|(_, writer)| drop(writer.stdin.take()));
-    for (key, writer) in writers {
-        let report = String::from_utf8(writer.output_in_time().unwrap().stdout).unwrap();
-        assert!(report.contains(" lost=0\n"), "{key}: {report}");
+    writers.iter_mut().for_each(|(_, writer)| writer.close_stdin());
+    for (key, mut writer) in writers {
+        let output = writer.output();
+        let report = String::from_utf8_lossy(&output.stdout);
+        assert!(report.contains(" lost=0\n"), "{key}: {output:?}");
     }
 }
 

@@ -12,7 +12,7 @@ use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::Server;
-use crate::support::{PATIENCE, Raises, http, until};
+use crate::support::{PATIENCE, SetOnDrop, http, until};
 
 const FORWARD: [&str; 2] = ["--follower-writes", "forward"];
 const PIPELINE: usize = 16;
@@ -53,7 +53,7 @@ fn a_rolling_restart_answers_every_applied_write_without_an_error() {
         }
     };
     thread::scope(|scope| {
-        let (_stop, is_done) = (Raises(&is_done), &is_done);
+        let (_stop, is_done) = (SetOnDrop(&is_done), &is_done);
         for (address, answered) in addresses.iter().zip(&answered).cycle().take(6) {
             scope.spawn(move || {
                 let connect = || match is_done.load(Relaxed) {

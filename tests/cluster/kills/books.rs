@@ -11,7 +11,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::servers;
 use crate::support::cluster::Cluster;
-use crate::support::{PATIENCE, Raises};
+use crate::support::{PATIENCE, SetOnDrop};
 
 const WRITERS: u64 = 4;
 
@@ -33,7 +33,7 @@ pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
                 scope.spawn(move || write(writer, servers, is_over))
             })
             .collect();
-        let raises = Raises(&is_over);
+        let raises = SetOnDrop(&is_over);
         act(cluster);
         drop(raises);
         let written = writers.into_iter().flat_map(|writer| writer.join().expect("no call fails"));

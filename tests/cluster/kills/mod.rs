@@ -15,9 +15,9 @@ use std::path::Path;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 
-use crate::support::child::Ends as _;
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 /// Snapshots are taken often, and a node that is away is soon given up: after a time that is
@@ -61,7 +61,7 @@ fn part_of_a_snapshot(chance: &mut SmallRng) -> u64 {
 fn change(servers: &str, words: &[&str]) {
     let mut command = kvorum();
     command.arg("member").args(words).args(["--servers", servers, "--timeout-ms", "30000"]);
-    let output = command.output_in_time().expect("it can be started");
+    let output = command.run();
     assert!(output.status.success(), "{words:?}: {output:?}");
 }
 

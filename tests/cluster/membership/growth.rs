@@ -5,6 +5,7 @@ use std::thread;
 use super::load::under_load;
 use super::{CALM, assert_works, change, grow, member, place, voters, wait_for_voters};
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::until;
 
 #[test]
@@ -44,7 +45,7 @@ fn a_node_may_wait_for_its_cluster_and_its_cluster_for_it() {
         let adds = scope.spawn(move || {
             let mut command = crate::support::server::kvorum();
             command.args(["member", "add", &place, "--servers", &servers]);
-            crate::support::child::Ends::output_in_time(&mut command).expect("it can be started")
+            command.run()
         });
         until("it is a learner", || (cluster.node(1).status("learners") == "2").then_some(()));
         cluster.start_node(id);
@@ -105,8 +106,7 @@ fn changes_survive_a_leader_that_is_killed_in_their_midst() {
                         let mut command = crate::support::server::kvorum();
                         command.args(["member", word, "4", "--servers", &servers]);
                         command.args(["--timeout-ms", "30000"]);
-                        let output = crate::support::child::Ends::output_in_time(&mut command);
-                        let output = output.expect("it can be started");
+                        let output = command.run();
                         assert!(output.status.success(), "{output:?}");
                     }
                 });

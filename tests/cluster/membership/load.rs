@@ -7,7 +7,7 @@ use kvorum::client::{Client, Options};
 
 use super::servers;
 use crate::support::cluster::Cluster;
-use crate::support::{PATIENCE, Raises};
+use crate::support::{PATIENCE, SetOnDrop};
 
 /// How many clients there are.
 const CLIENTS: usize = 3;
@@ -24,7 +24,7 @@ pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
                 scope.spawn(move || ask(number, servers, is_over))
             })
             .collect();
-        let raises = Raises(&is_over);
+        let raises = SetOnDrop(&is_over);
         act(cluster);
         drop(raises);
         for client in clients {

@@ -8,8 +8,8 @@ mod removal;
 
 use std::process::Output;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 /// Tests of one leader: a machine that is busy with other tests must not bring an election.
@@ -19,7 +19,7 @@ const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
 fn member(cluster: &Cluster, words: &[&str]) -> Output {
     let mut command = kvorum();
     command.arg("member").args(words).args(["--servers", &servers(cluster)]);
-    command.output_in_time().expect("it can be started")
+    command.run()
 }
 
 /// The same, which must work; what it says.

@@ -3,8 +3,8 @@
 use std::thread;
 
 use super::{CALM, assert_works, change, failure, grow, place, refusal, wait_for_voters};
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 #[test]
@@ -94,7 +94,7 @@ fn a_node_is_added_by_two_at_once() {
     let add = || {
         let mut command = kvorum();
         command.args(["member", "add", &place, "--servers", &servers]);
-        thread::spawn(move || command.output_in_time())
+        thread::spawn(move || command.run())
     };
     let operators = [add(), add()];
     crate::support::until("it is a learner", || {
@@ -102,7 +102,7 @@ fn a_node_is_added_by_two_at_once() {
     });
     cluster.start_node(id);
     for operator in operators {
-        let output = operator.join().unwrap().unwrap();
+        let output = operator.join().unwrap();
         assert!(output.status.success(), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stdout).contains("node 2 is a voter "));
     }
@@ -133,13 +133,13 @@ fn a_change_in_flight_keeps_others_out() {
         command
     };
     let add = ["add", "--learner", "9=127.0.0.1:3/127.0.0.1:4"];
-    let hasty = command(&[&add[..], &["--timeout-ms", "300"]].concat()).output_in_time().unwrap();
+    let hasty = command(&[&add[..], &["--timeout-ms", "300"]].concat()).run();
     assert!(failure(&hasty, 1).contains(in_flight), "{hasty:?}");
     let mut patient = command(&[&add[..], &["--timeout-ms", "60000"]].concat());
-    let patient = thread::spawn(move || patient.output_in_time());
+    let patient = thread::spawn(move || patient.run());
     followers.iter().for_each(|id| cluster.resume(*id));
     assert_eq!(first.reply(), "OK");
-    let patient = patient.join().unwrap().unwrap();
+    let patient = patient.join().unwrap();
     assert!(patient.status.success(), "{patient:?}");
     change(&cluster, &["remove", "8"]);
     change(&cluster, &["remove", "9"]);

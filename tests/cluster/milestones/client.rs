@@ -7,7 +7,7 @@ use kvorum::client::{CallOptions, Client, Options, Quorum, ReadFrom};
 
 use crate::support::cluster::{Cluster, Place};
 use crate::support::server::Server;
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 /// Far above what any call takes here.
 fn options() -> Options {
@@ -22,9 +22,7 @@ fn connect(cluster: &Cluster) -> Client {
 fn info(server: &Server, name: &str) -> u64 {
     let mut raw = server.raw();
     raw.send(b"*1\r\n$4\r\nINFO\r\n");
-    let length = raw.line().expect("a reply");
-    let length = length.trim_start_matches('$').trim_end().parse::<usize>().expect("a length");
-    let text = String::from_utf8(raw.bytes(length)).expect("words");
+    let text = String::from_utf8(raw.resp_reply().unwrap().bulk.unwrap()).unwrap();
     let found = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
     found.unwrap_or_else(|| panic!("no {name} in {text}")).trim_end().parse().expect("a number")
 }
@@ -240,7 +238,7 @@ fn m6_a_crash_of_the_leader_under_load_is_latency_and_no_error() {
                 })
             })
             .collect();
-        let over = Raises(&is_over);
+        let over = SetOnDrop(&is_over);
         go_on();
         cluster.kill(cluster.leader());
         go_on();

@@ -5,9 +5,9 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use crate::support::child::Ends as _;
 use crate::support::client::Raw;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 use crate::support::{PATIENCE, until};
 
@@ -117,7 +117,7 @@ fn m5_one_vote_a_term_and_the_higher_term_wins() {
 
 /// The votes in the log of a node that has ended: term and candidate.
 fn votes_of(cluster: &Cluster, id: usize) -> Vec<(u64, usize)> {
-    let output = kvorum().args(["wal", "dump"]).arg(cluster.data(id)).output_in_time().unwrap();
+    let output = kvorum().args(["wal", "dump"]).arg(cluster.data(id)).run();
     assert!(output.status.success(), "{output:?}");
     let dump = String::from_utf8(output.stdout).unwrap();
     let votes = dump.lines().filter(|line| line.contains("TERM term=")).filter_map(|line| {
@@ -233,8 +233,7 @@ fn m5_roles_terms_and_votes_can_be_watched() {
     });
     assert_eq!(cluster.node(leader).status("peers").split(',').count(), 3);
     // One table of all of them.
-    let output =
-        kvorum().args(["status", "--servers", &cluster.servers()]).output_in_time().unwrap();
+    let output = kvorum().args(["status", "--servers", &cluster.servers()]).run();
     let table = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(0), "{table}");
     for word in [" leader ", " follower ", " learner "] {

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use super::caller::term;
 use super::{assert_works, lines};
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::Exit;
 use crate::support::until;
 
@@ -82,8 +82,8 @@ fn copy_of(cluster: &Cluster, id: usize) -> PathBuf {
     let copy = cluster.data(id).with_extension("old");
     until("no file got another name meanwhile", || {
         let _ = fs::remove_dir_all(&copy);
-        let copied = Command::new("cp").arg("-a").args([&cluster.data(id), &copy]).output_in_time();
-        copied.expect("cp can be run").status.success().then_some(())
+        let copied = Command::new("cp").arg("-a").args([&cluster.data(id), &copy]).run();
+        copied.status.success().then_some(())
     });
     copy
 }

@@ -8,9 +8,9 @@ use kvorum_protocol::peer::handshake::{Dialer, Failure, Step};
 use kvorum_protocol::peer::{Introduction, Lane, VERSION};
 use kvorum_protocol::{LogIndex, NodeId, Term, cluster_version};
 
-use crate::support::child::Ends as _;
 use crate::support::client::Raw;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 /// What member `from` would say to member `to`, which runs.
@@ -45,8 +45,8 @@ pub fn term(cluster: &Cluster, id: usize) -> Term {
     if cluster.running().any(|running| running == id) {
         return Term(cluster.node(id).status_number("term"));
     }
-    let output = kvorum().args(["wal", "dump", "--brief"]).arg(cluster.data(id)).output_in_time();
-    let dump = String::from_utf8(output.expect("a dump").stdout).expect("words");
+    let output = kvorum().args(["wal", "dump", "--brief"]).arg(cluster.data(id)).run();
+    let dump = String::from_utf8(output.stdout).expect("words");
     let word = dump.rsplit_once(" TERM term=").expect("a term").1.split_whitespace().next();
     Term(word.expect("a number").parse().expect("a number"))
 }

@@ -1,21 +1,20 @@
 //! Backup, restore, export and import of a store with several groups.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use kvorum::client::{Client, Options, Value};
 use kvorum_protocol::shards::{Map, ROOT};
 
-use crate::support::child::{Ends as _, Watchdog, end_of, succeeds};
+use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::redis::Redis;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store, keys_in};
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 const LOWER_HALF: &str = "0-8191";
 const UPPER_HALF: &str = "8192-16383";
@@ -24,7 +23,7 @@ const LIBRARY: &str = "#!lua name=lib\nredis.register_function('one', function()
 
 #[track_caller]
 fn fails(command: &mut Command, expected: &str) {
-    let output = command.output_in_time().unwrap();
+    let output = command.run();
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     assert!(output.status.code() == Some(1) && text.contains(expected), "{text}");
 }
@@ -88,7 +87,7 @@ fn a_backup_taken_during_moves_restores_completely() {
     store.plan(LOWER_HALF, &[[1, 2], [2, 3]]);
     let writer = client(store.root());
     thread::scope(|scope| {
-        let done = Raises(&is_done);
+        let done = SetOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(SeqCst) {
                 count.store(writer.incr(&counter, 1).unwrap().unsigned_abs(), SeqCst);
@@ -98,13 +97,12 @@ fn a_backup_taken_during_moves_restores_completely() {
         let mut command = kvorum();
         let servers = [3, 1].map(|number| store.group(number).address(1)).join(",");
         command.args(["backup", "--servers", &servers]).arg(&backup);
-        let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-        let mut errors = BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap);
-        assert!(errors.next().unwrap().contains("waiting for the running slot moves"));
+        let mut child = Process::start(&mut command);
+        assert!(child.stderr.next().unwrap().contains("waiting for the running slot moves"));
         store.group(2).resume(1);
-        let output = child.output_in_time().unwrap();
+        let output = child.output();
         drop(done);
-        assert!(output.status.success(), "{:?}", errors.collect::<Vec<_>>());
+        assert!(output.status.success(), "{output:?}");
         let summary = String::from_utf8(output.stdout).unwrap();
         assert_eq!(succeeds(kvorum().args(["snapshot", "verify"]).arg(&backup)), summary);
 
@@ -209,9 +207,7 @@ fn redis_data_is_imported_verified_and_exported_across_groups() {
 fn a_redis_follows_a_store_while_it_is_sharded_and_its_slots_move() {
     let (mut store, redis) = (Store::start(&[1]), Redis::start(&[]));
     let (address, url) = (redis.address().to_string(), format!("redis://{}", redis.address()));
-    let mut export = store.command(&["export", "--follow", "--to", &url]);
-    let mut exporter = export.stdout(Stdio::null()).spawn().unwrap();
-    let _watchdog = Watchdog::over(&exporter);
+    let mut exporter = Process::start(&mut store.command(&["export", "--follow", "--to", &url]));
     let write = |store: &Store, value: &str| {
         let client = client(store.root());
         for half in [LOWER_HALF, UPPER_HALF] {
@@ -229,10 +225,10 @@ fn a_redis_follows_a_store_while_it_is_sharded_and_its_slots_move() {
     write(&store, "split");
     store.move_slots(LOWER_HALF, second);
     write(&store, "moved on");
-    let verify = || store.command(&["verify", "--against", &url]).output_in_time().unwrap();
+    let verify = || store.command(&["verify", "--against", &url]).run();
     until("the new copy is complete", || verify().status.success().then_some(()));
     succeeds(&mut store.command(&["export", "--finish"]));
-    assert_eq!(end_of(&mut exporter).code(), Some(1));
+    assert_eq!(exporter.wait().code(), Some(1));
 }
 
 #[test]
@@ -261,8 +257,7 @@ fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
     root.command(&["ACL", "SETUSER", "reader", "on", ">secret", "%R~*", "+@read"]).unwrap();
     let servers = format!("redis://reader:secret@{}", store.root().address(1));
     let exported = until("both groups have the user", || {
-        let output =
-            kvorum().args(["export", "-", "--servers", &servers]).output_in_time().unwrap();
+        let output = kvorum().args(["export", "-", "--servers", &servers]).run();
         output.status.success().then_some(output.stdout)
     });
     assert_eq!(exported, format!("{}\n", lines[1]).as_bytes());
@@ -364,7 +359,7 @@ fn an_import_of_json_warns_of_evictions() {
     let (file, value) = (tempfile::NamedTempFile::new().unwrap(), "v".repeat(10_000));
     let line = |number| format!("{{\"key\":\"k{number}\",\"value\":\"{value}\"}}\n");
     fs::write(&file, (0..600).map(line).collect::<String>()).unwrap();
-    let output = store.command(&["import"]).arg(file.path()).output_in_time().unwrap();
+    let output = store.command(&["import"]).arg(file.path()).run();
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success() && errors.contains("keys were evicted during"), "{errors}");
 }

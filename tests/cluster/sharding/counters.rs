@@ -1,10 +1,9 @@
 //! Unmodified cluster clients that count with INCR while a test disturbs the store. `tests/run`
 //! installs the libraries, and `counter.py` describes their reports.
 
-use std::io::{BufRead as _, BufReader, Write as _};
-use std::process::{Child, ChildStdout, Command, Stdio};
+use std::process::Command;
 
-use crate::support::child::Watchdog;
+use crate::support::process::Process;
 
 pub const LIBRARIES: [&str; 6] =
     ["redis-cli", "redis-py", "valkey-glide", "ioredis", "node-redis", "bullmq"];
@@ -20,8 +19,7 @@ pub struct Counters(Vec<Counter>);
 
 struct Counter {
     library: &'static str,
-    process: Child,
-    reports: BufReader<ChildStdout>,
+    process: Process,
 }
 
 impl Counters {
@@ -46,13 +44,9 @@ impl Counters {
 
     #[track_caller]
     fn assert_reports(&mut self, event: &str, expected: &str) {
-        for Counter { library, process, .. } in &mut self.0 {
-            process.stdin.as_mut().unwrap().write_all(b"\n").expect(library);
-        }
-        for Counter { library, process, reports } in &mut self.0 {
-            let _watchdog = Watchdog::over(process);
-            let mut report = String::new();
-            reports.read_line(&mut report).unwrap();
+        self.0.iter_mut().for_each(|counter| counter.process.send("\n"));
+        for Counter { library, process } in &mut self.0 {
+            let report = process.stdout.next().expect(library) + "\n";
             assert!(report.contains(expected), "{library}, after {event}: {report:?}");
         }
     }
@@ -68,16 +62,6 @@ impl Counter {
         let mut command = Command::new(interpreter);
         command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/sharding"));
         command.args([script, library, seeds]).args(tags.iter().map(|it| library.to_owned() + it));
-        let spawned = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn();
-        let mut process = spawned.expect(interpreter);
-        let reports = BufReader::new(process.stdout.take().unwrap());
-        Counter { library, process, reports }
-    }
-}
-
-impl Drop for Counter {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
+        Counter { library, process: Process::start(&mut command) }
     }
 }

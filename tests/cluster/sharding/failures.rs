@@ -11,7 +11,7 @@ use kvorum_protocol::shards::{Claim, Envelope, GROUP_USER, Map, Message as _, Mo
 use super::functions::load;
 use super::operator::assert_fails;
 use super::ports::expect;
-use crate::support::child::output_of;
+use crate::support::process::{Run as _, output_of};
 use crate::support::resp::{Resp, ask};
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store};
@@ -92,12 +92,12 @@ fn an_old_copy_of_a_group_serves_no_slot() {
     await_reply(store.group(2).cluster_port(1), "GET foo", "runs on older data");
     await_reply(store.group(2).cluster_port(1), "GET bar", "runs on older data");
     assert_fails(store.try_shard(&["list"]), 1, "group 2: this group runs on older data");
-    let status = store.command(&["status"]).output().unwrap();
+    let status = store.command(&["status"]).run();
     let notes = String::from_utf8_lossy(&status.stderr);
     assert!(notes.contains("group 2: no slot is served: this group runs on older data"), "{notes}");
-    let backup = store.command(&["backup"]).arg(directory.path().join("backup")).output().unwrap();
+    let backup = store.command(&["backup"]).arg(directory.path().join("backup")).run();
     assert_fails(backup, 1, "runs on older data");
-    assert_fails(store.command(&["export", "-"]).output().unwrap(), 1, "runs on older data");
+    assert_fails(store.command(&["export", "-"]).run(), 1, "runs on older data");
     assert_fails(store.try_shard(&["move", "0", "--to", "2"]), 1, "runs on older data");
     store.plan("5061", &[[ROOT, 2]]);
     until("the group refuses the move", || {
@@ -156,8 +156,8 @@ fn a_lost_group_is_refilled_from_a_backup_and_stays_out() {
 
     store.group_mut(2).start_node(1);
     await_reply(store.group(2).cluster_port(1), "GET foo", "has abandoned this group");
-    let list = kvorum().args(["shard", "list", "--servers", store.group(2).address(1)]).output();
-    assert_fails(list.unwrap(), 1, "has abandoned this group");
+    let list = kvorum().args(["shard", "list", "--servers", store.group(2).address(1)]).run();
+    assert_fails(list, 1, "has abandoned this group");
     store.move_key("foo", ROOT);
 }
 
@@ -297,9 +297,9 @@ fn a_restored_root_takes_over_the_running_groups() {
         add
     };
     let [mut early, mut unforced, mut forced] = [add(&["--force"]), add(&[]), add(&["--force"])];
-    assert_fails(early.output().unwrap(), 2, "whose root responds");
+    assert_fails(early.run(), 2, "whose root responds");
     store.group_mut(ROOT).kill(1);
-    assert_fails(unforced.output().unwrap(), 2, "add --force");
+    assert_fails(unforced.run(), 2, "add --force");
     output_of(&mut forced);
     await_reply(root.cluster_port(1), "GET bar", store.group(3).cluster_port(1));
     await_reply(store.group(3).cluster_port(1), "GET bar", "later");

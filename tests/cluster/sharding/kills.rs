@@ -6,7 +6,7 @@ use kvorum::client::{Client, Options};
 use kvorum_protocol::shards::Step;
 
 use super::tap::{Tapped, Trigger};
-use crate::support::child::{Ends as _, output_of};
+use crate::support::process::{Process, Run as _, output_of};
 use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, until};
 
@@ -43,11 +43,9 @@ fn increment(server: &Server) -> i64 {
 fn move_until(groups: &[Tapped; 2], target: usize, phase: Trigger, is_delivered: bool) -> String {
     groups[target].arm(phase, is_delivered);
     let line = format!("move 0-16383 --to {} --yes --force", target + 1);
-    let mut command = shard(&groups[0].server, &line);
-    let mut operator = command.stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
+    let mut operator = Process::start(&mut shard(&groups[0].server, &line));
     groups[target].wait_for_step();
-    operator.kill().unwrap();
-    operator.wait().unwrap();
+    operator.kill();
     line
 }
 
@@ -99,7 +97,7 @@ fn the_source_takes_back_the_slots_of_a_target_that_is_lost_in_the_handover() {
     groups[1].server.kill();
     let root = &groups[0].server;
     output_of(&mut shard(root, "cancel"));
-    let unconfirmed = shard(root, "abandon 2").stdin(Stdio::null()).output_in_time().unwrap();
+    let unconfirmed = shard(root, "abandon 2").stdin(Stdio::null()).run();
     assert_eq!(unconfirmed.status.code(), Some(2), "{unconfirmed:?}");
     let output = output_of(&mut shard(root, "abandon 2 --yes"));
     assert!(output.starts_with("group 1 gets 16384 slots (0-16383) with its keys"), "{output}");

@@ -6,7 +6,7 @@ use kvorum_protocol::shards::{SlotSet, hash_slot};
 
 use super::STABLE;
 use super::counters::{Counters, LIBRARIES, QUEUE_TAGS};
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store};
@@ -15,8 +15,7 @@ use crate::support::until;
 /// Runs a command line that must succeed, and returns its standard output.
 fn run(line: &str) -> String {
     let words: Vec<&str> = line.split(' ').collect();
-    let output = Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).output_in_time();
-    let output = output.expect(words[0]);
+    let output = Command::new(words[0]).args(&words[1..]).stdin(Stdio::null()).run();
     assert!(output.status.success(), "{line}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }
@@ -31,8 +30,8 @@ fn check_cluster(store: &Store) {
 fn transfer_leadership(group: &Group) {
     // A transfer is abandoned after one election timeout, which a loaded machine can exceed.
     until("the leadership is transferred", || {
-        let output = kvorum().args(["transfer", "--servers", &group.servers()]).output_in_time();
-        output.unwrap().status.success().then_some(())
+        let output = kvorum().args(["transfer", "--servers", &group.servers()]).run();
+        output.status.success().then_some(())
     });
 }
 

@@ -11,7 +11,7 @@ use kvorum::client::{
 };
 
 use crate::support::store::{Group, Store, keys_in};
-use crate::support::{PATIENCE, Raises, until};
+use crate::support::{PATIENCE, SetOnDrop, until};
 
 const LOW: &str = "0-8191";
 const HIGH: &str = "8192-16383";
@@ -62,7 +62,7 @@ fn calls_and_pipelines_are_applied_once_and_in_order_while_slots_move() {
     let (is_over, rounds) = (AtomicBool::new(false), [AtomicU64::new(0), AtomicU64::new(0)]);
     let keys = [key_in(LOW, "n"), key_in(HIGH, "n")];
     thread::scope(|scope| {
-        let _ends = Raises(&is_over);
+        let _ends = SetOnDrop(&is_over);
         let calls = scope.spawn(|| {
             let script = client.script("return redis.call('INCR', KEYS[1])");
             for round in (1..).take_while(|_| !is_over.load(Ordering::Relaxed)) {

@@ -6,9 +6,9 @@ use super::STABLE;
 use super::ports::{expect, status};
 use super::tap::Tapped;
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resp::{Resp, ask};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store};
@@ -16,8 +16,7 @@ use crate::support::until;
 
 #[track_caller]
 fn shard(server: &str, arguments: &[&str]) {
-    let output = kvorum().args(["--servers", server, "shard"]).args(arguments).output_in_time();
-    let output = output.unwrap();
+    let output = kvorum().args(["--servers", server, "shard"]).args(arguments).run();
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -167,7 +166,10 @@ fn leaders_spread_over_the_hosts_unless_that_is_disabled() {
             until("node 1 is the leader", || {
                 let leader = group.leader();
                 let transfer = ["--servers", group.address(leader), "transfer"];
-                (leader == 1 || kvorum().args(transfer).output_in_time().is_err()).then_some(())
+                if leader != 1 {
+                    kvorum().args(transfer).run();
+                }
+                (leader == 1).then_some(())
             });
             group
         });

@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 use std::path::Path;
-use std::process::Stdio;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
@@ -17,10 +16,10 @@ use kvorum_protocol::shards::{Envelope, MoveState, ROOT, Step};
 use kvorum_protocol::{Command, Op, Request};
 
 use super::counters::Counters;
-use crate::support::child::Watchdog;
+use crate::support::process::Process;
 use crate::support::resp::{Resp, numbered};
 use crate::support::store::{Group, Store};
-use crate::support::{PATIENCE, Raises, deadline, until};
+use crate::support::{PATIENCE, SetOnDrop, deadline, until};
 
 /// Commands that create small keys of every type, in the [`DATABASES`].
 const EVERY_TYPE: &str = include_str!("every_type.txt");
@@ -132,18 +131,15 @@ fn every_type_moves_out_and_back() {
 fn move_and_kill(store: &mut Store, [source, target]: [u32; 2], victim: u32) {
     let (driver, killed) = (store.group(source).leader(), store.group(victim).leader());
     let arguments = ["shard", "move", "0-16383", "--to", &target.to_string(), "--yes", "--force"];
-    let mut command = store.command(&arguments);
-    let mut operator = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
-    let _watchdog = Watchdog::over(&operator);
+    let mut operator = Process::start(&mut store.command(&arguments));
     until("the move is under way or over", || {
         let progress = store.group(source).shard_status(driver).progress;
-        (progress.is_some_and(|it| it.sent_bytes > 0) || operator.try_wait().unwrap().is_some())
-            .then_some(())
+        (progress.is_some_and(|it| it.sent_bytes > 0) || !operator.is_running()).then_some(())
     });
     store.group_mut(victim).kill(killed);
     store.group_mut(victim).start_node(killed);
 
-    let output = operator.wait_with_output().unwrap();
+    let output = operator.output();
     let moves = until("the moves have ended", || {
         let moves = store.root().shard_status(store.root().leader()).schedule.moves;
         moves.iter().all(|it| !it.is_open()).then_some(moves)
@@ -167,7 +163,7 @@ fn moves_survive_kills(nodes: usize) {
             .unwrap();
     let is_done = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _done = Raises(&is_done);
+        let _done = SetOnDrop(&is_done);
         scope.spawn(|| {
             for count in 1.. {
                 // The last increment follows the last move.
@@ -318,7 +314,7 @@ fn a_large_key_that_keeps_changing_holds_up_only_its_own_slot() {
     large.set("large", vec![b'v'; 16 << 20]).unwrap();
     let mut passed_while_held = 0;
     thread::scope(|scope| {
-        let _done = Raises(&is_done);
+        let _done = SetOnDrop(&is_done);
         scope.spawn(|| {
             while !is_done.load(Ordering::SeqCst) {
                 large.command(&["SETRANGE", "large", "0", "changed"]).unwrap();

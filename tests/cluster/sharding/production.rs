@@ -3,9 +3,9 @@
 use std::fs;
 use std::process::Command;
 
-use crate::support::child::output_of;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
+use crate::support::process::output_of;
 use crate::support::production::Production;
 use crate::support::server::Server;
 use crate::support::until;

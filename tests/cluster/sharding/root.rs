@@ -9,8 +9,8 @@ use kvorum_protocol::shards::{ROOT, Record};
 use super::failures::{admits, await_reply, copy_of, restart_on, restore, secret, start};
 use super::operator::assert_fails;
 use super::ports::expect;
-use crate::support::child::{Ends as _, output_of};
 use crate::support::ports::free_address;
+use crate::support::process::{Run as _, output_of};
 use crate::support::resp::ask;
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store};
@@ -24,7 +24,7 @@ fn replace_root(store: &mut Store, backup: &Path) {
 
 fn add(store: &Store, groups: &[u32], flags: &[&str]) -> Output {
     let addresses = groups.iter().map(|number| store.group(*number).address(1));
-    store.command(&["shard", "add"]).args(flags).args(addresses).output_in_time().unwrap()
+    store.command(&["shard", "add"]).args(flags).args(addresses).run()
 }
 
 #[track_caller]
@@ -131,7 +131,7 @@ fn an_old_copy_of_the_root_spreads_no_user_and_answers_no_etcd_read() {
     until("30 attempts are refused in time", || {
         let mut add =
             store.command(&["user", "add", "dave", "--timeout-ms=200", "--new-password-file"]);
-        let output = add.arg(&password).output_in_time().unwrap();
+        let output = add.arg(&password).run();
         assert_eq!(output.status.code(), Some(1), "{output:?}");
         refusals +=
             u32::from(String::from_utf8_lossy(&output.stderr).contains("runs on older data"));
@@ -140,7 +140,7 @@ fn an_old_copy_of_the_root_spreads_no_user_and_answers_no_etcd_read() {
     expect(&mut store.group(2).cluster_client(), &[("ACL USERS", "*1")]);
     let mut get = Command::new("etcdctl");
     get.args(["--command-timeout=1s", "--endpoints", &etcd, "get", "key"]);
-    assert!(!get.output_in_time().unwrap().status.success());
+    assert!(!get.run().status.success());
 }
 
 #[test]

@@ -16,7 +16,7 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use crate::support::history::OperationId;
 use crate::support::register::{Action, Answer, Call, StoreHistory};
-use crate::support::{PATIENCE, deadline};
+use crate::support::{PATIENCE, deadline, resp};
 
 /// Few, so that clients meet.
 pub const KEYS: u32 = 4;
@@ -285,11 +285,7 @@ impl Lines {
             [verb, &key, &value].into_iter().filter(|word| !word.is_empty()).collect();
         let request = match self.dialect {
             Dialect::Text => words.join(" ") + "\n",
-            Dialect::Resp => {
-                let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
-                let bulks: String = words.iter().map(bulk).collect();
-                format!("*{}\r\n{bulks}", words.len())
-            }
+            Dialect::Resp => resp::spell(&words),
         };
         self.in_flight.push_back((id, call.action));
         self.stream.write_all(request.as_bytes()).map_err(|_| Gone)
@@ -316,17 +312,14 @@ impl Lines {
 
     /// The reply at the start of the input, without its line ends, and how long it is with them.
     fn reply(&self) -> Option<(String, usize)> {
-        let text = String::from_utf8_lossy(&self.input);
-        let (line, rest) = text.split_once('\n')?;
-        let length = line.len() + 1;
-        let line = line.trim_end_matches('\r');
-        let is_bulk = matches!(self.dialect, Dialect::Resp) && line.starts_with('$');
-        if !is_bulk || line == "$-1" {
-            return Some((line.to_owned(), length));
+        if matches!(self.dialect, Dialect::Text) {
+            let text = String::from_utf8_lossy(&self.input);
+            return text.split_once('\n').map(|(line, _)| (line.to_owned(), line.len() + 1));
         }
-        let (bulk, _) = rest.split_once("\r\n")?;
-        assert_eq!(line, format!("${}", bulk.len()), "{bulk}");
-        Some((format!("${bulk}"), length + bulk.len() + 2))
+        let mut rest = &self.input[..];
+        let reply = resp::Reply::read(&mut rest).ok()?;
+        let text = reply.bulk.map_or(reply.header, |bulk| format!("${}", bulk.escape_ascii()));
+        Some((text, self.input.len() - rest.len()))
     }
 
     fn answer(&self, action: Action, reply: &str) -> Answer {

@@ -4,6 +4,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::thread;
 
 use super::clients::{Client, Protocol, Recorder};
+use crate::support::SetOnDrop;
 use crate::support::linearizable::STEPS_MAX;
 use crate::support::register::{StoreHistory, check_store};
 use crate::support::server::Server;
@@ -100,7 +101,7 @@ fn run_round(
                 scope.spawn(move || client.ask(link, recorder, REQUESTS_MAX, stop))
             })
             .collect();
-        let _last_call = LastCall(&stop);
+        let _stop = SetOnDrop(&stop);
         recorder.wait_until(|history| history.returned_count() >= answers);
         match trouble {
             Kill => {}
@@ -133,15 +134,6 @@ fn run_round(
         }
         server.kill();
     });
-}
-
-/// Clients ask for as long as there is a server: a test that fails must tell them to stop.
-struct LastCall<'a>(&'a AtomicBool);
-
-impl Drop for LastCall<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Relaxed);
-    }
 }
 
 fn open_calls(history: &StoreHistory) -> usize {

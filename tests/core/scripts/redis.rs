@@ -3,6 +3,7 @@
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 
+use crate::support::resp::encode;
 use crate::support::{PATIENCE, redis};
 
 /// What an `ECHO` behind each command answers, so that its reply is known to be complete.
@@ -23,15 +24,7 @@ impl Redis {
     }
 
     pub fn ask(&mut self, command: &[&[u8]]) -> Vec<u8> {
-        let mut request = Vec::new();
-        for command in [command, &[b"ECHO", b"that was the reply"]] {
-            request.extend_from_slice(format!("*{}\r\n", command.len()).as_bytes());
-            for word in command {
-                request.extend_from_slice(format!("${}\r\n", word.len()).as_bytes());
-                request.extend_from_slice(word);
-                request.extend_from_slice(b"\r\n");
-            }
-        }
+        let request = [encode(command), encode(&[b"ECHO", b"that was the reply"])].concat();
         self.stream.write_all(&request).expect("Redis reads");
         let (mut reply, mut room) = (Vec::new(), vec![0; 1 << 16]);
         loop {

@@ -12,7 +12,7 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 
 fn text(path: &Path) -> &str {
@@ -20,7 +20,7 @@ fn text(path: &Path) -> &str {
 }
 
 fn run(arguments: &[&str]) -> Output {
-    kvorum().args(arguments).output_in_time().expect("it runs")
+    kvorum().args(arguments).run()
 }
 
 #[track_caller]

@@ -11,9 +11,9 @@ use jiff::{SignedDuration, Timestamp};
 use serde_json::{Value, json};
 
 use super::{fails, succeeds, text, version, wait_until_archived, wal};
-use crate::support::child::Ends as _;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::{tool, until};
@@ -262,7 +262,7 @@ fn an_empty_mount_point_is_left_alone_until_it_is_accepted() {
     let log = server.terminate().stderr;
     fs::remove_dir(&archive).unwrap();
     let remedy = log.split("with: ").nth(1).unwrap().lines().next().unwrap();
-    assert!(Command::new("sh").args(["-c", remedy]).output_in_time().unwrap().status.success());
+    assert!(Command::new("sh").args(["-c", remedy]).run().status.success());
     for _ in 0..2 {
         server.start_again();
         assert_eq!(server.text().ask("SET k 2"), "OK");

@@ -6,7 +6,7 @@ use std::fs;
 use std::io::{self, Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::{Path, PathBuf};
-use std::process::{Command, Output, Stdio};
+use std::process::Output;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 use std::sync::mpsc::channel;
@@ -14,14 +14,14 @@ use std::thread;
 
 use kvorum::client::{Client, Options};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::disk::{self, SmallDisk};
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 
 fn run(arguments: &[&str]) -> Output {
-    kvorum().args(arguments).output_in_time().expect("the binary can be run")
+    kvorum().args(arguments).run()
 }
 
 #[track_caller]
@@ -376,15 +376,18 @@ fn what_a_killed_backup_has_left_is_taken_over() {
         let _ = goes.recv();
     });
     let backup = lines.path("backup");
-    let mut first = kvorum()
-        .args(["backup", "--servers", &slow, text(&backup), "--timeout-ms", "60000"])
-        .spawn()
-        .unwrap();
+    let mut first = Process::start(kvorum().args([
+        "backup",
+        "--servers",
+        &slow,
+        text(&backup),
+        "--timeout-ms",
+        "60000",
+    ]));
     arrives.recv().unwrap();
     let again = ["backup", "--servers", server.address(), text(&backup)];
     refuses(&again, 1, "backup.partial: another process is writing this file");
-    first.kill().unwrap();
-    first.wait().unwrap();
+    first.kill();
     drop(go);
     assert!(lines.path("backup.partial").exists());
     works(&again);
@@ -449,16 +452,9 @@ fn an_import_names_the_line_that_is_wrong() {
     assert_eq!(stderr, b"kvorum: the input contains no pairs\n");
     refuses(&["import", "--servers", &address, text(lines.directory.path())], 1, "directory");
     // From a pipe, without a line end at the end.
-    let mut child = kvorum()
+    let output = kvorum()
         .args(["import", "--servers", &address, "-"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .expect("the binary can be run");
-    let mut input = child.stdin.take().expect("it is piped");
-    input.write_all(br#"{"key":"piped","value":"v"}"#).unwrap();
-    drop(input);
-    let output = child.wait_with_output().unwrap();
+        .run_with_input(r#"{"key":"piped","value":"v"}"#);
     assert_eq!(output.stdout, b"imported 1 pairs\n");
     assert_eq!(server.text().ask("GET piped"), "VALUE v");
     server.terminate();
@@ -530,15 +526,12 @@ fn a_snapshot_stays_readable_while_newer_ones_come() {
         assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
     }
     let backup = lines.path("backup");
-    let mut child: std::process::Child = Command::new(kvorum().get_program())
-        .args(["backup", "--servers", server.address(), text(&backup)])
-        .stdout(Stdio::null())
-        .spawn()
-        .unwrap();
-    while child.try_wait().unwrap().is_none() {
+    let mut child =
+        Process::start(kvorum().args(["backup", "--servers", server.address(), text(&backup)]));
+    while child.is_running() {
         assert_eq!(client.ask(&format!("SET k0 {value}")), "OK");
         assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT index="));
     }
-    assert!(child.wait().unwrap().success());
+    assert!(child.wait().success());
     works(&["snapshot", "verify", text(&backup)]);
 }

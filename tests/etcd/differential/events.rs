@@ -12,7 +12,7 @@ use super::generator::Generator;
 use super::pair::{Pair, Side};
 use super::watches::Watches;
 use crate::harness::{Unary, bytes, delete, get, get_from, output, put, watch_from};
-use crate::support::child::end_of;
+use crate::support::process::Process;
 use crate::support::{PATIENCE, server};
 
 const REQUESTS_PER_EVENT: usize = 80;
@@ -119,12 +119,13 @@ fn begin_range(side: &Side) -> impl FnOnce() -> Value + use<> {
     curl.args(["--silent", "--noproxy", "*", "--max-time", &PATIENCE.as_secs().to_string()]);
     curl.args(["--data", &json!(get_from("\0")).to_string()]);
     curl.arg(format!("http://{}{}", side.address, RangeRequest::JSON_PATH));
-    let mut curl = curl.stdin(Stdio::null()).stdout(Stdio::piped()).spawn().unwrap();
-    let (mut stdout, mut body) = (curl.stdout.take().unwrap(), vec![0]);
+    // The test reads the pipe itself, so that curl blocks in the middle of the response.
+    let (mut stdout, pipe) = std::io::pipe().unwrap();
+    let (mut curl, mut body) = (Process::spawn(curl.stdin(Stdio::null()).stdout(pipe)), vec![0]);
     stdout.read_exact(&mut body).unwrap();
     move || {
         stdout.read_to_end(&mut body).unwrap();
-        end_of(&mut curl);
+        curl.wait();
         serde_json::from_slice(&body).expect("the response is complete")
     }
 }

@@ -1,19 +1,18 @@
 //! Servers, clients and requests for the tests of etcd's API.
 
 pub mod gateway;
-mod process;
 mod requests;
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
 use kvorum_etcd::messages::{RangeRequest, RangeResponse};
 use kvorum_migrate::etcd::{Client, Options};
 use tempfile::TempDir;
 
-pub use self::process::{Process, output};
 pub use self::requests::*;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
+use crate::support::process::{Process, Run as _};
 use crate::support::{PATIENCE, until};
 
 /// Connects without TLS.
@@ -126,4 +125,13 @@ impl Etcd {
     pub fn client(&self) -> Client {
         connect(&self.endpoint)
     }
+}
+
+/// Runs a program that must succeed, and returns its standard output and standard error.
+#[track_caller]
+pub fn output(command: &mut Command) -> String {
+    let output = command.stdin(Stdio::null()).run();
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    assert!(output.status.success(), "{command:?}: {}\n{text}", output.status);
+    text
 }

@@ -13,8 +13,8 @@ use crate::etcdctl::etcdctl;
 use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch, output, put};
 use crate::harness::{txn, watch_from};
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::server::{self, Server};
 use crate::support::until;
 
@@ -36,7 +36,7 @@ fn import(servers: &str, url: &str, flags: &[&str]) -> (i32, String) {
 fn run_import(servers: &str, arguments: &[&str]) -> (i32, String) {
     let mut command = server::kvorum();
     command.args(["import", "--timeout-ms=60000", "--servers", servers]).args(arguments);
-    let output = command.output_in_time().unwrap();
+    let output = command.run();
     let text = String::from_utf8([output.stderr, output.stdout].concat()).unwrap();
     (output.status.code().unwrap(), text)
 }

@@ -9,6 +9,7 @@ use kvorum_tls::{ClientFiles, Identity};
 use super::{Node, code, redis, watch};
 use crate::harness::{Kvorum, Unary as _, bytes, get, get_from, put, txn};
 use crate::support::certificates::Certificates;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;
 use crate::support::{PATIENCE, until};
@@ -70,7 +71,7 @@ fn a_backup_needs_the_keyspace_once_that_is_used() {
     let backup = |name: &str| {
         let mut command = kvorum();
         command.arg("backup").arg(directory.path().join(name));
-        command.args(["--servers", node.server.address()]).output().unwrap()
+        command.args(["--servers", node.server.address()]).run()
     };
     let writer = log_in(&node, "app", "etcd~*");
     node.redis("ACL SETUSER default resetetcd");

@@ -10,8 +10,9 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::{curl, request};
-use crate::harness::{Kvorum, Process, output};
+use crate::harness::{Kvorum, output};
 use crate::support::ports::free_address;
+use crate::support::process::Process;
 use crate::support::{program, server, skipped, try_tool, until};
 
 /// The directory of kvorum's certificates, as kubeadm sees it.

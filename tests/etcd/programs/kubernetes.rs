@@ -7,9 +7,10 @@ use std::thread;
 use serde_json::{Value, json};
 
 use super::{curl, request};
-use crate::harness::{Kvorum, Process, Unary as _, get, output};
+use crate::harness::{Kvorum, Unary as _, get, output};
 use crate::support::certificates::Certificates;
 use crate::support::ports::free_address;
+use crate::support::process::Process;
 use crate::support::{program, until};
 
 const RESOURCES: [&str; 2] = ["configmaps", "secrets"];
@@ -107,7 +108,8 @@ fn objects_are_created_listed_and_watched_while_the_leader_is_killed() {
         kvorum.kill_leader();
     });
 
-    for ((resource, watcher), mut page) in RESOURCES.into_iter().zip(watchers).zip(first_pages) {
+    for ((resource, mut watcher), mut page) in RESOURCES.into_iter().zip(watchers).zip(first_pages)
+    {
         // The later pages show the revision of the first, from before the failover.
         assert_eq!(page["metadata"]["remainingItemCount"], before.len() - PAGE_OBJECTS);
         let mut listed = Vec::new();

@@ -7,7 +7,8 @@ use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::harness::{Kvorum, Process};
+use crate::harness::Kvorum;
+use crate::support::process::Process;
 use crate::support::skipped;
 
 fn run(interpreter: &mut Command, script: &str) {
@@ -20,7 +21,7 @@ fn run(interpreter: &mut Command, script: &str) {
     let last = kvorum.endpoints.iter().position(|it| *it == endpoints[2]).unwrap();
     kvorum.cluster.kill(last + 1);
     kvorum.cluster.leader();
-    process.send("");
+    process.send("\n");
     assert_eq!(process.line(), "done");
 }
 

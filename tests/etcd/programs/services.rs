@@ -6,12 +6,14 @@ use std::process::Command;
 use std::time::Duration;
 
 use kvorum_etcd::messages::Operation;
+use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{curl, request};
-use crate::harness::{Kvorum, Process, Unary as _, put, txn};
+use crate::harness::{Kvorum, Unary as _, put, txn};
 use crate::support::ports::free_address;
+use crate::support::process::Process;
 use crate::support::{program, until};
 
 /// Writes keys in one revision.
@@ -51,7 +53,7 @@ fn a_standby_vault_takes_over_with_the_stored_secrets() {
     };
 
     let (first, second) = (free_address(), free_address());
-    let (active, _standby) = (start(&first), start(&second));
+    let (mut active, _standby) = (start(&first), start(&second));
     let shares = json!({ "secret_shares": 1, "secret_threshold": 1 });
     let keys = call(&first, &Value::Null, "sys/init", shares);
     let (token, unseal) = (&keys["root_token"], json!({ "key": keys["keys"][0] }));
@@ -61,7 +63,7 @@ fn a_standby_vault_takes_over_with_the_stored_secrets() {
 
     kvorum.kill_leader();
     call(&first, token, "kv/database", json!({ "password": "secret" }));
-    active.interrupt();
+    active.stop(Signal::INT);
     assert_eq!(call(&second, token, "kv/database", Value::Null)["data"]["password"], "secret");
 }
 

@@ -1,7 +1,6 @@
 //! Importing append-only files.
 
 use std::fs;
-use std::io::Write as _;
 
 use redis::{Connection, cmd};
 
@@ -204,7 +203,7 @@ fn each_command_is_applied_once_across_failovers() {
         let leader = cluster.leader();
         let logged = cluster.node(leader).status_number("last");
         // The kill finds the second of this round's requests in flight, or about to be.
-        child.stdin.as_mut().unwrap().write_all(&round).unwrap();
+        child.send(&round);
         let setup = if rounds == 1 { 2 } else { 0 };
         cluster.node(leader).wait_for_status("last", |last| last > logged + setup);
         cluster.kill(leader);

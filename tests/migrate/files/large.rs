@@ -1,11 +1,11 @@
 //! Keys that take several requests.
 
 use std::io::Write as _;
-use std::process::Child;
 
 use super::contents::{Release, assert_equal};
 use super::data::{expiry, list_key, noise, rdb, string_key};
 use super::{LATER, Ran, Source, ask, connect, import, import_file, run, spawn};
+use crate::support::process::Process;
 use crate::support::server::Server;
 use crate::support::until;
 
@@ -16,9 +16,9 @@ fn list_file() -> Vec<u8> {
 }
 
 /// Starts an import of the list, and returns when some of its parts are stored.
-fn import_half(server: &Server, file: &[u8]) -> Child {
+fn import_half(server: &Server, file: &[u8]) -> Process {
     let mut child = spawn(server.address(), &["import", "-"]);
-    child.stdin.as_mut().unwrap().write_all(&file[..file.len() / 2]).unwrap();
+    child.send(&file[..file.len() / 2]);
     until("a part is stored", || (server.status_number("keys") > 1).then_some(()));
     child
 }
@@ -31,9 +31,7 @@ fn an_interrupted_key_stays_invisible_and_a_rerun_cleans_up() {
     Ran::of(import_half(&server, &file)).fails(&[r#"key "list": the input is truncated"#]);
     assert_eq!(ask::<Vec<String>>(client, "KEYS *"), ["list"]);
 
-    let mut killed = import_half(&server, &file);
-    killed.kill().unwrap();
-    killed.wait().unwrap();
+    import_half(&server, &file).kill();
     assert_eq!(ask::<String>(client, "GET list"), "old");
     assert!(ask::<i64>(client, "PTTL list:kvorum-import-parts") > 0);
 
@@ -51,7 +49,7 @@ fn two_imports_of_one_key_do_not_mix_their_parts() {
     // This is what the first part of another import does.
     run(client, "DEL list:kvorum-import-parts; RPUSH list:kvorum-import-parts theirs");
     run(client, "SET list:kvorum-import-owner other");
-    let _ = first.stdin.as_mut().unwrap().write_all(&file[file.len() / 2..]);
+    let _ = first.stdin().write_all(&file[file.len() / 2..]);
     Ran::of(first).fails(&["temporary key"]);
     assert_eq!(ask::<String>(client, "GET list"), "old");
     assert_eq!(ask::<Vec<String>>(client, "LRANGE list:kvorum-import-parts 0 -1"), ["theirs"]);

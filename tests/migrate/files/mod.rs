@@ -14,12 +14,12 @@ mod scan;
 use std::fs;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::Command;
 
 use redis::{Connection, FromRedisValue};
 use tempfile::TempDir;
 
-use crate::support::child::Ends as _;
+use crate::support::process::{Process, Run as _};
 use crate::support::redis::Redis;
 use crate::support::server::{Server, kvorum};
 
@@ -88,7 +88,7 @@ fn text(path: &Path) -> &str {
 fn gzip(bytes: &[u8]) -> Vec<u8> {
     let file = tempfile::NamedTempFile::new().unwrap();
     fs::write(file.path(), bytes).unwrap();
-    Command::new("gzip").args(["-1", "-c"]).arg(file.path()).output_in_time().unwrap().stdout
+    Command::new("gzip").args(["-1", "-c"]).arg(file.path()).run().stdout
 }
 
 /// The result of a `kvorum` command.
@@ -100,8 +100,8 @@ struct Ran {
 }
 
 impl Ran {
-    fn of(child: Child) -> Ran {
-        let output = child.output_in_time().unwrap();
+    fn of(mut child: Process) -> Ran {
+        let output = child.output();
         let stderr = String::from_utf8(output.stderr).unwrap();
         Ran { code: output.status.code(), stdout: output.stdout, stderr }
     }
@@ -127,10 +127,8 @@ impl Ran {
     }
 }
 
-fn spawn(servers: &str, arguments: &[&str]) -> Child {
-    let mut command = kvorum();
-    command.env("KVORUM_SERVERS", servers).args(arguments);
-    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
+fn spawn(servers: &str, arguments: &[&str]) -> Process {
+    Process::start(kvorum().env("KVORUM_SERVERS", servers).args(arguments))
 }
 
 fn import(server: &Server, flags: &[&str], path: &Path) -> Ran {
@@ -146,7 +144,7 @@ fn import_file(server: &Server, flags: &[&str], bytes: &[u8]) -> Ran {
 fn import_pipe(server: &Server, flags: &[&str], bytes: &[u8]) -> Ran {
     let mut child = spawn(server.address(), &[&["import", "-"], flags].concat());
     // An import that fails stops reading.
-    let _ = child.stdin.take().unwrap().write_all(bytes);
+    let _ = child.stdin().write_all(bytes);
     Ran::of(child)
 }
 

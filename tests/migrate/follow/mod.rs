@@ -17,14 +17,10 @@ mod verify;
 mod way_back;
 mod workload;
 
-use std::io::{BufRead as _, BufReader, Lines};
-use std::process::{Child, ChildStderr, Stdio};
+use rustix::process::Signal;
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::support::child::{Ends as _, Watchdog, end_of};
+use crate::support::process::{Process, Run as _};
 use crate::support::redis::Redis;
-use crate::support::resources::is_stopped;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;
 use crate::support::until;
@@ -129,8 +125,7 @@ impl Ran {
 /// Runs `kvorum` with arguments that are separated by spaces.
 fn cli(servers: &str, arguments: &str) -> Ran {
     let mut command = kvorum();
-    let output = command.args(arguments.split(' ')).args(["--servers", servers]).output_in_time();
-    let output = output.unwrap();
+    let output = command.args(arguments.split(' ')).args(["--servers", servers]).run();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());
     Ran { code: output.status.code().unwrap(), stdout, stderr }
 }
@@ -143,10 +138,7 @@ fn assert_equal(servers: &str, source: &Source) {
 
 /// A running `kvorum import --follow`, which is killed when it is dropped.
 struct Importer {
-    process: Child,
-    lines: Lines<BufReader<ChildStderr>>,
-    log: String,
-    _watchdog: Watchdog,
+    process: Process,
 }
 
 impl Importer {
@@ -163,46 +155,28 @@ impl Importer {
     fn follow([verb, flag]: [&str; 2], servers: &str, arguments: &str) -> Importer {
         let mut command = kvorum();
         command.args([verb, "--servers", servers, "--follow", flag]);
-        command.args(arguments.split(' ')).stdout(Stdio::null()).stderr(Stdio::piped());
-        let mut process = command.spawn().unwrap();
-        let lines = BufReader::new(process.stderr.take().unwrap()).lines();
-        Importer { _watchdog: Watchdog::over(&process), process, lines, log: String::new() }
+        Importer { process: Process::start(command.args(arguments.split(' '))) }
     }
 
     /// Reads its log up to the next line that contains `text`.
     #[track_caller]
     fn wait_for(&mut self, text: &str) {
-        for line in self.lines.by_ref().map_while(Result::ok) {
-            self.log += &format!("{line}\n");
-            if line.contains(text) {
-                return;
-            }
-        }
-        panic!("the import ended without {text:?}:\n{}", self.log);
+        self.process.stderr.wait_for(text);
     }
 
     fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.process), signal).unwrap();
+        self.process.signal(signal);
     }
 
     /// Stops all its threads until `SIGCONT`.
     fn pause(&self) {
-        self.signal(Signal::STOP);
-        until("every thread has stopped", || is_stopped(self.process.id()).then_some(()));
+        self.process.pause();
     }
 
     /// Waits for its end, and returns its whole log.
     fn end(&mut self) -> Ran {
-        self.log.extend(self.lines.by_ref().map_while(Result::ok).map(|line| line + "\n"));
-        let code = end_of(&mut self.process).code().unwrap_or(-1);
-        Ran { code, stdout: String::new(), stderr: self.log.clone() }
-    }
-}
-
-impl Drop for Importer {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        // The test harness shows this if the test fails.
-        eprintln!("the import's log:\n{}", self.end().stderr);
+        let output = self.process.output();
+        let stderr = String::from_utf8(output.stderr).unwrap();
+        Ran { code: output.status.code().unwrap_or(-1), stdout: String::new(), stderr }
     }
 }

@@ -7,6 +7,7 @@ use std::thread;
 use rustix::process::Signal;
 
 use super::{Importer, Source, assert_equal, cli};
+use crate::support::SetOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::until;
 
@@ -65,15 +66,6 @@ impl Application {
     }
 }
 
-/// Ends the application, also if the test fails.
-struct Running<'a>(&'a Application);
-
-impl Drop for Running<'_> {
-    fn drop(&mut self) {
-        self.0.is_done.store(true, SeqCst);
-    }
-}
-
 /// Kills Redis, kvorum's leader and the mover in turn. Returns the new mover when it is in sync.
 fn kill_each(
     application: &Application,
@@ -105,7 +97,7 @@ fn nothing_is_lost_or_doubled_on_the_way_to_kvorum_and_back() {
     let servers = cluster.servers();
     application.address.lock().unwrap().clone_from(&redis.address);
     thread::scope(|scope| {
-        let _running = Running(&application);
+        let _stop = SetOnDrop(&application.is_done);
         scope.spawn(|| application.run());
         application.wait_for_orders();
 

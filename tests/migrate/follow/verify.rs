@@ -6,7 +6,7 @@ use super::workload::Workload;
 use super::{Importer, Source, assert_equal, cli, load_library, run};
 use crate::support::resp::numbered;
 use crate::support::server::Server;
-use crate::support::{Raises, program};
+use crate::support::{SetOnDrop, program};
 
 /// Returns 1200 elements, which is more than two pieces, with `#` replaced by their numbers.
 fn many(element: &str) -> String {
@@ -87,7 +87,7 @@ fn while_following_only_the_lasting_difference_is_listed() {
                 source.wait_for_replica();
             }
         });
-        let _done = Raises(&is_done);
+        let _done = SetOnDrop(&is_done);
         cli(server.address(), &format!("verify --against {}", source.url))
     });
     verified.expect(1, "db3 \"foreign\": missing in Redis\n").expect(1, ": 1 difference");

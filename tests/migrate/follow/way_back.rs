@@ -232,7 +232,7 @@ fn a_redis_that_restarts_while_kvorum_is_unreachable_needs_replace() {
     redis.run("SET a newer; SAVE");
     redis.server.restart();
     until("the export has seen the new Redis", || {
-        let has_ended = exporter.process.try_wait().unwrap().is_some();
+        let has_ended = !exporter.process.is_running();
         (has_ended || calls(&redis, "command|list") > 0).then_some(())
     });
     server.resume();

@@ -9,6 +9,7 @@ use crate::support::certificates::Certificates;
 use crate::support::client::Raw;
 use crate::support::cluster::Place;
 use crate::support::http::{get, try_send};
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
@@ -81,7 +82,7 @@ fn curl(certificates: &Certificates, url: &str, arguments: &[&str]) -> u16 {
     let mut curl = Command::new("curl");
     curl.args(["-s", "--noproxy", "*", "-o", "/dev/null", "-w", "%{http_code}", "--cacert"]);
     curl.arg(certificates.path("ca.crt")).args(["-H", "Content-Type: application/json"]);
-    let output = curl.args(arguments).arg(url).output().expect("`tests/run` installs curl");
+    let output = curl.args(arguments).arg(url).run();
     String::from_utf8(output.stdout).unwrap().parse().unwrap()
 }
 

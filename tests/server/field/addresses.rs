@@ -1,11 +1,8 @@
 //! Host names with several addresses, changing addresses, and the address that a node advertises.
 
-use std::fs;
-use std::process::Stdio;
-
-use crate::support::child::{Watchdog, end_of};
 use crate::support::client::Text;
 use crate::support::cluster::{Cluster, Place};
+use crate::support::process::Process;
 use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
@@ -81,26 +78,21 @@ fn a_node_that_nobody_finds_says_where_they_look() {
     let mut cluster = stopped();
     [1, 2].into_iter().for_each(|id| cluster.start_node(id));
     let new = Place::free();
-    let log = tempfile::NamedTempFile::new().unwrap();
-    let mut lost = kvorum()
-        .args(["serve", "--id", "3", "--data"])
-        .arg(cluster.data(3))
-        .args(["--listen", &new.client, "--peer-listen", &new.peer])
-        .stdout(Stdio::null())
-        .stderr(log.reopen().unwrap())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&lost);
+    let mut lost = Process::start(
+        kvorum().args(["serve", "--id", "3", "--data"]).arg(cluster.data(3)).args([
+            "--listen",
+            &new.client,
+            "--peer-listen",
+            &new.peer,
+        ]),
+    );
     let line = format!(
         "does not connect back to this node at {}; if that address is wrong, restart this node \
          with the correct --member 3=CLIENT/PEER",
         cluster.peer_address(3)
     );
-    until("the log says why it hears nothing", || {
-        fs::read_to_string(log.path()).unwrap().contains(&line).then_some(())
-    });
-    lost.kill().unwrap();
-    end_of(&mut lost);
+    lost.stderr.wait_for(&line);
+    lost.kill();
     cluster.tell_nothing(3);
     cluster.start_node_with(3, &["--member", &format!("3={}/{}", new.client, new.peer)]);
     let mut found = Text::connect(&new.client);

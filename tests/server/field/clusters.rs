@@ -1,15 +1,13 @@
 //! A client never writes to the wrong cluster.
 
-use std::io::{BufRead as _, BufReader, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::Stdio;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use kvorum::client::{Cause, Client, ErrorKind, Failure, Options, PipelineOptions};
 
-use crate::support::child::{Ends as _, end_of};
 use crate::support::cluster::{Cluster, Place};
+use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 
 /// How long a call may look for a server of its own cluster where there is none.
@@ -72,18 +70,11 @@ fn a_cluster_that_began_with_the_same_list_is_another_one() {
     client.set("k", "first").unwrap();
     let ticket = pipeline.set(b"k", b"first").unwrap();
     pipeline.wait(ticket).unwrap();
-    let mut prompt = kvorum()
-        .args(["cli", "--timeout-ms", "1000", "--servers", &servers])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let mut lines = prompt.stdin.take().unwrap();
-    let mut replies = BufReader::new(prompt.stdout.take().unwrap()).lines();
+    let mut prompt =
+        Process::start(kvorum().args(["cli", "--timeout-ms", "1000", "--servers", &servers]));
     let mut ask = |line: &str| {
-        writeln!(lines, "{line}").unwrap();
-        replies.next().expect("a reply").unwrap()
+        prompt.send(format!("{line}\n"));
+        prompt.line()
     };
     assert_eq!(ask("SET k prompt"), "OK");
 
@@ -98,8 +89,8 @@ fn a_cluster_that_began_with_the_same_list_is_another_one() {
     is_refused(&pipeline.wait(ticket).unwrap_err());
     let refused = ask("SET k lost");
     assert!(refused.starts_with("ERROR NO_SERVER ") && refused.contains("another"), "{refused}");
-    drop(lines);
-    end_of(&mut prompt);
+    prompt.close_stdin();
+    prompt.wait();
     assert_eq!(second.text(leader).ask("GET k"), "NOT_FOUND");
     // Programs that begin now belong to it.
     let client = Client::connect(servers.split(','), options()).unwrap();
@@ -126,7 +117,7 @@ fn a_command_with_the_servers_of_two_stores_writes_to_none() {
         &["bench", "--seconds", "1", "--connections", "2", "--protocol", "text"],
     ] {
         let arguments = [command, &["--servers", &servers]].concat();
-        let output = kvorum().args(&arguments).output_in_time().unwrap();
+        let output = kvorum().args(&arguments).run();
         let said = String::from_utf8_lossy(&output.stderr);
         assert_eq!(output.status.code(), Some(1), "{command:?}: {said}");
         assert_eq!(said.lines().count(), 1, "{command:?}: {said}");
@@ -198,15 +189,10 @@ fn a_client_keeps_to_a_mapped_port() {
         }
         mapped.cut_all();
     }
-    let mut prompt = kvorum()
+    let output = kvorum()
         .args(["cli", "--servers", &mapped.address])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    prompt.stdin.take().unwrap().write_all(b"PING\nSET prompt v\nGET prompt\n").unwrap();
-    let said = prompt.wait_with_output().unwrap().stdout;
-    assert_eq!(String::from_utf8_lossy(&said), "PONG\nOK\nVALUE v\n");
+        .run_with_input("PING\nSET prompt v\nGET prompt\n");
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "PONG\nOK\nVALUE v\n");
     assert_eq!(foreign.status("last"), last);
 }
 
@@ -235,13 +221,17 @@ fn a_call_ends_when_all_servers_are_of_another_cluster() {
 #[test]
 fn a_command_waits_for_a_cluster_that_is_just_starting() {
     let address = Place::free().client;
-    let set = kvorum()
-        .args(["set", "--timeout-ms", "30000", "--servers", &address, "k", "v"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
+    let mut set = Process::start(kvorum().args([
+        "set",
+        "--timeout-ms",
+        "30000",
+        "--servers",
+        &address,
+        "k",
+        "v",
+    ]));
     let server = Server::start(&["--listen", &address]);
-    let output = set.wait_with_output().unwrap();
+    let output = set.output();
     assert_eq!(output.stdout, b"OK\n");
     assert_eq!(server.text().ask("GET k"), "VALUE v");
 }
@@ -252,7 +242,7 @@ fn a_restored_cluster_is_another_one() {
     let directory = tempfile::tempdir().unwrap();
     let (backup, data) = (directory.path().join("backup"), directory.path().join("restored"));
     let run = |arguments: &[&str]| {
-        let output = kvorum().args(arguments).output_in_time().unwrap();
+        let output = kvorum().args(arguments).run();
         assert!(output.status.success(), "{output:?}");
     };
     let mut own = Server::start(&[]);

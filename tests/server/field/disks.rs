@@ -5,15 +5,15 @@ use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Output;
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
 use crate::support::disk::{self, SmallDisk};
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_WRITES, Strace};
 use crate::support::until;
 
 fn run(arguments: &[&str]) -> Output {
-    kvorum().args(arguments).output_in_time().expect("the binary can be run")
+    kvorum().args(arguments).run()
 }
 
 /// What a command prints that succeeds.

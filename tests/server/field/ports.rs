@@ -1,32 +1,21 @@
 //! Load balancers, files of commands, and clients that read late.
 
-use std::io::Write as _;
 use std::net::TcpListener;
-use std::process::{Command, Output, Stdio};
+use std::process::{Command, Output};
 
 use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_request};
 use kvorum_protocol::{Read, Request, Response};
 
-use crate::support::child::Watchdog;
 use crate::support::client::Raw;
 use crate::support::cluster::Place;
 use crate::support::ports::free_address;
+use crate::support::process::Run as _;
 use crate::support::resources::{open_sockets, resident_bytes};
+use crate::support::resp::encode;
 use crate::support::server::Server;
 use crate::support::until;
 
 const MIB: usize = 1 << 20;
-
-/// A command as clients of Redis send it.
-fn command(words: &[&[u8]]) -> Vec<u8> {
-    let mut bytes = format!("*{}\r\n", words.len()).into_bytes();
-    for word in words {
-        bytes.extend(format!("${}\r\n", word.len()).as_bytes());
-        bytes.extend_from_slice(word);
-        bytes.extend_from_slice(b"\r\n");
-    }
-    bytes
-}
 
 /// Each writes everything before it reads the first reply, as the pipelines of most clients do.
 #[test]
@@ -39,8 +28,8 @@ fn a_pipeline_that_is_read_late_gets_all_replies() {
     let mut binary = PREFACE.to_vec();
     for n in 0..REQUESTS {
         let key = format!("k{}", n % 100);
-        resp.extend(command(&[b"SET", key.as_bytes(), &value]));
-        resp.extend(command(&[b"GET", key.as_bytes()]));
+        resp.extend(encode(&[b"SET", key.as_bytes(), &value]));
+        resp.extend(encode(&[b"GET", key.as_bytes()]));
         text.extend(format!("GET k{}\n", n % 100).as_bytes());
         let head = RequestHead { id: n, ..RequestHead::default() };
         encode_request(&mut binary, &head, &Request::Read(Read::Get(key.as_bytes())));
@@ -129,7 +118,7 @@ fn a_client_without_a_place_is_told_in_its_own_words() {
     assert_eq!(served.ask("PING"), "PONG");
     let full = "-ERR max number of clients reached\r\n";
     for (first, words) in [
-        (command(&[b"HELLO", b"3"]), full),
+        (encode(&[b"HELLO", b"3"]), full),
         (b"PING\r\n".to_vec(), full),
         (PREFACE.to_vec(), "ERROR BUSY "),
         (b"GET k\n".to_vec(), "ERROR BUSY "),
@@ -151,20 +140,20 @@ fn a_hundred_thousand_keys_are_written_and_read_at_once() {
     let mut client = server.raw();
     let list = |name: &'static [u8], keys: &[Vec<u8>], value: Option<&'static [u8]>| {
         let pairs = keys.iter().flat_map(|key| std::iter::once(&key[..]).chain(value));
-        command(&std::iter::once(name).chain(pairs).collect::<Vec<_>>())
+        encode(&std::iter::once(name).chain(pairs).collect::<Vec<_>>())
     };
     let mut ask = |request: Vec<u8>| {
         client.send(&request);
         client.line().expect("the connection goes on")
     };
     assert_eq!(ask(list(b"MSET", &keys, Some(b"v"))), "+OK\r");
-    assert_eq!(ask(command(&[b"DBSIZE"])), ":100000\r");
+    assert_eq!(ask(encode(&[b"DBSIZE"])), ":100000\r");
     assert_eq!(ask(list(b"EXISTS", &keys, None)), ":100000\r");
     assert_eq!(ask(list(b"MGET", &keys, None)), "*100000\r");
     assert!(client.bytes(KEYS * 7) == b"$1\r\nv\r\n".repeat(KEYS));
     // Too many bytes are as bad as too many keys, and no worse, also amid a pipeline.
     let too_large = list(b"MSET", &keys, Some(&[b'x'; 1000]));
-    client.send(&[command(&[b"PING"]), too_large, command(&[b"STRLEN", b"user:7"])].concat());
+    client.send(&[encode(&[b"PING"]), too_large, encode(&[b"STRLEN", b"user:7"])].concat());
     assert_eq!(client.line().as_deref(), Some("+PONG\r"));
     let reply = client.line().expect("a reason");
     assert!(reply.starts_with("-ERR the request is over the limit of "), "{reply}");
@@ -178,17 +167,9 @@ fn free_port() -> String {
 
 /// Sends a file through `redis-cli --pipe`.
 fn pipe(port: &str, file: &str) -> Output {
-    let mut child = Command::new("redis-cli")
+    Command::new("redis-cli")
         .args(["-h", "127.0.0.1", "-p", port, "--pipe", "--pipe-timeout", "30"])
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .expect("redis-cli can be started; install redis-tools");
-    let _watchdog = Watchdog::over(&child);
-    // Whoever is refused at the first line reads no further.
-    let _ = child.stdin.take().expect("piped").write_all(file.as_bytes());
-    child.wait_with_output().expect("it is ours")
+        .run_with_input(file)
 }
 
 #[test]
@@ -249,7 +230,7 @@ fn whoever_leaves_too_much_unread_is_closed_and_nobody_else_feels_it() {
     let address = server.address().to_owned();
     let greedy = std::thread::spawn(move || {
         let mut greedy = Raw::connect(&address);
-        let requests = command(&[b"GET", b"big"]).repeat(10_000);
+        let requests = encode(&[b"GET", b"big"]).repeat(10_000);
         while greedy.send_if_possible(&requests) {}
     });
     let before = resident_bytes(server.pid());

@@ -1,6 +1,6 @@
 //! Shutdown requests, unread log output and heavy load.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, PipeWriter, Read as _, Write as _, pipe};
+use std::io::{ErrorKind, PipeWriter, Read as _, Write as _, pipe};
 use std::net::TcpStream;
 use std::os::unix::process::ExitStatusExt as _;
 use std::process::{Command, Stdio};
@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 use rustix::io::ioctl_fionbio;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::child::{Watchdog, end_of};
 use crate::support::client::Text;
 use crate::support::cluster::{Cluster, Place};
+use crate::support::process::Process;
 use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::until;
@@ -35,18 +35,15 @@ fn a_full_standard_error_stops_nothing() {
     let arguments = ["serve", "--listen", "127.0.0.1:0", "--data"];
     let mut command = kvorum();
     command.args(arguments).arg(temp.path()).stdout(Stdio::piped()).stderr(log);
-    let mut node = command.spawn().unwrap();
+    let mut node = Process::spawn(&mut command);
     drop(command);
-    let _watchdog = Watchdog::over(&node);
-    let mut line = String::new();
-    BufReader::new(node.stdout.take().unwrap()).read_line(&mut line).unwrap();
+    let line = node.line();
     let mut client = Text::connect(line.trim().rsplit_once('=').expect("it is ready").1);
     for _ in 0..3 {
         assert_eq!(client.ask("SET k v"), "OK");
         assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT"), "each of them is logged");
     }
-    kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
-    assert_eq!(end_of(&mut node).code(), Some(0));
+    assert_eq!(node.stop(Signal::TERM).code(), Some(0));
     let mut said = Vec::new();
     reader.read_to_end(&mut said).unwrap();
     assert!(said.iter().all(|byte| *byte == b'\n'), "the pipe was full");
@@ -58,19 +55,17 @@ fn a_full_standard_output_stops_nothing() {
     let (_reader, mut output) = pipe().unwrap();
     fill(&mut output);
     let address = Place::free().client;
-    let mut node = kvorum()
-        .args(["serve", "--listen", &address, "--data"])
-        .arg(temp.path())
-        .stdout(output)
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&node);
+    let mut node = Process::spawn(
+        kvorum()
+            .args(["serve", "--listen", &address, "--data"])
+            .arg(temp.path())
+            .stdout(output)
+            .stderr(Stdio::null()),
+    );
     until("it listens", || TcpStream::connect(&address).ok());
     let mut client = Text::connect(&address);
     until("it serves", || (client.ask("SET k v") == "OK").then_some(()));
-    kill_process(Pid::from_child(&node), Signal::TERM).unwrap();
-    assert_eq!(end_of(&mut node).code(), Some(0));
+    assert_eq!(node.stop(Signal::TERM).code(), Some(0));
 }
 
 #[test]
@@ -86,22 +81,15 @@ fn the_last_words_are_said_before_the_end() {
 #[test]
 fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
     let temp = tempfile::tempdir().unwrap();
-    let mut node = kvorum()
-        .args(["serve", "--id", "4", "--join", "127.0.0.1:9", "--data"])
-        .arg(temp.path())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&node);
-    let mut log = BufReader::new(node.stderr.take().unwrap()).lines();
-    let waits = log.any(|line| line.unwrap().contains("retrying"));
-    assert!(waits);
+    let mut node = Process::start(
+        kvorum().args(["serve", "--id", "4", "--join", "127.0.0.1:9", "--data"]).arg(temp.path()),
+    );
+    node.stderr.wait_for("retrying");
     // A terminal that is closed, and a supervisor that is in a hurry.
     for signal in [Signal::HUP, Signal::TERM, Signal::TERM] {
-        kill_process(Pid::from_child(&node), signal).unwrap();
+        node.signal(signal);
     }
-    let exit = end_of(&mut node);
+    let exit = node.wait();
     assert_eq!((exit.code(), exit.signal()), (Some(0), None));
 }
 
@@ -111,17 +99,15 @@ fn a_node_that_starts_on_a_dead_disk_stops_when_it_is_asked_to() {
     let temp = tempfile::tempdir().unwrap();
     let binary = kvorum();
     let inject = format!("inject={DISK_SYNCS}:delay_enter=600000000");
-    let mut strace = Command::new("strace")
-        .args(["-f", "-o"])
-        .arg(temp.path().join("calls"))
-        .args(["-e", &format!("trace={DISK_SYNCS}"), "-e", &inject])
-        .arg(binary.get_program())
-        .args(["serve", "--listen", "127.0.0.1:0", "--data"])
-        .arg(temp.path().join("data"))
-        .stdin(Stdio::null())
-        .spawn()
-        .unwrap();
-    let _watchdog = Watchdog::over(&strace);
+    let mut strace = Process::start(
+        Command::new("strace")
+            .args(["-f", "-o"])
+            .arg(temp.path().join("calls"))
+            .args(["-e", &format!("trace={DISK_SYNCS}"), "-e", &inject])
+            .arg(binary.get_program())
+            .args(["serve", "--listen", "127.0.0.1:0", "--data"])
+            .arg(temp.path().join("data")),
+    );
     let node = until("it waits for the disk", || {
         let calls = std::fs::read_to_string(temp.path().join("calls")).ok()?;
         calls.contains("sync").then_some(())?;
@@ -130,8 +116,7 @@ fn a_node_that_starts_on_a_dead_disk_stops_when_it_is_asked_to() {
     });
     kill_process(Pid::from_raw(node).unwrap(), Signal::TERM).unwrap();
     let code = until("it has ended, but for what strace holds", || exit_code_of(node));
-    strace.kill().unwrap();
-    end_of(&mut strace);
+    strace.kill();
     assert_eq!(code, 0);
 }
 

@@ -3,6 +3,7 @@
 use redis::Value;
 
 use super::assert_serves;
+use crate::support::resp::spell;
 use crate::support::server::Server;
 
 /// What a connection may have done, by the commands that bring it there.
@@ -38,9 +39,7 @@ fn names(server: &Server) -> Vec<String> {
 
 /// As an array of the words.
 fn command(line: &str) -> String {
-    let words: Vec<_> = line.split(' ').collect();
-    let bulk = |word: &&str| format!("${}\r\n{word}\r\n", word.len());
-    format!("*{}\r\n{}", words.len(), words.iter().map(bulk).collect::<String>())
+    spell(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]

@@ -69,14 +69,13 @@ fn wait_for_clients(server: &Server, wished: usize) {
     let deadline = deadline();
     loop {
         observer.send_if_possible(b"*2\r\n$4\r\nINFO\r\n$7\r\nclients\r\n");
-        let Some(length) = observer.line().filter(|line| line.starts_with('$')) else {
+        let Some(info) = observer.resp_reply().ok().and_then(|reply| reply.bulk) else {
             // There is no place for it yet.
             assert!(Instant::now() < deadline, "the crowd does not go away");
             observer = server.raw();
             continue;
         };
-        let length = length.trim_start_matches('$').trim_end().parse::<usize>().expect("a length");
-        let info = String::from_utf8(observer.bytes(length + 2)).expect("words");
+        let info = String::from_utf8(info).unwrap();
         let found = info.lines().find_map(|line| line.strip_prefix("connected_clients:"));
         let found = found.expect("INFO tells").parse::<usize>().expect("a number");
         if found == wished + 1 {

@@ -1,6 +1,6 @@
 //! The Prometheus metrics endpoint.
 
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use kvorum_protocol::binary::RequestHead;
@@ -8,23 +8,14 @@ use kvorum_protocol::{Read, Request};
 
 use super::start;
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
 use crate::support::http::{get, metric};
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::{deadline, until};
 
 /// Runs promtool, which judges what it reads.
 fn promtool(arguments: &[&str], input: &str) {
-    use std::io::Write as _;
-    let mut child = Command::new("promtool")
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap_or_else(|error| panic!("promtool: {error}; `tests/run` installs it"));
-    child.stdin.take().expect("piped").write_all(input.as_bytes()).expect("it reads");
-    let output = child.output_in_time().expect("it ends");
+    let output = Command::new("promtool").args(arguments).run_with_input(input);
     let said = [output.stdout, output.stderr].concat();
     let said = String::from_utf8_lossy(&said);
     assert!(output.status.success() && said.is_empty(), "promtool {arguments:?}: {said}");

@@ -12,7 +12,7 @@ use serde_json::Value;
 use crate::support::certificates::Certificates;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 use crate::tls::Client;
 
 /// Commands, each with what it was about and its outcome.
@@ -161,7 +161,7 @@ fn every_rotation_takes_effect_while_clients_write() {
                 client.ask("GET k");
             }
         });
-        let _end = Raises(&is_over);
+        let _end = SetOnDrop(&is_over);
         for _ in 0..200 {
             fs::rename(&file, &old).unwrap();
             kill_process(Pid::from_raw(server.pid().cast_signed()).unwrap(), Signal::HUP).unwrap();

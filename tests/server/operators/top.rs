@@ -1,6 +1,6 @@
 //! `kvorum top`, as text and on a terminal.
 
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
@@ -8,7 +8,7 @@ use crate::support::terminal::Terminal;
 #[test]
 fn one_frame_for_scripts_shows_members_and_commands() {
     let server = Server::start(&[]);
-    let output = kvorum().args(["top", "--once", "--servers", server.address()]).output().unwrap();
+    let output = kvorum().args(["top", "--once", "--servers", server.address()]).run();
     let text = String::from_utf8(output.stdout).unwrap();
     assert!(output.status.success(), "{text}{}", String::from_utf8_lossy(&output.stderr));
     let lines: Vec<&str> = text.lines().collect();
@@ -27,7 +27,7 @@ fn who_may_not_see_hot_keys_sees_the_rest() {
     assert_eq!(admin.ask(&[&["ACL", "SETUSER", "ada"], &rules[..]].concat()), ["+OK "]);
     let mut top = kvorum();
     top.args(["top", "--once", "--user", "ada", "--servers", server.address()]);
-    let output = top.env("KVORUM_PASSWORD", "any").output_in_time().unwrap();
+    let output = top.env("KVORUM_PASSWORD", "any").run();
     let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
     assert!(output.status.success() && said.contains(" leader "), "{said}");
     assert!(said.contains("NEEDS THE +hotkeys PERMISSION"), "{said}");

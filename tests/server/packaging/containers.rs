@@ -9,7 +9,7 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 use super::engine::{Container, Engine, Mount};
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::{skipped, until};
 
 fn path(name: &str) -> PathBuf {
@@ -21,7 +21,7 @@ fn yaml(name: &str) -> Vec<Value> {
     let script = "import json, sys, yaml; print(json.dumps(list(yaml.safe_load_all(sys.stdin))))";
     let mut python = Command::new("/usr/bin/python3");
     python.args(["-c", script]).stdin(fs::File::open(path(name)).unwrap());
-    let output = python.output_in_time().unwrap();
+    let output = python.run();
     serde_json::from_slice(&output.stdout).unwrap_or_else(|_| panic!("{output:?}"))
 }
 

@@ -4,13 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Output, Stdio};
+use std::process::{Command, Output, Stdio};
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::Signal;
 
-use crate::support::child::{Ends as _, end_of};
+use crate::support::process::{Process, Run as _};
 use crate::support::server::kvorum;
 
 /// The shell code that builds a root in `$root`, which has the programs of this machine.
@@ -47,28 +46,18 @@ pub struct Mount {
     pub is_writable: bool,
 }
 
-/// A child process that is killed when it is dropped.
-struct Process(Child);
+/// A process that keeps namespaces open.
+struct Namespaces(Process);
 
-impl Drop for Process {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
-
-impl Process {
-    /// Runs a shell script in the namespaces that `command` creates, and keeps them open.
-    fn hold(mut command: Command, script: &str) -> Result<Process, String> {
+impl Namespaces {
+    /// Runs a shell script in the namespaces that `command` creates.
+    fn hold(mut command: Command, script: &str) -> Result<Namespaces, String> {
         command.args(["sh", "-c", &format!("PATH=$PATH:/usr/sbin; {script} && echo && exec cat")]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut holder = Process(command.spawn().map_err(|error| error.to_string())?);
-        if holder.0.stdout.as_mut().unwrap().read_exact(&mut [0]).is_ok() {
-            return Ok(holder);
+        let mut holder = Process::try_start(&mut command).map_err(|error| error.to_string())?;
+        match holder.stdout.next() {
+            Some(_) => Ok(Namespaces(holder)),
+            None => Err(String::from_utf8_lossy(&holder.output().stderr).into_owned()),
         }
-        let mut error = String::new();
-        holder.0.stderr.as_mut().unwrap().read_to_string(&mut error).unwrap();
-        Err(error)
     }
 
     /// Returns a command line that continues in the namespaces of this process.
@@ -82,13 +71,13 @@ impl Process {
 
 struct Host {
     container: Container,
-    namespaces: Process,
+    namespaces: Namespaces,
     process: Option<Process>,
 }
 
 pub struct Engine {
     hosts: Vec<Host>,
-    bridge: Process,
+    bridge: Namespaces,
     directory: tempfile::TempDir,
 }
 
@@ -98,7 +87,7 @@ impl Engine {
         let mut unshare = Command::new("unshare");
         unshare.args(["--map-root-user", "--net", "--uts"]);
         let script = "ip link add name hub up type bridge && ip address add 10.0.0.254/24 dev hub";
-        let bridge = Process::hold(unshare, script)?;
+        let bridge = Namespaces::hold(unshare, script)?;
         let directory = tempfile::tempdir().unwrap();
         fs::create_dir(directory.path().join("root")).unwrap();
         Ok(Engine { hosts: Vec::new(), bridge, directory })
@@ -127,7 +116,7 @@ impl Engine {
              nsenter --net --target {bridge} ip link set port{at} master hub up && \
              ip address add {address}/24 dev eth0"
         );
-        let namespaces = Process::hold(unshare, &script).unwrap();
+        let namespaces = Namespaces::hold(unshare, &script).unwrap();
         self.hosts.push(Host { container, namespaces, process: None });
         let line = |(at, host): (usize, &Host)| {
             format!("{} {}\n", Engine::address(at), host.container.names.join(" "))
@@ -140,19 +129,17 @@ impl Engine {
         let log = File::options().create(true).append(true).open(self.log_path(at)).unwrap();
         let mut command = self.inside(at, &self.hosts[at].container.command);
         command.stdout(log.try_clone().unwrap()).stderr(log);
-        self.hosts[at].process = Some(Process(command.spawn().unwrap()));
+        self.hosts[at].process = Some(Process::spawn(&mut command));
     }
 
     /// Sends a signal to a container's process. Returns whether that then exits with code 0.
     pub fn stop(&mut self, at: usize, signal: Signal) -> bool {
-        let mut process = self.hosts[at].process.take().expect("the container runs");
-        kill_process(Pid::from_child(&process.0), signal).unwrap();
-        end_of(&mut process.0).success()
+        self.hosts[at].process.take().expect("the container runs").stop(signal).success()
     }
 
     /// Runs a command in a container, like `docker exec`.
     pub fn exec(&self, at: usize, words: &[impl AsRef<str>]) -> Output {
-        self.inside(at, words).output_in_time().unwrap()
+        self.inside(at, words).run()
     }
 
     /// Requests a path from outside the container, like the kubelet. Returns whether it succeeds.
@@ -160,7 +147,7 @@ impl Engine {
         let mut curl = self.bridge.enter();
         curl.args(["curl", "--fail", "--noproxy", "*"]);
         curl.arg(format!("http://{}:{port}{path}", Engine::address(at)));
-        curl.output_in_time().unwrap().status.success()
+        curl.run().status.success()
     }
 
     fn log_path(&self, at: usize) -> PathBuf {

@@ -1,12 +1,11 @@
 //! The messages that a node sends to a service manager, which these tests play.
 
 use std::fs;
-use std::io::{BufRead as _, BufReader, ErrorKind, Write as _};
+use std::io::{ErrorKind, Write as _};
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt as _;
 use std::os::unix::net::UnixDatagram;
 use std::path::PathBuf;
-use std::process::Stdio;
 use std::sync::mpsc::{Receiver, channel};
 use std::thread;
 
@@ -14,8 +13,8 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::PATIENCE;
 use crate::support::certificates::Certificates;
-use crate::support::child::end_of;
 use crate::support::ports::free_address;
+use crate::support::process::Process;
 use crate::support::resp::{Resp, spell};
 use crate::support::server::{Server, kvorum};
 
@@ -151,10 +150,9 @@ fn a_joining_node_is_ready_while_it_waits_to_be_added() {
     let mut command = kvorum();
     command.args(["serve", "--id", "2", "--join", cluster.address(), "--data"]);
     command.arg(manager.path("data")).env("NOTIFY_SOCKET", manager.path("notify"));
-    let mut node = command.stderr(Stdio::null()).spawn().unwrap();
+    let mut node = Process::start(&mut command);
     let messages = manager.through(WATCHDOG);
-    signal(node.id(), Signal::TERM);
-    assert!(end_of(&mut node).success());
+    assert!(node.stop(Signal::TERM).success());
     assert!(messages[0].starts_with("READY=1\nSTATUS="), "{messages:?}");
     manager.through("STOPPING=1");
 }
@@ -173,11 +171,9 @@ fn the_nodes_of_the_demo_do_not_inherit_the_socket() {
     let manager = Manager::new();
     let mut command = kvorum();
     command.arg("demo").env("NOTIFY_SOCKET", manager.path("notify"));
-    let mut demo = command.stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut lines = BufReader::new(demo.stdout.take().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().contains("leader")));
-    signal(demo.id(), Signal::TERM);
-    end_of(&mut demo);
+    let mut demo = Process::start(&mut command);
+    demo.stdout.wait_for("leader");
+    demo.stop(Signal::TERM);
     UnixDatagram::unbound().unwrap().send_to(b"end", manager.path("notify")).unwrap();
     assert_eq!(manager.next(), "end");
 }

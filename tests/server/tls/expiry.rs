@@ -1,8 +1,7 @@
 //! Certificates that expire while they are in use.
 
 use std::fs;
-use std::io::Write as _;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -11,6 +10,7 @@ use super::start;
 use crate::support::certificates::Certificates;
 use crate::support::cluster::Place;
 use crate::support::http::metric;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
@@ -20,21 +20,14 @@ const VERSIONS: [&[&str]; 3] = [&["-tls1_3"], &["-tls1_2"], &["-tls1_2", "-no_ti
 
 /// Connects as `ada` with OpenSSL, saves or offers session number `at`, and returns the output.
 fn connect(certificates: &Certificates, server: &Server, at: usize, how: &str) -> String {
-    let mut child = Command::new("openssl")
+    let output = Command::new("openssl")
         .args(["s_client", "-connect", server.address(), "-ign_eof", "-verify_return_error"])
         .args(["-CAfile", "ca.crt", "-cert", "ada.crt", "-key", "ada.key"])
         .args(VERSIONS[at])
         .args([how, &format!("session{at}")])
         .current_dir(certificates.path(""))
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::null())
-        .spawn()
-        .unwrap();
-    // A client that is refused may have exited already.
-    let request = b"*2\r\n$3\r\nACL\r\n$6\r\nWHOAMI\r\n*1\r\n$4\r\nQUIT\r\n";
-    let _ = child.stdin.as_mut().unwrap().write_all(request);
-    String::from_utf8_lossy(&child.wait_with_output().unwrap().stdout).into_owned()
+        .run_with_input("*2\r\n$3\r\nACL\r\n$6\r\nWHOAMI\r\n*1\r\n$4\r\nQUIT\r\n");
+    String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
 fn is_ada(output: &str) -> bool {

@@ -6,6 +6,7 @@ use std::thread;
 use super::{Client, start};
 use crate::support::certificates::Certificates;
 use crate::support::client::Raw;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 
 /// The first bytes of a client of TLS.
@@ -139,17 +140,11 @@ fn a_session_is_resumed() {
         let arguments = ["s_client", "-connect", server.address(), "-CAfile", &authority, version];
         // Else it would take QUIT for a command of its own.
         let arguments = [&arguments[..], &["-ign_eof"]].concat();
-        let mut child = std::process::Command::new("openssl")
+        // The session ticket arrives after the handshake and before the reply.
+        let output = std::process::Command::new("openssl")
             .args(arguments)
             .args([how, &file])
-            .stdin(std::process::Stdio::piped())
-            .stdout(std::process::Stdio::piped())
-            .stderr(std::process::Stdio::null())
-            .spawn()
-            .unwrap();
-        // A ticket comes behind the handshake, and before the answer.
-        child.stdin.as_mut().unwrap().write_all(b"PING\nQUIT\n").unwrap();
-        let output = child.wait_with_output().unwrap();
+            .run_with_input("PING\nQUIT\n");
         String::from_utf8_lossy(&output.stdout).into_owned()
     };
     for version in ["-tls1_2", "-tls1_3"] {

@@ -6,8 +6,8 @@ use std::process::{Command, Stdio};
 
 use kvorum::tls::{Identity, MemberConfigs};
 
-use crate::support::child::Ends as _;
 use crate::support::cluster::Cluster;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::{Exit, Server, kvorum};
 
@@ -35,7 +35,7 @@ impl Files {
     fn try_shell(&self, line: &str) -> Result<String, String> {
         let mut command = Command::new("sh");
         command.args(["-c", line]).current_dir(self.0.path()).stdin(Stdio::null());
-        let output = command.output_in_time().unwrap();
+        let output = command.run();
         let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
         if output.status.success() { Ok(text) } else { Err(text) }
     }
@@ -76,7 +76,7 @@ impl Files {
     fn set(&self, server: &Server, host: &str, name: &str, ca: &str) -> Result<(), String> {
         let mut command = kvorum();
         command.args(["set", "k", "v", "--servers", server.address(), "--tls-server-name", host]);
-        let output = command.args(self.flags(name, ca)).output_in_time().unwrap();
+        let output = command.args(self.flags(name, ca)).run();
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         if output.status.success() { Ok(()) } else { Err(error) }
     }

@@ -1,14 +1,14 @@
 //! Unmodified TLS clients, and the error that plaintext clients receive.
 
 use std::io::{Read as _, Write as _};
-use std::process::{Command, Stdio};
+use std::process::Command;
 
 use kvorum_protocol::binary::PREFACE;
 
 use super::{Client, start};
 use crate::support::certificates::Certificates;
-use crate::support::child::Ends as _;
 use crate::support::client::Raw;
+use crate::support::process::Run as _;
 use crate::support::server::{Server, kvorum};
 
 fn port(address: &str) -> &str {
@@ -17,15 +17,7 @@ fn port(address: &str) -> &str {
 
 /// What a program prints that is told `input`, and whether it has ended well.
 fn run(program: &str, arguments: &[&str], input: &str) -> (String, bool) {
-    let mut child = Command::new(program)
-        .args(arguments)
-        .stdin(Stdio::piped())
-        .stdout(Stdio::piped())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap_or_else(|error| panic!("{program}: {error}: tests/run installs it"));
-    child.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
-    let output = child.output_in_time().unwrap();
+    let output = Command::new(program).args(arguments).run_with_input(input);
     let said = [&output.stdout[..], &output.stderr].concat();
     (String::from_utf8_lossy(&said).into_owned(), output.status.success())
 }
@@ -133,7 +125,7 @@ fn certificates_are_made_for_those_who_have_none() {
     let make = |arguments: &[&str]| {
         let mut command = kvorum();
         command.current_dir(temp.path()).args(["certificates", "new"]).args(arguments);
-        let output = command.output_in_time().unwrap();
+        let output = command.run();
         let said = [&output.stdout[..], &output.stderr].concat();
         (String::from_utf8(said).unwrap(), output.status.code())
     };

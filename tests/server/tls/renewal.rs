@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::{Client, start};
 use crate::support::certificates::Certificates;
 use crate::support::server::Server;
-use crate::support::{Raises, until};
+use crate::support::{SetOnDrop, until};
 
 fn hang_up(server: &Server) {
     let pid = Pid::from_raw(i32::try_from(server.pid()).unwrap()).unwrap();
@@ -34,7 +34,7 @@ fn new_connections_see_the_new_certificate_and_old_ones_go_on() {
                 }
             });
         }
-        let _end = Raises(&is_over);
+        let _end = SetOnDrop(&is_over);
         // Another authority signs now: whoever trusts only the new one gets in when it is used.
         let others = Certificates::new();
         for name in ["node.crt", "node.key"] {

@@ -5,6 +5,7 @@ use kvorum_protocol::{Command, Op, Request, Response, Watch};
 
 use crate::support::client::{Raw, Text};
 use crate::support::deadline;
+use crate::support::resp::spell;
 use crate::support::server::Server;
 
 /// The version in a line such as `WATCHING from=5`.
@@ -212,11 +213,7 @@ fn several_watches_share_a_binary_connection() {
     watcher.watch(2, 0, b"a", true);
     watcher.watch(3, 1, b"", false);
     let mut ask = |words: &[&str]| {
-        let mut command = format!("*{}\r\n", words.len());
-        for word in words {
-            command += &format!("${}\r\n{word}\r\n", word.len());
-        }
-        resp.send(command.as_bytes());
+        resp.send(spell(words).as_bytes());
         resp.line().expect("an answer")
     };
     ask(&["MSET", "a", "1", "b", "2", "ab", "3"]);

@@ -1,14 +1,11 @@
 //! The other commands and the console on a store with two groups.
 
-use std::io::{BufRead as _, BufReader};
-use std::process::Stdio;
-
 use serde_json::Value;
 
 use super::{FAST, assert_fails, client, text};
 use crate::support::browser::Browser;
-use crate::support::child::{Ends as _, Watchdog};
 use crate::support::ports::free_address;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::kvorum;
 use crate::support::store::{Group, Store, keys_in};
 
@@ -26,7 +23,7 @@ fn the_commands_cover_all_groups() {
     let try_run = |line: &str| {
         let mut command = kvorum();
         command.args(["--servers", store.group(2).address(1)]).args(line.split(' '));
-        command.output_in_time().unwrap()
+        command.run()
     };
     let run = |line: &str| {
         let output = try_run(line);
@@ -54,20 +51,15 @@ fn the_commands_cover_all_groups() {
     }
     assert_fails(try_run(&format!("delete {first} {second}")), 2, "CROSSSLOT");
 
-    let mut watch = store.command(&["watch", "--from", "0", "k:"]);
-    let mut watch = watch.stdout(Stdio::piped()).spawn().unwrap();
-    let _watchdog = Watchdog::over(&watch);
-    let mut events = BufReader::new(watch.stdout.take().unwrap()).lines().map(Result::unwrap);
+    let mut watch = Process::start(&mut store.command(&["watch", "--from", "0", "k:"]));
+    let events = &mut watch.stdout;
     assert_eq!(events.by_ref().filter(|line| line.starts_with("SET ")).take(2).count(), 2);
     assert_eq!(run("delete --prefix k:"), "OK 2\n");
     assert_eq!(events.filter(|line| line.starts_with("DELETE ")).take(2).count(), 2);
-    let _ = watch.kill();
-    watch.wait().unwrap();
+    watch.kill();
 
     run("user set ada on nopass +get");
-    assert!(
-        text(&store.command(&["user", "list"]).output_in_time().unwrap().stdout).contains("ada")
-    );
+    assert!(text(&store.command(&["user", "list"]).run().stdout).contains("ada"));
     let status: Value = serde_json::from_str(&run("status --json")).unwrap();
     assert_eq!([&status[0]["group"], &status[1]["group"], &status[1]["slots"]], [2, 1, 8192]);
     for line in ["member list", "top --json", "snapshot"] {
@@ -83,7 +75,7 @@ fn the_commands_cover_all_groups() {
     run(&format!("backup {}", file.display()));
     let mut restore = kvorum();
     restore.args(["restore", "--group", "7", "--data"]).args([data, file]);
-    assert_fails(restore.output_in_time().unwrap(), 1, "has no group 7");
+    assert_fails(restore.run(), 1, "has no group 7");
 }
 
 #[test]

@@ -3,15 +3,14 @@
 mod commands;
 mod refusals;
 
-use std::io::{BufRead as _, BufReader};
-use std::process::{Output, Stdio};
+use std::process::Output;
 
 use kvorum::client::{Client, Options};
 use serde_json::Value;
 
-use crate::support::child::Ends as _;
 use crate::support::http::{get, metric};
 use crate::support::ports::free_address;
+use crate::support::process::{Process, Run as _};
 use crate::support::store::{Group, Store};
 use crate::support::terminal::Terminal;
 use crate::support::until;
@@ -78,7 +77,7 @@ fn a_store_grows_and_shrinks() {
     // --servers may name any group, even the one that is removed.
     let mut remove = crate::support::server::kvorum();
     remove.args(["shard", "remove", "2", "--servers", store.group(2).address(1)]);
-    let removed = remove.output_in_time().unwrap();
+    let removed = remove.run();
     assert!(text(&removed.stdout).contains("removed group 2"), "{removed:?}");
     let groups = list(&store);
     assert_eq!(column(&groups, "group"), [1, 3]);
@@ -108,7 +107,7 @@ fn a_waiting_move_is_shown_followed_and_cancelled() {
     assert_eq!(page["node"]["shards"]["groups"][1]["ranges"], "100-199");
     assert!(page["node"]["shards"]["moves"][0]["progress"]["waits_for"].is_string(), "{page}");
     assert_eq!(store.root().node(1).status("move_to"), "2");
-    let status = store.command(&["status"]).output_in_time().unwrap();
+    let status = store.command(&["status"]).run();
     let listed = store.try_shard(&["list", "--timeout-ms", "3000"]);
     assert_eq!(listed.status.code(), Some(1), "{listed:?}");
     assert_eq!(text(&listed.stderr).lines().count(), 1, "{listed:?}");
@@ -118,21 +117,19 @@ fn a_waiting_move_is_shown_followed_and_cancelled() {
     }
 
     assert_fails(store.try_shard(&["move", "500", "--to", "2"]), 2, "another plan is in progress");
-    let spawn = |arguments: &[&str]| {
-        store.command(arguments).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap()
-    };
+    let spawn = |arguments: &[&str]| Process::start(&mut store.command(arguments));
     let mut follower = spawn(&["shard", "move", "0-99", "--to", "2"]);
-    let mut errors = BufReader::new(follower.stderr.take().unwrap()).lines().map(Result::unwrap);
-    assert!(errors.next().unwrap().contains("already in progress"));
-    let cancel = spawn(&["shard", "cancel"]);
+    assert!(follower.stderr.next().unwrap().contains("already in progress"));
+    let mut cancel = spawn(&["shard", "cancel"]);
     until("the move is aborted", || {
         let line = store.root().text(1).ask("STATUS");
         (!line.contains("move_phase=copying")).then_some(())
     });
     store.group_mut(2).start_node(1);
-    assert!(text(&cancel.output_in_time().unwrap().stdout).contains("cancelled 1 of 1 moves"));
-    assert_eq!(follower.output_in_time().unwrap().status.code(), Some(1));
-    assert!(errors.last().unwrap().contains("move 2 failed, and its slots stay in group 1"));
+    assert!(text(&cancel.output().stdout).contains("cancelled 1 of 1 moves"));
+    assert_eq!(follower.wait().code(), Some(1));
+    let error = follower.stderr.by_ref().last().unwrap();
+    assert!(error.contains("move 2 failed, and its slots stay in group 1"));
     assert_eq!(column(&list(&store), "slots"), [16_284, 100]);
     assert!(store.shard(&["cancel"]).contains("no move"));
 }

@@ -3,7 +3,7 @@
 use kvorum_protocol::shards::hash_slot;
 
 use super::{FAST, assert_fails, client, column, fill, list, text};
-use crate::support::child::Ends as _;
+use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::store::{Group, Store};
@@ -65,7 +65,7 @@ fn every_new_node_needs_a_password_if_the_root_has_one() {
     store.group_mut(2).kill(2);
     store.group_mut(2).start_node_with(2, &password);
     let mut user = store.command(&["user", "set", "admin", "on", ">a long password", "+@all"]);
-    assert!(user.output_in_time().unwrap().status.success());
+    assert!(user.run().status.success());
     let denied = store.try_shard(&["add", &new, "--user", "admin"]);
     assert_fails(denied, 2, &format!("cannot add {new}: DENIED"));
     store.join(2);
