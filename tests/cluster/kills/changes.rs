@@ -5,7 +5,7 @@ use std::thread;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::books::under_load;
+use super::ledger::under_load;
 use super::{ARGUMENTS, change, rounds, servers, write_ballast};
 use crate::support::cluster::Cluster;
 use crate::support::until;

@@ -6,7 +6,7 @@ use std::path::Path;
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::books::under_load;
+use super::ledger::under_load;
 use super::{ARGUMENTS, change, file_bytes, part_of_a_snapshot, rounds, servers, write_ballast};
 use crate::support::cluster::Cluster;
 use crate::support::until;

@@ -5,7 +5,7 @@
 //! The tests detect each phase from the files on disk, then kill after a random delay.
 //! `KVORUM_KILL_ROUNDS` sets the number of kills per test; the default is small.
 
-pub mod books;
+pub mod ledger;
 mod changes;
 mod installs;
 mod snapshots;

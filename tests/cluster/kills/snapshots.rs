@@ -3,7 +3,7 @@
 use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 
-use super::books::under_load;
+use super::ledger::under_load;
 use super::{ARGUMENTS, file_bytes, part_of_a_snapshot, rounds, write_ballast};
 use crate::support::cluster::Cluster;
 use crate::support::until;

@@ -7,7 +7,7 @@ mod directories;
 mod releases;
 mod replaced;
 mod secrets;
-mod strangers;
+mod non_members;
 
 use crate::support::cluster::Cluster;
 use crate::support::server::Exit;
