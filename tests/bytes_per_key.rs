@@ -21,7 +21,7 @@ fn resident_bytes() -> usize {
 }
 
 #[test]
-fn a_million_keys_of_116_bytes_take_little_more() {
+fn a_million_small_keys_have_little_memory_overhead() {
     let before = resident_bytes();
     let mut store = Store::new(1);
     for n in 0..KEYS {
@@ -32,6 +32,6 @@ fn a_million_keys_of_116_bytes_take_little_more() {
     let (keys, counted) = (store.len(), store.bytes());
     println!("{} resident and {} counted bytes a key", resident / keys, counted / keys);
     assert!(resident / keys <= RESIDENT_BYTES_PER_KEY_MAX, "{} bytes a key", resident / keys);
-    // What `--memory-max` limits is what the system sees, to a tenth.
+    // The memory that `--memory-max` counts is within 10% of the resident memory.
     assert!(counted.abs_diff(resident) * 10 <= resident, "{counted} counted, {resident} resident");
 }

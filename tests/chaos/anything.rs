@@ -10,10 +10,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use crate::proxy::Fault;
 use crate::trial::{Plan, Trial, Wires};
 
-/// How often something happens in one run.
+/// The number of events in one run.
 const EVENTS: usize = 25;
 
-/// What may happen.
+/// A fault or a recovery.
 #[derive(Clone, Copy, Debug)]
 enum Event {
     Kill,
@@ -45,7 +45,7 @@ const EVERYTHING: [Event; 12] = [
     Event::Heal,
 ];
 
-/// What state the nodes are in.
+/// The current state of the nodes.
 struct Nodes {
     running: Vec<usize>,
     paused: Vec<usize>,
@@ -53,7 +53,7 @@ struct Nodes {
 }
 
 impl Nodes {
-    /// A minority may be away at the same time.
+    /// Whether one more node can fail without losing the majority.
     fn may_lose_one(&self) -> bool {
         self.paused.len() + self.dead.len() < 2
     }
@@ -107,10 +107,10 @@ fn happen(event: Event, trial: &mut Trial<'_>, nodes: &mut Nodes, rng: &mut StdR
     }
 }
 
-/// Requests need not be answered all the time: two nodes that are away and a cut link may leave no
-/// majority. But they are when everything is well again.
+/// Two failed nodes and a partition may leave no majority, so requests must succeed only after all
+/// faults have healed.
 #[test]
-fn anything_may_happen_to_five_nodes() {
+fn five_nodes_stay_linearizable_under_random_faults() {
     let plan =
         Plan { voters: 5, wires: Wires::Proxies, ..Plan::new("anything, to five nodes at once") };
     plan.run(|trial| {
@@ -132,10 +132,9 @@ fn anything_may_happen_to_five_nodes() {
     });
 }
 
-/// With R = 1 a leader that was cut off answers what is out of date, which is what R = 1 means.
-/// The verdict must say so, or it would not be worth much.
+/// With R = 1, a partitioned leader serves stale reads by design. The checker must detect them.
 #[test]
-fn the_verdict_notices_a_stale_read() {
+fn the_checker_detects_a_stale_read() {
     let plan = Plan {
         wires: Wires::Network,
         arguments: &["--read-quorum", "1", "--election-timeout-ms", "600"],
@@ -153,7 +152,7 @@ fn the_verdict_notices_a_stale_read() {
         })
     });
     match verdict {
-        Ok(was_tested) => assert!(!was_tested, "nobody noticed that reads were out of date"),
+        Ok(was_tested) => assert!(!was_tested, "the stale reads were not detected"),
         Err(panic) => {
             let words = panic.downcast_ref::<String>().expect("a verdict in words");
             assert!(words.contains("is not linearizable"), "{words}");

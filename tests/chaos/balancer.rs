@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread::{self, Scope};
 use std::time::Duration;
 
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::until;
 use crate::trial::{Plan, Trial, Wires};
 
@@ -64,7 +64,7 @@ fn increment(balancer: SocketAddr, counts: &Counts) -> io::Result<()> {
     stream.get_ref().set_read_timeout(Some(TIMEOUT))?;
     for _ in (0..PIPELINES_PER_CONNECTION).take_while(|_| !counts.is_over.load(SeqCst)) {
         counts.unknown.fetch_add(PIPELINE, SeqCst);
-        let pipeline: String = (0..PIPELINE).map(|_| spell(&["INCR", "balanced"])).collect();
+        let pipeline: String = (0..PIPELINE).map(|_| encode_text(&["INCR", "balanced"])).collect();
         stream.get_mut().write_all(pipeline.as_bytes())?;
         for _ in 0..PIPELINE {
             let mut reply = String::new();

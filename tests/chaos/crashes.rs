@@ -5,7 +5,7 @@ use crate::trial::Plan;
 const DEFAULTS: &[&str] = &[];
 
 #[test]
-fn the_leader_is_killed_again_and_again() {
+fn repeated_leader_kills_lose_no_write() {
     let plan = Plan { arguments: DEFAULTS, ..Plan::new("kill -9 of the leader, again and again") };
     plan.run(|trial| {
         let mut outages = Vec::new();
@@ -28,7 +28,7 @@ fn the_leader_is_killed_again_and_again() {
 }
 
 #[test]
-fn all_nodes_are_killed_at_once_ten_times() {
+fn killing_all_nodes_at_once_loses_no_write() {
     Plan::new("kill -9 of all at once, ten times").run(|trial| {
         for _ in 0..10 {
             for id in 1..=3 {
@@ -47,7 +47,7 @@ fn all_nodes_are_killed_at_once_ten_times() {
 }
 
 #[test]
-fn a_leader_that_stood_still_answers_no_stale_read() {
+fn a_resumed_leader_serves_no_stale_read() {
     Plan::new("SIGSTOP of the leader, then SIGCONT").run(|trial| {
         for _ in 0..2 {
             let old = trial.cluster.leader();
@@ -58,10 +58,10 @@ fn a_leader_that_stood_still_answers_no_stale_read() {
             assert_ne!(new, old);
             trial.traffic.last(std::time::Duration::from_secs(1));
             trial.traffic.writes(50);
-            // It finds these when it wakes up, and does not know yet how long it slept.
+            // The leader receives these reads when it resumes, before it detects the new term.
             witness.ask(&trial.traffic.recorder);
             trial.cluster.resume(old);
-            witness.hear(&trial.traffic.recorder);
+            witness.receive(&trial.traffic.recorder);
             trial.traffic.answers(100);
             trial.cluster.leader();
         }

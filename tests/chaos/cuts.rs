@@ -8,7 +8,7 @@ fn plan(name: &'static str) -> Plan {
     Plan { wires: Wires::Network, ..Plan::new(name) }
 }
 
-/// All voters but these.
+/// Returns all voters except the given ones.
 fn others(trial: &Trial<'_>, but: &[usize]) -> Vec<usize> {
     trial.cluster.running().filter(|id| !but.contains(id)).collect()
 }
@@ -17,10 +17,9 @@ fn term(trial: &Trial<'_>, node: usize) -> u64 {
     trial.cluster.node(node).status_number("term")
 }
 
-/// The others elect one of them; the old leader says nothing that is out of date, and when it can
-/// be heard again, it follows without an election.
+/// The majority elects a new leader, and the old one serves no stale read.
 #[test]
-fn an_isolated_leader_is_replaced_and_comes_back_quietly() {
+fn an_isolated_leader_is_replaced_and_rejoins_without_an_election() {
     plan("the leader isolated both ways, then healed").run(|trial| {
         let old = trial.cluster.leader();
         let mut witness = trial.traffic.witness(old);
@@ -32,7 +31,7 @@ fn an_isolated_leader_is_replaced_and_comes_back_quietly() {
         let elected = term(trial, new);
         trial.traffic.writes(100);
         trial.network().heal();
-        witness.hear(&trial.traffic.recorder);
+        witness.receive(&trial.traffic.recorder);
         assert_eq!(trial.cluster.leader(), new, "the old leader disturbs the new one");
         assert_eq!(term(trial, new), elected, "the old leader disturbs the new one");
         trial.note(&format!("{} ms to the first write without it", outage.as_millis()));
@@ -40,20 +39,20 @@ fn an_isolated_leader_is_replaced_and_comes_back_quietly() {
 }
 
 #[test]
-fn a_leader_that_is_heard_and_hears_nothing_is_replaced() {
+fn a_leader_that_cannot_receive_is_replaced() {
     plan("a leader that sends and does not receive").run(|trial| {
         is_replaced_when(trial, |trial, old, other| trial.network().cut_one_way(other, old));
     });
 }
 
 #[test]
-fn a_leader_that_hears_and_is_not_heard_is_replaced() {
+fn a_leader_that_cannot_send_is_replaced() {
     plan("a leader that receives and does not send").run(|trial| {
         is_replaced_when(trial, |trial, old, other| trial.network().cut_one_way(old, other));
     });
 }
 
-/// Cuts something between the leader and each of the others: another one leads.
+/// Applies a partition between the leader and each follower, and expects a new leader.
 fn is_replaced_when(trial: &mut Trial<'_>, cut: impl Fn(&Trial<'_>, usize, usize)) {
     let old = trial.cluster.leader();
     let majority = others(trial, &[old]);
@@ -66,8 +65,7 @@ fn is_replaced_when(trial: &mut Trial<'_>, cut: impl Fn(&Trial<'_>, usize, usize
     trial.note(&format!("{} ms to the first write without it", outage.as_millis()));
 }
 
-/// Cuts one follower off by `cut(trial, leader, follower)`, long enough for it to stand for
-/// election several times if anybody let it.
+/// Partitions one follower with `cut(trial, leader, follower)` for several election timeouts.
 fn cut_a_follower_off(name: &'static str, cut: impl Fn(&Trial<'_>, usize, usize) + Sync) {
     plan(name).run(|trial| {
         let leader = trial.cluster.leader();
@@ -86,23 +84,23 @@ fn cut_a_follower_off(name: &'static str, cut: impl Fn(&Trial<'_>, usize, usize)
 }
 
 #[test]
-fn a_follower_that_hears_nothing_disturbs_nobody() {
+fn a_follower_that_cannot_receive_causes_no_election() {
     cut_a_follower_off("a follower that sends and does not receive", |trial, other, follower| {
         trial.network().cut_one_way(other, follower);
     });
 }
 
 #[test]
-fn a_follower_that_is_not_heard_disturbs_nobody() {
+fn a_follower_that_cannot_send_causes_no_election() {
     cut_a_follower_off("a follower that receives and does not send", |trial, other, follower| {
         trial.network().cut_one_way(follower, other);
     });
 }
 
-/// The outage of Cloudflare in November 2020: the third node hears no leader, the second does, and
-/// without checks of each other's claims the leadership wanders for as long as the cut lasts.
+/// Cloudflare's outage of November 2020: only one of two followers can reach the leader. Without
+/// pre-vote and check-quorum, leadership keeps changing until the partition heals.
 #[test]
-fn a_cut_between_two_of_three_changes_the_leader_twice_at_most() {
+fn a_partial_partition_changes_the_leader_at_most_twice() {
     plan("a cut between the leader and one of two followers").run(|trial| {
         let leader = trial.cluster.leader();
         let term_before = term(trial, leader);
@@ -117,9 +115,9 @@ fn a_cut_between_two_of_three_changes_the_leader_twice_at_most() {
     });
 }
 
-/// The leader and one other of five on the one side.
+/// The minority consists of the leader and one follower.
 #[test]
-fn a_minority_of_five_waits_for_the_others() {
+fn a_minority_of_five_waits_until_the_partition_heals() {
     let plan = Plan { voters: 5, ..plan("five nodes, the leader in the smaller part") };
     plan.run(|trial| {
         let leader = trial.cluster.leader();

@@ -6,14 +6,14 @@ use crate::support::client::Text;
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::trial::{Plan, Trial};
 
-/// Room for the log of a scenario, and little more.
+/// Slightly more than the log of a scenario needs.
 const DISK_MEBIBYTES: u64 = 160;
 
 fn plan(name: &'static str) -> Plan {
     Plan { disk_mebibytes: Some(DISK_MEBIBYTES), ..Plan::new(name) }
 }
 
-/// Whose disk it is.
+/// The node whose disk fails.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Whose {
     Leader,
@@ -29,9 +29,9 @@ impl Whose {
     }
 }
 
-/// A node whose sync fails says so and ends; the others serve, and it comes back clean.
+/// The node logs the error and exits. The other nodes keep serving, and it recovers on restart.
 #[test]
-fn a_failed_sync_ends_one_node_and_not_the_service() {
+fn a_failed_sync_stops_only_its_node() {
     if !strace::is_allowed() {
         return;
     }
@@ -44,7 +44,7 @@ fn a_failed_sync_ends_one_node_and_not_the_service() {
             let exit = trial.cluster.wait_for_end(node);
             drop(strace);
             assert_eq!(exit.code, Some(1), "after sync {nth}: {exit:?}");
-            assert!(exit.last_words().contains("check the disk"), "{exit:?}");
+            assert!(exit.error_line().contains("check the disk"), "{exit:?}");
             trial.traffic.writes(50);
             trial.cluster.start_node(node);
             trial.cluster.leader();
@@ -53,7 +53,7 @@ fn a_failed_sync_ends_one_node_and_not_the_service() {
     });
 }
 
-/// Writes at a node until its answer is not OK, or there is enough of it: what is answered last.
+/// Writes to a node until a write fails or enough is written, and returns the last reply.
 fn write_much(trial: &Trial<'_>, node: usize, is_enough: impl Fn() -> bool) -> String {
     let value = "v".repeat(256 << 10);
     let mut client: Text = trial.cluster.text(node);
@@ -66,7 +66,7 @@ fn write_much(trial: &Trial<'_>, node: usize, is_enough: impl Fn() -> bool) -> S
     panic!("more was written than there is room for");
 }
 
-/// Writes are refused, or somebody with room leads; with room again, writes are accepted.
+/// Writes fail, or a node with free space becomes the leader. Freeing space restores writes.
 #[test]
 fn a_leader_without_disk_space_refuses_or_hands_over() {
     plan("the leader's disk is full").run(|trial| {
@@ -83,7 +83,7 @@ fn a_leader_without_disk_space_refuses_or_hands_over() {
 }
 
 #[test]
-fn a_follower_without_disk_space_holds_nobody_up() {
+fn a_follower_without_disk_space_blocks_no_writes() {
     plan("a follower's disk is full").run(|trial| {
         let leader = trial.cluster.leader();
         let term = trial.cluster.node(leader).status("term");
@@ -93,7 +93,7 @@ fn a_follower_without_disk_space_holds_nobody_up() {
             let committed = trial.cluster.node(leader).status_number("commit");
             committed.saturating_sub(trial.cluster.node(follower).status_number("durable"))
         };
-        // Far more than is ever on its way.
+        // Far more than is ever in flight.
         let reply = write_much(trial, leader, || lag() > 200);
         assert_eq!(reply, "OK", "a follower without space makes the leader refuse");
         trial.traffic.writes(50);
@@ -118,7 +118,7 @@ fn a_frozen_disk_of_a_follower_causes_no_election() {
     });
 }
 
-/// The others' disks are a majority; when it lasts, one of them takes over, once.
+/// The followers' disks form a majority. If the stall lasts, leadership moves once.
 #[test]
 fn a_frozen_disk_of_the_leader_stops_no_writes() {
     plan("the leader's disk freezes for 3 s").run(|trial| {

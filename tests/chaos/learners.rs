@@ -4,10 +4,10 @@ use std::fmt::Write as _;
 
 use crate::trial::Plan;
 
-/// Far more than the leader keeps in memory for those who are behind.
+/// Far more entries than the leader keeps in memory for lagging members.
 const ENTRIES: usize = 150_000;
 
-/// Lines that are sent at once.
+/// The number of requests in one pipeline.
 const BATCH: usize = 1000;
 
 #[test]
@@ -31,7 +31,7 @@ fn a_learner_catches_up_from_the_log() {
         trial.cluster.wait_until_applied(&[learner]);
         let applied = trial.cluster.node(learner).status_number("applied");
         assert!(applied > ENTRIES as u64, "{applied}");
-        // The last of them is there.
+        // The learner has the last write.
         let mut reader = trial.cluster.text(learner);
         assert_eq!(reader.ask("QUORUM r=1"), "OK");
         let last = ENTRIES - 1;

@@ -10,7 +10,7 @@ fn plan(name: &'static str) -> Plan {
     Plan { wires: Wires::Proxies, ..Plan::new(name) }
 }
 
-/// Nobody takes a distant leader for a dead one.
+/// Followers must not mistake a distant leader for a dead one.
 #[test]
 fn delayed_links_cause_no_election() {
     plan("75 +- 50 ms on every link").run(|trial| {
@@ -24,7 +24,7 @@ fn delayed_links_cause_no_election() {
     });
 }
 
-/// Whatever part of a message is wrong, it is thrown away, and said again.
+/// A message with any corrupt byte is discarded and resent.
 #[test]
 fn corrupted_bytes_are_never_accepted() {
     plan("wrong bytes on every link").run(|trial| {
@@ -51,10 +51,9 @@ fn half_closed_connections_are_opened_again() {
     });
 }
 
-/// First around a follower, then around the leader. What was held back arrives when it is long out
-/// of date.
+/// First a follower, then the leader. The delayed messages are stale when they arrive.
 #[test]
-fn a_black_hole_swallows_a_node() {
+fn the_cluster_survives_a_blackholed_node() {
     plan("a black hole around a follower, then the leader").run(|trial| {
         for swallow_leader in [false, true] {
             let leader = trial.cluster.leader();
@@ -75,9 +74,8 @@ fn a_black_hole_swallows_a_node() {
     });
 }
 
-/// A follower behind a thin line does not hold the others back.
 #[test]
-fn a_slow_link_slows_nobody_else() {
+fn a_slow_link_does_not_slow_other_nodes() {
     plan("a follower behind a line of 4 kB/s").run(|trial| {
         let leader = trial.cluster.leader();
         let follower = trial.cluster.followers()[0];

@@ -10,16 +10,15 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use crate::support::process::Process;
 
-/// A network namespace.
 pub struct Namespace {
     file: File,
 }
 
 impl Namespace {
-    /// A new one, with nothing in it but a loopback interface that is down.
+    /// Creates a namespace that has only a loopback interface, which is down.
     ///
     /// # Errors
-    /// What the kernel says when it gives none.
+    /// The kernel does not allow a new namespace.
     pub fn new() -> Result<Namespace, String> {
         // Once `cat` echoes a line, it runs in the new namespace.
         let mut cat = Process::try_start(Command::new("unshare").args(["--net", "cat"]))
@@ -32,7 +31,7 @@ impl Namespace {
             .ok_or_else(|| String::from_utf8_lossy(&cat.output().stderr).trim().to_owned())
     }
 
-    /// Does this in the namespace: on a thread of its own, whose children stay there.
+    /// Runs `work` on a thread in the namespace. Its child processes inherit the namespace.
     pub fn inside<T: Send>(&self, work: impl FnOnce() -> T + Send) -> T {
         let thread = || {
             move_into_link_name_space(self.file.as_fd(), Some(LinkNameSpaceType::Network))
@@ -43,7 +42,7 @@ impl Namespace {
         result.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 
-    /// Where other processes find it while this one lives.
+    /// Returns a path to the namespace, which is valid while this process runs.
     pub fn path(&self) -> String {
         format!("/proc/{}/fd/{}", std::process::id(), self.file.as_raw_fd())
     }

@@ -4,23 +4,21 @@
 use super::namespace::Namespace;
 use crate::support::tool;
 
-/// Where nodes serve their clients.
 pub const CLIENT_PORT: u16 = 6379;
 
-/// Where nodes serve each other.
 pub const PEER_PORT: u16 = 7379;
 
-/// The network; gone when it is dropped, and with the process in any case.
+/// A network that is removed on drop, or when the process exits.
 pub struct Network {
     hub: Namespace,
     nodes: Vec<Namespace>,
 }
 
 impl Network {
-    /// A network of so many nodes, none of them cut off.
+    /// Creates a fully connected network.
     ///
     /// # Errors
-    /// What the kernel does not give.
+    /// The kernel lacks a required feature.
     pub fn new(nodes: usize) -> Result<Network, String> {
         let hub = Namespace::new()?;
         let nodes = (0..nodes).map(|_| Namespace::new()).collect::<Result<Vec<_>, _>>()?;
@@ -48,29 +46,29 @@ impl Network {
         }
     }
 
-    /// Where the clients are.
+    /// Returns the namespace of the clients.
     pub fn hub(&self) -> &Namespace {
         &self.hub
     }
 
-    /// Where a node is.
+    /// Returns the namespace of a node.
     pub fn node(&self, id: usize) -> &Namespace {
         &self.nodes[id - 1]
     }
 
-    /// What `from` sends does not arrive at `to` any more.
+    /// Drops all packets from `from` to `to`.
     pub fn cut_one_way(&self, from: usize, to: usize) {
         let from = node_host(from);
         self.node(to).inside(|| tool("iptables", &["-A", "INPUT", "-s", &from, "-j", "DROP"]));
     }
 
-    /// Two nodes do not hear each other any more.
+    /// Drops all packets between two nodes.
     pub fn cut(&self, one: usize, other: usize) {
         self.cut_one_way(one, other);
         self.cut_one_way(other, one);
     }
 
-    /// Everything arrives again.
+    /// Removes all partitions.
     pub fn heal(&self) {
         for node in &self.nodes {
             node.inside(|| tool("iptables", &["-F", "INPUT"]));
@@ -83,7 +81,7 @@ pub fn node_host(id: usize) -> String {
     format!("10.77.0.{id}")
 }
 
-/// Where a proxy stands in for a node.
+/// The address of a node's proxy.
 pub fn proxy_host(id: usize) -> String {
     format!("10.77.0.{}", 100 + id)
 }

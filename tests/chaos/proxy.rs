@@ -11,31 +11,31 @@ use std::time::{Duration, Instant};
 use super::network::{PEER_PORT, node_host, proxy_host};
 use super::stop::Stop;
 
-/// What a proxy takes from a socket at once.
+/// The size of one read from a socket.
 const CHUNK_BYTES: usize = 16 << 10;
 
-/// Chunks on their way; when there are more, the sender has to wait.
+/// The number of chunks in flight at which the sender blocks.
 const CHUNKS_MAX: usize = 256;
 
-/// How often a link looks whether it may go on.
+/// The polling interval of a stalled link.
 const TICK: Duration = Duration::from_millis(5);
 
-/// What a link does to what is sent on it.
+/// A fault that a link applies to its traffic.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Fault {
     #[default]
     Clean,
-    /// It comes later by `mean`, more or less by up to `spread`; TCP keeps it in order.
+    /// Delays data by `mean` ± `spread`, without reordering it.
     Delay { mean: Duration, spread: Duration },
-    /// Of the chunks that pass, such a share gets a wrong byte.
+    /// Corrupts one byte in this fraction of the chunks.
     Corrupt { share: f64 },
-    /// Nothing passes; what was sent comes when this is over.
+    /// Holds all data back until the fault is removed.
     BlackHole,
-    /// So much passes and no more.
+    /// Limits the bandwidth.
     SlowDrain { bytes_per_second: usize },
 }
 
-/// All proxies; they end when this is dropped.
+/// The proxies of all nodes, which stop on drop.
 pub struct Proxies {
     shared: Arc<Shared>,
     acceptors: Vec<JoinHandle<()>>,
@@ -51,7 +51,7 @@ struct State {
     faults: Vec<Vec<Fault>>,
     /// How often all links were half closed.
     half_closes: u64,
-    /// How many bytes were made wrong.
+    /// The number of corrupted bytes.
     corrupted: u64,
     /// To be shut down at the end.
     sockets: Vec<TcpStream>,
@@ -75,7 +75,7 @@ struct Link {
 }
 
 impl Proxies {
-    /// Proxies for so many nodes; to be called where the clients are.
+    /// Starts a proxy for each node. Must be called in the clients' namespace.
     pub fn start(nodes: usize) -> Proxies {
         let state = State {
             faults: vec![vec![Fault::Clean; nodes]; nodes],
@@ -104,13 +104,13 @@ impl Proxies {
         state.faults.iter_mut().flatten().for_each(|link| *link = fault);
     }
 
-    /// Every connection that stands says "no more" to its receiver and swallows the rest, while the
-    /// other direction goes on.
+    /// Half-closes every open connection: the receiver gets EOF and later data is discarded, while
+    /// the other direction keeps working.
     pub fn half_close_all(&self) {
         self.shared.state().half_closes += 1;
     }
 
-    /// How many bytes have been made wrong.
+    /// Returns the number of corrupted bytes.
     pub fn corrupted(&self) -> u64 {
         self.shared.state().corrupted
     }
@@ -118,12 +118,12 @@ impl Proxies {
 
 impl Drop for Proxies {
     fn drop(&mut self) {
-        self.shared.stop.say();
+        self.shared.stop.set();
         for socket in &self.shared.state().sockets {
             let _ = socket.shutdown(Shutdown::Both);
         }
         for (to, acceptor) in (1..).zip(self.acceptors.drain(..)) {
-            // It sees the end when it accepts something. Who can not be woken ends with the
+            // A connection wakes the accepting thread. If that fails, the thread ends with the
             // process.
             if TcpStream::connect((proxy_host(to), PEER_PORT)).is_ok() {
                 let _ = acceptor.join();
@@ -132,10 +132,10 @@ impl Drop for Proxies {
     }
 }
 
-/// Serves those who call node `to`.
+/// Accepts connections for node `to`.
 fn accept(listener: &TcpListener, to: usize, shared: &Arc<Shared>) {
     for caller in listener.incoming() {
-        if !shared.stop.is_not_said_within(Duration::ZERO) {
+        if !shared.stop.stays_unset_for(Duration::ZERO) {
             return;
         }
         let Some((caller, from)) = caller.ok().and_then(|caller| {
@@ -146,14 +146,14 @@ fn accept(listener: &TcpListener, to: usize, shared: &Arc<Shared>) {
         };
         let shared = Arc::clone(shared);
         std::thread::spawn(move || {
-            // Nobody there: the caller sees a connection that ends at once.
+            // If the node is down, the incoming connection is closed immediately.
             let Ok(called) = TcpStream::connect((node_host(to), PEER_PORT)) else { return };
             let _ = relay(&shared, Link { from, to }, caller, called);
         });
     }
 }
 
-/// Whose address this is.
+/// Returns the node that has this address.
 fn node_of(address: SocketAddr) -> Option<usize> {
     match address.ip() {
         IpAddr::V4(ip) => Some(usize::from(ip.octets()[3])),
@@ -185,7 +185,7 @@ fn relay(
     Ok(())
 }
 
-/// Reads until the end, and says when each chunk is to arrive.
+/// Reads until EOF, and assigns each chunk its delivery time.
 fn take(
     shared: &Shared,
     link: Link,
@@ -204,7 +204,7 @@ fn take(
     }
 }
 
-/// Writes what comes, when its time has come, with what the link does to it.
+/// Delivers each chunk at its time, and applies the link's fault.
 fn pass_on(
     shared: &Shared,
     link: Link,
@@ -216,7 +216,7 @@ fn pass_on(
     while let Ok((due, mut chunk)) = receiver.recv() {
         let mut wait = due.saturating_duration_since(Instant::now());
         while shared.fault(link) == Fault::BlackHole || !wait.is_zero() {
-            if !shared.stop.is_not_said_within(wait.max(TICK)) {
+            if !shared.stop.stays_unset_for(wait.max(TICK)) {
                 return;
             }
             wait = due.saturating_duration_since(Instant::now());
@@ -236,7 +236,7 @@ fn pass_on(
             }
             Fault::SlowDrain { bytes_per_second } => {
                 let time = Duration::from_secs_f64(chunk.len() as f64 / bytes_per_second as f64);
-                if !shared.stop.is_not_said_within(time) {
+                if !shared.stop.stays_unset_for(time) {
                     return;
                 }
             }

@@ -3,23 +3,23 @@
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::Duration;
 
-/// Said at most once.
+/// A signal that stays set once it is set.
 #[derive(Default)]
 pub struct Stop {
-    is_said: Mutex<bool>,
-    said: Condvar,
+    is_set: Mutex<bool>,
+    changed: Condvar,
 }
 
 impl Stop {
-    pub fn say(&self) {
-        *self.is_said.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.said.notify_all();
+    pub fn set(&self) {
+        *self.is_set.lock().unwrap_or_else(PoisonError::into_inner) = true;
+        self.changed.notify_all();
     }
 
-    /// Waits for the word, at most so long; answers whether to go on.
-    pub fn is_not_said_within(&self, time: Duration) -> bool {
-        let is_said = self.is_said.lock().unwrap_or_else(PoisonError::into_inner);
-        let waited = self.said.wait_timeout_while(is_said, time, |is_said| !*is_said);
+    /// Waits for the signal up to a timeout, and returns whether to continue.
+    pub fn stays_unset_for(&self, time: Duration) -> bool {
+        let is_set = self.is_set.lock().unwrap_or_else(PoisonError::into_inner);
+        let waited = self.changed.wait_timeout_while(is_set, time, |is_set| !*is_set);
         !*waited.unwrap_or_else(PoisonError::into_inner).0
     }
 }

@@ -17,22 +17,22 @@ use crate::support::history::{OperationId, Outcome};
 use crate::support::register::{Action, Answer, Call, StoreHistory};
 use crate::support::{PATIENCE, deadline};
 
-/// Few, so that clients meet.
+/// Few keys, so that clients contend.
 pub const KEYS: u32 = 10;
 
 const CLIENTS: u32 = 8;
 
-/// How long a client waits for an answer. Then it no longer knows what has become of its request.
+/// The request timeout, after which the outcome is unknown.
 const DEADLINE: Duration = Duration::from_millis(400);
 
-/// Between two requests of a client: enough of them to find faults, and few enough to leave the
-/// machine to the nodes.
+/// The pause between requests: short enough to find faults, and long enough to leave CPU time for
+/// the nodes.
 const PAUSE: Duration = Duration::from_millis(2);
 
-/// After a request that nobody could serve.
-const PAUSE_IN_VAIN: Duration = Duration::from_millis(10);
+/// The pause after a failed request.
+const PAUSE_AFTER_ERROR: Duration = Duration::from_millis(10);
 
-/// What all clients have seen.
+/// The shared history of all clients.
 #[derive(Default)]
 pub struct Recorder {
     seen: Mutex<Seen>,
@@ -55,7 +55,7 @@ struct Write {
 
 impl Recorder {
     fn seen(&self) -> MutexGuard<'_, Seen> {
-        self.seen.lock().expect("nobody panics while holding it")
+        self.seen.lock().expect("the lock is not poisoned")
     }
 
     pub fn with_history<T>(&self, look: impl FnOnce(&StoreHistory) -> T) -> T {
@@ -66,23 +66,23 @@ impl Recorder {
         self.seen().history.call(client, call.clone())
     }
 
-    fn settle(&self, id: OperationId, call: &Call, called: Instant, told: &Told) {
+    fn settle(&self, id: OperationId, call: &Call, called: Instant, completion: &Completion) {
         let mut seen = self.seen();
-        match told {
-            Told::Answer(answer) => {
+        match completion {
+            Completion::Answer(answer) => {
                 seen.history.returned(id, *answer);
                 if call.action != Action::Get {
                     seen.writes.push(Write { called, returned: Instant::now() });
                 }
             }
-            Told::NotApplied => seen.history.not_applied(id),
-            Told::Nothing => return,
+            Completion::NotApplied => seen.history.not_applied(id),
+            Completion::Nothing => return,
         }
         drop(seen);
         self.changed.notify_all();
     }
 
-    /// Waits until there is something to see.
+    /// Waits until the recorded history meets a condition.
     fn until<T>(&self, what: &str, mut look: impl FnMut(&Seen) -> Option<T>) -> T {
         let deadline = deadline();
         let mut seen = self.seen();
@@ -93,12 +93,12 @@ impl Recorder {
             let left = deadline.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "the clients are stuck: {what}");
             let waited = self.changed.wait_timeout(seen, left);
-            (seen, _) = waited.expect("nobody panics while holding it");
+            (seen, _) = waited.expect("the lock is not poisoned");
         }
     }
 }
 
-/// What clients did, in figures.
+/// Statistics of the clients' requests.
 pub struct Figures {
     pub answered: usize,
     pub refused: usize,
@@ -107,16 +107,16 @@ pub struct Figures {
     pub longest_outage: Duration,
 }
 
-/// All clients of a cluster, until they are told to stop.
+/// The running clients of a cluster.
 pub struct Traffic {
     pub recorder: Arc<Recorder>,
-    /// Where the nodes serve clients.
+    /// The client addresses of the nodes.
     addresses: Arc<[String]>,
     threads: Vec<JoinHandle<()>>,
 }
 
 impl Traffic {
-    /// Clients of these nodes begin to ask.
+    /// Starts clients for these nodes.
     pub fn start(addresses: Vec<String>) -> Traffic {
         let recorder = Arc::new(Recorder::default());
         let addresses: Arc<[String]> = addresses.into();
@@ -129,15 +129,14 @@ impl Traffic {
         Traffic { recorder, addresses, threads }
     }
 
-    /// Waits until so many more requests have been answered.
+    /// Waits for the given number of further replies.
     pub fn answers(&self, more: usize) {
-        let wished = self.recorder.seen().history.returned_count() + more;
+        let target = self.recorder.seen().history.returned_count() + more;
         self.recorder
-            .until("no answers", |seen| (seen.history.returned_count() >= wished).then_some(()));
+            .until("no answers", |seen| (seen.history.returned_count() >= target).then_some(()));
     }
 
-    /// Waits until so many more writes, called from now on, have been acknowledged; answers how
-    /// long it took.
+    /// Waits until the given number of new writes are acknowledged, and returns the elapsed time.
     pub fn writes(&self, more: usize) -> Duration {
         let now = Instant::now();
         let mut looked_at = self.recorder.seen().writes.len();
@@ -153,12 +152,12 @@ impl Traffic {
         })
     }
 
-    /// Lets clients ask for so long.
+    /// Lets the clients run for a duration.
     pub fn last(&self, time: Duration) {
-        self.recorder.stop.is_not_said_within(time);
+        self.recorder.stop.stays_unset_for(time);
     }
 
-    /// A client for reads at one node that are asked now and answered whenever.
+    /// Returns a client that sends reads to one node, and collects the replies later.
     pub fn witness(&self, node: usize) -> Witness {
         Witness {
             number: 50 + u32::try_from(node).expect("nodes are few"),
@@ -167,9 +166,9 @@ impl Traffic {
         }
     }
 
-    /// Tells the clients to stop, and what they did.
+    /// Stops the clients, and returns their results.
     pub fn stop(&mut self) -> Figures {
-        self.recorder.stop.say();
+        self.recorder.stop.set();
         for thread in self.threads.drain(..) {
             thread.join().expect("a client failed");
         }
@@ -190,21 +189,21 @@ impl Traffic {
     pub fn look(&self, node: usize) {
         let mut witness = self.witness(node);
         witness.ask(&self.recorder);
-        witness.hear(&self.recorder);
+        witness.receive(&self.recorder);
     }
 }
 
 impl Drop for Traffic {
     fn drop(&mut self) {
-        self.recorder.stop.say();
+        self.recorder.stop.set();
         for thread in self.threads.drain(..) {
-            // A scenario that has failed says why.
+            // A failed scenario has already reported its cause.
             let _ = thread.join();
         }
     }
 }
 
-/// Reads that wait at a node for as long as it takes.
+/// A client whose reads wait at one node until it replies.
 pub struct Witness {
     number: u32,
     connection: Connection,
@@ -212,7 +211,7 @@ pub struct Witness {
 }
 
 impl Witness {
-    /// Asks for every key.
+    /// Sends a read for every key.
     pub fn ask(&mut self, recorder: &Recorder) {
         for key in 0..KEYS {
             let call = Call { key, action: Action::Get };
@@ -222,19 +221,19 @@ impl Witness {
         }
     }
 
-    /// Waits for the answers; a node may refuse to give some.
-    pub fn hear(&mut self, recorder: &Recorder) {
+    /// Waits for the replies, some of which may be errors.
+    pub fn receive(&mut self, recorder: &Recorder) {
         while !self.in_flight.is_empty() {
             let (request, reply) = self.connection.receive(deadline()).expect("it answers");
             let (id, call) = self.in_flight.remove(&request).expect("an answer to a request");
-            let told = Told::from(&call, &reply);
-            recorder.settle(id, &call, Instant::now(), &told);
+            let completion = Completion::from(&call, &reply);
+            recorder.settle(id, &call, Instant::now(), &completion);
         }
     }
 }
 
-/// What a client knows of its request in the end.
-enum Told {
+/// The outcome of a request, as its client sees it.
+enum Completion {
     Answer(Answer),
     /// It was refused, or never sent.
     NotApplied,
@@ -242,10 +241,10 @@ enum Told {
     Nothing,
 }
 
-impl Told {
-    /// By the contract: only these two errors leave the outcome of a write open.
-    fn from(call: &Call, reply: &Reply) -> Told {
-        Told::Answer(match (call.action, reply) {
+impl Completion {
+    /// The protocol specifies that only these two errors leave the outcome of a write unknown.
+    fn from(call: &Call, reply: &Reply) -> Completion {
+        Completion::Answer(match (call.action, reply) {
             (Action::Set(_), Reply::Written { version }) => {
                 Answer::Written { version: Some(version.0) }
             }
@@ -257,16 +256,16 @@ impl Told {
             }
             (Action::Get, Reply::NotFound) => Answer::NotFound,
             (_, Reply::Error { code: ErrorCode::QuorumTimeout | ErrorCode::LeaderChanged, .. }) => {
-                return Told::Nothing;
+                return Completion::Nothing;
             }
-            (_, Reply::NotLeader { .. }) => return Told::NotApplied,
+            (_, Reply::NotLeader { .. }) => return Completion::NotApplied,
             (
                 _,
                 Reply::Error {
                     code: ErrorCode::NoLeader | ErrorCode::Busy | ErrorCode::DiskFull,
                     ..
                 },
-            ) => return Told::NotApplied,
+            ) => return Completion::NotApplied,
             (_, other) => panic!("{call} was answered with {other:?}"),
         })
     }
@@ -279,7 +278,7 @@ struct Client {
     addresses: Arc<[String]>,
     /// By node.
     connections: Vec<Option<Connection>>,
-    /// Whom it takes for the leader.
+    /// The presumed leader.
     leader: usize,
 }
 
@@ -293,7 +292,7 @@ impl Client {
 
     fn ask_on(&mut self, recorder: &Recorder) {
         let mut pause = PAUSE;
-        while recorder.stop.is_not_said_within(pause) {
+        while recorder.stop.stays_unset_for(pause) {
             let call = self.choose();
             let roams = if call.action == Action::Get { 0.5 } else { 0.05 };
             let node = match self.rng.random_bool(roams) {
@@ -302,21 +301,26 @@ impl Client {
             };
             let called = Instant::now();
             let id = recorder.call(self.number, &call);
-            let told = self.ask(node, &call);
-            recorder.settle(id, &call, called, &told);
-            pause = if matches!(told, Told::Answer(_)) { PAUSE } else { PAUSE_IN_VAIN };
+            let completion = self.ask(node, &call);
+            recorder.settle(id, &call, called, &completion);
+            pause =
+                if matches!(completion, Completion::Answer(_)) { PAUSE } else { PAUSE_AFTER_ERROR };
         }
     }
 
-    /// Asks this node, and draws conclusions about who leads.
-    fn ask(&mut self, node: usize, call: &Call) -> Told {
+    /// Sends a request to a node, and updates the presumed leader.
+    fn ask(&mut self, node: usize, call: &Call) -> Completion {
         let deadline = Instant::now() + DEADLINE;
         let reply = match self.try_ask(node, call, deadline) {
             Ok(reply) => reply,
             Err(error) => {
                 self.connections[node] = None;
                 self.try_another_than(node);
-                return if error.outcome_is_open() { Told::Nothing } else { Told::NotApplied };
+                return if error.outcome_is_open() {
+                    Completion::Nothing
+                } else {
+                    Completion::NotApplied
+                };
             }
         };
         match &reply {
@@ -327,7 +331,7 @@ impl Client {
             Reply::Error { .. } => self.try_another_than(node),
             _ => {}
         }
-        Told::from(call, &reply)
+        Completion::from(call, &reply)
     }
 
     fn try_ask(
@@ -385,8 +389,7 @@ pub fn key_name(key: u32) -> String {
     format!("k{key}")
 }
 
-/// A number, and itself again and again: as many bytes as make values of many sizes, none of which
-/// may be changed.
+/// Repeats a number, so that values vary in size and any corrupt byte is detected.
 fn value_text(call: &Call) -> String {
     let Action::Set(value) = call.action else { return String::new() };
     let copies = usize::try_from(value % 20).expect("small");

@@ -17,21 +17,21 @@ use super::verdict;
 use crate::support::cluster::{Cluster, Place};
 use crate::support::disk::SmallDisk;
 
-/// Answers that clients must have before the trouble begins, and after it has ended.
+/// The number of replies required before the faults, and again after them.
 const ANSWERS: usize = 300;
 
-/// What lies between the nodes.
+/// The kind of network between the nodes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub enum Wires {
-    /// The loopback interface, which nothing can cut.
+    /// The loopback interface, which cannot be partitioned.
     Loopback,
     /// A namespace for each node.
     Network,
-    /// The same, with a proxy for each link.
+    /// A namespace for each node, and a proxy for each link.
     Proxies,
 }
 
-/// What a scenario needs.
+/// The configuration of a scenario.
 pub struct Plan {
     pub name: &'static str,
     pub voters: usize,
@@ -39,12 +39,11 @@ pub struct Plan {
     pub wires: Wires,
     /// Flags for every node.
     pub arguments: &'static [&'static str],
-    /// The size of the disk that each node has for itself; `None`: they share one.
+    /// The size of each node's private disk, or `None` for a shared disk.
     pub disk_mebibytes: Option<u64>,
 }
 
-/// Patient enough for a machine that has other things to do: nobody is to stand for election only
-/// because it had to wait for the processor.
+/// Long timeouts, so that CPU starvation causes no election.
 pub const PATIENT: &[&str] = &["--election-timeout-ms", "600", "--heartbeat-ms", "60"];
 
 impl Plan {
@@ -60,8 +59,8 @@ impl Plan {
         }
     }
 
-    /// Runs the scenario: `play` does what there is to do while clients ask, and ends when all
-    /// nodes run again and can hear each other. Answers whether the machine allows it.
+    /// Runs `play` under client traffic. It must leave all nodes running and connected. Returns
+    /// whether this machine supports the scenario.
     pub fn run(&self, play: impl Fn(&mut Trial) + Sync) -> bool {
         static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
         let _turn = ONE_AT_A_TIME.lock().unwrap_or_else(PoisonError::into_inner);
@@ -118,7 +117,7 @@ impl Plan {
         let leader = trial.cluster.leader();
         let elections = trial.cluster.node(leader).status_number("term") - term;
         verdict::judge(&mut trial);
-        say(&format!(
+        report(&format!(
             "{}: {} answers, {} refusals, {} open, {elections} elections, longest outage {} ms, \
              {:.1} s{}",
             self.name,
@@ -132,7 +131,7 @@ impl Plan {
     }
 
     fn place(&self, id: usize, network: Option<&Network>, secret: &Path) -> Place {
-        // Whatever becomes of this process, its nodes do not stay behind.
+        // The nodes die with this process.
         let mut under = ["setpriv", "--pdeathsig", "KILL"].map(str::to_owned).to_vec();
         let Some(network) = network else { return Place { under, ..Place::free() } };
         under.extend(["nsenter".to_owned(), format!("--net={}", network.node(id).path())]);
@@ -151,10 +150,10 @@ impl Plan {
         }
     }
 
-    /// Says that this was not tested, and why.
+    /// Reports the scenario as skipped.
     fn skip(&self, reason: &str) {
         SKIPPED.fetch_add(1, Relaxed);
-        say(&format!("SKIPPED {}: this machine does not allow it: {reason}", self.name));
+        report(&format!("SKIPPED {}: this machine does not allow it: {reason}", self.name));
     }
 }
 
@@ -162,10 +161,10 @@ impl Plan {
 static SKIPPED: AtomicUsize = AtomicUsize::new(0);
 
 /// Prints a line that the test harness does not swallow.
-fn say(line: &str) {
-    static SAID: AtomicUsize = AtomicUsize::new(0);
-    let (said, skipped) = (SAID.fetch_add(1, Relaxed) + 1, SKIPPED.load(Relaxed));
-    let _ = writeln!(std::io::stderr(), "chaos {said} ({skipped} skipped): {line}");
+fn report(line: &str) {
+    static REPORTED: AtomicUsize = AtomicUsize::new(0);
+    let (reported, skipped) = (REPORTED.fetch_add(1, Relaxed) + 1, SKIPPED.load(Relaxed));
+    let _ = writeln!(std::io::stderr(), "chaos {reported} ({skipped} skipped): {line}");
 }
 
 fn long_form_seconds() -> u64 {
@@ -173,7 +172,7 @@ fn long_form_seconds() -> u64 {
     seconds.map_or(0, |seconds| seconds.parse().expect("KVORUM_CHAOS_SECONDS is a number"))
 }
 
-/// A scenario under way.
+/// A running scenario.
 pub struct Trial<'a> {
     // Dropped in this order.
     pub traffic: Traffic,

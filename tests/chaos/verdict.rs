@@ -14,7 +14,7 @@ use crate::support::register::{Action, Answer, Call, check_store};
 use crate::support::server::kvorum;
 use crate::support::until;
 
-/// Judges a cluster whose nodes all run, and ends them.
+/// Checks a cluster whose nodes are all running, and stops them.
 pub fn judge(trial: &mut Trial<'_>) {
     let Trial { cluster, traffic, .. } = trial;
     let nodes: Vec<usize> = cluster.running().collect();
@@ -38,7 +38,7 @@ pub fn judge(trial: &mut Trial<'_>) {
     }
 }
 
-/// Whether nodes that are left alone have applied the same and hold the same.
+/// Whether the idle nodes have equal applied indexes and states.
 fn are_equal(cluster: &Cluster, nodes: &[usize]) -> bool {
     let held = nodes.iter().map(|&node| {
         let [applied, keys] = ["applied", "keys"].map(|name| cluster.node(node).status(name));
@@ -51,7 +51,7 @@ fn are_equal(cluster: &Cluster, nodes: &[usize]) -> bool {
     held.windows(2).all(|pair| pair[0] == pair[1])
 }
 
-/// The log of a node that has ended.
+/// The log of a stopped node.
 struct Log {
     /// Term and command, by index.
     entries: BTreeMap<u64, (u64, String)>,
@@ -83,7 +83,7 @@ impl Log {
         log
     }
 
-    /// Two logs are the same as far as both know that it is committed.
+    /// Asserts that two logs are equal up to the lower commit index.
     fn must_agree_with(&self, other: &Log, node: usize) {
         let committed = self.committed.min(other.committed);
         for (index, entry) in self.entries.range(..=committed) {
@@ -92,7 +92,7 @@ impl Log {
         }
     }
 
-    /// A write that was acknowledged stands where its client was told.
+    /// Asserts that an acknowledged write is at its reported index.
     fn must_have(&self, operation: &Operation<Call, Answer>, node: usize) {
         let key = key_name(operation.call.key);
         let (version, words) = match (operation.call.action, operation.answer()) {
@@ -104,7 +104,7 @@ impl Log {
             }
             _ => return,
         };
-        let version = version.expect("the binary protocol tells versions");
+        let version = version.expect("the binary protocol returns versions");
         let command = self.entries.get(&version).map(|(_, command)| command.as_str());
         let rest = command.and_then(|command| command.strip_prefix(words.as_str()));
         let is_there = rest.is_some_and(|rest| rest.is_empty() || rest.starts_with(':'));
@@ -112,7 +112,7 @@ impl Log {
     }
 }
 
-/// The number behind a name in a line of a dump.
+/// Parses the number after a name in a line of a dump.
 fn number(line: &str, name: &str) -> Option<u64> {
     let mut words = line.split(' ');
     words.find_map(|word| word.strip_prefix(name)).and_then(|number| number.parse().ok())

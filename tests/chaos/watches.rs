@@ -2,23 +2,23 @@
 
 use std::time::Duration;
 
-use crate::support::mirror::{Told, mirror_during};
+use crate::support::mirror::{MirrorStats, mirror_during};
 use crate::trial::{Plan, Trial, Wires};
 
-/// Longer than a watch takes to notice that its server is of no use any more.
+/// Longer than a watch takes to detect a failed server.
 const SILENCE: Duration = Duration::from_secs(4);
 
-/// Watches while `play` does its worst, and says what came of it.
-fn watch_during(trial: &mut Trial<'_>, play: impl FnOnce(&mut Trial<'_>)) -> Told {
+/// Runs a watch while `play` injects faults, and reports its statistics.
+fn watch_during(trial: &mut Trial<'_>, play: impl FnOnce(&mut Trial<'_>)) -> MirrorStats {
     let servers = trial.cluster.servers();
-    let told = mirror_during(&servers, || play(trial));
-    trial.note(&format!("{told:?}"));
-    assert!(told.compared > 10, "{told:?}");
-    told
+    let stats = mirror_during(&servers, || play(trial));
+    trial.note(&format!("{stats:?}"));
+    assert!(stats.compared > 10, "{stats:?}");
+    stats
 }
 
-/// Kills the leader, which tells most, and holds the next one up.
-fn kill_and_hold_up(trial: &mut Trial<'_>) {
+/// Kills the leader, which usually serves the watch, and pauses its successor.
+fn kill_and_pause(trial: &mut Trial<'_>) {
     let leader = trial.cluster.leader();
     trial.cluster.kill(leader);
     trial.traffic.writes(200);
@@ -30,9 +30,8 @@ fn kill_and_hold_up(trial: &mut Trial<'_>) {
     trial.traffic.writes(200);
 }
 
-/// Holds up one node after the other, and so the one that tells the mirror, for longer than its
-/// history lasts.
-fn hold_each_up(trial: &mut Trial<'_>) {
+/// Pauses each node in turn, including the mirror's server, for longer than the history lasts.
+fn pause_each(trial: &mut Trial<'_>) {
     let all: Vec<usize> = trial.cluster.running().collect();
     for node in all {
         trial.cluster.pause(node);
@@ -45,24 +44,24 @@ fn hold_each_up(trial: &mut Trial<'_>) {
 #[test]
 fn a_mirror_survives_servers_that_die_and_hang() {
     Plan::new("a mirror, while leaders are killed and stopped").run(|trial| {
-        let told = watch_during(trial, kill_and_hold_up);
-        assert_eq!(told.resets, 1, "everything is kept");
+        let stats = watch_during(trial, kill_and_pause);
+        assert_eq!(stats.resets, 1, "everything is kept");
     });
 }
 
 #[test]
-fn a_mirror_begins_anew_where_the_history_ends() {
+fn a_mirror_resets_when_it_falls_behind_the_history() {
     let arguments =
         &["--election-timeout-ms", "600", "--heartbeat-ms", "60", "--history-bytes", "16kb"];
     let plan = Plan { arguments, ..Plan::new("a mirror, with hardly any history") };
     plan.run(|trial| {
-        let told = watch_during(trial, hold_each_up);
-        assert!(told.resets > 1, "all was kept");
+        let stats = watch_during(trial, pause_each);
+        assert!(stats.resets > 1, "all was kept");
     });
 }
 
 #[test]
-fn a_mirror_leaves_a_server_that_is_cut_off() {
+fn a_mirror_leaves_a_partitioned_server() {
     let plan = Plan { wires: Wires::Network, ..Plan::new("a mirror, while the leader is cut off") };
     plan.run(|trial| {
         watch_during(trial, |trial| {

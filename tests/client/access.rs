@@ -16,7 +16,7 @@ use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::{PATIENCE, SetOnDrop, until};
 
-/// Files of nodes that serve nobody without TLS.
+/// The files of nodes that require TLS.
 struct Access {
     certificates: Certificates,
 }
@@ -26,7 +26,7 @@ impl Access {
         Access { certificates: Certificates::new() }
     }
 
-    /// What nodes are told.
+    /// Returns the flags for a node.
     fn flags(&self) -> Vec<String> {
         let mut flags = self.certificates.flags("node");
         flags.extend(["--tls", "required"].map(str::to_owned));
@@ -50,7 +50,7 @@ impl Access {
         Options { timeout: PATIENCE, tls: Some(self.tls()), ..Options::default() }
     }
 
-    /// A command that gets in by what stands in its environment.
+    /// Returns a command that has its connection settings in the environment.
     fn command(&self, servers: &str, arguments: &[&str]) -> Command {
         let mut command = kvorum();
         command
@@ -67,12 +67,12 @@ fn connect(cluster: &Cluster, options: Options) -> Client {
 }
 
 fn leader(client: &Client) -> usize {
-    let leader = until("somebody leads", || client.members().ok()?.leader);
+    let leader = until("there is a leader", || client.members().ok()?.leader);
     usize::from(leader.0)
 }
 
 #[test]
-fn a_program_goes_on_when_the_leader_dies() {
+fn a_tls_client_survives_a_failover() {
     let access = Access::new();
     let mut cluster = access.cluster();
     let client = connect(&cluster, access.options());
@@ -115,22 +115,22 @@ fn a_program_goes_on_when_the_leader_dies() {
     });
     client.set("after", "1").unwrap();
     assert!(!lock.is_lost());
-    until("the last change is told", || match watch.wait(PATIENCE).unwrap() {
+    until("the last change is delivered", || match watch.wait(PATIENCE).unwrap() {
         Some(WatchEvent::Set { key, .. }) => (key == b"after").then_some(()),
         _ => None,
     });
 }
 
-/// Each failure is one line that names the way out, and takes no longer than it has to.
+/// Each failure promptly prints one line with the remedy.
 #[test]
-fn who_does_not_get_in_hears_why_at_once() {
+fn a_rejected_client_gets_the_reason_immediately() {
     let access = Access::new();
-    let strangers = Certificates::new();
+    let untrusted = Certificates::new();
     let flags = access.flags();
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
     let server = Server::start(&flags);
     let plain = Server::start(&[]);
-    let unknown = Tls { authority: Some(strangers.path("ca.crt")), ..Tls::default() };
+    let unknown = Tls { authority: Some(untrusted.path("ca.crt")), ..Tls::default() };
     let elsewhere = Tls { server_name: Some("db.example".into()), ..access.tls() };
     let right = access.options();
     for (server, options, expected) in [
@@ -144,7 +144,7 @@ fn who_does_not_get_in_hears_why_at_once() {
         assert!(error.to_string().contains(expected), "{error}");
         assert!(!error.to_string().contains('\n'), "{error}");
         let client = Client::new([server.address()], options).unwrap();
-        // Between two of them the server has a rest of up to a second.
+        // The client backs off for up to a second between attempts.
         for _ in 0..3 {
             let error = client.set("k", "v").unwrap_err();
             assert_ne!(error.kind(), ErrorKind::OutcomeUnknown);
@@ -163,7 +163,7 @@ fn succeeds(output: &Output) -> String {
 }
 
 #[test]
-fn every_command_gets_in() {
+fn every_command_connects_over_tls() {
     let access = Access::new();
     let cluster = access.cluster();
     let servers = cluster.servers();
@@ -192,7 +192,7 @@ fn every_command_gets_in() {
     let pairs = directory.path().join("pairs");
     fs::write(&pairs, lines).unwrap();
     run(&["import", pairs.to_str().unwrap()]);
-    // What a command starts gets in, too.
+    // A child command inherits the connection settings.
     let binary = kvorum().get_program().to_str().unwrap().to_owned();
     assert_eq!(run(&["lock", "job", "--", &binary, "set", "--if-locked", "k", "w"]), "OK\n");
     for protocol in ["binary", "text", "resp"] {
@@ -208,9 +208,8 @@ fn every_command_gets_in() {
     assert_eq!(succeeds(&prompt.run()), "VALUE w\nPONG\n");
 }
 
-/// The command of a watch is handed what the flags say.
 #[test]
-fn a_watch_hands_its_way_in_on() {
+fn watch_passes_its_tls_settings_to_its_command() {
     let access = Access::new();
     let server = Server::start(&access.flags().iter().map(String::as_str).collect::<Vec<_>>());
     let authority = access.certificates.word("ca.crt");
@@ -225,9 +224,9 @@ fn a_watch_hands_its_way_in_on() {
     assert_eq!(found.value, b"w");
 }
 
-/// A node that joins asks the others as it serves: with its own certificate.
+/// A joining node uses its server certificate as a client certificate.
 #[test]
-fn a_node_joins_a_cluster_that_lets_nobody_in_without_tls() {
+fn a_node_joins_a_cluster_that_requires_tls() {
     let access = Access::new();
     let mut cluster = access.cluster();
     leader(&connect(&cluster, access.options()));
@@ -238,9 +237,9 @@ fn a_node_joins_a_cluster_that_lets_nobody_in_without_tls() {
     cluster.start_node(id);
 }
 
-/// Whoever shows a certificate needs its key with it, and a server that wants one says so.
+/// A client certificate needs its key, and a missing certificate is reported.
 #[test]
-fn a_server_may_want_a_certificate() {
+fn a_server_can_require_a_client_certificate() {
     let access = Access::new();
     let mut flags = access.certificates.flags("node");
     flags.extend(["--tls", "required", "--tls-require-client-cert"].map(str::to_owned));
@@ -253,7 +252,7 @@ fn a_server_may_want_a_certificate() {
     let tls = Some(Tls { identity, ..access.tls() });
     let client = Client::connect([server.address()], Options { tls, ..options }).unwrap();
     client.set("k", "v").unwrap();
-    // New files are used by new connections; those that stand go on.
+    // New connections use the new files, and existing ones stay open.
     access.certificates.renew("ada");
     std::thread::scope(|scope| {
         for _ in 0..8 {

@@ -7,14 +7,14 @@ use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 use crate::support::tool;
 
-/// How many of `kind` there were in each interval.
+/// Returns the count of `kind` in each interval.
 fn counts(timeline: &Value, kind: &str) -> Vec<u64> {
     let points = timeline["points"].as_array().expect("points");
     points.iter().map(|point| point[kind].as_u64().expect("a count")).collect()
 }
 
 #[test]
-fn the_variable_of_the_client_commands_names_the_servers() {
+fn the_servers_are_read_from_the_environment() {
     let server = Server::start(&[]);
     let load = "bench --connections 1 --seconds 1 --warmup-seconds 0 --key-space 10 --quiet";
     let mut command = kvorum();
@@ -25,7 +25,7 @@ fn the_variable_of_the_client_commands_names_the_servers() {
 }
 
 #[test]
-fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
+fn a_failover_appears_as_a_gap_in_the_timeline() {
     let mut cluster = Cluster::start(3);
     let (leader, followers) = (cluster.leader(), cluster.followers());
     let directory = tempfile::tempdir().unwrap();
@@ -38,8 +38,8 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     let mut bench = Process::start(bench.args(load.split_ascii_whitespace()));
     // A line of progress each second.
     bench.stderr.nth(1).expect("the benchmark is still running");
-    // A leader that is killed may be replaced within one interval. One that falls silent first is
-    // waited for as long as the election timeout says.
+    // A killed leader may be replaced within one interval. Pausing it first makes the gap last an
+    // election timeout.
     cluster.pause(leader);
     cluster.leader_of(&followers);
     cluster.kill(leader);
@@ -51,10 +51,10 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     let (writes, reads) = (counts(timeline, "writes"), counts(timeline, "reads"));
     let first = writes.iter().position(|count| *count > 0).expect("writes before");
     let last = writes.iter().rposition(|count| *count > 0).expect("the same");
-    // Reads of local state went on at the other two.
+    // Local reads continued at the other two nodes.
     let has_gap = (first..last).any(|interval| writes[interval] == 0 && reads[interval] > 0);
     assert!(has_gap, "no gap with reads in it and writes behind it: {writes:?}, {reads:?}");
-    // The leader's connections lost what they had in flight, and the cluster has another leader.
+    // The requests in flight at the leader failed, and the cluster has a new leader.
     assert!(report["errors"].as_u64() > Some(0), "{report}");
     assert!(report["open"].as_u64() <= report["errors"].as_u64(), "{report}");
     let marks = timeline["marks"].as_array().expect("marks");
@@ -65,10 +65,9 @@ fn a_failover_is_a_gap_in_the_timeline_and_not_the_end() {
     tool("python3", &["-c", well_formed, picture]);
 }
 
-/// Whoever does not lead refuses writes: the generator finds who does, also when only another
-/// member was named.
+/// Followers refuse writes, so the generator must find the leader from any member.
 #[test]
-fn writes_find_the_leader_by_themselves() {
+fn writes_are_routed_to_the_leader() {
     let cluster = Cluster::start(3);
     let follower = cluster.address(cluster.followers()[0]).to_owned();
     let load = "--connections 6 --get 1 --set 1 --key-space 100 --requests 600 \
@@ -88,9 +87,9 @@ fn writes_find_the_leader_by_themselves() {
     }
 }
 
-/// The figures of each round are there to be compared again by others.
+/// The report includes the figures of each round.
 #[test]
-fn two_servers_are_compared_in_turns() {
+fn two_servers_are_compared_in_alternating_rounds() {
     let [a, b] = [Server::start(&[]), Server::start(&[])];
     let load = "--preload --rounds 2 --connections 2 --key-space 100 --requests 300 --check \
                 --value-bytes 10:3,2000:1 --warmup-seconds 0 --quiet --json";
@@ -115,7 +114,7 @@ fn two_servers_are_compared_in_turns() {
 }
 
 #[test]
-fn a_person_sees_the_timeline_in_lines() {
+fn the_timeline_is_printed_as_text() {
     let cluster = Cluster::start(1);
     let load = "--follow --connections 2 --key-space 100 --seconds 0.3 --warmup-seconds 0 \
                 --timeline 100 --quiet --preload";

@@ -66,7 +66,7 @@ fn wrong_usage_and_configuration_exit_with_2() {
 }
 
 #[test]
-fn peers_are_served_to_other_machines_only_with_a_secret() {
+fn a_peer_port_beyond_loopback_requires_a_secret() {
     let members =
         ["--member", "1=127.0.0.1:6381/127.0.0.1:7381", "--member", "2=[::1]:6382/[::1]:7382"];
     let open = ["serve", "--peer-listen", "0.0.0.0:7381"];
@@ -123,9 +123,9 @@ fn a_flag_beats_the_environment_and_the_environment_beats_the_file() {
     assert!(path.join("from-environment").is_dir());
 }
 
-/// Whoever starts in another folder than the last time should not think that the data is lost.
+/// A user who starts in the wrong directory should not conclude that the data is lost.
 #[test]
-fn a_start_says_where_the_data_is_and_whether_there_is_any() {
+fn startup_logs_the_data_directory_and_whether_it_is_empty() {
     let folder = tempfile::tempdir().unwrap();
     let folder = folder.path().canonicalize().unwrap();
     let data = folder.join("kvorum-data");
@@ -156,7 +156,7 @@ fn the_ready_line_has_the_real_port() {
 }
 
 #[test]
-fn full_memory_is_logged_once_with_the_way_out() {
+fn full_memory_is_logged_once_with_the_remedy() {
     let mut server = Server::start(&["--memory-max", "20000"]);
     let mut client = server.text();
     let value = "v".repeat(20_000);
@@ -180,13 +180,13 @@ fn termination_and_interruption_exit_with_0() {
 }
 
 #[test]
-fn a_port_that_is_taken_is_named() {
+fn a_port_in_use_is_reported() {
     let server = Server::start(&[]);
     let data = tempfile::tempdir().unwrap();
     let taken = ["--listen", server.address()];
     let exit = Server::try_start(&data.path().join("data"), &taken).err().expect("it is taken");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    assert!(exit.last_words().contains(server.address()), "{}", exit.last_words());
+    assert!(exit.error_line().contains(server.address()), "{}", exit.error_line());
 }
 
 #[test]
@@ -194,9 +194,9 @@ fn a_second_process_on_one_directory_is_refused() {
     let mut server = Server::start(&[]);
     let exit = Server::try_start(server.data(), &[]).err().expect("it is locked");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    assert!(exit.last_words().contains(text(server.data())), "{}", exit.last_words());
+    assert!(exit.error_line().contains(text(server.data())), "{}", exit.error_line());
     assert_eq!(server.text().ask("PING"), "PONG");
-    // A lock of a process that was killed is no lock.
+    // Killing a process releases its lock.
     server.kill();
     server.start_again();
 }
@@ -208,7 +208,7 @@ fn a_directory_of_another_node_is_refused() {
     server.terminate();
     let exit = Server::try_start(server.data(), &["--id", "4"]).err().expect("it is node 3's");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(text(server.data())) && words.contains('3'), "{words}");
     server.start_again();
     assert_eq!(server.text().ask("GET k"), "VALUE v");
@@ -219,7 +219,7 @@ fn a_data_directory_that_is_a_file_is_refused() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let exit = Server::try_start(file.path(), &[]).err().expect("a file is no directory");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(text(file.path())) && words.contains("check the path"), "{words}");
 }
 
@@ -228,20 +228,20 @@ fn get_set_and_delete_talk_to_a_server() {
     let server = Server::start(&[]);
     let call =
         |arguments: &[&str]| kvorum().args(arguments).env("KVORUM_SERVERS", server.address()).run();
-    let says = |output: &Output, stdout: &str| {
+    let assert_prints = |output: &Output, stdout: &str| {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stdout), stdout);
     };
     refuses_not_found(&call(&["get", "k"]));
-    says(&call(&["set", "k", "a value"]), "OK\n");
-    says(&call(&["get", "k"]), "a value\n");
-    says(&call(&["set", "a key with spaces", ""]), "OK\n");
-    says(&call(&["get", "a key with spaces"]), "\n");
-    says(&call(&["set", "dashed", "-5"]), "OK\n");
-    says(&call(&["get", "dashed"]), "-5\n");
-    says(&call(&["delete", "dashed"]), "OK\n");
+    assert_prints(&call(&["set", "k", "a value"]), "OK\n");
+    assert_prints(&call(&["get", "k"]), "a value\n");
+    assert_prints(&call(&["set", "a key with spaces", ""]), "OK\n");
+    assert_prints(&call(&["get", "a key with spaces"]), "\n");
+    assert_prints(&call(&["set", "dashed", "-5"]), "OK\n");
+    assert_prints(&call(&["get", "dashed"]), "-5\n");
+    assert_prints(&call(&["delete", "dashed"]), "OK\n");
     refuses_not_found(&call(&["delete", "dashed"]));
-    says(&call(&["delete", "k", "a key with spaces", "none"]), "OK 2 of 3\n");
+    assert_prints(&call(&["delete", "k", "a key with spaces", "none"]), "OK 2 of 3\n");
     refuses_not_found(&call(&["get", "k"]));
     refuses(&call(&["get", &"k".repeat(65_536)]), 2, "over the limit");
 }
@@ -253,13 +253,13 @@ fn refuses_not_found(output: &Output) {
 }
 
 #[test]
-fn values_end_count_and_depend_on_versions_from_a_script_too() {
+fn commands_support_ttls_counters_and_conditional_writes() {
     let server = Server::start(&[]);
     let run = |words: &str| {
         let words = words.split(' ').chain(["--servers", server.address()]);
         kvorum().args(words).run()
     };
-    let says = |words: &str, stdout: &str| {
+    let assert_prints = |words: &str, stdout: &str| {
         let output = run(words);
         assert_eq!(output.status.code(), Some(0), "{words}: {output:?}");
         assert_eq!(String::from_utf8_lossy(&output.stdout), stdout, "{words}");
@@ -273,23 +273,23 @@ fn values_end_count_and_depend_on_versions_from_a_script_too() {
     for words in ["ttl k", "expire k 5s", "expire k never"] {
         refuses_not_found(&run(words));
     }
-    says("set --ttl 10m k v", "OK\n");
+    assert_prints("set --ttl 10m k v", "OK\n");
     let output = run("ttl k");
     let left: f64 = String::from_utf8(output.stdout).unwrap().trim().parse().unwrap();
     assert!((500.0..=600.0).contains(&left), "{left}");
-    says("expire k never", "OK\n");
-    says("ttl k", "none\n");
+    assert_prints("expire k never", "OK\n");
+    assert_prints("ttl k", "none\n");
     let output = run("get --version k");
     let line = String::from_utf8(output.stdout).unwrap();
     let version = line.strip_suffix(" v\n").expect("the version and the value");
     conflicts("set --if-absent k w", version);
     conflicts("set --if-version 1 k w", version);
-    says(&format!("set --if-version {version} --ttl 500ms k w"), "OK\n");
-    says("set --if-absent lock me", "OK\n");
+    assert_prints(&format!("set --if-version {version} --ttl 500ms k w"), "OK\n");
+    assert_prints("set --if-absent lock me", "OK\n");
     conflicts("set --if-version 7 nobody w", "0");
-    says("incr n", "1\n");
-    says("incr n 41", "42\n");
-    says("incr n -50", "-8\n");
+    assert_prints("incr n", "1\n");
+    assert_prints("incr n 41", "42\n");
+    assert_prints("incr n -50", "-8\n");
     refuses(&run("incr lock"), 1, "value is not an integer");
     for words in ["set --ttl 10 k v", "set --ttl 0s k v", "expire k soon", "incr n 1.5"] {
         refuses(&run(words), 2, "");
@@ -312,7 +312,7 @@ fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
     let mut first = Server::start(&[]);
     assert_eq!(first.text().ask("SET k v"), "OK");
     assert_eq!(first.terminate().code, Some(0));
-    // There is a segment in reserve, made for the old limit.
+    // The spare segment was allocated for the old limit.
     let server = Server::start_in(first.data(), &["--value-bytes-max", "64mb"]);
     let set = kvorum()
         .args(["set", "--servers", server.address(), "--timeout-ms", "30000", "blob", "-"])
@@ -321,7 +321,7 @@ fn a_limit_that_was_raised_holds_for_the_first_write_after_the_restart() {
 }
 
 #[test]
-fn a_dead_server_in_the_list_is_passed_over() {
+fn a_dead_server_in_the_list_is_skipped() {
     let server = Server::start(&[]);
     let dead = free_address();
     let servers = format!("{dead},{}", server.address());
@@ -331,7 +331,7 @@ fn a_dead_server_in_the_list_is_passed_over() {
 }
 
 #[test]
-fn status_is_a_table_and_names_who_is_silent() {
+fn status_prints_a_table_and_marks_unreachable_nodes() {
     let server = Server::start(&["--id", "9"]);
     let output = run(&["status", "--servers", server.address()]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -354,7 +354,7 @@ fn status_is_a_table_and_names_who_is_silent() {
 }
 
 #[test]
-fn status_shows_all_members_and_forgives_those_that_were_removed() {
+fn status_shows_all_members_and_tolerates_removed_ones() {
     let mut cluster = Cluster::start(3);
     let (leader, removed) = (cluster.leader(), cluster.followers()[0]);
     let all = cluster.servers();
@@ -363,7 +363,7 @@ fn status_shows_all_members_and_forgives_those_that_were_removed() {
         assert_eq!(output.status.code(), Some(0), "{output:?}");
         String::from_utf8(output.stdout).unwrap()
     };
-    // One was named, three are shown, and a terminal has room for them.
+    // One address is enough to list all three nodes, and the table fits a terminal.
     let table = status(cluster.address(leader), &[]);
     assert!(table.lines().count() == 4 && table.lines().all(|line| line.len() <= 100), "{table}");
     assert!(table.contains(" leader ") && !table.contains("quorum_timeout_ms"), "{table}");
@@ -382,7 +382,7 @@ fn status_shows_all_members_and_forgives_those_that_were_removed() {
 }
 
 #[test]
-fn a_voter_without_its_data_is_told_the_way_back_also_after_members_have_changed() {
+fn a_voter_without_its_data_reports_the_remedy_after_a_membership_change() {
     let mut cluster = Cluster::start(3);
     let [removed, wiped] = cluster.followers()[..] else { panic!("two follow") };
     let servers = cluster.servers();
@@ -391,16 +391,16 @@ fn a_voter_without_its_data_is_told_the_way_back_also_after_members_have_changed
     cluster.wait_for_end(removed);
     cluster.kill(wiped);
     fs::remove_dir_all(cluster.data(wiped)).unwrap();
-    let exit = cluster.start_in_vain(wiped);
+    let exit = cluster.start_and_fail(wiped);
     assert_eq!(exit.code, Some(1), "{exit:?}");
     let way = format!(
         "replace the node with a new id (kvorum member remove {wiped}, then kvorum member add)"
     );
-    assert!(exit.last_words().contains(&way), "{}", exit.last_words());
+    assert!(exit.error_line().contains(&way), "{}", exit.error_line());
 }
 
 #[test]
-fn shells_and_man_learn_the_commands_from_the_program() {
+fn shell_completions_and_man_pages_are_generated() {
     for shell in ["bash", "zsh", "fish"] {
         let output = run(&["completions", shell]);
         assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -422,7 +422,7 @@ fn shells_and_man_learn_the_commands_from_the_program() {
 }
 
 #[test]
-fn leadership_stays_where_nobody_else_can_take_it() {
+fn a_transfer_without_a_candidate_keeps_the_leader() {
     let server = Server::start(&[]);
     let servers = ["--servers", server.address()];
     let output = run(&[&["transfer"][..], &servers].concat());
@@ -433,7 +433,7 @@ fn leadership_stays_where_nobody_else_can_take_it() {
 }
 
 #[test]
-fn a_closed_pipe_is_no_crash() {
+fn a_closed_output_pipe_is_not_an_error() {
     let server = Server::start(&[]);
     let value = "v".repeat(1 << 20);
     assert_eq!(server.text().ask(&format!("SET k {value}")), "OK");
@@ -461,7 +461,7 @@ fn bench_measures_a_server_in_every_protocol() {
     }
 }
 
-/// A directory whose log holds some writes, and whose server has ended.
+/// Returns a stopped server whose log has some writes.
 fn closed_log() -> (tempfile::TempDir, std::path::PathBuf) {
     let temporary = tempfile::tempdir().unwrap();
     let data = temporary.path().join("data");
@@ -475,7 +475,7 @@ fn closed_log() -> (tempfile::TempDir, std::path::PathBuf) {
 }
 
 #[test]
-fn wal_dump_shows_the_log_in_the_words_of_the_text_protocol() {
+fn wal_dump_prints_entries_as_text_commands() {
     let (_temporary, data) = closed_log();
     let output = run(&["wal", "dump", text(&data)]);
     assert_eq!(output.status.code(), Some(0), "{output:?}");
@@ -493,7 +493,7 @@ fn wal_dump_shows_the_log_in_the_words_of_the_text_protocol() {
 }
 
 #[test]
-fn wal_verify_accepts_a_sound_log_beside_its_server_too() {
+fn wal_verify_accepts_an_intact_log_even_while_it_is_in_use() {
     let server = Server::start(&[]);
     assert_eq!(server.text().ask("SET k v"), "OK");
     let output = run(&["wal", "verify", text(server.data())]);
@@ -516,7 +516,7 @@ fn a_damaged_log_is_refused_by_verify_and_by_serve_and_left_as_it_is() {
     assert!(stderr.contains("offset") && stderr.contains("index"), "{stderr}");
     let exit = Server::try_start(&data, &[]).err().expect("it is damaged");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     for expected in [text(&segment), "offset", "index"] {
         assert!(words.contains(expected), "{words}");
     }
@@ -526,7 +526,7 @@ fn a_damaged_log_is_refused_by_verify_and_by_serve_and_left_as_it_is() {
 }
 
 #[test]
-fn wal_commands_on_what_is_no_log_say_so() {
+fn wal_commands_reject_a_path_without_a_log() {
     let empty = tempfile::tempdir().unwrap();
     let line = format!("{}: not a kvorum data directory", text(empty.path()));
     refuses(&run(&["wal", "verify", text(empty.path())]), 1, &line);

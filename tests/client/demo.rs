@@ -11,7 +11,7 @@ use crate::support::until;
 
 struct Demo {
     process: Process,
-    /// The processes of the nodes, as they were at the start.
+    /// The initial process ids of the nodes.
     pids: Vec<i32>,
     /// The address that is suggested first.
     first: String,
@@ -20,7 +20,7 @@ struct Demo {
 }
 
 impl Demo {
-    /// Starts it and reads its introduction.
+    /// Starts the demo, and parses its introduction.
     fn start(flags: &[&str]) -> Demo {
         let mut process = Process::start(kvorum().arg("demo").args(flags));
         let (mut pids, mut directory) = (Vec::new(), PathBuf::new());
@@ -58,15 +58,15 @@ fn is_gone(raw: i32) -> bool {
     test_kill_process(pid(raw)).is_err()
 }
 
-/// One test: two demos at once would want the same ports.
+/// This is a single test, because concurrent demos would use the same ports.
 #[test]
-fn an_election_is_shown_and_nothing_is_left_behind() {
+fn the_demo_shows_an_election_and_cleans_up() {
     let mut demo = Demo::start(&[]);
     let line = demo.process.stdout.wait_for(" leads in term ");
     let leader = word_after(&line, "node").unwrap().to_owned();
     let number: usize = leader.parse().unwrap();
     let address = demo.servers.split(',').nth(number - 1).unwrap();
-    assert_eq!(demo.first, address, "whoever takes the first suggestion can write");
+    assert_eq!(demo.first, address, "the first suggested address is the leader's");
     let victim: i32 = line.trim_end_matches(')').rsplit(' ').next().unwrap().parse().unwrap();
     assert!(demo.pids.contains(&victim), "{line}");
     let call = |arguments: &[&str]| {
@@ -82,7 +82,7 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
         .wait_for(&format!("node {leader} was killed (signal 9); it starts again in 5 s"));
     let line = demo.process.stdout.wait_for(" leads in term ");
     assert!(line.contains(&format!(" ms after node {leader} died")), "{line}");
-    // The new leader has a successor, too, once the dead one is back.
+    // Once the killed node is back, the cluster tolerates another failure.
     let line = demo.process.stdout.wait_for(&format!("node {leader} restarted (pid "));
     let again = line.trim_end_matches(')').rsplit(' ').next().unwrap().parse().unwrap();
     demo.process.stdout.wait_for(&format!("node {leader} follows node "));
@@ -91,7 +91,7 @@ fn an_election_is_shown_and_nothing_is_left_behind() {
     assert!(demo.pids.iter().all(|&pid| is_gone(pid)), "{:?}", demo.pids);
     assert!(!demo.directory.exists());
 
-    // A terminal that closes.
+    // Closing the terminal sends SIGHUP.
     let port = free_demo_port();
     let mut demo = Demo::start(&["--port", &port.to_string()]);
     let expected = [0, 1, 2].map(|at| format!("127.0.0.1:{}", port + at));

@@ -11,7 +11,8 @@ use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 use crate::support::until;
 
-/// Runs a script of the shell under the lock `job`; its `$1` is this program, and `$2` the server.
+/// Builds a command that runs a shell script under the lock `job`. `$1` is the kvorum binary, and
+/// `$2` is the server's address.
 fn locked(server: &Server, flags: &[&str], script: &str) -> Command {
     let mut command = kvorum();
     let binary = command.get_program().to_owned();
@@ -20,7 +21,7 @@ fn locked(server: &Server, flags: &[&str], script: &str) -> Command {
     command
 }
 
-/// Starts it, and waits for its first line.
+/// Starts a command, and waits for its first line.
 fn start(mut command: Command) -> (Process, String) {
     let mut child = Process::start(&mut command);
     let line = child.line().trim().to_owned();
@@ -28,7 +29,7 @@ fn start(mut command: Command) -> (Process, String) {
 }
 
 #[test]
-fn a_command_knows_its_lock_and_others_wait() {
+fn a_command_gets_its_lock_in_the_environment_and_excludes_others() {
     let server = Server::start(&[]);
     let script = "echo $KVORUM_LOCK_NAME $KVORUM_LOCK_TOKEN; read line; exit 3";
     let (mut child, line) = start(locked(&server, &[], script));
@@ -50,7 +51,7 @@ fn a_command_knows_its_lock_and_others_wait() {
 }
 
 #[test]
-fn a_command_gets_the_signals_and_its_end_is_told() {
+fn signals_and_the_exit_code_are_forwarded() {
     let server = Server::start(&[]);
     let script = "trap 'echo trapped; exit 5' USR1; echo ready; while :; do sleep 0.05; done";
     let (mut child, _) = start(locked(&server, &[], script));
@@ -61,9 +62,9 @@ fn a_command_gets_the_signals_and_its_end_is_told() {
     assert_eq!(child.wait().code(), Some(128 + 15));
 }
 
-/// Nobody has to wait until its place in the queue ends by itself.
+/// Later waiters must not have to wait for its lease to expire.
 #[test]
-fn who_is_told_to_end_while_it_waits_leaves_the_queue() {
+fn a_terminated_waiter_leaves_the_queue() {
     let server = Server::start(&[]);
     let client = Client::connect([server.address()], Options::default()).unwrap();
     let first = client.lock("job").unwrap();
@@ -81,7 +82,7 @@ fn who_is_told_to_end_while_it_waits_leaves_the_queue() {
 }
 
 #[test]
-fn a_command_that_can_not_be_run_is_named() {
+fn a_command_that_cannot_start_is_reported() {
     let server = Server::start(&[]);
     let mut command = kvorum();
     command.args(["lock", "--servers", server.address(), "job", "--", "/no/such/command"]);

@@ -16,7 +16,7 @@ use crate::support::{PATIENCE, until};
 
 const PASSWORD: &str = "open sesame";
 
-/// A file with the password, and the directory that goes with it.
+/// Returns a password file and its temporary directory.
 fn password_file() -> (tempfile::TempDir, String) {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("password");
@@ -33,7 +33,7 @@ fn options(password: &str) -> Options {
 }
 
 #[test]
-fn a_program_logs_in_at_each_new_leader() {
+fn a_client_authenticates_at_each_new_leader() {
     let (_directory, file) = password_file();
     let mut cluster = Cluster::prepare(3, 0, &["--password-file", &file]);
     (1..=3).for_each(|id| cluster.start_node(id));
@@ -43,7 +43,7 @@ fn a_program_logs_in_at_each_new_leader() {
     let mut pipeline = client.pipeline(PipelineOptions::default()).unwrap();
     for round in 1..=3 {
         assert_eq!(client.incr("rounds", 1).unwrap(), round);
-        let leader = until("somebody leads", || client.members().ok()?.leader);
+        let leader = until("there is a leader", || client.members().ok()?.leader);
         cluster.kill(leader.0.into());
         let ticket = pipeline.set(b"k", b"v").unwrap();
         pipeline.wait(ticket).unwrap();
@@ -52,7 +52,7 @@ fn a_program_logs_in_at_each_new_leader() {
 }
 
 #[test]
-fn a_wrong_login_is_told_at_once_and_not_tried_again_and_again() {
+fn wrong_credentials_fail_immediately_without_retries() {
     let (_directory, file) = password_file();
     let mut server = Server::start(&["--password-file", &file]);
     let began = Instant::now();

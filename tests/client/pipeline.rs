@@ -33,7 +33,7 @@ fn key(number: u32) -> Vec<u8> {
     format!("key:{number}").into_bytes()
 }
 
-/// Stores values under all keys and waits for it.
+/// Writes all keys, and waits for the replies.
 fn fill(pipeline: &mut Pipeline, keys: u32, value: &[u8]) {
     for number in 0..keys {
         pipeline.set(&key(number), value).unwrap();
@@ -49,7 +49,7 @@ fn version(outcome: Outcome<'_>) -> LogIndex {
 }
 
 #[test]
-fn answers_are_taken_in_any_order() {
+fn replies_can_be_collected_in_any_order() {
     let server = Server::start(&[]);
     let mut pipeline = pipeline(server.address(), patient(), 2000);
     let sets: Vec<Ticket> =
@@ -77,9 +77,9 @@ fn answers_are_taken_in_any_order() {
     assert_eq!((pipeline.in_flight(), pipeline.ready()), (0, 0));
 }
 
-/// A DELETE that was applied twice would say that there was no key; a lost one says nothing.
+/// A duplicate DELETE would report a missing key, and a lost one would get no reply.
 #[test]
-fn writes_in_flight_survive_their_leader_and_happen_once() {
+fn writes_in_flight_apply_exactly_once_across_a_failover() {
     let mut cluster = Cluster::start(3);
     let mut pipeline = pipeline(&cluster.servers(), patient(), 8192);
     fill(&mut pipeline, WRITES, b"value");
@@ -94,7 +94,7 @@ fn writes_in_flight_survive_their_leader_and_happen_once() {
         assert!(versions.insert(version), "each is an entry of its own");
         answers += 1;
         if answers == WRITES / 10 {
-            // Queueing takes no answers, so these are in flight when the leader dies.
+            // Queueing reads no replies, so these are in flight when the leader dies.
             for number in WRITES / 2..WRITES {
                 pipeline.delete(&key(number)).unwrap();
             }
@@ -112,9 +112,9 @@ fn writes_in_flight_survive_their_leader_and_happen_once() {
     }
 }
 
-/// It says nothing and closes nothing: only its silence tells.
+/// The leader keeps its connections open, so only a timeout detects the failure.
 #[test]
-fn a_leader_that_hangs_is_left() {
+fn the_pipeline_abandons_a_hanging_leader() {
     let cluster = Cluster::start(3);
     let mut pipeline = pipeline(&cluster.servers(), patient(), 8192);
     fill(&mut pipeline, WRITES, b"value");
@@ -153,7 +153,7 @@ fn writes_of_one_key_keep_their_order_across_a_change_of_leaders() {
 }
 
 #[test]
-fn a_program_that_reads_late_gets_everything() {
+fn a_client_that_reads_late_gets_all_replies() {
     const KEYS: u32 = 2000;
     let server = Server::start(&[]);
     let mut pipeline = pipeline(server.address(), patient(), KEYS as usize);
@@ -171,7 +171,7 @@ fn a_program_that_reads_late_gets_everything() {
 }
 
 #[test]
-fn no_more_are_in_flight_than_asked_for() {
+fn requests_in_flight_stay_within_the_limit() {
     let server = Server::start(&[]);
     let mut pipeline = pipeline(server.address(), patient(), 4);
     for number in 0..500 {
@@ -187,7 +187,7 @@ fn no_more_are_in_flight_than_asked_for() {
 }
 
 #[test]
-fn each_request_has_its_deadline_and_the_next_ones_go_on() {
+fn a_timeout_does_not_affect_later_requests() {
     let server = Server::start(&[]);
     let timeout = Duration::from_millis(300);
     let mut pipeline = pipeline(server.address(), Options { timeout, ..Options::default() }, 64);
@@ -202,8 +202,8 @@ fn each_request_has_its_deadline_and_the_next_ones_go_on() {
     assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::Timeout));
     assert!(began.elapsed() >= timeout);
     server.resume();
-    // What comes late is nobody's answer.
-    crate::support::until("the server goes on", || {
+    // A late reply must not be matched to another request.
+    crate::support::until("the server resumes", || {
         let read = pipeline.get(b"first").unwrap();
         pipeline.wait(read).is_ok().then_some(())
     });
@@ -211,7 +211,7 @@ fn each_request_has_its_deadline_and_the_next_ones_go_on() {
     assert_eq!(pipeline.wait(absent), Ok(Outcome::Absent));
 }
 
-/// A server that does this with each connection, until the test ends.
+/// Starts a mock server with a connection handler.
 fn bad_server(act: impl Fn(TcpStream) + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -219,7 +219,7 @@ fn bad_server(act: impl Fn(TcpStream) + Send + 'static) -> String {
     address
 }
 
-/// What a write and a read come to with such a server and no other.
+/// Returns the errors of a write and a read that use only this server.
 fn errors(address: &str, exactly_once: bool) -> [Error; 2] {
     let options =
         Options { timeout: Duration::from_millis(400), exactly_once, ..Options::default() };
@@ -229,37 +229,37 @@ fn errors(address: &str, exactly_once: bool) -> [Error; 2] {
 }
 
 #[test]
-fn a_server_that_closes_leaves_a_write_open_and_a_read_not() {
+fn a_closed_connection_makes_the_outcome_unknown_only_for_writes() {
     let address = bad_server(|mut stream| {
         let _ = greet(&mut stream, MARK);
-        // Until the request is there.
+        // Waits for the request.
         let _ = stream.read_exact(&mut [0]);
     });
     let [write, read] = errors(&address, false);
     assert_eq!(write.kind(), ErrorKind::OutcomeUnknown, "{write}");
     assert!(matches!(write.cause(), Cause::Lost(_)), "{write}");
     assert_eq!(read.kind(), ErrorKind::NotApplied, "{read}");
-    // Opening a session in vain is no write.
+    // If the session cannot be opened, the write is never sent.
     let [write, _] = errors(&address, true);
     assert_eq!(write.kind(), ErrorKind::NotApplied, "{write}");
 }
 
 #[test]
-fn servers_that_never_take_requests_leave_nothing_open() {
+fn unsent_requests_are_reported_as_not_applied() {
     let full = bad_server(|mut stream| stream.write_all(b"ERROR BUSY no room\n").unwrap());
     for error in errors(&full, false) {
         assert_eq!(error.kind(), ErrorKind::NotApplied, "{error}");
         assert!(error.to_string().contains("BUSY"), "{error}");
     }
-    let nobody = "127.0.0.1:1";
-    for error in errors(nobody, true) {
+    let unreachable = "127.0.0.1:1";
+    for error in errors(unreachable, true) {
         assert_eq!(error.kind(), ErrorKind::NotApplied, "{error}");
         assert!(matches!(error.cause(), Cause::NoServer(_)), "{error}");
     }
 }
 
 #[test]
-fn garbage_is_no_answer() {
+fn garbage_is_not_accepted_as_a_reply() {
     let half_a_frame = bad_server(|mut stream| {
         let _ = greet(&mut stream, MARK);
         let _ = stream.write_all(&[24, 0, 0, 0, 1]);
@@ -277,9 +277,9 @@ fn garbage_is_no_answer() {
     }
 }
 
-/// It says nothing for seconds, because the request is not there yet.
+/// The server sends nothing for seconds, because the request is still arriving.
 #[test]
-fn a_large_value_comes_through_a_slow_line() {
+fn a_large_value_passes_over_a_slow_link() {
     const VALUE_BYTES: usize = 32 << 20;
     const PIECE_BYTES: usize = 64 << 10;
     const BYTES_PER_US: u32 = 8;
@@ -314,7 +314,7 @@ fn requests_that_no_server_accepts_are_not_queued() {
     assert!(pipeline.next().is_none());
 }
 
-/// The server closes the connection over it.
+/// The oversized value makes the server close the connection.
 #[test]
 fn a_value_over_the_limit_of_the_server_fails_alone() {
     let server = Server::start(&["--value-bytes-max", "1000000"]);
@@ -332,7 +332,7 @@ fn a_value_over_the_limit_of_the_server_fails_alone() {
 }
 
 #[test]
-fn replicas_answer_reads_of_ones_own_writes() {
+fn replicas_provide_read_your_writes() {
     let cluster = Cluster::start(3);
     let options = Options { read_from: ReadFrom::RoundRobin, ..patient() };
     let call = CallOptions { read_quorum: Some(Quorum::Count(1)), ..CallOptions::default() };

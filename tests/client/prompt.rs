@@ -22,7 +22,7 @@ use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 use crate::support::until;
 
-/// The prompt, with its state in a place of its own.
+/// Builds the prompt's command, with a private state directory.
 fn cli(servers: &str, state: &Path) -> Command {
     let mut command = kvorum();
     command.arg("cli").env("KVORUM_SERVERS", servers).env("XDG_STATE_HOME", state);
@@ -30,7 +30,7 @@ fn cli(servers: &str, state: &Path) -> Command {
     command
 }
 
-/// What comes of these lines from a pipe.
+/// Pipes lines into the prompt, and returns its output.
 fn script(servers: &str, lines: &[u8]) -> Output {
     script_with(servers, &[], lines)
 }
@@ -43,13 +43,13 @@ fn script_with(servers: &str, arguments: &[&str], lines: &[u8]) -> Output {
 }
 
 #[track_caller]
-fn says(output: &Output, code: i32, stdout: &str) {
+fn assert_prints(output: &Output, code: i32, stdout: &str) {
     assert_eq!(output.status.code(), Some(code), "{output:?}");
     assert_eq!(String::from_utf8_lossy(&output.stdout), stdout, "{output:?}");
 }
 
 #[test]
-fn a_script_gets_one_reply_a_line_and_nothing_else() {
+fn piped_input_prints_only_one_reply_per_line() {
     let server = Server::start(&[]);
     let address = server.address();
     let lines = "SET k two  words \nget k\r\nDELETE k\nGET k\nPING\nWHO_IS_LEADER\nMEMBERS\n\
@@ -57,25 +57,25 @@ fn a_script_gets_one_reply_a_line_and_nothing_else() {
     let output = script(address, lines.as_bytes());
     let stdout = String::from_utf8(output.stdout.clone()).unwrap();
     let (replies, help) = stdout.split_once("HELP ").expect("HELP is answered");
-    let (before, behind) = replies.split_once(" cluster=").expect("MEMBERS names the cluster");
+    let (before, after) = replies.split_once(" cluster=").expect("MEMBERS names the cluster");
     let expected = format!(
         "OK\nVALUE two  words \nOK\nNOT_FOUND\nPONG\nLEADER {address}\n\
          MEMBERS id=1 leader=1 member=1={address}/ index=1"
     );
     assert_eq!(before, expected);
-    assert_eq!(behind.split_once('\n').expect("more lines").1, "OK\nOK\nVALUE x\n");
+    assert_eq!(after.split_once('\n').expect("more lines").1, "OK\nOK\nVALUE x\n");
     assert!(help.ends_with("QUIT\n") && help.lines().count() == 1, "{help}");
     assert_eq!(output.status.code(), Some(0), "{output:?}");
     assert!(output.stderr.is_empty(), "{output:?}");
 }
 
 #[test]
-fn a_value_that_no_line_can_hold_is_escaped_in_a_script() {
+fn piped_output_escapes_values_that_would_break_a_line() {
     let server = Server::start(&[]);
     let mut set = kvorum();
     set.args(["set", "--servers", server.address(), "k", "a\nb"]);
     assert_eq!(set.run().stdout, b"OK\n");
-    says(&script(server.address(), b"GET k\n"), 0, "VALUE_ESCAPED a\\nb\n");
+    assert_prints(&script(server.address(), b"GET k\n"), 0, "VALUE_ESCAPED a\\nb\n");
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn a_key_in_quotes_may_have_spaces() {
     let lines = b"SET \"my key\" \"my value\"\nGET 'my key'\nSET k \"as it is\"\nGET k\n\
                   DELETE \"my key\"\nGET \"my key\"\n";
     let expected = "OK\nVALUE my value\nOK\nVALUE \"as it is\"\nOK\nNOT_FOUND\n";
-    says(&script(server.address(), lines), 0, expected);
+    assert_prints(&script(server.address(), lines), 0, expected);
     let mut set = kvorum();
     set.args(["set", "--servers", server.address(), "my key", "from the shell"]);
     assert_eq!(set.run().stdout, b"OK\n");
@@ -177,12 +177,12 @@ fn piped_set_options_are_part_of_the_value_unless_redis_is_given() {
     let server = Server::start(&[]);
     let lines = b"SET k abc EX 600\nGET k\nSET 'q' 'you NX'\n";
     let output = script(server.address(), lines);
-    says(&output, 0, "OK\nVALUE abc EX 600\nOK\n");
+    assert_prints(&output, 0, "OK\nVALUE abc EX 600\nOK\n");
     let warning = "kvorum: warning: line 1: EX is stored as part of the value; to use it as an \
                    option of SET, add --redis\n";
     assert_eq!(String::from_utf8_lossy(&output.stderr), warning);
     let output = script_with(server.address(), &["--redis"], &[b"\n", &lines[..]].concat());
-    says(&output, 0, "OK\nVALUE abc\nOK\n");
+    assert_prints(&output, 0, "OK\nVALUE abc\nOK\n");
     assert!(output.stderr.is_empty(), "{output:?}");
 }
 
@@ -190,16 +190,16 @@ fn piped_set_options_are_part_of_the_value_unless_redis_is_given() {
 fn the_arguments_are_one_command() {
     let server = Server::start(&[]);
     let run = |arguments: &[&str]| script_with(server.address(), arguments, b"");
-    says(&run(&["SET", "k", "a b", "EX", "600"]), 0, "OK\n");
-    says(&run(&["GET", "k", "--timeout-ms", "30000"]), 0, "VALUE a b\n");
-    says(&run(&["incrby", "n", "-5"]), 0, "VALUE -5\n");
-    says(&run(&["--json", "MGET", "k", "absent"]), 0, "[\"a b\",null]\n");
-    says(&run(&["--json", "TTL", "n"]), 0, "-1\n");
+    assert_prints(&run(&["SET", "k", "a b", "EX", "600"]), 0, "OK\n");
+    assert_prints(&run(&["GET", "k", "--timeout-ms", "30000"]), 0, "VALUE a b\n");
+    assert_prints(&run(&["incrby", "n", "-5"]), 0, "VALUE -5\n");
+    assert_prints(&run(&["--json", "MGET", "k", "absent"]), 0, "[\"a b\",null]\n");
+    assert_prints(&run(&["--json", "TTL", "n"]), 0, "-1\n");
     let too_large = run(&["GET", &"k".repeat(70_000)]);
     assert!(too_large.stdout.starts_with(b"ERROR TOO_LARGE "), "{too_large:?}");
     let error = "BAD_REQUEST value is not an integer or out of range";
-    says(&run(&["INCRBY", "k", "1"]), 1, &format!("ERROR {error}\n"));
-    says(&run(&["--json", "INCR", "k"]), 1, &format!("{{\"error\":\"{error}\"}}\n"));
+    assert_prints(&run(&["INCRBY", "k", "1"]), 1, &format!("ERROR {error}\n"));
+    assert_prints(&run(&["--json", "INCR", "k"]), 1, &format!("{{\"error\":\"{error}\"}}\n"));
 }
 
 #[test]
@@ -214,12 +214,12 @@ fn a_script_with_a_request_that_failed_exits_with_1() {
     for (reply, code) in replies.iter().zip(codes) {
         assert!(reply.starts_with(&format!("ERROR {code} ")), "{reply}");
     }
-    assert_eq!(replies[4], "PONG", "it goes on behind a failure");
+    assert_eq!(replies[4], "PONG", "it continues after a failure");
     assert_eq!(output.stderr, b"kvorum: 4 requests failed\n");
 }
 
 #[test]
-fn a_line_that_was_cut_off_is_not_sent() {
+fn a_truncated_line_is_not_sent() {
     let server = Server::start(&[]);
     let output = script(server.address(), b"SET k whole\nSET k ha");
     assert_eq!(output.status.code(), Some(1), "{output:?}");
@@ -229,7 +229,7 @@ fn a_line_that_was_cut_off_is_not_sent() {
 }
 
 #[test]
-fn without_any_server_a_script_says_so_once() {
+fn unreachable_servers_are_reported_once_for_piped_input() {
     let dead = free_address();
     let mut command = cli(&dead, Path::new("/nowhere"));
     let output = command.args(["--timeout-ms", "200"]).run();
@@ -240,24 +240,24 @@ fn without_any_server_a_script_says_so_once() {
 }
 
 #[test]
-fn a_write_goes_to_the_leader_and_what_follows_stays_there() {
+fn the_prompt_stays_at_the_leader_after_a_write() {
     let cluster = Cluster::start(3);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let (leads, follows) = (cluster.address(leader), cluster.address(follower));
     let output = script(follows, b"STATUS\nSET k v\nSTATUS\nGET k\n");
     let stdout = String::from_utf8(output.stdout).unwrap();
     let replies: Vec<&str> = stdout.lines().collect();
-    let [before, set, behind, get] = replies[..] else { panic!("{stdout}") };
+    let [before, set, after, get] = replies[..] else { panic!("{stdout}") };
     assert!(before.starts_with(&format!("STATUS id={follower} role=follower ")), "{before}");
     assert_eq!((set, get), ("OK", "VALUE v"));
-    assert!(behind.starts_with(&format!("STATUS id={leader} role=leader ")), "{behind}");
+    assert!(after.starts_with(&format!("STATUS id={leader} role=leader ")), "{after}");
     let news = format!("moved to {leads}: {follows} is not the leader\n");
     assert_eq!(String::from_utf8_lossy(&output.stderr), news);
     assert_eq!(output.status.code(), Some(0));
 }
 
 #[test]
-fn a_person_has_colours_completion_hints_and_help() {
+fn a_terminal_gets_colours_completion_hints_and_help() {
     let server = Server::start(&[]);
     let prompt = format!("{}> ", server.address());
     let state = tempfile::tempdir().unwrap();
@@ -265,14 +265,14 @@ fn a_person_has_colours_completion_hints_and_help() {
     terminal.expect(&prompt);
     for (keys, expected) in [
         ("SET k 'a value'\r", "\x1b[32mOK\x1b[0m"),
-        // The verb is completed, and the cursor stands behind a space.
+        // Tab completes the verb and appends a space.
         ("ge\tk\r", "\x1b[2mVALUE\x1b[0m a value"),
         ("GET absent\r", "\x1b[33mNOT_FOUND\x1b[0m"),
         ("SET k\r", "\x1b[31mERROR\x1b[0m BAD_REQUEST wrong number of arguments for 'set'"),
         ("help\r", "delete a key"),
-        // The only voter leads already.
+        // The only voter is already the leader.
         ("TRANSFER \t\r", "\x1b[32mOK\x1b[0m"),
-        // Ctrl-C throws the line away, an empty one is none.
+        // Ctrl-C discards the line, and an empty line is ignored.
         ("SET k wrong\x03", "\n"),
         ("\r", "\n"),
         ("GET k\r", "\x1b[2mVALUE\x1b[0m a value"),
@@ -281,7 +281,7 @@ fn a_person_has_colours_completion_hints_and_help() {
         terminal.expect(expected);
         terminal.expect(&prompt);
     }
-    // The hint is there before the line is ended.
+    // The hint appears before Enter is pressed.
     terminal.press("SET x ");
     terminal.expect("\x1b[2mvalue [NX|XX] [EX seconds]\x1b[0m");
     terminal.press("y\r");
@@ -292,7 +292,7 @@ fn a_person_has_colours_completion_hints_and_help() {
 }
 
 #[test]
-fn a_value_does_nothing_to_the_terminal() {
+fn values_cannot_inject_terminal_escapes() {
     let server = Server::start(&[]);
     assert_eq!(server.text().ask("SET k \x1b[2Jboo"), "OK");
     let state = tempfile::tempdir().unwrap();
@@ -325,7 +325,7 @@ fn no_color_is_respected() {
 }
 
 #[test]
-fn the_history_survives_and_is_nobody_elses() {
+fn the_history_is_persistent_and_private() {
     let server = Server::start(&[]);
     let state = tempfile::tempdir().unwrap();
     let mut first = Terminal::start(&mut cli(server.address(), state.path()));
@@ -335,7 +335,7 @@ fn the_history_survives_and_is_nobody_elses() {
         first.expect("OK");
         first.expect("> ");
     }
-    // Whoever is killed has remembered all the same.
+    // The history is saved even if the prompt is killed.
     drop(first);
     let file = state.path().join("kvorum/history");
     let history = fs::read_to_string(&file).unwrap();
@@ -355,7 +355,7 @@ fn the_history_survives_and_is_nobody_elses() {
 }
 
 #[test]
-fn a_prompt_without_a_place_for_its_history_works() {
+fn the_prompt_works_without_a_history_directory() {
     let server = Server::start(&[]);
     let file = tempfile::NamedTempFile::new().unwrap();
     let mut terminal = Terminal::start(&mut cli(server.address(), file.path()));
@@ -367,9 +367,8 @@ fn a_prompt_without_a_place_for_its_history_works() {
     assert_eq!(terminal.end().0, Some(0));
 }
 
-/// A server that is there when it is asked whether it is, and has this to say to everything that
-/// comes after; `None`: it closes the connection. Counts what comes after the greeting, which is a
-/// PING and a question for the members.
+/// Starts a mock server that completes the greeting (a PING and a request for the members). It
+/// counts all later requests, and gives each a fixed reply, or disconnects for `None`.
 fn bad_server(answer: Option<Response<'static>>) -> (String, Arc<AtomicU32>) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -398,7 +397,7 @@ fn bad_server(answer: Option<Response<'static>>) -> (String, Arc<AtomicU32>) {
     (address, asked)
 }
 
-/// Receives a request; `None` when none comes any more.
+/// Receives a request and returns its id, or `None` at EOF.
 fn request_id(stream: &mut TcpStream) -> Option<u32> {
     let mut length = [0; 4];
     stream.read_exact(&mut length).ok()?;
@@ -408,15 +407,15 @@ fn request_id(stream: &mut TcpStream) -> Option<u32> {
 }
 
 #[test]
-fn a_server_that_speaks_of_a_session_where_there_is_none_has_refused() {
+fn a_session_error_without_a_session_counts_as_a_refusal() {
     let answer = Response::Error { code: ErrorCode::SessionExpired, message: "gone" };
     let (address, _) = bad_server(Some(answer));
-    says(&script(&address, b"SET k v\n"), 1, "ERROR SESSION_EXPIRED gone\n");
+    assert_prints(&script(&address, b"SET k v\n"), 1, "ERROR SESSION_EXPIRED gone\n");
 }
 
-/// The next leader, asked the same, would hand the office on.
+/// A retry would make the next leader transfer leadership again.
 #[test]
-fn a_transfer_to_whomever_is_asked_for_once() {
+fn a_transfer_without_a_target_is_not_retried() {
     let (address, asked) = bad_server(None);
     let output = script(&address, b"TRANSFER\n");
     let stdout = String::from_utf8_lossy(&output.stdout);
@@ -425,7 +424,7 @@ fn a_transfer_to_whomever_is_asked_for_once() {
 }
 
 #[test]
-fn a_person_is_told_that_nobody_is_there_and_may_wait() {
+fn an_interactive_prompt_reports_unreachable_servers_and_stays_open() {
     let mut server = Server::start(&[]);
     let state = tempfile::tempdir().unwrap();
     let address = server.address().to_owned();
@@ -439,11 +438,11 @@ fn a_person_is_told_that_nobody_is_there_and_may_wait() {
 }
 
 #[test]
-fn a_dead_server_is_left_for_another_one() {
+fn the_prompt_fails_over_from_a_dead_server() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let state = tempfile::tempdir().unwrap();
-    // The others it learns from the one.
+    // The prompt discovers the other members from this one.
     let address = cluster.address(leader).to_owned();
     let mut command = cli(&address, state.path());
     let mut terminal = Terminal::start(command.args(["--timeout-ms", "30000"]));
@@ -468,7 +467,7 @@ fn a_dead_server_is_left_for_another_one() {
 fn a_blocking_command_waits_beyond_the_timeout_of_the_prompt() {
     let server = Server::start(&[]);
     let output = script_with(server.address(), &["--timeout-ms", "2000"], b"BLPOP k 2.2\n");
-    says(&output, 0, "NOT_FOUND\n");
+    assert_prints(&output, 0, "NOT_FOUND\n");
 }
 
 #[test]

@@ -113,7 +113,7 @@ fn a_lagging_learner_resolves_the_last_id_after_it_has_caught_up() {
     add_entry(&cluster, "1-1");
     cluster.wait_until_applied(&[2]);
     let mut reader = Resp::connect(cluster.address(2));
-    reader.heard();
+    reader.received();
     cluster.pause(2);
     let added = Resp::connect(cluster.address(1)).ask(&["XADD", "s", "2-1", "f", "v"]);
     assert_eq!(added, ["$3 2-1 "]);

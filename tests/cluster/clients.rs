@@ -29,7 +29,7 @@ fn call(connection: &mut Connection, head: RequestHead, request: &Request<'_>) -
     connection.call(head, request, deadline()).expect("an answer")
 }
 
-/// A connection that speaks RESP2 in lines.
+/// A RESP2 connection that sends inline commands.
 struct Resp(Text);
 
 impl Resp {
@@ -41,7 +41,7 @@ impl Resp {
         Resp(text)
     }
 
-    /// Sends an inline command; answers the first line of the reply.
+    /// Sends an inline command, and returns the first line of the reply.
     fn ask(&mut self, command: &str) -> String {
         self.0.ask(command).trim_end().to_owned()
     }
@@ -95,7 +95,7 @@ fn a_follower_names_the_leader_in_every_protocol() {
             panic!("no members");
         };
         assert_eq!(MembersLine::parse(&line).unwrap().to_string(), everybody);
-        // Whoever leads, or is led, has met somebody.
+        // Both leaders and followers have completed a handshake with a peer.
         let mark = ClusterMark::parse(&line).unwrap();
         assert!(mark.incarnations.len() > 1, "{line}");
         let mut resp = Resp::connect(&cluster, id);
@@ -103,7 +103,7 @@ fn a_follower_names_the_leader_in_every_protocol() {
         assert_eq!(resp.ask("SET k v"), read_only);
         assert_eq!(resp.ask("DEL k j"), read_only);
         assert_eq!(resp.ask("WAIT 1 0"), "-ERR WAIT cannot be used with replica instances.");
-        // Nothing of all this was applied, and every node knows.
+        // No node has applied any of these writes.
         assert_eq!(text.ask("GET k"), "NOT_FOUND");
         assert_eq!(call(&mut connection, head, &GET), Reply::NotFound);
         assert_eq!(resp.ask("GET k"), "$-1");
@@ -120,7 +120,7 @@ fn without_a_leader_writes_are_refused_and_only_r_1_is_answered() {
     let left = followers[0];
     cluster.kill(leader);
     cluster.kill(followers[1]);
-    until("nobody leads", || (cluster.node(left).status("leader") == "none").then_some(()));
+    until("there is no leader", || (cluster.node(left).status("leader") == "none").then_some(()));
     let mut text = cluster.text(left);
     assert!(text.ask("SET k w").starts_with("ERROR NO_LEADER "));
     assert!(text.ask("GET k").starts_with("ERROR NO_LEADER "));
@@ -138,7 +138,7 @@ fn without_a_leader_writes_are_refused_and_only_r_1_is_answered() {
     assert_eq!(call(&mut connection, head, &Request::WhoIsLeader), Reply::Leader(None));
     let local = RequestHead { level: Some(Quorum::Count(1)), ..head };
     assert!(matches!(call(&mut connection, local, &GET), Reply::Value { .. }));
-    // A version that this node does not have comes with the next leader, or not in time.
+    // A read of a future version waits for the next leader, or times out.
     let ahead = RequestHead { min_version: LogIndex(1000), timeout_ms: 50, ..local };
     let reply = call(&mut connection, ahead, &GET);
     assert!(matches!(reply, Reply::Error { code: ErrorCode::QuorumTimeout, .. }), "{reply:?}");
@@ -152,9 +152,9 @@ fn without_a_leader_writes_are_refused_and_only_r_1_is_answered() {
     assert_eq!(resp.ask("ROLE"), "*5");
 }
 
-/// What a request says of W and R beats what its connection has set.
+/// The W and R of a request override those of its connection.
 #[test]
-fn every_request_may_say_its_own_w_r_and_timeout() {
+fn a_request_can_override_w_r_and_the_timeout() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     cluster.kill(cluster.followers()[0]);
@@ -179,7 +179,7 @@ fn every_request_may_say_its_own_w_r_and_timeout() {
 }
 
 #[test]
-fn wait_counts_the_others_that_hold_the_last_write() {
+fn wait_counts_the_replicas_that_have_the_last_write() {
     let cluster = Cluster::start_with(3, 1, REDIRECT);
     let leader = cluster.leader();
     let mut resp = Resp::connect(&cluster, leader);
@@ -195,11 +195,11 @@ fn wait_counts_the_others_that_hold_the_last_write() {
     assert!(start.elapsed() >= Duration::from_millis(100));
     assert_eq!(resp.ask("WAITAOF 1 2 0"), "*2");
     assert_eq!((resp.line(), resp.line()), (":1".into(), ":2".into()));
-    // It ends with the wait when the third has caught up.
+    // WAIT returns once the third node has caught up.
     resp.0.send("WAIT 3 0");
     cluster.resume(followers[0]);
     assert_eq!(resp.line(), ":3");
-    // Nobody is left to wait for, and then the leader leads nobody.
+    // With all followers paused, the leader steps down.
     followers.iter().for_each(|&id| cluster.pause(id));
     resp.0.send("WAIT 3 0");
     resp.0.send("SET k x");
@@ -213,7 +213,7 @@ fn wait_counts_the_others_that_hold_the_last_write() {
 }
 
 #[test]
-fn leadership_goes_where_it_is_sent() {
+fn leadership_is_transferred_to_the_target() {
     let mut cluster = Cluster::start_with(3, 1, &[]);
     let leader = cluster.leader();
     let to = cluster.followers()[0];
@@ -227,13 +227,12 @@ fn leadership_goes_where_it_is_sent() {
         assert_eq!(output.status.code(), Some(2), "{output:?}");
         assert!(String::from_utf8_lossy(&output.stderr).contains("BAD_REQUEST"), "{output:?}");
     }
-    // To whoever is furthest.
+    // Without a target, the most up-to-date follower is chosen.
     assert_eq!(run(&cluster, &["transfer"]).status.code(), Some(0));
     assert_ne!(cluster.leader(), to);
     assert_eq!(cluster.text(cluster.leader()).ask(&format!("TRANSFER {leader}")), "OK");
     until("it has moved", || (cluster.leader() == leader).then_some(()));
-    // To a voter that is not there: as long as that is news, the leader tries in vain and goes on;
-    // soon it knows better.
+    // A transfer to a dead voter times out at first, and is refused once the failure is detected.
     cluster.kill(to);
     let transfer = Request::Transfer { to: Some(NodeId(u16::try_from(to).unwrap())) };
     let start = call(&mut binary(&cluster, leader), RequestHead::default(), &transfer);
@@ -248,9 +247,9 @@ fn leadership_goes_where_it_is_sent() {
     let output = run(&cluster, &["transfer", "--to", &to.to_string(), "--timeout-ms", "1500"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let words = String::from_utf8(output.stderr).unwrap();
-    let in_vain = format!("the leadership transfer timed out: node {leader} leads in term ");
+    let timed_out = format!("the leadership transfer timed out: node {leader} leads in term ");
     assert!(
-        words.contains(&in_vain) || words.contains("the target voter is unreachable"),
+        words.contains(&timed_out) || words.contains("the target voter is unreachable"),
         "{words}"
     );
     until("the leader has noticed", || {
@@ -276,12 +275,12 @@ fn the_commands_find_the_leader_past_dead_nodes_and_through_elections() {
     let only = cluster.address(follower).to_owned();
     let output = kvorum().args(["delete", "k", "--servers", &only]).run();
     prints(&output, "OK\n");
-    // With nobody to elect a leader the command gives up, and says what is true.
+    // Without a quorum, the command fails with an accurate error.
     let left = cluster.leader();
     for id in cluster.followers() {
         cluster.kill(id);
     }
-    until("nobody leads", || (cluster.node(left).status("leader") == "none").then_some(()));
+    until("there is no leader", || (cluster.node(left).status("leader") == "none").then_some(()));
     let output = run(&cluster, &["set", "k", "never", "--timeout-ms", "500"]);
     assert_eq!(output.status.code(), Some(1), "{output:?}");
     let stderr = String::from_utf8(output.stderr).unwrap();
@@ -289,7 +288,7 @@ fn the_commands_find_the_leader_past_dead_nodes_and_through_elections() {
 }
 
 #[test]
-fn status_shows_the_cluster_and_who_is_silent() {
+fn status_shows_the_members_and_marks_unreachable_ones() {
     let mut cluster = Cluster::start_with(3, 1, &["--write-quorum", "1", "--fsync", "10"]);
     let leader = cluster.leader();
     cluster.wait_until_applied(&[1, 2, 3, 4]);

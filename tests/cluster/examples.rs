@@ -18,10 +18,10 @@ fn example(name: &str) -> PathBuf {
 fn run(name: &str) {
     let cluster = Cluster::start(3);
     let output = Command::new(example(name)).env("KVORUM_SERVERS", cluster.servers()).run();
-    let said = String::from_utf8_lossy(&output.stdout);
+    let printed = String::from_utf8_lossy(&output.stdout);
     let complaint = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "{said}{complaint}");
-    assert!(said.lines().count() >= 3, "{said}");
+    assert!(output.status.success(), "{printed}{complaint}");
+    assert!(printed.lines().count() >= 3, "{printed}");
     assert_eq!(complaint, "");
 }
 

@@ -97,12 +97,12 @@ fn without_a_leader_a_write_is_refused_at_the_timeout_and_never_applied() {
     assert_eq!(cluster.text(cluster.leader()).ask("GET k"), "NOT_FOUND");
 }
 
-/// Runs `trouble` while a client of each of `nodes` pipelines increments and reads of its own
-/// counter. Every reply must be the next number. `trouble` calls its argument to await progress.
+/// Runs `fault` while a client of each of `nodes` pipelines increments and reads of its own
+/// counter. Every reply must be the next number. `fault` calls its argument to await progress.
 fn count_during(
     cluster: &mut Cluster,
     nodes: &[usize],
-    trouble: impl FnOnce(&mut Cluster, &dyn Fn()),
+    fault: impl FnOnce(&mut Cluster, &dyn Fn()),
 ) {
     let (is_over, counts) = (AtomicBool::new(false), [const { AtomicU64::new(0) }; 5]);
     thread::scope(|scope| {
@@ -129,7 +129,7 @@ fn count_during(
             }
         };
         await_progress();
-        trouble(cluster, &await_progress);
+        fault(cluster, &await_progress);
     });
 }
 

@@ -43,29 +43,29 @@ fn jobs_survive_their_leader(enqueue: &str, work: &str) {
 }
 
 #[test]
-fn celery_jobs_survive_their_leader() {
+fn celery_jobs_survive_a_failover() {
     let work = "python3 -m celery --quiet --app celery_jobs worker --pool solo --without-mingle";
     jobs_survive_their_leader("python3 celery_jobs.py", work);
 }
 
 #[test]
-fn sidekiq_jobs_survive_their_leader() {
+fn sidekiq_jobs_survive_a_failover() {
     jobs_survive_their_leader("ruby sidekiq_jobs.rb", "sidekiq --require ./sidekiq_jobs.rb");
 }
 
 #[test]
-fn huey_jobs_survive_their_leader() {
+fn huey_jobs_survive_a_failover() {
     let work = "python3 -m huey.bin.huey_consumer huey_jobs.huey --quiet";
     jobs_survive_their_leader("python3 huey_jobs.py", work);
 }
 
 #[test]
-fn rq_jobs_survive_their_leader() {
+fn rq_jobs_survive_a_failover() {
     let work = "python3 -m rq.cli worker --config rq_jobs --quiet";
     jobs_survive_their_leader("python3 rq_jobs.py", work);
 }
 
 #[test]
-fn bullmq_jobs_survive_their_leader() {
+fn bullmq_jobs_survive_a_failover() {
     jobs_survive_their_leader("node bullmq_jobs.js", "node bullmq_jobs.js");
 }

@@ -6,20 +6,22 @@ use kvorum_protocol::{Read, Request};
 
 use crate::support::cluster::Cluster;
 use crate::support::deadline;
-use crate::support::resp::{Resp, bulk, numbered, spell};
+use crate::support::resp::{Resp, bulk, encode_text, numbered};
 
-/// Often enough for a value to be lent.
+/// Enough reads to enable zero-copy for a value.
 const READS: usize = 20;
 
 #[test]
-fn every_member_answers_them_whole_and_in_order() {
+fn every_member_returns_large_values_intact_and_in_order() {
     let cluster = Cluster::start(3);
     let mut writer = Resp::connect(cluster.address(cluster.leader()));
     assert_eq!(writer.ask(&["SET", "small", "v"]), ["+OK "]);
     for bytes in [3_000, 10_000, 70_000, 3_000_000] {
         let value = numbered('a', bytes);
         assert_eq!(writer.ask(&["SET", "k", &value]), ["+OK "]);
-        let asked = [spell(&["GET", "k"]), spell(&["GET", "small"]), spell(&["PING"])].concat();
+        let asked =
+            [encode_text(&["GET", "k"]), encode_text(&["GET", "small"]), encode_text(&["PING"])]
+                .concat();
         let answered = [&bulk(&value), &bulk("v"), "+PONG\r\n"].concat();
         for id in cluster.running() {
             // More than a socket takes at once.

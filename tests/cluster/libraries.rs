@@ -8,7 +8,7 @@ use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 
-/// Interpreters, and the endings of their scripts.
+/// The interpreters, and the file extensions of their scripts.
 const LANGUAGES: [(&str, &str); 2] = [("python3", "py"), ("node", "js")];
 
 /// One phase of a script, at a node.
@@ -23,13 +23,13 @@ fn script((program, ending): (&str, &str), phase: &str, address: &str) -> Comman
 fn run_all(phase: &str, address: &str) {
     for language in LANGUAGES {
         let output = script(language, phase, address).run();
-        let said = [output.stdout, output.stderr].concat();
-        assert!(output.status.success(), "{phase}: {}", String::from_utf8_lossy(&said));
+        let printed = [output.stdout, output.stderr].concat();
+        assert!(output.status.success(), "{phase}: {}", String::from_utf8_lossy(&printed));
     }
 }
 
 #[test]
-fn locks_limits_and_caches_survive_their_leader() {
+fn locks_rate_limits_and_caches_survive_a_failover() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     run_all("before", cluster.address(leader));
@@ -38,7 +38,7 @@ fn locks_limits_and_caches_survive_their_leader() {
 }
 
 #[test]
-fn client_side_caches_stay_right_across_a_failover() {
+fn client_side_caches_stay_consistent_across_a_failover() {
     for language in LANGUAGES {
         let mut cluster = Cluster::start(3);
         let mut command = script(language, "cache", cluster.address(cluster.followers()[0]));

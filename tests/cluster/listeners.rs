@@ -85,7 +85,7 @@ fn keyspace_events_set_at_a_follower_survive_failovers_restarts_and_snapshots() 
     };
     let follower = cluster.followers()[0];
     assert!(setting(&cluster, follower).ends_with(" gK "), "the flag is the default");
-    // All members have met once each has applied an entry.
+    // All members are connected once each has applied an entry.
     cluster.wait_until_applied(&[1, 2, 3]);
     let mut client = Resp::connect(cluster.address(follower));
     assert!(client.ask(&["CONFIG", "SET", EVENTS, "?"])[0].starts_with("-ERR CONFIG SET failed"));

@@ -9,7 +9,7 @@ use crate::support::until;
 const ENDLESS: &str = "while true do end";
 const OVER: &str = "-ERR the script is over the limits";
 
-/// What a node logs after a second or more in commands.
+/// The message that a node logs when commands block it for a second or more.
 const BLOCKED: &str = "long commands blocked all clients";
 
 fn ask(client: &mut Resp, words: &[&str]) -> String {

@@ -9,7 +9,7 @@ use crate::support::until;
 
 const KEYS: usize = 1_000_000;
 
-/// Counts the keys with R = 1, once the node has shown between two slices that it has some of them.
+/// Counts the keys with R = 1, once the node has applied some slices of the entry.
 fn read_between_slices(address: &str) -> Vec<String> {
     let (mut operator, mut reader) = (Text::connect(address), Resp::connect(address));
     assert_eq!(reader.ask(&["READONLY"]), ["+OK "]);
@@ -22,7 +22,7 @@ fn read_between_slices(address: &str) -> Vec<String> {
 
 /// The entries are longer than the first segments of a log, at the leader and at the learner.
 #[test]
-fn a_million_keys_change_at_once_and_others_are_served_meanwhile() {
+fn a_write_of_a_million_keys_does_not_block_other_clients() {
     let cluster = Cluster::start_with(1, 1, &["--quorum-timeout-ms", "60000"]);
     let keys: Vec<String> = (0..KEYS).map(|number| format!("user:{number:022}")).collect();
     let keys: Vec<&str> = keys.iter().map(String::as_str).collect();

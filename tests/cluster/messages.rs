@@ -8,21 +8,21 @@ use crate::support::resp::Resp;
 const PUBLISHERS: usize = 4;
 const MESSAGES: usize = 300;
 
-/// What a listener hears up to the last message of all.
-fn hear_all(listener: &mut Resp) -> Vec<String> {
-    let mut heard = Vec::new();
+/// Returns the messages that a subscriber receives, up to the final one.
+fn receive_all(listener: &mut Resp) -> Vec<String> {
+    let mut received = Vec::new();
     loop {
         let message = listener.next();
         let text = message.trim_end().rsplit(' ').next().unwrap().to_owned();
         if text == "end" {
-            return heard;
+            return received;
         }
-        heard.push(text);
+        received.push(text);
     }
 }
 
-/// Publishes at a node until all is said; answers which messages it was told are published, and how
-/// many may be.
+/// Publishes all messages at a node. Returns the acknowledged ones, and how many may have been
+/// published.
 fn publish(address: &str, name: usize) -> (Vec<String>, usize) {
     let mut publisher = Resp::connect(address);
     let (mut published, mut unknown) = (Vec::new(), 0);
@@ -49,7 +49,7 @@ fn publish(address: &str, name: usize) -> (Vec<String>, usize) {
 }
 
 #[test]
-fn all_nodes_bring_all_messages_in_one_order_also_without_their_leader() {
+fn all_nodes_deliver_all_messages_in_one_order_across_a_failover() {
     let mut cluster = Cluster::start_with(3, 1, &[]);
     let leader = cluster.leader();
     let others: Vec<usize> = cluster.running().filter(|id| *id != leader).collect();
@@ -69,35 +69,35 @@ fn all_nodes_bring_all_messages_in_one_order_also_without_their_leader() {
             thread::spawn(move || publish(&address, name))
         })
         .collect();
-    // In the middle of it.
+    // Waits for half of the messages.
     for _ in 0..MESSAGES / 2 {
         at_leader.next();
     }
     cluster.kill(leader);
-    let told: Vec<_> = publishers.into_iter().map(|thread| thread.join().unwrap()).collect();
+    let results: Vec<_> = publishers.into_iter().map(|thread| thread.join().unwrap()).collect();
     let new_leader = cluster.leader();
     let mut last = Resp::connect(cluster.address(new_leader));
     assert_eq!(last.ask(&["PUBLISH", "all", "end"]), [":3 "]);
-    let heard: Vec<Vec<String>> = listeners.iter_mut().map(hear_all).collect();
-    assert!(heard.iter().all(|other| *other == heard[0]), "in one order");
-    for (published, unknown) in told {
+    let received: Vec<Vec<String>> = listeners.iter_mut().map(receive_all).collect();
+    assert!(received.iter().all(|other| *other == received[0]), "in one order");
+    for (published, unknown) in results {
         assert!(published.len() + unknown > 0);
         let own = published.first().map(|first| first.split('-').next().unwrap().to_owned());
         let Some(own) = own else { continue };
-        let heard = heard[0].iter().filter(|text| text.split('-').next() == Some(&own));
-        let heard: Vec<&String> = heard.collect();
-        assert!(heard.len() <= published.len() + unknown, "nothing comes twice");
-        let is_there = |message: &String| heard.contains(&message);
-        assert!(published.iter().all(is_there), "what is published is heard");
+        let received = received[0].iter().filter(|text| text.split('-').next() == Some(&own));
+        let received: Vec<&String> = received.collect();
+        assert!(received.len() <= published.len() + unknown, "nothing comes twice");
+        let is_there = |message: &String| received.contains(&message);
+        assert!(published.iter().all(is_there), "published messages are delivered");
         let number = |text: &String| text.split('-').nth(1).unwrap().parse::<usize>().unwrap();
-        assert!(heard.iter().map(|text| number(text)).is_sorted(), "in the order of its sender");
+        assert!(received.iter().map(|text| number(text)).is_sorted(), "in the order of its sender");
     }
 }
 
-/// A follower answers from its own state, and tells of what is applied there: whatever a client
-/// keeps is right as soon as it has heard what its node has.
+/// A follower serves reads and sends invalidations from its own state, so a cache is consistent
+/// with that node once the invalidations have arrived.
 #[test]
-fn copies_are_right_at_every_node_and_behind_a_new_leader() {
+fn client_side_caches_are_invalidated_on_every_node_and_after_a_failover() {
     let mut cluster = Cluster::start(3);
     let follower = cluster.followers()[0];
     let mut reader = Resp::connect(cluster.address(follower));
@@ -114,7 +114,7 @@ fn copies_are_right_at_every_node_and_behind_a_new_leader() {
         let before = reader.ask(&["GET", "k"]);
         let value = number.to_string();
         assert_eq!(writer.ask(&["SET", "k", &value]), ["+OK "]);
-        // It comes by itself, and behind the answer that it is about.
+        // The invalidation is pushed after the reply that it invalidates.
         assert_eq!(reader.next(), ">2 $10 invalidate *1 $1 k ", "{number}: {before:?}");
         let mut answer = reader.ask(&["GET", "k"]);
         answer.retain(|text| !text.starts_with('>'));

@@ -65,7 +65,7 @@ fn the_page_names_the_new_leader_when_the_old_one_is_killed() {
     let (lost, dead) =
         (format!("lost the leader, node {leader}: "), format!("{leader}Voter, unreachable"));
     until("the page shows the events", || browser.text("events").contains(&lost).then_some(()));
-    // A follower knows of the dead member, too.
+    // A follower reports the dead member too.
     let follower = cluster.followers()[0];
     let url = format!("http://{}/", http[follower - 1]);
     browser.call("Page.navigate", json!({ "url": url }));

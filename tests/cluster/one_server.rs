@@ -4,7 +4,7 @@ use std::sync::mpsc;
 use std::thread;
 
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Resp, ask, spell};
+use crate::support::resp::{Resp, ask, encode_text};
 use crate::support::server::Server;
 use crate::support::until;
 
@@ -217,10 +217,12 @@ fn a_transaction_of_300_000_jobs_commits_through_a_follower() {
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     let term = cluster.node(leader).status("term");
     let mut client = cluster.node(follower).raw();
-    let pushes = spell(&["LPUSH", "jobs", &"x".repeat(300)]).repeat(JOBS);
-    client.send((spell(&["CLIENT", "REPLY", "OFF"]) + &spell(&["MULTI"]) + &pushes).as_bytes());
+    let pushes = encode_text(&["LPUSH", "jobs", &"x".repeat(300)]).repeat(JOBS);
+    client.send(
+        (encode_text(&["CLIENT", "REPLY", "OFF"]) + &encode_text(&["MULTI"]) + &pushes).as_bytes(),
+    );
     let end = [&["EXEC"][..], &["CLIENT", "REPLY", "ON"], &["LLEN", "jobs"]];
-    client.send(end.map(spell).concat().as_bytes());
+    client.send(end.map(encode_text).concat().as_bytes());
     assert_eq!([client.line().unwrap(), client.line().unwrap()], ["+OK\r", ":300000\r"]);
     cluster.wait_until_applied(&[1, 2, 3]);
     assert_eq!(cluster.node(leader).status("term"), term);
@@ -269,5 +271,5 @@ fn a_new_leader_makes_stack_exchange_and_lettuce_read_the_roles_again() {
     let leader = cluster.leader() - 1;
     assert_eq!(dotnet[leader].try_next(), None);
     while !lettuce[leader].next().contains("+switch-master") {}
-    assert_eq!(others[leader].heard(), [""; 0]);
+    assert_eq!(others[leader].received(), [""; 0]);
 }

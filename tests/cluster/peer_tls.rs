@@ -7,14 +7,14 @@ use std::os::unix::fs::PermissionsExt as _;
 use kvorum::tls::{ClientFiles, Identity, Session};
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::kills::books::under_load;
+use crate::kills::ledger::under_load;
 use crate::support::certificates::Certificates;
 use crate::support::client::Raw;
 use crate::support::cluster::Cluster;
 use crate::support::server::Exit;
 use crate::support::until;
 
-/// What a node is told so that it shows this certificate.
+/// Returns the flags with which a node presents this certificate.
 fn flags(certificates: &Certificates, name: &str, mode: &str) -> Vec<String> {
     let mut flags = certificates.flags(name);
     flags.extend(["--peer-tls".to_owned(), mode.to_owned()]);
@@ -65,9 +65,9 @@ fn nodes_with_certificates_elect_replicate_and_install_snapshots() {
     assert!(!lines(&exit, "is connected over TLS").is_empty(), "{}", exit.stderr);
 }
 
-/// Only so many handshakes go on in a turn. The others have to be thought of in the next one.
+/// Handshakes are limited per turn, so the remaining ones must continue in the next turn.
 #[test]
-fn many_nodes_meet_at_once() {
+fn many_concurrent_handshakes_complete() {
     let certificates = Certificates::new();
     let own = flags(&certificates, "node", "required");
     let mut cluster = Cluster::start_with(3, 4, &words(&own));
@@ -78,8 +78,8 @@ fn many_nodes_meet_at_once() {
     }
 }
 
-/// Two of three nodes speak nothing but TLS; the third is started with `flags`.
-fn stays_outside(certificates: &Certificates, third: &[String], said: [&str; 2]) {
+/// Two of three nodes require TLS, and the third is started with `flags`.
+fn assert_rejected(certificates: &Certificates, third: &[String], reasons: [&str; 2]) {
     let own = flags(certificates, "node", "required");
     let mut cluster = Cluster::prepare(3, 0, &[]);
     cluster.start_node_with(1, &words(&own));
@@ -91,7 +91,7 @@ fn stays_outside(certificates: &Certificates, third: &[String], said: [&str; 2])
         assert_eq!(client.ask("SET k v"), "OK");
         assert_eq!(cluster.node(3).status("leader"), "none");
     }
-    for (id, expected) in [(3, said[0]), (1, said[1])] {
+    for (id, expected) in [(3, reasons[0]), (1, reasons[1])] {
         let exit = cluster.terminate(id);
         let count = lines(&exit, expected).len();
         assert!((1..=4).contains(&count), "{count} lines say {expected:?}:\n{}", exit.stderr);
@@ -99,32 +99,31 @@ fn stays_outside(certificates: &Certificates, third: &[String], said: [&str; 2])
 }
 
 #[test]
-fn a_node_without_tls_stays_outside_and_hears_why() {
-    let said = ["requires TLS from its peers", "requires TLS from its peers"];
-    stays_outside(&Certificates::new(), &[], said);
+fn a_node_without_tls_is_rejected_with_the_reason() {
+    let reasons = ["requires TLS from its peers", "requires TLS from its peers"];
+    assert_rejected(&Certificates::new(), &[], reasons);
 }
 
 #[test]
-fn a_node_with_a_certificate_of_another_authority_stays_outside_and_hears_why() {
-    let strangers = Certificates::new();
-    let others = flags(&strangers, "node", "required");
-    // Whichever of the two calls first: the other one says that it is not trusted.
-    stays_outside(&Certificates::new(), &others, ["is signed by an untrusted CA", " CA"]);
+fn a_node_with_a_certificate_of_another_ca_is_rejected_with_the_reason() {
+    let untrusted = Certificates::new();
+    let others = flags(&untrusted, "node", "required");
+    // Either side may connect first, and the other reports an untrusted certificate.
+    assert_rejected(&Certificates::new(), &others, ["is signed by an untrusted CA", " CA"]);
 }
 
 #[test]
-fn a_certificate_of_a_user_makes_no_node() {
+fn a_user_certificate_is_rejected_at_the_peer_port() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::prepare(3, 0, &words(&flags(&certificates, "ada", "optional")));
-    let exit = cluster.start_in_vain(1);
+    let exit = cluster.start_and_fail(1);
     assert_eq!(exit.code, Some(1));
-    let said = exit.last_words();
-    assert!(said.contains("ada.crt: the other nodes would reject it"), "{said}");
+    let reasons = exit.error_line();
+    assert!(reasons.contains("ada.crt: the other nodes would reject it"), "{reasons}");
 }
 
-/// A user of the cluster is trusted as a client. The peer port is another matter.
 #[test]
-fn strangers_and_users_at_the_peer_port_harm_nobody() {
+fn non_members_at_the_peer_port_do_not_disrupt_the_cluster() {
     let certificates = Certificates::new();
     let own = flags(&certificates, "node", "required");
     let mut cluster = Cluster::start_with(3, 0, &words(&own));
@@ -141,7 +140,7 @@ fn strangers_and_users_at_the_peer_port_harm_nobody() {
     let crowd: Vec<Raw> = (0..60)
         .map(|at| {
             let mut caller = Raw::connect(cluster.peer_address(1 + at % 3));
-            // The beginning of a ClientHello, and its end never.
+            // An incomplete ClientHello.
             caller.send(&[22, 3, 1, 2, 0, 1, 0, 1, 252, 3, 3, 7][..at % 13]);
             caller
         })
@@ -153,7 +152,7 @@ fn strangers_and_users_at_the_peer_port_harm_nobody() {
 }
 
 #[test]
-fn a_cluster_that_works_comes_to_tls_node_by_node() {
+fn tls_can_be_enabled_by_a_rolling_restart() {
     let certificates = Certificates::new();
     let mut cluster = Cluster::start(3);
     under_load(&mut cluster, |cluster| {
@@ -172,9 +171,9 @@ fn a_cluster_that_works_comes_to_tls_node_by_node() {
     }
 }
 
-/// Certificates prove who calls, as a secret does.
+/// Certificates authenticate peers, as a secret does.
 #[test]
-fn peers_of_other_machines_are_served_with_certificates_alone() {
+fn certificates_replace_the_secret_for_remote_peers() {
     let certificates = Certificates::new();
     for (mode, is_served) in [("optional", false), ("required", true)] {
         let mut cluster = Cluster::prepare(3, 0, &words(&flags(&certificates, "node", mode)));
@@ -185,24 +184,24 @@ fn peers_of_other_machines_are_served_with_certificates_alone() {
             Ok(()) => assert!(is_served, "{mode}"),
             Err(exit) => {
                 assert!(!is_served && exit.code == Some(2), "{exit:?}");
-                assert!(exit.last_words().contains("or --peer-tls required"), "{exit:?}");
+                assert!(exit.error_line().contains("or --peer-tls required"), "{exit:?}");
             }
         }
     }
 }
 
 #[test]
-fn a_key_that_belongs_to_another_certificate_is_named() {
+fn a_key_that_does_not_match_its_certificate_is_reported() {
     let certificates = Certificates::new();
     fs::copy(certificates.path("ada.key"), certificates.path("node.key")).unwrap();
     let mode = fs::Permissions::from_mode(0o600);
     fs::set_permissions(certificates.path("node.key"), mode).unwrap();
     let mut cluster = Cluster::prepare(3, 0, &words(&flags(&certificates, "node", "required")));
-    let exit = cluster.start_in_vain(1);
-    assert!(exit.last_words().contains("node.key: the key does not belong"), "{exit:?}");
+    let exit = cluster.start_and_fail(1);
+    assert!(exit.error_line().contains("node.key: the key does not belong"), "{exit:?}");
 }
 
-/// Whom the certificate names that a node shows to its peers.
+/// Returns the name in the certificate that a node presents to its peers.
 fn shown_at(certificates: &Certificates, address: &str) -> Option<String> {
     let [certificate, key] = ["node.crt", "node.key"].map(|name| certificates.path(name));
     let identity = Some(Identity { certificate, key });
@@ -211,14 +210,14 @@ fn shown_at(certificates: &Certificates, address: &str) -> Option<String> {
     let mut socket = std::net::TcpStream::connect(address).unwrap();
     socket.set_read_timeout(Some(std::time::Duration::from_millis(1))).unwrap();
     until("they know each other", || {
-        // Nothing is said to a stranger that says nothing.
+        // The node sends no data to a silent peer.
         let _ = session.read(&mut socket, &mut [0; 4096]);
         (!session.is_handshaking()).then_some(())
     });
     session.user()
 }
 
-/// Connections that stand go on with what they have; new ones show the new certificate.
+/// Existing connections stay open, and new ones use the new certificate.
 #[test]
 fn new_certificates_drop_no_connection() {
     let certificates = Certificates::new();

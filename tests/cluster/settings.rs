@@ -12,17 +12,17 @@ use crate::support::cluster::Cluster;
 use crate::support::server::{Exit, Server};
 use crate::support::{deadline, until};
 
-/// For tests about one leader: a machine that is busy with other tests must not bring an election.
+/// A long election timeout, so that a busy machine causes no election.
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
 
 #[test]
-fn heartbeats_and_elections_take_their_time() {
+fn the_heartbeat_interval_and_the_election_timeout_apply() {
     let flags = ["--heartbeat-ms", "1000", "--election-timeout-ms", "2000", "--trace-peers"];
     let start = Instant::now();
     let mut cluster = Cluster::start_with(3, 0, &flags);
     let leader = cluster.leader();
     let mut idle = cluster.text(leader);
-    assert!(!idle.raw().hears_within(Duration::from_secs(3)), "nothing was asked");
+    assert!(!idle.raw().is_readable_within(Duration::from_secs(3)), "nothing was asked");
     let log = cluster.terminate(leader).stderr;
     let sent = log.lines().filter(|line| line.contains(" HEARTBEAT term=")).count();
     // Two a second; by default it would be forty. Some more confirm the reads of this test.
@@ -38,13 +38,13 @@ fn heartbeats_and_elections_take_their_time() {
         let leads = |&id: &usize| cluster.node(id).status("role") == "leader";
         followers.iter().any(leads).then_some(())
     });
-    // They have heard it a second before, or later.
+    // The last heartbeat arrived at most a second earlier.
     assert!(start.elapsed() >= Duration::from_secs(1), "after {:?}", start.elapsed());
     cluster.resume(leader);
 }
 
 #[test]
-fn a_write_waits_for_its_quorum_as_long_as_set() {
+fn a_write_waits_for_the_configured_quorum_timeout() {
     let flags = [&CALM[..], &["--quorum-timeout-ms", "300"]].concat();
     let mut cluster = Cluster::start_with(3, 0, &flags);
     cluster.kill(cluster.followers()[0]);
@@ -106,13 +106,13 @@ fn sizes_are_limited() {
     assert!(reply.starts_with("ERROR MEMORY_LIMIT "), "{reply}");
     assert_eq!(client.ask("DELETE k0"), "OK");
     assert_eq!(client.ask("SET k0 v"), "OK");
-    // All nodes hold the same, and a follower sees that the refused one is not there.
+    // All nodes have equal data, and a follower does not have the refused write.
     let mut follower = cluster.text(cluster.followers()[0]);
     assert_eq!(follower.ask(&format!("GET k{}", keys - 1)), "NOT_FOUND");
     assert_eq!(follower.ask("GET k0"), "VALUE v");
 }
 
-/// Fills the client port of a node; the last connection of this test itself may still be going.
+/// Fills a node's client port. An earlier connection of this test may still be closing.
 fn crowd(cluster: &Cluster, id: usize, count: usize) -> Vec<Text> {
     let come = |_| {
         until("there is room", || {
@@ -124,13 +124,13 @@ fn crowd(cluster: &Cluster, id: usize, count: usize) -> Vec<Text> {
 }
 
 #[test]
-fn clients_leave_the_peers_their_room() {
+fn the_client_connection_limit_does_not_apply_to_peers() {
     let mut cluster = Cluster::start_with(3, 0, &["--connections-max", "4"]);
     let leader = cluster.leader();
     let [full, other] = cluster.followers()[..] else { panic!("two follow") };
     let mut clients = crowd(&cluster, full, 4);
     assert!(cluster.text(full).ask("PING").starts_with("ERROR BUSY "));
-    // Both have to find each other anew, and to elect one of them.
+    // The two nodes must reconnect and elect a leader.
     cluster.kill(other);
     cluster.start_node(other);
     cluster.kill(leader);
@@ -149,7 +149,7 @@ fn start_in_directory_of_3(cluster: &Cluster, flags: &str) -> Result<Server, Exi
 }
 
 #[test]
-fn a_node_knows_its_cluster_from_its_directory() {
+fn a_node_reads_its_membership_from_its_directory() {
     let mut cluster = Cluster::start(3);
     assert_eq!(cluster.text(cluster.leader()).ask("SET k v"), "OK");
     cluster.terminate(3);
@@ -176,24 +176,24 @@ fn a_node_knows_its_cluster_from_its_directory() {
     ] {
         let exit = start_in_directory_of_3(&cluster, flags).err().expect("it is another's");
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        assert!(exit.last_words().contains(words), "{}", exit.last_words());
-        assert!(exit.last_words().contains(cluster.data(3).to_str().unwrap()), "{exit:?}");
+        assert!(exit.error_line().contains(words), "{}", exit.error_line());
+        assert!(exit.error_line().contains(cluster.data(3).to_str().unwrap()), "{exit:?}");
     }
     cluster.start_node(3);
     cluster.wait_until_applied(&[1, 2, 3]);
 }
 
 #[test]
-fn the_directory_of_a_lone_node_is_no_member_s() {
+fn a_member_rejects_the_directory_of_a_single_node() {
     let mut lone = Server::start(&["--id", "3"]);
     assert_eq!(lone.text().ask("SET k v"), "OK");
     lone.terminate();
     let mut cluster = Cluster::prepare(3, 0, &[]);
     cluster.keep_data_in(3, lone.data().to_owned());
-    let exit = cluster.start_in_vain(3);
+    let exit = cluster.start_and_fail(3);
     assert_eq!(exit.code, Some(1), "{exit:?}");
     assert!(
-        exit.last_words().contains("the data directory belongs to another cluster"),
+        exit.error_line().contains("the data directory belongs to another cluster"),
         "{exit:?}"
     );
 }

@@ -202,7 +202,7 @@ fn a_directory_of_a_later_release_is_refused() {
     std::fs::rename(&guard, guard.with_file_name("segment-DO-NOT-REMOVE-needs-kvorum-99.0.0"))
         .unwrap();
     let exit = Server::try_start(server.data(), &["--repair-from-peers"]).err().unwrap();
-    assert!(exit.last_words().contains("99.0.0: this release cannot read"), "{exit:?}");
+    assert!(exit.error_line().contains("99.0.0: this release cannot read"), "{exit:?}");
 }
 
 #[test]
@@ -213,7 +213,7 @@ fn a_hold_must_be_a_known_cluster_version() {
             panic!("{value} is accepted")
         };
         assert_eq!(exit.code, Some(2));
-        assert!(exit.last_words().contains("8 for 0.1.2"), "{exit:?}");
+        assert!(exit.error_line().contains("8 for 0.1.2"), "{exit:?}");
     }
 }
 
@@ -302,14 +302,14 @@ mod previous_release {
         until("the directory is guarded", || guard.exists().then_some(()));
         cluster.terminate(1);
         let exit = cluster.try_start_release(1, Path::new(&old)).unwrap_err();
-        assert!(exit.code == Some(1) && exit.last_words().contains("needs-kvorum"), "{exit:?}");
+        assert!(exit.code == Some(1) && exit.error_line().contains("needs-kvorum"), "{exit:?}");
         let restore = |source: &Path, target: &str| {
             let mut restore = kvorum_at(Path::new(&old));
             restore.arg("restore").arg(source).arg("--data").arg(directory.path().join(target));
             restore.run().status.success()
         };
         assert!(!restore(&cluster.data(1), "truncated"));
-        // Its own backup is the remaining way back.
+        // Its own backup is the only remaining way to downgrade.
         assert!(restore(&directory.path().join("backup"), "restored"));
         cluster.start_node(1);
 

@@ -11,10 +11,10 @@ use crate::support::server::{Server, kvorum};
 
 const MIB: u64 = 1 << 20;
 
-/// What the files of a data directory take.
+/// Returns the total size of the files in a data directory.
 fn disk_bytes(data: &Path) -> u64 {
     let entries = fs::read_dir(data).unwrap();
-    // A file may go while the directory is read.
+    // A file may be deleted while the directory is read.
     entries.filter_map(|entry| entry.unwrap().metadata().ok()).map(|file| file.len()).sum()
 }
 
@@ -38,15 +38,15 @@ fn an_endless_overwrite_takes_bounded_disk_and_memory() {
     let deadline = std::time::Instant::now() + OUTPUT_TIMEOUT;
     while load.is_running() {
         assert!(std::time::Instant::now() < deadline, "the load does not finish");
-        // Asking paces the loop.
+        // The request throttles the loop.
         server.status("snapshot");
         disk_max = disk_max.max(disk_bytes(server.data()));
         memory_max = memory_max.max(resident_bytes(server.pid()));
     }
     assert!(load.wait().success());
     assert!(server.status_number("snapshot") > 100_000, "snapshots are taken all the time");
-    // Segments of 64 MiB: the one that is written, the next one, and what 16 MiB of growth between
-    // two snapshots and the older one of two need.
+    // Segments have 64 MiB. The bound covers the active one, the spare, and the log since the older
+    // snapshot, with 16 MiB between snapshots.
     assert!(disk_max < 2 * 2 * MIB + 420 * MIB, "{} MiB of disk", disk_max / MIB);
     let grown = memory_max.saturating_sub(memory_before) as u64;
     assert!(grown < 96 * MIB, "{} MiB more memory", grown / MIB);
@@ -66,8 +66,8 @@ fn a_follower_that_was_away_for_two_million_writes_gets_a_snapshot_under_load() 
     let arguments = ["--follow", "-c", "20", "-p", "32", "--key-space", "50000"];
     let sizes = ["--value-bytes", "16", "--requests", "1000000000"];
     let mut load = start_load(&servers, &[&arguments[..], &sizes].concat());
-    // The log goes on without it, but only after a while is nothing kept for it any more.
-    // Each step has its own time limit, because the whole takes minutes on a busy machine.
+    // The leader retains the log for the offline follower only for a while. Each step has its own
+    // timeout, because the loop takes minutes on a busy machine.
     for written in (100_000..=2_000_000).step_by(100_000) {
         cluster.node(leader).wait_for_status("last", |last| last > gone_at + written);
     }
@@ -84,9 +84,8 @@ fn a_follower_that_was_away_for_two_million_writes_gets_a_snapshot_under_load() 
     assert_eq!(cluster.text(away).ask("GET first"), "VALUE 1");
 }
 
-/// What it has installed it finds again, and so does who installs from it in turn.
 #[test]
-fn an_installed_snapshot_survives_restarts_and_is_handed_on() {
+fn an_installed_snapshot_survives_restarts_and_is_sent_to_other_members() {
     let arguments = ["--snapshot-log-bytes-min", "1mb"];
     let mut cluster = Cluster::start_with(3, 0, &arguments);
     let leader = cluster.leader();
@@ -106,8 +105,8 @@ fn an_installed_snapshot_survives_restarts_and_is_handed_on() {
         cluster.start_node(one);
         cluster.wait_until_applied(&[1, 2, 3]);
     }
-    // The third node loses all of its log; the one that has installed leads then.
-    // Who leads may have changed by itself, on a machine that is slow at the moment.
+    // The third node loses its whole log, and the node with the installed snapshot becomes the
+    // leader. A slow machine may cause other elections.
     loop {
         match cluster.leader() {
             leads if leads == one => break,
@@ -120,7 +119,7 @@ fn an_installed_snapshot_survives_restarts_and_is_handed_on() {
 }
 
 #[test]
-fn who_is_told_of_a_snapshot_finds_it_in_the_status() {
+fn an_acknowledged_snapshot_appears_in_the_status() {
     let server = Server::start(&[]);
     let mut client = server.text();
     for n in 0..20 {
@@ -134,7 +133,7 @@ fn who_is_told_of_a_snapshot_finds_it_in_the_status() {
 }
 
 #[test]
-fn the_newest_snapshot_is_damaged_and_the_one_before_and_the_log_are_used() {
+fn recovery_falls_back_to_the_older_snapshot_if_the_newest_is_damaged() {
     let mut server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET a 1"), "OK");

@@ -111,7 +111,7 @@ fn an_import_sets_expiry_times_in_the_order_of_its_lines() {
 }
 
 #[test]
-fn an_export_is_one_moment_in_parts_while_other_clients_write() {
+fn an_export_is_consistent_while_other_clients_write() {
     let server = Server::start(&[]);
     let (mut writer, mut reader) =
         (Resp::connect(server.address()), Resp::connect(server.address()));
@@ -224,7 +224,7 @@ fn an_export_includes_the_earlier_writes_of_its_pipeline() {
     let server = Server::start(&[]);
     let mut client = server.raw();
     let commands = [&["SET", "fresh", "1"][..], &["EXPORT", "BEGIN"], &["VERSION", "fresh"]];
-    client.send(commands.map(crate::support::resp::spell).concat().as_bytes());
+    client.send(commands.map(crate::support::resp::encode_text).concat().as_bytes());
     assert_eq!(client.line().unwrap().trim_end(), "+OK");
     let [export, version] =
         [(); 2].map(|()| client.line().unwrap()[1..].trim_end().parse::<u64>().unwrap());

@@ -30,7 +30,7 @@ fn config() -> WalConfig {
     }
 }
 
-/// A log, and beside it what is valid in it.
+/// A log, and a model of its valid batches.
 struct Log {
     writer: Writer,
     lsn: Lsn,
@@ -65,7 +65,7 @@ impl Log {
         self.batches.last().map(|batch| LogEnd::of(batch.header())).unwrap_or_default()
     }
 
-    /// A batch of so many entries, the first with a value of this length.
+    /// Appends a batch whose first entry has a value of this length.
     fn batch(&mut self, entries: usize, value_bytes: usize) {
         let end = self.end();
         let mut builder = BatchBuilder::new(end.index.next());
@@ -89,13 +89,13 @@ impl Log {
         self.again(builder.seal(self.term, end.time, end.crc).unwrap());
     }
 
-    /// A batch that was made before, perhaps in the log before.
+    /// Appends an existing batch, which may have been truncated earlier.
     fn again(&mut self, batch: Batch) {
         self.stage(&Record::Batch(batch.clone()));
         self.batches.push(batch);
     }
 
-    /// Takes back the last batches.
+    /// Truncates the last batches.
     fn truncate(&mut self, count: usize) -> Vec<Batch> {
         let cut = self.batches.split_off(self.batches.len() - count);
         let end = self.end();
@@ -110,7 +110,7 @@ impl Log {
     }
 }
 
-/// Asks for what is in `batches`, which are valid and begin with index 1.
+/// Builds a fetch for `batches`, which are valid and start at index 1.
 fn fetch(batches: &[Batch], member: u16, from: u64, end: u64, bytes_max: usize) -> Fetch {
     let mut terms: Vec<(LogIndex, Term)> = Vec::new();
     for header in batches.iter().map(Batch::header) {
@@ -124,7 +124,7 @@ fn fetch(batches: &[Batch], member: u16, from: u64, end: u64, bytes_max: usize) 
     Fetch { member, from, end, bytes_max, terms }
 }
 
-/// What the answer has to be.
+/// Returns the expected result of a fetch.
 fn expected<'b>(batches: &'b [Batch], fetch: &Fetch) -> &'b [Batch] {
     let first = batches.partition_point(|batch| batch.header().last_index() < fetch.from);
     let mut bytes = 0;
@@ -184,8 +184,7 @@ fn every_valid_batch_is_found_and_no_leftover_in_random_histories() {
                     let count = rng.random_range(1..=log.batches.len().min(12));
                     let cut = log.truncate(count);
                     log.enter_term();
-                    // What a leader had cut off may come back from another one that kept it,
-                    // with something else in between.
+                    // A later leader may resend truncated batches, after other records.
                     if rng.random_bool(0.5) {
                         if rng.random_bool(0.5) {
                             log.batch(1, 10);
@@ -195,7 +194,7 @@ fn every_valid_batch_is_found_and_no_leftover_in_random_histories() {
                         let back = rng.random_range(0..=cut.len());
                         cut.into_iter().take(back).for_each(|batch| log.again(batch));
                     }
-                    // Nothing that was cut off was ever fetched: it was not committed.
+                    // Truncated batches were uncommitted, and so were never fetched.
                     let next = log.end().index.0 + 1;
                     followers.iter_mut().for_each(|follower| *follower = next.min(*follower));
                 }
@@ -215,7 +214,7 @@ fn every_valid_batch_is_found_and_no_leftover_in_random_histories() {
                     *follower = check(&mut fetcher, &log.batches, &fetch);
                 }
             }
-            // One that jumps, and does not always ask for all there is.
+            // A reader with random positions and limits.
             let from = rng.random_range(1..=next);
             let end = rng.random_range(from..=next);
             check(&mut fetcher, &log.batches, &fetch(&log.batches, 9, from, end, bytes_max));
@@ -244,7 +243,7 @@ fn a_batch_that_comes_back_after_a_truncation_is_found() {
 }
 
 #[test]
-fn the_answer_keeps_to_its_limits() {
+fn a_fetch_respects_its_limits() {
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
     for _ in 0..4 {
@@ -295,7 +294,7 @@ fn a_member_that_lags_reads_each_segment_about_once() {
 }
 
 #[test]
-fn what_was_given_up_is_missed_by_name_and_what_is_left_is_found() {
+fn compacted_entries_are_reported_and_the_rest_is_found() {
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
     let mut fetcher = Fetcher::new(disk.handle());
@@ -305,7 +304,7 @@ fn what_was_given_up_is_missed_by_name_and_what_is_left_is_found() {
         log.sync();
         let next = log.end().index.0 + 1;
         if round == 60 {
-            // A member that will find its place gone.
+            // This reader's position is about to be compacted.
             check(&mut fetcher, &log.batches, &fetch(&log.batches, 7, 1, 20, 1000));
         }
         if round % 20 == 19 && round > 60 {
@@ -322,14 +321,14 @@ fn what_was_given_up_is_missed_by_name_and_what_is_left_is_found() {
     let next = log.end().index.0 + 1;
     let error = fetcher.fetch(&fetch(&log.batches, 4, 1, next, 1000)).unwrap_err();
     assert!(matches!(error, WalError::Missing { .. }), "{error}");
-    // A cursor in a file that is gone, or another segment by now.
+    // The cursor's file has been deleted or recycled.
     let error = fetcher.fetch(&fetch(&log.batches, 7, 3, next, 1000)).unwrap_err();
     assert!(matches!(error, WalError::Io { .. } | WalError::Corrupt { .. }), "{error}");
     check(&mut fetcher, &log.batches, &fetch(&log.batches, 7, next - 1, next, 1000));
 }
 
 #[test]
-fn damage_is_named_and_what_stands_before_it_is_served() {
+fn damage_is_reported_and_earlier_entries_are_served() {
     const NAME: &str = "segment-0000000000000001.log";
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
@@ -368,7 +367,7 @@ fn damage_is_named_and_what_stands_before_it_is_served() {
 }
 
 #[test]
-fn what_is_not_there_yet_is_an_error_and_found_when_it_is() {
+fn fetching_an_entry_fails_until_it_is_written() {
     let disk = MemoryDisk::new();
     let mut log = Log::on(&disk);
     let mut fetcher = Fetcher::new(disk.handle());
@@ -422,7 +421,7 @@ fn follow_beside_a_writer(directory: &Path, direct_io: bool) {
         let is_all = durable.load(Ordering::Acquire) == u64::MAX;
         let batches = valid.lock().unwrap().clone();
         let end = batches.last().map_or(1, |batch: &Batch| batch.header().last_index().0 + 1);
-        // As the core: the last ones are still in memory, and may be taken back.
+        // As in the core, the last batches are still in memory and may be truncated.
         let end = if is_all { end } else { end.saturating_sub(8).max(next) };
         let first = batches.partition_point(|batch| batch.header().last_index().0 < end);
         let end = batches[..first].last().map_or(end, |batch| batch.header().last_index().0 + 1);
@@ -439,7 +438,7 @@ fn follow_beside_a_writer(directory: &Path, direct_io: bool) {
 }
 
 #[test]
-fn a_follower_keeps_up_beside_the_writer_of_files() {
+fn fetches_keep_up_with_a_concurrent_writer() {
     for direct_io in [true, false] {
         let temp = tempfile::tempdir().unwrap();
         follow_beside_a_writer(temp.path(), direct_io);

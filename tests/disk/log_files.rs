@@ -16,13 +16,13 @@ use kvorum_protocol::{
 };
 
 #[derive(Default)]
-struct Told {
+struct Replayed {
     records: Vec<Lsn>,
     entries: u64,
     progress: u64,
 }
 
-impl RecoverySink for Told {
+impl RecoverySink for Replayed {
     fn record(
         &mut self,
         lsn: Lsn,
@@ -50,14 +50,14 @@ fn config() -> WalConfig {
     }
 }
 
-fn open(directory: &Path, direct_io: bool) -> (Writer, Recovered, Told) {
-    let mut told = Told::default();
+fn open(directory: &Path, direct_io: bool) -> (Writer, Recovered, Replayed) {
+    let mut replayed = Replayed::default();
     let disk = Arc::new(FileDisk::open(directory, direct_io).unwrap());
-    let (writer, recovered) = wal::open(disk, config(), &mut told).unwrap();
-    (writer, recovered, told)
+    let (writer, recovered) = wal::open(disk, config(), &mut replayed).unwrap();
+    (writer, recovered, replayed)
 }
 
-/// One SET with a value of this length, behind `end`.
+/// Builds a batch after `end` with one SET of this value length.
 fn set(end: &mut LogEnd, value_bytes: usize) -> Record {
     let value = vec![b'v'; value_bytes];
     batch(end, &[Command::new(Op::Set { key: b"a key", value: &value })])
@@ -80,7 +80,7 @@ fn vote() -> Record {
 }
 
 #[test]
-fn what_was_synced_comes_back_from_files_written_directly_and_through_the_cache() {
+fn synced_records_are_recovered_with_direct_and_buffered_io() {
     for direct_io in [false, true] {
         let temp = tempfile::tempdir().unwrap();
         let (mut writer, recovered, _) = open(temp.path(), direct_io);
@@ -96,19 +96,19 @@ fn what_was_synced_comes_back_from_files_written_directly_and_through_the_cache(
             writer.maintain(Instant::now()).unwrap();
         }
         writer.close().unwrap();
-        // Back with the other kind of I/O.
-        let (writer, recovered, told) = open(temp.path(), !direct_io);
+        // Reopens the log with the other kind of I/O.
+        let (writer, recovered, replayed) = open(temp.path(), !direct_io);
         assert_eq!(recovered.last_lsn, lsn);
         assert_eq!(recovered.state.end, end);
         assert!(recovered.cut.is_none() && !recovered.first_boot && recovered.segments > 3);
-        assert_eq!(told.records, (1..=lsn.0).map(Lsn).collect::<Vec<_>>());
-        assert!(told.progress > 3);
+        assert_eq!(replayed.records, (1..=lsn.0).map(Lsn).collect::<Vec<_>>());
+        assert!(replayed.progress > 3);
         drop(writer);
     }
 }
 
 #[test]
-fn the_next_segment_is_ready_before_it_is_needed_and_old_ones_are_used_again() {
+fn segments_are_preallocated_and_recycled() {
     let temp = tempfile::tempdir().unwrap();
     let (mut writer, _, _) = open(temp.path(), false);
     writer.stage(Lsn(1), &vote());
@@ -130,7 +130,7 @@ fn the_next_segment_is_ready_before_it_is_needed_and_old_ones_are_used_again() {
         }
         assert!(writer.room() >= footprint(256 << 10));
     }
-    // 20 MB went through; what is left is the active segment, a spare, one to recycle.
+    // After 20 MB, only the active segment, a spare and one to recycle remain.
     drop(writer);
     let segments = std::fs::read_dir(temp.path()).unwrap();
     let names: Vec<_> = segments.map(|entry| entry.unwrap().file_name()).collect();
@@ -138,18 +138,18 @@ fn the_next_segment_is_ready_before_it_is_needed_and_old_ones_are_used_again() {
     assert!(count <= 4, "{names:?}");
     let disk = Arc::new(FileDisk::open(temp.path(), false).unwrap());
     let config = WalConfig { snapshot_index: end.index, ..config() };
-    let (_, recovered) = wal::open(disk, config, &mut Told::default()).unwrap();
+    let (_, recovered) = wal::open(disk, config, &mut Replayed::default()).unwrap();
     assert_eq!((recovered.last_lsn, recovered.state.end), (lsn, end));
     assert_eq!(recovered.state.term, Term(1), "though the vote's own segment is gone");
 }
 
-/// Whoever writes without a pause for the background work still uses what is there.
+/// Segments are recycled even if the writer never pauses for maintenance.
 #[test]
-fn a_segment_that_is_needed_at_once_is_made_of_an_old_one() {
+fn an_urgently_needed_segment_is_recycled_from_an_old_one() {
     let temp = tempfile::tempdir().unwrap();
     let disk = Arc::new(FileDisk::open(temp.path(), false).unwrap());
     let config = WalConfig { segment_bytes_max: 1 << 20, ..config() };
-    let (mut writer, _) = wal::open(disk, config, &mut Told::default()).unwrap();
+    let (mut writer, _) = wal::open(disk, config, &mut Replayed::default()).unwrap();
     let mut end = LogEnd::default();
     writer.stage(Lsn(1), &vote());
     for lsn in 2..=50 {
@@ -171,7 +171,7 @@ fn a_second_process_and_another_node_are_refused() {
     drop(writer);
     let other = WalConfig { identity: Identity::random(NodeId(9), None), ..config() };
     let disk = Arc::new(FileDisk::open(temp.path(), false).unwrap());
-    let error = wal::open(disk, other, &mut Told::default()).err().unwrap();
+    let error = wal::open(disk, other, &mut Replayed::default()).err().unwrap();
     assert!(matches!(error, WalError::OtherNode { .. }), "{error}");
 }
 
@@ -234,10 +234,9 @@ fn a_dump_shows_every_record_of_a_log_in_use() {
     assert!(summary.tail.torn.is_none());
 }
 
-/// What is asked when two nodes disagree: who led and was voted for, which entries came from whom,
-/// which were taken back, and what each knew to be decided.
+/// Debugging diverged nodes needs the leaders, votes, truncations and commit indexes.
 #[test]
-fn an_outline_tells_the_story_of_a_member_without_the_entries() {
+fn an_outline_shows_terms_votes_and_truncations_without_entries() {
     let temp = tempfile::tempdir().unwrap();
     let (mut writer, _, _) = open(temp.path(), false);
     let mut end = LogEnd::default();
@@ -283,7 +282,7 @@ MARK synced=8192 commit=2
 }
 
 #[test]
-fn verify_tells_a_torn_tail_from_damage() {
+fn verify_distinguishes_a_torn_tail_from_damage() {
     use std::os::unix::fs::FileExt;
     let temp = tempfile::tempdir().unwrap();
     let (mut writer, _, _) = open(temp.path(), false);
@@ -298,7 +297,7 @@ fn verify_tells_a_torn_tail_from_damage() {
     let path = temp.path().join("segment-0000000000000001.log");
     let file = std::fs::File::options().write(true).open(path).unwrap();
     let flip = |offset: u64| file.write_all_at(&[0xee], offset).unwrap();
-    // In the last group: nothing behind it says that it was ever durable.
+    // In the last group, no later record proves that the data was durable.
     flip(12288 + 150);
     let mut text = Vec::new();
     let summary = wal::verify(temp.path(), &mut text).unwrap();
@@ -349,7 +348,7 @@ fn a_log_can_be_verified_at_any_moment_while_it_is_written() {
 
 /// Large groups leave segments reserved, and small ones write zeros ahead of themselves there.
 #[test]
-fn large_and_small_groups_in_turns_are_all_read_back() {
+fn alternating_large_and_small_groups_are_all_read_back() {
     for direct_io in [true, false] {
         let directory = tempfile::tempdir().unwrap();
         let (mut writer, ..) = open(directory.path(), direct_io);
@@ -363,7 +362,7 @@ fn large_and_small_groups_in_turns_are_all_read_back() {
             }
         }
         drop(writer);
-        let (_, recovered, told) = open(directory.path(), direct_io);
-        assert_eq!((told.entries, recovered.cut.is_none()), (end.index.0, true));
+        let (_, recovered, replayed) = open(directory.path(), direct_io);
+        assert_eq!((replayed.entries, recovered.cut.is_none()), (end.index.0, true));
     }
 }

@@ -30,7 +30,7 @@ fn damage(path: &Path, block: usize) {
     fs::write(path, bytes).unwrap();
 }
 
-/// Runs `kvorum repair`: its exit code, and what it says.
+/// Runs `kvorum repair`, and returns its exit code and output.
 fn repair(data: &Path) -> (Option<i32>, String) {
     let output = kvorum().arg("repair").arg("--data").arg(data).run();
     let words = [output.stdout, output.stderr].concat();
@@ -52,23 +52,23 @@ fn assert_has_keys(cluster: &Cluster, id: usize, count: usize) {
 }
 
 #[test]
-fn a_damaged_follower_gives_up_what_is_bad_and_is_filled_again() {
+fn a_damaged_follower_truncates_its_log_and_catches_up() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
-    let hurt = cluster.followers()[0];
+    let damaged = cluster.followers()[0];
     write_keys(&cluster, leader, 0, 100);
     cluster.wait_until_applied(&[1, 2, 3]);
     for (round, by_flag) in [(1, false), (2, true)] {
-        cluster.kill(hurt);
+        cluster.kill(damaged);
         write_keys(&cluster, leader, 100 * round, 100 * round + 100);
-        let data = cluster.data(hurt);
+        let data = cluster.data(damaged);
         damage(&segments(&data)[0], 30);
-        let refused = cluster.start_in_vain(hurt);
+        let refused = cluster.start_and_fail(damaged);
         assert_eq!(refused.code, Some(1));
-        assert!(refused.last_words().contains("is corrupt at offset 122880"), "{refused:?}");
-        assert!(refused.last_words().contains("kvorum repair"), "{refused:?}");
+        assert!(refused.error_line().contains("is corrupt at offset 122880"), "{refused:?}");
+        assert!(refused.error_line().contains("kvorum repair"), "{refused:?}");
         if by_flag {
-            cluster.start_node_with(hurt, &["--repair-from-peers"]);
+            cluster.start_node_with(damaged, &["--repair-from-peers"]);
         } else {
             let (code, words) = repair(&data);
             assert_eq!(code, Some(0), "{words}");
@@ -80,45 +80,45 @@ fn a_damaged_follower_gives_up_what_is_bad_and_is_filled_again() {
                 (code, words),
                 (Some(0), format!("{}: nothing to repair\n", data.display()))
             );
-            cluster.start_node(hurt);
+            cluster.start_node(damaged);
         }
         cluster.wait_until_applied(&[1, 2, 3]);
-        assert_has_keys(&cluster, hurt, 100 * round + 100);
+        assert_has_keys(&cluster, damaged, 100 * round + 100);
     }
-    // It is a member like every other: the third may go now.
-    let other = (1..=3).find(|id| ![leader, hurt].contains(id)).unwrap();
+    // The repaired node counts towards the quorum, so the third node can stop.
+    let other = (1..=3).find(|id| ![leader, damaged].contains(id)).unwrap();
     cluster.kill(other);
-    write_keys(&cluster, cluster.leader_of(&[leader, hurt]), 300, 310);
+    write_keys(&cluster, cluster.leader_of(&[leader, damaged]), 300, 310);
 }
 
-/// One of two holders of an acknowledged write loses it, and the other is away: those who are left
-/// are a majority, and must not form one without it.
+/// One of the two nodes with an acknowledged write loses it, and the other is down. The remaining
+/// majority must not elect a leader that lacks the write.
 #[test]
-fn what_a_damaged_node_has_acknowledged_is_not_lost() {
+fn writes_acknowledged_by_a_damaged_node_are_not_lost() {
     let mut cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "1000"]);
     let leader = cluster.leader();
-    let [hurt, behind] = cluster.followers()[..] else { panic!("three nodes") };
+    let [damaged, lagging] = cluster.followers()[..] else { panic!("three nodes") };
     write_keys(&cluster, leader, 0, 50);
     cluster.wait_until_applied(&[1, 2, 3]);
-    cluster.kill(behind);
+    cluster.kill(lagging);
     write_keys(&cluster, leader, 50, 60);
-    cluster.wait_until_applied(&[leader, hurt]);
-    cluster.kill(hurt);
+    cluster.wait_until_applied(&[leader, damaged]);
+    cluster.kill(damaged);
     cluster.kill(leader);
-    // It keeps less than the one has that was away, which could win an election among the two.
-    let data = cluster.data(hurt);
+    // The repaired log is shorter than that of the lagging node, which could thus win an election.
+    let data = cluster.data(damaged);
     damage(&segments(&data)[0], 30);
     let (code, words) = repair(&data);
     assert_eq!(code, Some(0), "{words}");
-    cluster.start_node(hurt);
-    cluster.start_node(behind);
+    cluster.start_node(damaged);
+    cluster.start_node(lagging);
     // Long enough for many elections.
     let patience = Instant::now() + Duration::from_secs(4);
     while Instant::now() < patience {
-        for id in [hurt, behind] {
+        for id in [damaged, lagging] {
             assert_ne!(cluster.node(id).status("role"), "leader", "node {id} lacks what was said");
         }
-        let answer = cluster.text(behind).ask("SET k0 forked");
+        let answer = cluster.text(lagging).ask("SET k0 forked");
         assert!(answer.starts_with("ERROR "), "{answer}");
     }
     cluster.start_node(leader);
@@ -129,7 +129,7 @@ fn what_a_damaged_node_has_acknowledged_is_not_lost() {
 }
 
 #[test]
-fn a_snapshot_that_the_log_begins_behind_is_damaged_and_a_peer_has_another() {
+fn a_damaged_base_snapshot_is_replaced_from_a_peer() {
     let mut cluster = Cluster::start_with(3, 0, &["--snapshot-log-bytes-min", "1mb"]);
     let servers = cluster.servers();
     let load = ["--follow", "-c", "4", "-p", "32", "--key-space", "500", "--requests", "200000"];
@@ -138,12 +138,12 @@ fn a_snapshot_that_the_log_begins_behind_is_damaged_and_a_peer_has_another() {
     assert!(bench.run().status.success());
     // The load may have caused an election.
     let leader = cluster.leader();
-    let hurt = cluster.followers()[0];
-    cluster.node(hurt).wait_for_status("log_from", |from| from > 1000);
+    let damaged = cluster.followers()[0];
+    cluster.node(damaged).wait_for_status("log_from", |from| from > 1000);
     write_keys(&cluster, leader, 0, 20);
     cluster.wait_until_applied(&[1, 2, 3]);
-    cluster.kill(hurt);
-    let data = cluster.data(hurt);
+    cluster.kill(damaged);
+    let data = cluster.data(damaged);
     let names = fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
     let is_snapshot = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "kv");
     for path in names.filter(is_snapshot) {
@@ -152,25 +152,25 @@ fn a_snapshot_that_the_log_begins_behind_is_damaged_and_a_peer_has_another() {
         bytes[middle] ^= 1;
         fs::write(&path, bytes).unwrap();
     }
-    let refused = cluster.start_in_vain(hurt);
-    assert!(refused.last_words().contains("is corrupt at offset"), "{refused:?}");
-    cluster.start_node_with(hurt, &["--repair-from-peers"]);
+    let refused = cluster.start_and_fail(damaged);
+    assert!(refused.error_line().contains("is corrupt at offset"), "{refused:?}");
+    cluster.start_node_with(damaged, &["--repair-from-peers"]);
     cluster.wait_until_applied(&[1, 2, 3]);
-    assert_has_keys(&cluster, hurt, 20);
-    cluster.kill(hurt);
-    cluster.start_node(hurt);
+    assert_has_keys(&cluster, damaged, 20);
+    cluster.kill(damaged);
+    cluster.start_node(damaged);
     cluster.wait_until_applied(&[1, 2, 3]);
 }
 
 #[test]
-fn what_can_not_be_repaired_is_left_as_it_is() {
+fn an_unrepairable_directory_is_left_unchanged() {
     let image = |data: &Path| -> Vec<(PathBuf, Vec<u8>)> {
         let mut names: Vec<_> =
             fs::read_dir(data).unwrap().map(|entry| entry.unwrap().path()).collect();
         names.sort();
         names.into_iter().map(|path| (path.clone(), fs::read(&path).unwrap())).collect()
     };
-    // Alone: nobody has what is lost.
+    // A single node has no peer that could supply the lost entries.
     let mut server = Server::start(&[]);
     let (code, words) = repair(server.data());
     assert_eq!(code, Some(1), "{words}");
@@ -185,20 +185,20 @@ fn what_can_not_be_repaired_is_left_as_it_is() {
     assert_eq!(code, Some(1), "{words}");
     assert!(words.contains("lists no other voter"), "{words}");
     let refused = Server::try_start(server.data(), &["--repair-from-peers"]).err().unwrap();
-    assert!(refused.last_words().contains("lists no other voter"), "{refused:?}");
+    assert!(refused.error_line().contains("lists no other voter"), "{refused:?}");
     assert_eq!(image(server.data()), before);
-    // The end itself is damaged: what the node has promised last can not be told.
+    // The tail is damaged, so the last term, vote and index are unknown.
     let mut cluster = Cluster::start(3);
-    let hurt = cluster.followers()[0];
+    let damaged = cluster.followers()[0];
     write_keys(&cluster, cluster.leader(), 0, 20);
     cluster.wait_until_applied(&[1, 2, 3]);
     until("a mark is set", || {
-        let bytes = fs::read(&segments(&cluster.data(hurt))[0]).unwrap();
+        let bytes = fs::read(&segments(&cluster.data(damaged))[0]).unwrap();
         let last = bytes.chunks(BLOCK_BYTES).rfind(|block| block.starts_with(b"KVR1"))?;
         (last[20] == 6).then_some(())
     });
-    cluster.kill(hurt);
-    let data = cluster.data(hurt);
+    cluster.kill(damaged);
+    let data = cluster.data(damaged);
     let path = &segments(&data)[0];
     let mut bytes = fs::read(path).unwrap();
     bytes[16] ^= 1;
@@ -212,7 +212,7 @@ fn what_can_not_be_repaired_is_left_as_it_is() {
     );
     assert!(words.contains("kvorum member remove"), "{words}");
     assert_eq!(image(&data), before);
-    // Nothing is made where no node ever was.
+    // Repair does not create a missing directory.
     let nowhere = data.join("nowhere");
     let (code, words) = repair(&nowhere);
     assert_eq!(code, Some(1), "{words}");

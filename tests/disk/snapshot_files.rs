@@ -26,7 +26,7 @@ fn name_of(info: &SnapshotInfo) -> String {
 }
 
 #[test]
-fn a_snapshot_is_the_state_of_its_cut_for_any_number_of_threads_and_slices() {
+fn a_snapshot_equals_the_state_at_its_index_for_any_threads_and_slices() {
     for (keys, value_bytes, slice_bytes) in
         [(0, 0, 1), (1, 10, 1), (2000, 100, 999), (9000, 1500, 40_000), (300, 200_000, 1 << 20)]
     {
@@ -48,7 +48,7 @@ fn a_snapshot_is_the_state_of_its_cut_for_any_number_of_threads_and_slices() {
 }
 
 #[test]
-fn a_reader_hands_out_what_makes_the_same_snapshot_again() {
+fn the_output_of_a_reader_reproduces_the_snapshot() {
     let (disk, info) = small();
     let name = name_of(&info);
     let mut reader = Reader::open(&disk, &name, None).unwrap();
@@ -93,7 +93,7 @@ fn a_flipped_bit_anywhere_is_refused() {
 }
 
 #[test]
-fn a_file_that_ends_early_or_goes_on_is_refused() {
+fn a_truncated_or_extended_file_is_refused() {
     let (disk, info) = small();
     let name = name_of(&info);
     let good = disk.contents(&name);
@@ -105,12 +105,13 @@ fn a_file_that_ends_early_or_goes_on_is_refused() {
     for more in [1, 4096] {
         disk.tamper(&name, [&good[..], &vec![0; more]].concat());
         let error = load(&disk, &info, 1).unwrap_err();
-        let is_told = matches!(error, SnapshotError::Corrupt { fault: Fault::TrailingBytes, .. });
-        assert!(is_told, "{error}");
+        let is_reported =
+            matches!(error, SnapshotError::Corrupt { fault: Fault::TrailingBytes, .. });
+        assert!(is_reported, "{error}");
     }
 }
 
-/// Whole blocks that are sound by themselves, but not there.
+/// The blocks are valid, but misplaced.
 #[test]
 fn chunks_that_moved_or_belong_to_another_snapshot_are_refused() {
     let (disk, info) = small();
@@ -142,7 +143,7 @@ fn chunks_that_moved_or_belong_to_another_snapshot_are_refused() {
 }
 
 #[test]
-fn a_key_or_a_session_that_is_there_twice_is_refused() {
+fn a_duplicate_key_or_session_is_refused() {
     let mut living = Living::new(5, 10);
     let mut head = living.head();
     head.keys = 10;
@@ -169,7 +170,7 @@ fn a_key_or_a_session_that_is_there_twice_is_refused() {
 }
 
 #[test]
-fn what_is_not_the_state_of_the_cut_is_refused() {
+fn contents_that_contradict_the_header_are_refused() {
     let mut living = Living::new(5, 10);
     let mut head = living.head();
     let mut items = Vec::new();
@@ -202,7 +203,7 @@ fn what_is_not_the_state_of_the_cut_is_refused() {
 }
 
 #[test]
-fn other_versions_clusters_and_indexes_are_named() {
+fn a_wrong_version_cluster_or_index_is_reported() {
     let (disk, info) = small();
     let name = name_of(&info);
     let other = snapshot::verify(&disk, &name, Some(ClusterId(9))).unwrap_err().to_string();
@@ -246,9 +247,9 @@ fn strays_larger_than_a_chunk_are_divided() {
     assert!(load(&disk, &info, 2).unwrap().1 == expected);
 }
 
-/// Whether a name is durable is not known when the sync of the directory fails.
+/// After a failed directory sync, the rename may not be durable.
 #[test]
-fn a_snapshot_whose_name_may_not_be_durable_is_none() {
+fn a_snapshot_is_discarded_if_the_directory_sync_fails() {
     for fails in [Failure::Io, Failure::Full] {
         let disk = MemoryDisk::new();
         let mut living = Living::new(30, 40);
@@ -256,16 +257,16 @@ fn a_snapshot_whose_name_may_not_be_durable_is_none() {
         disk.fail_next(Operation::SyncDirectory, 0, fails);
         living.write_snapshot(disk.handle(), 200).unwrap_err();
         assert_eq!(snapshot::list(&disk).unwrap(), std::slice::from_ref(&older));
-        // The next one finds nothing in its way.
+        // No leftover file blocks the next snapshot.
         let newer = living.write_snapshot(disk.handle(), 200).unwrap();
         assert_eq!(snapshot::list(&disk).unwrap(), [newer, older]);
     }
 }
 
-/// A crash between the name and the sync of the directory leaves a snapshot that the next power cut
-/// may take away: whoever starts from it has made sure before.
+/// After a crash between the rename and the directory sync, a power cut could still remove the
+/// snapshot. Recovery must therefore sync the directory.
 #[test]
-fn a_snapshot_that_is_there_at_the_start_stays() {
+fn a_snapshot_found_at_startup_is_made_durable() {
     let disk = MemoryDisk::new();
     let mut living = Living::new(30, 40);
     let info = living.write_snapshot(disk.handle(), 200).unwrap();
@@ -279,7 +280,7 @@ fn a_snapshot_that_is_there_at_the_start_stays() {
 }
 
 #[test]
-fn snapshots_on_real_files_are_listed_loaded_and_none_of_the_log_s_business() {
+fn snapshot_files_are_listed_loaded_and_ignored_by_the_log() {
     for direct_io in [false, true] {
         let temp = tempfile::tempdir().unwrap();
         let disk = Arc::new(FileDisk::open(temp.path(), direct_io).unwrap());
@@ -312,7 +313,7 @@ fn verify_command(file: &Path) -> Output {
 }
 
 #[test]
-fn the_command_says_what_a_snapshot_is_or_what_is_wrong_with_it() {
+fn verify_describes_a_snapshot_or_its_damage() {
     let temp = tempfile::tempdir().unwrap();
     let (disk, info) = small();
     let good = disk.contents(&name_of(&info));
@@ -333,9 +334,9 @@ fn the_command_says_what_a_snapshot_is_or_what_is_wrong_with_it() {
         let output = verify_command(path);
         assert_eq!(output.status.code(), Some(1));
         assert!(output.stdout.is_empty());
-        let said = String::from_utf8(output.stderr).unwrap();
-        assert!(said.lines().count() == 1 && said.contains(expected), "{said}");
-        assert!(said.contains(path.to_str().unwrap()), "{said}");
+        let printed = String::from_utf8(output.stderr).unwrap();
+        assert!(printed.lines().count() == 1 && printed.contains(expected), "{printed}");
+        assert!(printed.contains(path.to_str().unwrap()), "{printed}");
     };
     let with = |bytes: &[u8]| {
         std::fs::write(&file, bytes).unwrap();

@@ -19,8 +19,7 @@ use support::server::kvorum;
 
 use support::process::Run as _;
 
-/// What a person sees before the first command of a page: a node on the default port, and patience
-/// until the nodes that were started say that they are ready.
+/// The shell code before each page's commands, which waits until started nodes are ready.
 const PRELUDE: &str = r#"
 set -e -o pipefail
 ip link set lo up
@@ -40,22 +39,22 @@ const NODE: &str = "kvorum 2>node.log &\nawait_nodes\n";
 
 /// A file of the manual.
 struct Page {
-    /// From the root, with slashes.
+    /// The path relative to the repository's root.
     path: String,
     text: String,
 }
 
 /// A fenced block.
 struct Block<'a> {
-    /// Of the fence, from 1.
+    /// The line number of the fence, from 1.
     line: usize,
-    /// What stands behind the fence's backticks.
+    /// The info string after the fence's backticks.
     info: &'a str,
     text: String,
 }
 
 impl Block<'_> {
-    /// The example that is the same program.
+    /// Returns the example file that has this block's program.
     fn example(&self) -> String {
         let examples = fs::read_dir(root().join("examples")).expect("there are examples");
         let mut paths = examples.map(|entry| entry.expect("a file").path());
@@ -105,7 +104,7 @@ impl Page {
         blocks
     }
 
-    /// The text without its blocks and without what is code in a line.
+    /// Returns the text without code blocks and inline code.
     fn prose(&self) -> String {
         let mut is_code = false;
         let mut prose = String::new();
@@ -150,8 +149,8 @@ impl Page {
     }
 }
 
-/// Runs a script in namespaces of its own, where all ports are free and nothing outlives it.
-/// Answers what it said when it failed.
+/// Runs a script in private namespaces, where all ports are free and no process outlives it.
+/// Returns its output if it fails.
 fn run(script: &str) -> Result<(), String> {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");
     let work = directory.path().join("work");
@@ -166,9 +165,9 @@ fn run(script: &str) -> Result<(), String> {
         command.env_remove(name);
     }
     let output = command.current_dir(&work).stdin(Stdio::null()).run();
-    let said = fs::read_to_string(directory.path().join("said")).unwrap_or_default();
+    let printed = fs::read_to_string(directory.path().join("said")).unwrap_or_default();
     let complaint = String::from_utf8_lossy(&output.stderr);
-    if output.status.success() { Ok(()) } else { Err(format!("{said}{complaint}")) }
+    if output.status.success() { Ok(()) } else { Err(format!("{printed}{complaint}")) }
 }
 
 /// The commands keep their default timeouts, which they can exceed if all pages run at once.
@@ -181,7 +180,7 @@ fn is_ours(name: &std::ffi::OsStr) -> bool {
 }
 
 #[test]
-fn the_commands_run_as_they_stand() {
+fn the_commands_run_as_written() {
     if let Err(reason) = support::try_tool("unshare", &[&ISOLATED[..], &["true"]].concat()) {
         return support::skipped("the commands of the manual", &reason);
     }
@@ -199,7 +198,7 @@ fn the_commands_run_as_they_stand() {
 }
 
 #[test]
-fn each_block_is_run_or_says_why_not() {
+fn each_block_is_run_or_states_why_not() {
     for page in pages() {
         for block in page.blocks() {
             let is_known = ["sh", "rust", "toml", "text", "yaml", "json"].contains(&block.info);
@@ -209,9 +208,9 @@ fn each_block_is_run_or_says_why_not() {
     }
 }
 
-/// Files move, and nobody thinks of the manual.
+/// Detects paths that are stale after a file has moved.
 #[test]
-fn the_files_it_names_are_there() {
+fn referenced_files_exist() {
     const FOLDERS: [&str; 5] = ["benches/", "examples/", "protocol/", "src/", "tests/"];
     for page in pages() {
         let words = page.text.split(|c: char| c.is_whitespace() || "`,;:()[]".contains(c));
@@ -223,7 +222,7 @@ fn the_files_it_names_are_there() {
 }
 
 #[test]
-fn links_lead_somewhere() {
+fn links_resolve() {
     let pages = pages();
     for page in &pages {
         let folder = Path::new(&page.path).parent().expect("a file is in a folder");

@@ -14,7 +14,7 @@ use crate::support::http::get;
 use crate::support::process::Run as _;
 use crate::support::server::Server;
 
-/// What a server tells of its metrics: name, kind, meaning.
+/// Returns the name, type and help text of each metric of a server.
 fn metrics() -> Vec<[String; 3]> {
     let http = Place::free().client;
     let _server = Server::start(&["--http-listen", &http]);
@@ -63,15 +63,15 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
     }
 }
 
-/// Runs promtool on something, and panics with what it has against it.
+/// Runs promtool, and panics with its output if it fails.
 fn promtool(arguments: &[&str]) {
     let output = Command::new("promtool").args(arguments).stdin(Stdio::null()).run();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success(), "promtool {arguments:?}: {said}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success(), "promtool {arguments:?}: {printed}");
 }
 
 #[test]
-fn prometheus_takes_the_alerts() {
+fn prometheus_accepts_the_alerts() {
     let rules = root().join("docs/prometheus-alerts.yml");
     promtool(&["check", "rules", rules.to_str().expect("UTF-8")]);
 }
@@ -82,15 +82,15 @@ fn alerts_fire_when_they_should() {
     promtool(&["test", "rules", cases.to_str().expect("UTF-8")]);
 }
 
-/// By the same parser: each query of the dashboard as a rule.
+/// Wraps each query in a rule, so that promtool parses it.
 #[test]
-fn prometheus_takes_the_queries_of_the_dashboard() {
+fn prometheus_accepts_the_dashboard_queries() {
     let text = fs::read_to_string(root().join("docs/grafana-dashboard.json")).expect("it is text");
     let dashboard: Value = serde_json::from_str(&text).expect("it is JSON");
     let panels = dashboard["panels"].as_array().expect("it has panels").iter();
     let targets = panels.flat_map(|panel| panel["targets"].as_array().into_iter().flatten());
     let queries = targets.map(|target| target["expr"].as_str().expect("it asks something"));
-    // What Grafana puts in.
+    // Substitutes Grafana's variables.
     let filled = queries.map(|query| query.replace("$__rate_interval", "1m"));
     let rules: Vec<Value> = filled
         .enumerate()

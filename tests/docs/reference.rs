@@ -16,20 +16,20 @@ use crate::support::server::{Server, kvorum};
 const BEGIN: &str = "<!-- made from the program: UPDATE_GOLDENFILES=1 cargo test --test docs -->\n";
 const END: &str = "<!-- end -->\n";
 
-/// Compares the table of a page with what it must be, or writes it.
+/// Compares a page's table with the generated one, or updates it.
 pub fn check(page: &str, table: &str) {
     let path = root().join("docs").join(page);
     let text = fs::read_to_string(&path).expect("a page is text");
     let (before, rest) = text.split_once(BEGIN).expect("it has a table");
-    let (found, behind) = rest.split_once(END).expect("the table has an end");
+    let (found, after) = rest.split_once(END).expect("the table has an end");
     if std::env::var_os("UPDATE_GOLDENFILES").is_some() {
-        fs::write(path, format!("{before}{BEGIN}{table}{END}{behind}")).expect("it can be written");
+        fs::write(path, format!("{before}{BEGIN}{table}{END}{after}")).expect("it can be written");
     } else {
         assert!(found == table, "docs/{page} is stale; {}it must be:\n{table}", &BEGIN[5..]);
     }
 }
 
-/// Text in a cell of a table.
+/// Escapes text for a table cell.
 pub fn cell(text: &str) -> String {
     text.replace('|', r"\|")
 }
@@ -125,7 +125,7 @@ fn syntax_of_all(of: &Value, between: &str) -> String {
     arguments.map(syntax).collect::<Vec<_>>().join(between)
 }
 
-/// An argument as a person would write it.
+/// Formats the syntax of an argument.
 fn syntax(argument: &Value) -> String {
     let text = |key: &str| argument[key].as_str().unwrap_or_default().to_owned();
     let has = |flag: &str| {

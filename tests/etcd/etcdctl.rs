@@ -52,7 +52,7 @@ fn a_saved_snapshot_is_a_backup() {
 }
 
 #[test]
-fn hashes_leadership_and_members() {
+fn hash_leadership_and_member_commands_work() {
     let mut kvorum = Kvorum::start(3);
     let hashes = |flags: &str| {
         let json = output(&mut etcdctl(&kvorum.urls(), &format!("endpoint hashkv -w json{flags}")));
@@ -99,7 +99,7 @@ fn hashes_leadership_and_members() {
 }
 
 #[test]
-fn users_roles_and_authentication() {
+fn user_role_and_auth_commands_work() {
     let kvorum = Kvorum::start(3);
     let at = kvorum.endpoint(kvorum.cluster.followers()[0]);
     let run = |words: &str| output(&mut etcdctl(at, words));
@@ -150,7 +150,7 @@ fn users_roles_and_authentication() {
 }
 
 #[test]
-fn keys_leases_and_the_cluster() {
+fn key_lease_and_cluster_commands_work() {
     let kvorum = Kvorum::start(3);
     let run = |words: &str| output(&mut etcdctl(&kvorum.urls(), words));
 

@@ -8,7 +8,7 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op, Request, SessionSequence};
 
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::Server;
 use crate::support::{deadline, until};
 
@@ -112,8 +112,8 @@ fn waiters_are_served_in_order_and_a_new_one_does_not_overtake_them() {
     let mut clients: Vec<Resp> = (0..3).map(|_| node.block("BLPOP k 0")).collect();
     // A script's pushes are seen only when they are applied.
     let mut late = node.server.raw();
-    let script = spell(&["EVAL", "return redis.call('RPUSH', 'k', 'a', 'b', 'c')", "0"]);
-    late.send((script + &spell(&["BLPOP", "k", "0"])).as_bytes());
+    let script = encode_text(&["EVAL", "return redis.call('RPUSH', 'k', 'a', 'b', 'c')", "0"]);
+    late.send((script + &encode_text(&["BLPOP", "k", "0"])).as_bytes());
     for (client, element) in clients.iter_mut().zip(["a", "b", "c"]) {
         assert_eq!(client.next(), popped("k", element));
     }
@@ -133,8 +133,11 @@ fn pops_directly_follow_their_push_in_the_log() {
     let before = node.last_index();
     // The pipelined pops are admitted before the push is applied, and still come too late.
     let mut producer = node.server.raw();
-    let commands =
-        [spell(&["RPUSH", "k", "a", "b"]), spell(&["LPOP", "k"]), spell(&["LPOP", "next"])];
+    let commands = [
+        encode_text(&["RPUSH", "k", "a", "b"]),
+        encode_text(&["LPOP", "k"]),
+        encode_text(&["LPOP", "next"]),
+    ];
     producer.send(commands.concat().as_bytes());
     assert_eq!(producer.bytes(14), b":2\r\n$-1\r\n$-1\r\n");
     assert_eq!(mover.next(), "$1 a ");
@@ -214,7 +217,9 @@ fn nothing_is_popped_for_a_client_that_is_gone() {
     node.await_blocked(0);
 
     let mut half_closed = node.server.raw();
-    half_closed.send((spell(&["BLPOP", "k", "0"]) + &spell(&["SET", "later", "1"])).as_bytes());
+    half_closed.send(
+        (encode_text(&["BLPOP", "k", "0"]) + &encode_text(&["SET", "later", "1"])).as_bytes(),
+    );
     half_closed.finish();
     assert_eq!(half_closed.rest(), b"");
 
@@ -405,7 +410,7 @@ fn xread_can_be_unblocked_denied_and_tracked() {
     assert_eq!(client.next(), invalidation);
     assert!(client.next().starts_with("%1 $1 s "));
     node.ask("XADD s 1-2 f v");
-    assert_eq!(client.heard(), [invalidation], "the reply is tracked too");
+    assert_eq!(client.received(), [invalidation], "the reply is tracked too");
     ask(&mut client, "CLIENT TRACKING OFF");
 
     node.block_on(&mut client, "XREAD BLOCK 0 STREAMS s $");
@@ -430,7 +435,9 @@ fn consumers_of_an_idle_stream_write_nothing_and_are_served_in_order() {
     // The pipelined read is admitted before the entry is applied, and still comes too late.
     let mut producer = node.server.raw();
     let commands = ["XADD s 1-1 f v", "XREADGROUP GROUP g late STREAMS s >"];
-    producer.send(commands.map(|it| spell(&it.split(' ').collect::<Vec<_>>())).concat().as_bytes());
+    producer.send(
+        commands.map(|it| encode_text(&it.split(' ').collect::<Vec<_>>())).concat().as_bytes(),
+    );
     assert_eq!(producer.bytes(14), b"$3\r\n1-1\r\n*-1\r\n");
     assert_eq!([a.next(), other.next()], [entry("s", "1-1"), entry("s", "1-1")]);
     assert_eq!(node.last_index(), before + 7);

@@ -4,11 +4,11 @@ use crate::support::server::Server;
 
 const MIB: u64 = 1 << 20;
 
-/// The memory may be above its limit by so much for a moment.
+/// The amount by which memory may briefly exceed its limit.
 const SLACK_BYTES: u64 = 2 * MIB;
 
 #[test]
-fn a_full_cache_makes_room_and_keeps_what_is_used() {
+fn a_full_cache_evicts_and_keeps_hot_keys() {
     for policy in ["lru", "lfu"] {
         let server = Server::start(&["--memory-max", "16mb", "--evict", policy]);
         let mut client = server.text();
@@ -26,13 +26,13 @@ fn a_full_cache_makes_room_and_keeps_what_is_used() {
     }
 }
 
-/// Asking takes longer than writing: now and then is enough.
+/// Samples the memory only occasionally, because that is slower than a write.
 fn server_memory(server: &Server, number: u32) -> u64 {
     if number.is_multiple_of(500) { server.status_number("memory_bytes") } else { 0 }
 }
 
 #[test]
-fn a_cache_that_only_drops_what_ends_refuses_the_rest() {
+fn volatile_eviction_refuses_writes_when_no_key_has_a_ttl() {
     let server = Server::start(&["--memory-max", "1mb", "--evict", "ttl"]);
     let mut client = server.text();
     let value = "x".repeat(100_000);
@@ -42,7 +42,7 @@ fn a_cache_that_only_drops_what_ends_refuses_the_rest() {
     server.wait_for_status("memory_bytes", |bytes| bytes <= MIB);
     assert_eq!(client.ask("GET k0"), "NOT_FOUND", "it would have ended first");
     assert_eq!(client.ask("GET k99"), format!("VALUE {value}"));
-    // What has no deadline stays, until nothing else is left to make room.
+    // Keys without a TTL are never evicted, and eventually fill the memory.
     let stored = (0..100).take_while(|n| client.ask(&format!("SET p{n} {value}")) == "OK").count();
     assert!((9..=11).contains(&stored), "{stored} values of 100 kB are in 1 MB");
     assert!(client.ask("SET p x").starts_with("ERROR MEMORY_LIMIT "));
@@ -53,9 +53,9 @@ fn a_cache_that_only_drops_what_ends_refuses_the_rest() {
     assert_eq!(client.ask("SET p x"), "OK");
 }
 
-/// Their memory is free soon after, though nobody asks for them.
+/// Active expiry frees the keys without any access.
 #[test]
-fn keys_that_end_together_are_gone_soon() {
+fn keys_that_expire_together_are_freed_promptly() {
     let server = Server::start(&[]);
     let mut client = server.raw();
     let lines: String = (0..20_000).map(|number| format!("SETEX k{number} 1 v\n")).collect();

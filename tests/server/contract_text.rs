@@ -19,7 +19,7 @@ fn expect_error(client: &mut Text, request: &str, code: &str) {
 }
 
 #[test]
-fn get_set_delete() {
+fn keys_are_set_read_and_deleted() {
     let server = Server::start(&[]);
     let mut client = server.text();
     expect(&mut client, "GET a", "NOT_FOUND");
@@ -32,7 +32,7 @@ fn get_set_delete() {
     expect(&mut client, "GET a", "NOT_FOUND");
 }
 
-/// How many seconds a key still lasts, by what TTL says.
+/// Returns a key's TTL in seconds.
 #[track_caller]
 fn ttl(client: &mut Text, key: &str) -> f64 {
     let reply = client.ask(&format!("TTL {key}"));
@@ -42,7 +42,7 @@ fn ttl(client: &mut Text, key: &str) -> f64 {
 }
 
 #[test]
-fn keys_end_when_they_are_told_to() {
+fn keys_expire_after_their_ttl() {
     let server = Server::start(&[]);
     let mut client = server.text();
     expect(&mut client, "TTL k", "NOT_FOUND");
@@ -76,7 +76,7 @@ fn keys_end_when_they_are_told_to() {
 }
 
 #[test]
-fn numbers_are_added_to() {
+fn counters_are_incremented() {
     let server = Server::start(&[]);
     let mut client = server.text();
     expect(&mut client, "INCR n", "VALUE 1");
@@ -145,10 +145,10 @@ fn keys_are_listed_in_order() {
     }
 }
 
-/// So many keys are put in order beside other work. What comes behind the listing takes effect
-/// behind it all the same.
+/// The index of this many keys is built in the background. Later requests still execute after the
+/// listing.
 #[test]
-fn a_first_listing_waits_until_the_keys_are_in_order() {
+fn the_first_listing_waits_for_the_ordered_index() {
     let server = Server::start(&[]);
     let keys: Vec<_> = (0..50_000).map(|number| (format!("key{number:05}"), "v")).collect();
     client_library(&server).set_many(&keys).unwrap();
@@ -201,7 +201,7 @@ fn lines_end_with_or_without_a_carriage_return_and_verbs_have_any_case() {
 }
 
 #[test]
-fn ping_help_leader_and_status() {
+fn ping_help_leader_and_status_are_answered() {
     let server = Server::start(&["--id", "7"]);
     let mut client = server.text();
     expect(&mut client, "PING", "PONG");
@@ -244,7 +244,7 @@ fn quorum_is_set_for_this_connection_only() {
     {
         expect_error(&mut client, line, "BAD_REQUEST");
     }
-    // One voter can not be two.
+    // A single voter cannot form a quorum of two.
     for line in ["QUORUM w=2", "QUORUM r=2", "QUORUM w=1 r=63"] {
         expect_error(&mut client, line, "BAD_REQUEST");
     }
@@ -253,7 +253,7 @@ fn quorum_is_set_for_this_connection_only() {
 }
 
 #[test]
-fn nobody_can_take_the_office_of_a_node_that_is_alone() {
+fn a_single_node_cannot_transfer_leadership() {
     let server = Server::start(&[]);
     let mut client = server.text();
     for line in ["TRANSFER", "TRANSFER 2", "TRANSFER 0", "TRANSFER x"] {
@@ -263,7 +263,7 @@ fn nobody_can_take_the_office_of_a_node_that_is_alone() {
 }
 
 #[test]
-fn what_promises_less_is_named() {
+fn relaxed_guarantees_are_reported() {
     let mut server = Server::start(&[]);
     assert_eq!(server.status("relaxed"), "");
     server.terminate();
@@ -302,7 +302,7 @@ fn pipelined_requests_are_answered_in_order() {
 }
 
 #[test]
-fn wrong_lines_are_answered_and_the_connection_goes_on() {
+fn invalid_lines_return_an_error_and_keep_the_connection() {
     let server = Server::start(&[]);
     let mut client = server.text();
     for (line, code) in [
@@ -327,7 +327,7 @@ fn wrong_lines_are_answered_and_the_connection_goes_on() {
 }
 
 #[test]
-fn what_is_over_a_limit_is_refused() {
+fn input_over_a_limit_is_refused() {
     let server = Server::start(&["--key-bytes-max", "10", "--value-bytes-max", "20"]);
     let mut client = server.text();
     expect(&mut client, &format!("SET {} {}", "k".repeat(10), "v".repeat(20)), "OK");
@@ -351,18 +351,18 @@ fn the_largest_key_and_value_are_kept() {
 }
 
 #[test]
-fn a_line_without_end_closes_only_its_connection() {
+fn an_endless_line_closes_only_its_connection() {
     let server = Server::start(&["--value-bytes-max", "1mb"]);
     let mut client = server.raw();
     client.send_if_possible(&vec![b'x'; 3 * MIB]);
     let rest = client.rest();
-    // The reply may be lost to the reset that answers the bytes behind it.
+    // The unread input causes a reset, which may discard the reply.
     assert!(rest.is_empty() || rest.starts_with(b"ERROR TOO_LARGE "), "{rest:?}");
     expect(&mut server.text(), "PING", "PONG");
 }
 
 #[test]
-fn half_a_line_is_no_request() {
+fn a_partial_line_is_not_executed() {
     let server = Server::start(&[]);
     let mut client = server.raw();
     client.send(b"SET whole 1\nSET half 1");
@@ -411,7 +411,7 @@ fn http_closes_the_connection_at_once_and_changes_nothing() {
 }
 
 #[test]
-fn garbage_disturbs_nobody_else() {
+fn garbage_does_not_affect_other_clients() {
     let server = Server::start(&[]);
     let mut good = server.text();
     let mut random = 0x2545_f491_4f6c_dd1d_u64;
@@ -433,7 +433,7 @@ fn garbage_disturbs_nobody_else() {
 }
 
 #[test]
-fn a_connection_beyond_the_limit_is_told_busy_and_closed() {
+fn a_connection_beyond_the_limit_gets_busy_and_is_closed() {
     let server = Server::start(&["--connections-max", "3"]);
     let mut clients: Vec<Text> = (0..3).map(|_| server.text()).collect();
     for client in &mut clients {
@@ -446,7 +446,7 @@ fn a_connection_beyond_the_limit_is_told_busy_and_closed() {
     for client in &mut clients {
         expect(client, "PING", "PONG");
     }
-    // Room that becomes free is used again.
+    // A freed connection slot is reused.
     let mut leaving = clients.pop().unwrap();
     leaving.send("QUIT");
     assert_eq!(leaving.raw().line(), None);
@@ -462,7 +462,7 @@ fn a_connection_beyond_the_limit_is_told_busy_and_closed() {
 }
 
 #[test]
-fn a_client_that_does_not_read_its_replies_is_not_served_on_and_disturbs_nobody() {
+fn only_the_client_that_does_not_read_its_replies_is_paused() {
     let server = Server::start(&[]);
     let mut good = server.text();
     expect(&mut good, &format!("SET big {}", "x".repeat(MIB)), "OK");
@@ -479,7 +479,7 @@ fn a_client_that_does_not_read_its_replies_is_not_served_on_and_disturbs_nobody(
 }
 
 #[test]
-fn memory_limit_refuses_writes_and_lets_deletes_make_room() {
+fn the_memory_limit_refuses_writes_and_allows_deletes() {
     let server = Server::start(&["--memory-max", "16mb"]);
     let mut client = server.text();
     let value = "v".repeat(64 << 10);

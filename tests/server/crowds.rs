@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::support::client::{Raw, Text};
 use crate::support::ports::free_address;
-use crate::support::resp::{Resp, bulk, spell};
+use crate::support::resp::{Resp, bulk, encode_text};
 use crate::support::server::Server;
 use crate::support::until;
 
@@ -15,11 +15,11 @@ fn expect(client: &mut Raw, reply: &str) {
     assert!(client.bytes(reply.len()) == reply.as_bytes(), "not {reply:.40}");
 }
 
-/// More than are read at once. The key of each is its number.
+/// Opens more connections than the server reads in one batch. Each uses its number as its key.
 fn crowd(server: &Server, value: impl Fn(usize) -> String) -> Vec<Raw> {
     let connect = |number: usize| {
         let mut client = server.raw();
-        client.send(spell(&["SET", &number.to_string(), &value(number)]).as_bytes());
+        client.send(encode_text(&["SET", &number.to_string(), &value(number)]).as_bytes());
         expect(&mut client, "+OK\r\n");
         client
     };
@@ -27,15 +27,15 @@ fn crowd(server: &Server, value: impl Fn(usize) -> String) -> Vec<Raw> {
 }
 
 #[test]
-fn each_gets_its_own_replies_wherever_its_input_is_cut() {
+fn each_client_gets_its_own_replies_however_its_input_is_split() {
     let server = Server::start(&[]);
     let value = |number: usize| number.to_string().repeat(number * number * 8);
     let mut clients = crowd(&server, value);
     for half in 0..2 {
         server.pause();
         for (number, client) in clients.iter_mut().enumerate() {
-            let get = spell(&["GET", &number.to_string()]);
-            let input = get.repeat(2) + &spell(&["ECHO", &value(number)]);
+            let get = encode_text(&["GET", &number.to_string()]);
+            let input = get.repeat(2) + &encode_text(&["ECHO", &value(number)]);
             let halves: [&str; 2] = input.split_at(number).into();
             client.send(halves[half].as_bytes());
         }
@@ -48,17 +48,17 @@ fn each_gets_its_own_replies_wherever_its_input_is_cut() {
 }
 
 #[test]
-fn what_was_read_before_the_address_became_too_fast_is_served_later_and_in_order() {
+fn requests_read_before_throttling_are_served_later_in_order() {
     let server = Server::start(&["--requests-per-second-max", "300"]);
     let mut clients = crowd(&server, |_| "0".to_owned());
     server.pause();
     for (number, client) in clients.iter_mut().enumerate() {
-        client.send(spell(&["INCR", &number.to_string()]).repeat(12).as_bytes());
+        client.send(encode_text(&["INCR", &number.to_string()]).repeat(12).as_bytes());
     }
     server.resume();
     let counted: String = (1..=12).map(|count| format!(":{count}\r\n")).collect();
     for (number, client) in clients.iter_mut().enumerate() {
-        client.send(spell(&["GET", &number.to_string()]).as_bytes());
+        client.send(encode_text(&["GET", &number.to_string()]).as_bytes());
         client.finish();
     }
     for client in &mut clients {
@@ -67,7 +67,7 @@ fn what_was_read_before_the_address_became_too_fast_is_served_later_and_in_order
 }
 
 #[test]
-fn a_connection_that_was_reset_goes_and_its_neighbours_are_served() {
+fn a_reset_connection_does_not_affect_its_neighbours() {
     let server = Server::start(&[]);
     let mut broken = TcpStream::connect(server.address()).unwrap();
     broken.write_all(b"PING\n").and_then(|()| broken.read_exact(&mut [0; 5])).unwrap();
@@ -92,16 +92,16 @@ fn connections_may_be_killed_between_their_read_and_their_turn() {
     for (number, client) in clients.iter_mut().enumerate().take(9) {
         let words: &[_] =
             if number == 4 { &["CLIENT", "KILL", "USER", "default"] } else { &["GET", "0"] };
-        client.send(spell(words).as_bytes());
+        client.send(encode_text(words).as_bytes());
     }
     server.resume();
     expect(&mut clients[4], ":39\r\n");
-    let said = clients[..4].iter_mut().map(Raw::rest);
-    assert_eq!(said.collect::<Vec<_>>(), [b"$1\r\nv\r\n"; 4], "they were served before");
+    let replies = clients[..4].iter_mut().map(Raw::rest);
+    assert_eq!(replies.collect::<Vec<_>>(), [b"$1\r\nv\r\n"; 4], "they were served before");
     assert_eq!(server.text().ask("PING"), "PONG");
 }
 
-/// As an application that is started with its server, and only waits for the port.
+/// Models an application that starts with its server, and waits only for the port.
 #[test]
 fn the_first_client_of_a_lone_node_is_served() {
     let directory = tempfile::tempdir().expect("a temporary directory can be made");

@@ -21,10 +21,10 @@ use crate::support::{deadline, until};
 /// Requests in flight on each connection of a load.
 const DEPTH: usize = 32;
 
-/// When nothing has come for so long from a server that was stopped, nothing will.
-const LAST_CALL: Duration = Duration::from_millis(50);
+/// How long clients wait for the last replies of a paused server.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
-/// What one client knows of its own keys, which nobody else writes. Values count up.
+/// One client's record of its private keys, whose values increase.
 #[derive(Default)]
 struct Known {
     acknowledged: HashMap<u64, u64>,
@@ -53,7 +53,7 @@ impl Known {
                     Err(_) => return,
                 };
             }
-            match connection.receive(Instant::now() + LAST_CALL) {
+            match connection.receive(Instant::now() + DRAIN_TIMEOUT) {
                 Ok((id, Reply::Written { .. })) => {
                     let (key, value) = in_flight.remove(&id).expect("an answer to a request");
                     let acknowledged = self.acknowledged.entry(key).or_default();
@@ -67,7 +67,7 @@ impl Known {
         }
     }
 
-    /// Every acknowledged value is there, unless a later one that was sent is.
+    /// Asserts that each key has its acknowledged value, or one that was sent later.
     fn check(&self, address: &str, client: u64) {
         let mut connection = Connection::open(address, deadline()).unwrap();
         for (key, sent) in &self.sent {
@@ -96,9 +96,8 @@ struct Clients<'scope> {
 }
 
 impl Clients<'_> {
-    /// Kills the server so that each client has read every answer that it gave. The answers would
-    /// be lost otherwise, because a socket that is closed with unread requests resets the
-    /// connection, and with them the acknowledgements that are the most interesting.
+    /// Kills the server after the clients have read all its replies. Otherwise closing a socket
+    /// with unread requests would reset the connection, and discard the latest acknowledgements.
     fn kill(self, server: &mut Server) {
         server.pause();
         self.last_call.store(true, Relaxed);
@@ -109,8 +108,8 @@ impl Clients<'_> {
     }
 }
 
-/// Keeps clients writing while `disturb` runs, which must end the server; then starts it again and
-/// checks what they know.
+/// Runs `disturb`, which must stop the server, under load. Then restarts the server, and checks the
+/// acknowledged writes.
 fn load(
     server: &mut Server,
     known: &mut [Known],
@@ -133,12 +132,12 @@ fn load(
     }
 }
 
-/// Clients write for as long as there is a server: a test that fails must take it away from them.
+/// Kills the server on drop, so that the clients of a failed test stop.
 struct Victim<'a>(&'a mut Server);
 
 impl Drop for Victim<'_> {
     fn drop(&mut self) {
-        self.0.make_sure_it_is_gone();
+        self.0.ensure_killed();
     }
 }
 
@@ -147,13 +146,13 @@ fn four_clients() -> [Known; 4] {
 }
 
 #[test]
-fn kill_under_load_many_times() {
+fn repeated_kills_under_load_keep_acknowledged_writes() {
     let mut server = Server::start(&[]);
     let mut known = four_clients();
     for round in 1..=20_u64 {
         let before = server.status_number("last");
         load(&mut server, &mut known, |server, clients| {
-            // Another number of writes each time, so that the crash meets another moment.
+            // The count varies, so that the crash hits a different point each time.
             server.wait_for_status("last", |last| last > before + round * 97);
             clients.kill(server);
         });
@@ -161,10 +160,9 @@ fn kill_under_load_many_times() {
     assert!(known.iter().all(|known| !known.acknowledged.is_empty()), "nothing was tested");
 }
 
-/// At nearly every moment a snapshot is being written, or gets its name, or takes the place of an
-/// older one and of the log.
+/// A snapshot is nearly always being written, renamed or used for compaction.
 #[test]
-fn kill_under_load_while_snapshots_are_taken() {
+fn kills_during_snapshots_keep_acknowledged_writes() {
     let mut server = Server::start(&["--snapshot-log-bytes-min", "64kb"]);
     let mut known = four_clients();
     for round in 1..=12_u64 {
@@ -182,7 +180,7 @@ fn kill_under_load_keeps_acknowledged_writes_without_fsync_too() {
     for fsync in ["never", "5"] {
         let mut server = Server::start(&["--fsync", fsync]);
         let mut known = four_clients();
-        // The process dies, the machine does not: what was written is still there.
+        // Unsynced writes survive a process crash in the page cache.
         for _ in 0..3 {
             let before = server.status_number("last");
             load(&mut server, &mut known, |server, clients| {
@@ -220,7 +218,7 @@ fn fail_disk_under_load(calls: &str, error: &str) {
             let exit = server.wait();
             drop(strace);
             assert_eq!(exit.code, Some(1), "{exit:?}");
-            let words = exit.last_words();
+            let words = exit.error_line();
             assert!(words.contains(server.data().to_str().unwrap()), "names no file: {words}");
             assert!(words.contains("check the disk"), "does not say what to do: {words}");
         });
@@ -228,18 +226,18 @@ fn fail_disk_under_load(calls: &str, error: &str) {
 }
 
 #[test]
-fn an_error_of_a_sync_stops_the_node() {
+fn a_sync_error_stops_the_node() {
     fail_disk_under_load(DISK_SYNCS, "EIO");
 }
 
 #[test]
-fn an_error_of_a_write_stops_the_node() {
+fn a_write_error_stops_the_node() {
     fail_disk_under_load(DISK_WRITES, "EIO");
 }
 
-/// What was acknowledged without a sync may be lost there: that is no orderly end.
+/// Writes that were acknowledged without a sync may be lost.
 #[test]
-fn an_error_of_the_last_sync_is_no_clean_end() {
+fn a_failed_final_sync_fails_the_shutdown() {
     if !strace::is_allowed() {
         return;
     }
@@ -249,7 +247,7 @@ fn an_error_of_the_last_sync_is_no_clean_end() {
     let exit = server.terminate();
     drop(strace);
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(server.data().to_str().unwrap()), "names no file: {words}");
 }
 
@@ -326,10 +324,10 @@ fn a_full_disk_refuses_writes_until_there_is_space() {
     server.terminate();
 }
 
-/// No segment of a young log is long enough for it. In the log it would wait for space, and every
-/// later write and vote behind it.
+/// The command exceeds the segments of a new log. If it were admitted, it would wait for space and
+/// block all later writes and votes.
 #[test]
-fn a_command_that_needs_a_longer_segment_than_the_disk_has_room_for_is_refused() {
+fn a_command_whose_segment_does_not_fit_on_the_disk_is_refused() {
     if !disk::is_allowed() {
         return;
     }
@@ -354,7 +352,7 @@ fn a_command_that_needs_a_longer_segment_than_the_disk_has_room_for_is_refused()
 }
 
 #[test]
-fn a_disk_without_room_for_a_log_is_refused_at_the_start() {
+fn a_disk_too_small_for_a_log_is_refused_at_startup() {
     if !disk::is_allowed() {
         return;
     }
@@ -363,7 +361,7 @@ fn a_disk_without_room_for_a_log_is_refused_at_the_start() {
     let data = disk.path().join("data");
     let exit = Server::try_start(&data, &[]).err().expect("there is no room to serve");
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(data.to_str().unwrap()), "{words}");
     assert!(words.contains("free disk space"), "{words}");
     drop(ballast);

@@ -1,6 +1,6 @@
 //! Pipelined commands on collections that are large enough for their elements to be prefetched.
 
-use crate::support::resp::{bulk, spell};
+use crate::support::resp::{bulk, encode_text};
 use crate::support::server::Server;
 
 const ELEMENTS: usize = 3000;
@@ -23,9 +23,9 @@ fn a_pipeline_reads_and_writes_elements_of_any_type() {
     let server = Server::start(&["--fsync", "never"]);
     let mut requests = String::new();
     for (name, element) in (0..ELEMENTS).map(|number| (number.to_string(), element(number))) {
-        requests += &spell(&["HSET", "hash", &name, &element]);
-        requests += &spell(&["ZADD", "zset", &name, &element]);
-        requests += &spell(&["RPUSH", "list", &element]);
+        requests += &encode_text(&["HSET", "hash", &name, &element]);
+        requests += &encode_text(&["ZADD", "zset", &name, &element]);
+        requests += &encode_text(&["RPUSH", "list", &element]);
     }
     assert!(replies(&server, &requests).ends_with(&format!(":1\r\n:1\r\n:{ELEMENTS}\r\n")));
 
@@ -33,14 +33,14 @@ fn a_pipeline_reads_and_writes_elements_of_any_type() {
     let (mut requests, mut expected) = (String::new(), String::new());
     for (name, element) in (0..ELEMENTS).step_by(97).map(|it| (it.to_string(), element(it))) {
         for (request, reply) in [
-            (spell(&["HGET", "hash", &name]), &*bulk(&element)),
+            (encode_text(&["HGET", "hash", &name]), &*bulk(&element)),
             (format!("HGET \"hash\" \"{name}\"\r\n"), &bulk(&element)),
-            (spell(&["HEXISTS", "hash", "absent"]), ":0\r\n"),
-            (spell(&["ZRANK", "zset", &element]), &format!(":{name}\r\n")),
-            (spell(&["HGET", "list", &name]), wrong_type),
-            (spell(&["SADD", "list", &name]), wrong_type),
-            (spell(&["HDEL", "hash", &name]), ":1\r\n"),
-            (spell(&["HGET", "hash", &name]), "$-1\r\n"),
+            (encode_text(&["HEXISTS", "hash", "absent"]), ":0\r\n"),
+            (encode_text(&["ZRANK", "zset", &element]), &format!(":{name}\r\n")),
+            (encode_text(&["HGET", "list", &name]), wrong_type),
+            (encode_text(&["SADD", "list", &name]), wrong_type),
+            (encode_text(&["HDEL", "hash", &name]), ":1\r\n"),
+            (encode_text(&["HGET", "hash", &name]), "$-1\r\n"),
         ] {
             requests += &request;
             expected += reply;

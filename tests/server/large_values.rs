@@ -5,12 +5,12 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{Read, Request};
 
 use crate::support::client::Raw;
-use crate::support::resp::{Resp, bulk, numbered, spell};
+use crate::support::resp::{Resp, bulk, encode_text, numbered};
 use crate::support::server::Server;
 use crate::support::strace::{self, Strace};
 use crate::support::{deadline, until};
 
-/// So often a value is read before it is lent.
+/// The number of reads before a value is sent zero-copy.
 const COPIES: usize = 16;
 const OFTEN: usize = COPIES + 3;
 
@@ -23,14 +23,14 @@ fn store_and_read_often(server: &Server, value: &str) -> Raw {
     assert_eq!(Resp::connect(server.address()).ask(&["SET", "k", value]), ["+OK "]);
     let mut reader = server.raw();
     for _ in 0..OFTEN {
-        reader.send(spell(&["GET", "k"]).as_bytes());
+        reader.send(encode_text(&["GET", "k"]).as_bytes());
         expect(&mut reader, value);
     }
     reader
 }
 
 #[test]
-fn a_reply_that_is_not_read_yet_keeps_its_bytes_whatever_becomes_of_the_key() {
+fn an_unread_reply_is_unaffected_by_changes_to_its_key() {
     let server = Server::start(&[]);
     let [old, new] = ['a', 'b'].map(|mark| numbered(mark, 60_000));
     let mut writer = Resp::connect(server.address());
@@ -43,7 +43,7 @@ fn a_reply_that_is_not_read_yet_keeps_its_bytes_whatever_becomes_of_the_key() {
     ];
     for change in changes {
         let mut reader = store_and_read_often(&server, &old);
-        reader.send(spell(&["GET", "k"]).as_bytes());
+        reader.send(encode_text(&["GET", "k"]).as_bytes());
         until("it is on its way", || reader.has_reply().then_some(()));
         assert!(!writer.ask(change)[0].starts_with('-'));
         // One of them takes the memory that was freed.
@@ -58,27 +58,27 @@ fn a_reply_that_is_not_read_yet_keeps_its_bytes_whatever_becomes_of_the_key() {
 }
 
 #[test]
-fn what_a_full_socket_does_not_take_comes_later_and_to_nobody_else() {
+fn the_rest_of_a_partial_send_reaches_only_its_own_client() {
     let server = Server::start(&[]);
     for bytes in [70_000, 3_000_000] {
         let value = numbered('a', bytes);
         let [mut slow, mut other] = [(); 2].map(|()| store_and_read_often(&server, &value));
         let count = 30_000_000 / bytes;
-        slow.send(spell(&["GET", "k"]).repeat(count).as_bytes());
+        slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
         for _ in 0..count {
-            other.send(spell(&["GET", "k"]).as_bytes());
+            other.send(encode_text(&["GET", "k"]).as_bytes());
             expect(&mut other, &value);
         }
         (0..count).for_each(|_| expect(&mut slow, &value));
-        slow.send(spell(&["GET", "k"]).repeat(count).as_bytes());
+        slow.send(encode_text(&["GET", "k"]).repeat(count).as_bytes());
         drop(slow);
-        other.send(spell(&["GET", "k"]).as_bytes());
+        other.send(encode_text(&["GET", "k"]).as_bytes());
         expect(&mut other, &value);
     }
 }
 
 #[test]
-fn only_what_is_read_often_is_lent_and_a_sandbox_may_forbid_it() {
+fn zero_copy_is_used_only_for_hot_values_and_where_it_is_permitted() {
     if !strace::is_allowed() {
         return;
     }
@@ -91,7 +91,7 @@ fn only_what_is_read_often_is_lent_and_a_sandbox_may_forbid_it() {
     for call in ["vmsplice", "splice", "madvise"] {
         let _strace = Strace::inject(server.pid(), call, "error=EPERM");
         let mut reader = store_and_read_often(&server, &value);
-        reader.send(spell(&["GET", "k"]).as_bytes());
+        reader.send(encode_text(&["GET", "k"]).as_bytes());
         until("it is on its way", || reader.has_reply().then_some(()));
         store_and_read_often(&server, &value.replace('a', "b"));
         store_and_read_often(&server, &value.replace('a', "c"));
@@ -100,7 +100,7 @@ fn only_what_is_read_often_is_lent_and_a_sandbox_may_forbid_it() {
 }
 
 #[test]
-fn the_binary_protocol_lends_them_too() {
+fn the_binary_protocol_uses_zero_copy() {
     if !strace::is_allowed() {
         return;
     }

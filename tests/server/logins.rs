@@ -47,7 +47,7 @@ fn a_new_user_logs_in_at_a_follower_that_lags() {
         assert_eq!(client.next(), "+OK ", "{name}");
     }
     assert!(one(&mut client, &["AUTH", "ada", "wrong"]).starts_with("-WRONGPASS "));
-    // Without a leader, the node refuses by what it has.
+    // Without a leader, the node checks against its local state.
     let other = 6 - leader - follower;
     [leader, other].into_iter().for_each(|id| cluster.kill(id));
     assert!(one(&mut client, &["AUTH", "ada", "also wrong"]).starts_with("-WRONGPASS "));
@@ -77,7 +77,7 @@ fn a_password_that_cannot_log_in_is_refused() {
 }
 
 #[test]
-fn a_line_end_is_no_part_of_a_password() {
+fn a_trailing_newline_is_not_part_of_a_password() {
     let directory = tempfile::tempdir().unwrap();
     let file = |name: &str, text: &str| {
         let path = directory.path().join(name);

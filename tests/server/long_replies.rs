@@ -1,7 +1,7 @@
 //! Replies with many elements are encoded while the client reads them.
 
 use crate::support::client::Raw;
-use crate::support::resp::spell;
+use crate::support::resp::encode_text;
 use crate::support::server::Server;
 
 const ELEMENTS: usize = 3000;
@@ -12,7 +12,7 @@ fn element(number: usize) -> String {
 }
 
 fn send(client: &mut Raw, line: &str) {
-    client.send(spell(&line.split(' ').collect::<Vec<_>>()).as_bytes());
+    client.send(encode_text(&line.split(' ').collect::<Vec<_>>()).as_bytes());
 }
 
 /// Sends the commands, and returns all their replies.
@@ -64,7 +64,7 @@ fn a_slow_reader_gets_more_than_the_reply_limit_as_it_was_read() {
     let script = "for i=1,10 do redis.call('RPUSH','list',string.rep('x',2^20)) end";
     for _ in 0..COPIES / 10 {
         let mut writer = server.raw();
-        writer.send(spell(&["EVAL", script, "0"]).as_bytes());
+        writer.send(encode_text(&["EVAL", script, "0"]).as_bytes());
         assert_eq!(writer.line_bytes().unwrap().trim_ascii(), b"$-1");
     }
     let mut reader = server.raw();

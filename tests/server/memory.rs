@@ -3,7 +3,7 @@
 use std::ops::Range;
 
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::Server;
 
 const MIB: u64 = 1 << 20;
@@ -14,19 +14,19 @@ fn ask(client: &mut Resp, words: &[&str]) -> String {
     client.next()
 }
 
-/// Sends the commands that `each` makes of the numbers in one piece, and returns all replies.
+/// Sends the commands that `each` builds from the numbers as one pipeline, and returns all replies.
 fn pipeline(server: &Server, numbers: Range<u32>, each: impl Fn(u32) -> String) -> String {
     let mut raw = server.raw();
-    raw.send((numbers.map(each).collect::<String>() + &spell(&["QUIT"])).as_bytes());
+    raw.send((numbers.map(each).collect::<String>() + &encode_text(&["QUIT"])).as_bytes());
     String::from_utf8(raw.rest()).unwrap()
 }
 
 /// Commands that each add a value of 1 MiB under a key, given a value of that size under `src`.
 fn growing_commands(key: &str) -> [String; 4] {
-    let setrange = spell(&["SETRANGE", key, "1048575", "x"]);
+    let setrange = encode_text(&["SETRANGE", key, "1048575", "x"]);
     let script = "return redis.call('setrange', KEYS[1], 1048575, 'x')";
-    let multi = spell(&["MULTI"]) + &setrange + &spell(&["EXEC"]);
-    [setrange, spell(&["COPY", "src", key]), spell(&["EVAL", script, "1", key]), multi]
+    let multi = encode_text(&["MULTI"]) + &setrange + &encode_text(&["EXEC"]);
+    [setrange, encode_text(&["COPY", "src", key]), encode_text(&["EVAL", script, "1", key]), multi]
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn a_cache_takes_a_pipeline_of_growing_commands_within_its_limit() {
 fn a_writer_that_outruns_eviction_waits() {
     let cluster = Cluster::start_with(3, 0, &["--memory-max", "10mb", "--evict", "lru"]);
     let (leader, value) = (cluster.node(cluster.leader()), "x".repeat(100_000));
-    let replies = pipeline(leader, 0..900, |n| spell(&["SET", &format!("k{n}"), &value]));
+    let replies = pipeline(leader, 0..900, |n| encode_text(&["SET", &format!("k{n}"), &value]));
     assert_eq!(replies, "+OK\r\n".repeat(901));
 }
 
@@ -113,7 +113,7 @@ fn locks_and_leased_keys_are_not_evicted() {
         let lease = lease[1..].trim_end();
         assert_eq!(ask(client, &["SETEX", "service", "600", "here"]), OK);
         assert_eq!(ask(client, &["LEASE", "ATTACH", lease, "service"]), ":1 ");
-        let set = |n| spell(&["SETEX", &format!("k{n}"), "900", &value]);
+        let set = |n| encode_text(&["SETEX", &format!("k{n}"), "900", &value]);
         assert_eq!(pipeline(&server, 0..1000, set), "+OK\r\n".repeat(1001));
         assert_eq!(ask(client, &["EXISTS", "job", "service"]), ":2 ", "{policy}");
         // When only leased keys are left, writes are refused.

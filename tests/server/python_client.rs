@@ -7,7 +7,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::Process;
 
 #[test]
-fn a_python_client_written_from_the_specification_survives_a_leader() {
+fn a_python_client_written_from_the_specification_survives_a_failover() {
     let mut cluster = Cluster::start(3);
     let script = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/server/kvorum_client.py");
     let mut python = Process::start(Command::new("python3").args([script, &cluster.servers()]));

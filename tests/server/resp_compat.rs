@@ -45,7 +45,7 @@ impl Server {
         output
     }
 
-    /// What redis-cli prints for one command line.
+    /// Returns the output of redis-cli for one command line.
     fn cli(&self, args: &[&str]) -> String {
         String::from_utf8(self.run("redis-cli", args, "").stdout).unwrap()
     }
@@ -127,7 +127,7 @@ fn large_values_pass_and_larger_ones_are_refused() {
     let () = redis.set("key", &largest[..]).unwrap();
     let value: Vec<u8> = redis.get("key").unwrap();
     assert!(value == largest);
-    // The claim alone ends the connection, before the bytes are sent.
+    // The declared length closes the connection, before the payload is sent.
     let mut stream = TcpStream::connect(server.server.address()).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
     stream.write_all(b"*3\r\n$3\r\nSET\r\n$3\r\nkey\r\n$8388609\r\n").unwrap();
@@ -139,7 +139,7 @@ fn large_values_pass_and_larger_ones_are_refused() {
 }
 
 #[test]
-fn what_is_not_there_is_an_error_and_the_connection_goes_on() {
+fn unsupported_commands_return_an_error_and_keep_the_connection() {
     let server = Server::start();
     let mut redis = server.connect("resp3");
     let commands: [&[&str]; 5] = [
@@ -166,9 +166,9 @@ fn ask(redis: &mut Connection, words: &str) -> RedisResult<redis::Value> {
 
 const OK: RedisResult<redis::Value> = Ok(redis::Value::Okay);
 
-/// The loop that every library has for it: WATCH, GET, MULTI, SET, EXEC, until nobody came between.
+/// The usual optimistic loop: WATCH, GET, MULTI, SET and EXEC, until there is no conflict.
 #[test]
-fn a_transaction_that_was_overtaken_is_tried_again() {
+fn a_conflicting_transaction_is_retried() {
     let server = Server::start();
     for protocol in ["resp2", "resp3"] {
         let (mut redis, mut other) = (server.connect(protocol), server.connect(protocol));
@@ -226,7 +226,7 @@ fn scan_finds_all_keys() {
 }
 
 #[test]
-fn a_connection_can_stop_others_and_itself() {
+fn a_connection_can_pause_and_kill_clients() {
     let server = Server::start();
     let (mut redis, mut other) = (server.connect("resp3"), server.connect("resp2"));
     let id: u64 = redis::cmd("CLIENT").arg("ID").query(&mut other).unwrap();
@@ -247,7 +247,7 @@ fn a_connection_can_stop_others_and_itself() {
 }
 
 #[test]
-fn replies_that_nobody_wants_are_not_sent() {
+fn client_reply_suppresses_replies() {
     let server = Server::start();
     let mut stream = TcpStream::connect(server.server.address()).unwrap();
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
@@ -292,7 +292,7 @@ fn some_settings_can_be_changed_while_the_node_runs() {
     assert_eq!(slow[1].3, ["KEYS", "*"]);
     assert_eq!(ask(&mut redis, "SLOWLOG RESET"), OK);
     assert_eq!(length(&mut redis), 1, "the reset itself");
-    // All of them or none.
+    // CONFIG SET is atomic.
     assert!(ask(&mut redis, "CONFIG SET slowlog-max-len 7 port 1").is_err());
     assert!(ask(&mut redis, "CONFIG SET slowlog-log-slower-than -2").is_err());
     assert_eq!(ask(&mut redis, "CONFIG SET maxmemory 100mb"), OK);
@@ -315,9 +315,9 @@ fn some_settings_can_be_changed_while_the_node_runs() {
     assert_eq!(info.get::<u64>("rejected_connections"), Some(0));
 }
 
-/// A node that is alone: nobody else holds anything, and nobody has to be waited for.
+/// A single node has no replicas to wait for.
 #[test]
-fn wait_counts_the_others_and_waitaof_this_node_too() {
+fn wait_counts_replicas_and_waitaof_also_this_node() {
     let server = Server::start();
     let mut redis = server.connect("resp3");
     let mut ask = |words: &str| ask(&mut redis, words);
@@ -362,7 +362,7 @@ fn info_has_the_fields_that_clients_read() {
 }
 
 #[test]
-fn connections_are_told_apart() {
+fn connections_have_distinct_identities() {
     let server = Server::start();
     let (mut one, mut other) = (server.connect("resp2"), server.connect("resp3"));
     let () = redis::cmd("CLIENT").arg("SETNAME").arg("one").query(&mut one).unwrap();
@@ -403,7 +403,7 @@ fn redis_cli_prints_what_it_prints_for_redis() {
 
 /// As Redis's documentation has it: LASTSAVE, BGSAVE, and LASTSAVE until it changes.
 #[test]
-fn redis_cli_has_a_snapshot_taken() {
+fn redis_cli_triggers_a_snapshot() {
     let server = Server::start();
     let number = |args: &[&str]| -> u64 {
         server.cli(args).lines().next().unwrap().parse().expect("a number")
@@ -422,7 +422,7 @@ fn redis_cli_has_a_snapshot_taken() {
     ] {
         assert!(info.lines().any(|found| found.trim_end() == line), "{line}: {info}");
     }
-    // Nothing has changed, and that is saved, too.
+    // A save succeeds even without changes.
     assert_eq!(server.cli(&["BGSAVE", "SCHEDULE"]), "Background saving started\n");
     assert_eq!(server.cli(&["BGSAVE", "NOW"]).trim_end(), "ERR syntax error");
 
@@ -453,10 +453,11 @@ fn redis_benchmark_runs() {
         let text = String::from_utf8_lossy(&output.stdout);
         let tests = text.matches("requests per second").count();
         assert!(tests >= expected, "{args:?}: {text}");
-        // With `-k 0` it has advice for the kernel.
-        let said = String::from_utf8_lossy(&output.stderr);
-        let said = said.lines().find(|line| !line.starts_with("WARNING: Keepalive disabled."));
-        assert_eq!(said, None, "{args:?}");
+        // With `-k 0`, it prints advice on kernel settings.
+        let printed = String::from_utf8_lossy(&output.stderr);
+        let printed =
+            printed.lines().find(|line| !line.starts_with("WARNING: Keepalive disabled."));
+        assert_eq!(printed, None, "{args:?}");
     }
 }
 
@@ -466,6 +467,6 @@ fn redis_py_8_works_unmodified() {
 }
 
 #[test]
-fn redis_py_8_hears_messages_and_keeps_its_cache_right() {
+fn redis_py_8_receives_messages_and_invalidations() {
     Server::start().run_python("redis_py_messages.py");
 }

@@ -11,7 +11,7 @@ use crate::support::server::Server;
 fn call(cluster: &Cluster, command: Command<'_>) -> Reply {
     let address = cluster.address(cluster.leader());
     let mut connection = Connection::open(address, deadline()).expect("the node accepts them");
-    // In a session it is a majority all the same.
+    // A write in a session always waits for a majority.
     let head = RequestHead { level: Some(Quorum::Count(1)), ..RequestHead::default() };
     connection.call(head, &Request::Write(command), deadline()).expect("an answer")
 }
@@ -63,7 +63,7 @@ fn a_write_is_applied_once_through_changes_of_leader_and_restarts() {
 }
 
 #[test]
-fn what_is_over_is_an_error_and_nothing_is_applied() {
+fn stale_session_requests_fail_without_effect() {
     let cluster = Cluster::start(1);
     let session = open(&cluster);
     let refused = |reply: Reply, expected: ErrorCode| {
@@ -76,7 +76,7 @@ fn what_is_over_is_an_error_and_nothing_is_applied() {
     assert_eq!(cluster.text(1).ask("GET k"), "NOT_FOUND");
 }
 
-/// What frees room has to get through when there is none, also by a client that has just come.
+/// Deletes must succeed when the memory is full, even if they need a new session.
 #[test]
 fn a_new_client_can_delete_when_the_memory_is_full() {
     let server = Server::start(&["--memory-max", "1000000"]);

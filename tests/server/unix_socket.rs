@@ -10,7 +10,7 @@ use tempfile::{TempDir, tempdir};
 
 use crate::support::certificates::Certificates;
 use crate::support::process::Run as _;
-use crate::support::resp::{bulk, spell};
+use crate::support::resp::{bulk, encode_text};
 use crate::support::server::{Server, kvorum};
 
 fn socket_path() -> (TempDir, String) {
@@ -43,11 +43,14 @@ fn all_protocols_are_served_in_plaintext_even_if_tcp_requires_tls() {
     let _server = Server::start(&flags);
 
     assert_eq!(exchange(&path, "SET a 1\nGET a\n"), "OK\nVALUE 1\n");
-    let info = exchange(&path, &spell(&["CLIENT", "INFO"]));
+    let info = exchange(&path, &encode_text(&["CLIENT", "INFO"]));
     assert!(info.contains(&format!(" addr={path}:0 laddr={path}:0 ")), "{info}");
     // Large values are sent with splice(2).
     let large = "x".repeat(3 << 20);
-    let replies = exchange(&path, &(spell(&["SET", "large", &large]) + &spell(&["GET", "large"])));
+    let replies = exchange(
+        &path,
+        &(encode_text(&["SET", "large", &large]) + &encode_text(&["GET", "large"])),
+    );
     assert!(replies == format!("+OK\r\n{}", bulk(&large)));
 
     let pairs = directory.path().join("pairs.json");
@@ -78,7 +81,7 @@ fn the_file_has_its_mode_and_is_replaced_only_if_it_is_stale() {
     assert_eq!(mode(&path), 0o660);
 
     let refusal = start().err().unwrap();
-    assert!(refusal.last_words().contains("Address already in use"), "{}", refusal.stderr);
+    assert!(refusal.error_line().contains("Address already in use"), "{}", refusal.stderr);
     assert_eq!(exchange(&path, "PING\n"), "PONG\n");
 
     server.kill();
@@ -89,6 +92,6 @@ fn the_file_has_its_mode_and_is_replaced_only_if_it_is_stale() {
 
     fs::write(&path, "data").unwrap();
     let refusal = start().err().unwrap();
-    assert!(refusal.last_words().contains("is not a socket"), "{}", refusal.stderr);
+    assert!(refusal.error_line().contains("is not a socket"), "{}", refusal.stderr);
     assert_eq!(fs::read_to_string(&path).unwrap(), "data");
 }

@@ -20,7 +20,7 @@ use crate::support::{deadline, until};
 
 const SECRET: &str = "correct horse";
 
-/// A server with an administrator, on which nobody else is served.
+/// Starts a server whose only enabled user is an administrator.
 fn guarded() -> Server {
     let server = Server::start(&[]);
     let mut admin = Resp::connect(server.address());
@@ -42,7 +42,7 @@ fn log_in(address: &str, user: &str) -> Resp {
     resp
 }
 
-/// Adds a user with the password of all.
+/// Adds a user with the shared test password.
 fn add(server: &Server, name: &str, rules: &[&str]) {
     let mut admin = log_in(server.address(), "admin");
     let password = format!(">{SECRET}");
@@ -70,7 +70,7 @@ fn code(reply: &Reply) -> Option<ErrorCode> {
 }
 
 #[test]
-fn everybody_has_to_log_in_where_the_default_user_is_off() {
+fn authentication_is_required_when_the_default_user_is_off() {
     let server = guarded();
     let mut resp = Resp::connect(server.address());
     for words in [&["GET", "k"][..], &["PING"], &["MULTI"], &["ACL", "WHOAMI"], &["INFO"]] {
@@ -103,9 +103,9 @@ fn everybody_has_to_log_in_where_the_default_user_is_off() {
     assert_eq!(call(&mut binary(&server, "admin"), &Request::Ping), Reply::Ok);
 }
 
-/// What comes behind an AUTH waits for it.
+/// Requests after an AUTH wait for its result.
 #[test]
-fn a_login_may_be_followed_at_once() {
+fn requests_can_be_pipelined_after_auth() {
     let server = guarded();
     let mut text = server.text();
     text.raw().send(format!("AUTH admin {SECRET}\nSET k v\nGET k\n").as_bytes());
@@ -113,7 +113,7 @@ fn a_login_may_be_followed_at_once() {
 }
 
 #[test]
-fn strangers_may_not_send_much() {
+fn unauthenticated_input_is_limited() {
     let server = guarded();
     let mut raw = server.raw();
     raw.send(b"*2\r\n$4\r\nAUTH\r\n$20000\r\n");
@@ -145,11 +145,11 @@ fn all_commands(admin: &mut Resp) -> Vec<Vec<String>> {
     commands
 }
 
-/// What everybody may send.
+/// The commands that need no permission.
 const FOR_ALL: [&str; 4] = ["auth", "hello", "quit", "reset"];
 
 #[test]
-fn no_command_passes_without_a_right() {
+fn every_redis_command_requires_its_permission() {
     let server = guarded();
     add(&server, "nobody", &[]);
     add(
@@ -162,7 +162,7 @@ fn no_command_passes_without_a_right() {
                    return redis.pcall(unpack(args)) end)";
     assert_eq!(one(&mut admin, &["FUNCTION", "LOAD", library]), "$3 lib ");
     let commands = all_commands(&mut admin);
-    let (mut nobody, mut caller) =
+    let (mut unprivileged, mut caller) =
         (log_in(server.address(), "nobody"), log_in(server.address(), "caller"));
     let mut passed = Vec::new();
     for words in &commands {
@@ -176,7 +176,7 @@ fn no_command_passes_without_a_right() {
                 || reply.starts_with("-ERR wrong number of arguments")
                 || reply.starts_with("-ERR unknown subcommand")
         };
-        let reply = one(&mut nobody, &words);
+        let reply = one(&mut unprivileged, &words);
         if !is_refused(&reply) {
             passed.push(format!("{words:?}: {reply}"));
         }
@@ -206,7 +206,7 @@ fn no_command_passes_without_a_right() {
 }
 
 #[test]
-fn no_line_and_no_frame_passes_without_a_right() {
+fn every_text_and_binary_request_requires_its_permission() {
     let server = guarded();
     add(&server, "nobody", &[]);
     let mut text = server.text();
@@ -277,12 +277,12 @@ fn no_line_and_no_frame_passes_without_a_right() {
         let reply = call(&mut connection, &request);
         assert_eq!(code(&reply), Some(ErrorCode::Denied), "{request:?}: {reply:?}");
     }
-    // Whoever has logged in has to find the leader.
+    // Every authenticated client must be able to find the leader.
     assert!(matches!(call(&mut connection, &Request::Members), Reply::Members(_)));
 }
 
 #[test]
-fn a_script_has_the_rights_of_who_sends_it() {
+fn a_script_has_the_permissions_of_its_caller() {
     let server = guarded();
     add(&server, "ada", &["~a*", "+@all", "-del"]);
     let mut ada = log_in(server.address(), "ada");
@@ -303,7 +303,7 @@ fn a_script_has_the_rights_of_who_sends_it() {
 }
 
 #[test]
-fn changes_reach_those_who_are_connected() {
+fn user_changes_apply_to_open_connections() {
     let server = guarded();
     add(&server, "ada", &["~*", "+@all"]);
     let (mut admin, mut ada) = (log_in(server.address(), "admin"), log_in(server.address(), "ada"));
@@ -355,7 +355,7 @@ fn users_outlive_restarts_and_no_file_has_a_password() {
 }
 
 #[test]
-fn one_change_holds_on_all_members() {
+fn a_user_change_applies_on_all_members() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader();
     let mut admin = Resp::connect(cluster.address(leader));
@@ -374,7 +374,7 @@ fn one_change_holds_on_all_members() {
 }
 
 #[test]
-fn a_node_can_ask_for_a_password_of_its_own() {
+fn a_node_can_require_its_own_password() {
     let temporary = tempfile::tempdir().unwrap();
     let file = temporary.path().join("password");
     let write = |text: &str| {
@@ -398,7 +398,7 @@ fn a_node_can_ask_for_a_password_of_its_own() {
 }
 
 #[test]
-fn the_command_line_makes_users() {
+fn the_command_line_creates_users() {
     let server = Server::start(&[]);
     let temporary = tempfile::tempdir().unwrap();
     let file = temporary.path().join("password");
@@ -408,8 +408,8 @@ fn the_command_line_makes_users() {
         let mut command = kvorum();
         command.args(&arguments[..2]).args(servers).args(&arguments[2..]);
         let output = command.run();
-        let said = [output.stdout, output.stderr].concat();
-        (output.status.code(), String::from_utf8(said).unwrap())
+        let printed = [output.stdout, output.stderr].concat();
+        (output.status.code(), String::from_utf8(printed).unwrap())
     };
     let file = file.to_str().unwrap();
     let add = ["user", "add", "ada", "--read", "a*", "--new-password-file", file];
@@ -420,11 +420,11 @@ fn the_command_line_makes_users() {
     assert!(one(&mut ada, &["SET", "a1", "x"]).starts_with("-NOPERM "));
     assert_eq!(run(&["user", "set", "ada", "+set", "~b"]).0, Some(0));
     assert_eq!(one(&mut ada, &["SET", "b", "x"]), "+OK ");
-    // Else it would go to the default servers, with rules that nobody meant.
-    let (code, said) = run(&["user", "set", "ada", "-get", "--servers", "127.0.0.1:1"]);
+    // Otherwise the command would send unintended rules to the default servers.
+    let (code, printed) = run(&["user", "set", "ada", "-get", "--servers", "127.0.0.1:1"]);
     assert!(
-        code == Some(2) && said.contains("--servers: flags must come before the user name"),
-        "{said}"
+        code == Some(2) && printed.contains("--servers: flags must come before the user name"),
+        "{printed}"
     );
     let (_, listed) = run(&["user", "list"]);
     assert!(listed.contains("ada on #... %R~a* ~b resetchannels +@all -@write"), "{listed}");
@@ -433,7 +433,7 @@ fn the_command_line_makes_users() {
 }
 
 #[test]
-fn redis_cli_logs_in() {
+fn redis_cli_authenticates() {
     let server = guarded();
     let port = server.address().rsplit_once(':').unwrap().1;
     let ask = |password: &str| {

@@ -14,7 +14,7 @@ use super::until;
 /// A page in Chromium.
 pub struct Browser {
     _process: Process,
-    /// It has a new profile of its own.
+    /// The browser's temporary profile.
     _directory: tempfile::TempDir,
     to: UnixStream,
     from: BufReader<UnixStream>,
@@ -56,7 +56,7 @@ impl Browser {
         browser
     }
 
-    /// Has the browser do something, and waits until it has.
+    /// Calls a DevTools method, and waits for its result.
     pub fn call(&mut self, method: &str, parameters: Value) -> Value {
         let mut answer = self.exchange(method, parameters);
         assert!(answer["error"].is_null(), "{method}: {answer}");

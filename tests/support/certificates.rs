@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 
 use kvorum_tls::{CertificateAuthority, Certified, Subject, days_from_now};
 
-/// A directory with `ca`, the authority; `node`, a node on the loopback interface; and `ada`, a
-/// user: a `.crt` and a `.key` each.
+/// A directory with a `.crt` and a `.key` each for the CA `ca`, the loopback server `node` and the
+/// user `ada`.
 pub struct Certificates {
     directory: tempfile::TempDir,
     authority: CertificateAuthority,
@@ -24,7 +24,7 @@ impl Certificates {
         certificates
     }
 
-    /// Puts a new certificate and its key in the place of the old ones.
+    /// Replaces a certificate and its key.
     pub fn renew(&self, name: &str) {
         let hosts = ["localhost", "127.0.0.1", "::1"].map(str::to_owned);
         let subject = if name == "node" { Subject::Node(&hosts) } else { Subject::User(name) };
@@ -34,14 +34,14 @@ impl Certificates {
         );
     }
 
-    /// The same for the node, whose certificate names this host before the others.
+    /// Renews the node's certificate, with this host as its first name.
     pub fn renew_node_as(&self, host: &str) {
         let hosts = [host, "localhost", "127.0.0.1", "::1"].map(str::to_owned);
         let certified = self.authority.certify(Subject::Node(&hosts), days_from_now(90));
         self.write("node", &certified.expect("a certificate"));
     }
 
-    /// The same for the node, whose certificate was good until yesterday.
+    /// Replaces the node's certificate with one that expired yesterday.
     pub fn expire_node(&self) {
         let valid = days_from_now(0);
         let day = Duration::from_secs(86_400);
@@ -68,13 +68,12 @@ impl Certificates {
         self.directory.path().join(name)
     }
 
-    /// The same in words of a command line.
+    /// Returns the path of a file as a command-line argument.
     pub fn word(&self, name: &str) -> String {
         self.path(name).to_str().expect("UTF-8").to_owned()
     }
 
-    /// What a node or a client is told to show the certificate `name`, and to believe this
-    /// authority.
+    /// Returns the flags that present the certificate `name` and trust this CA.
     pub fn flags(&self, name: &str) -> Vec<String> {
         let [certificate, key] = ["crt", "key"].map(|end| self.word(&format!("{name}.{end}")));
         let flags = ["--tls-cert-file", "--tls-key-file", "--tls-ca-cert-file"].map(str::to_owned);

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::PATIENCE;
 use super::resp::Reply;
 
-/// A connection for bytes of any kind.
+/// A connection for arbitrary bytes.
 pub struct Raw {
     stream: BufReader<TcpStream>,
 }
@@ -25,12 +25,12 @@ impl Raw {
         self.stream.get_mut().write_all(bytes).expect("the server reads");
     }
 
-    /// Sends what the server may refuse to read to its end; false when the connection is broken.
+    /// Sends bytes, and returns false if the server has closed the connection.
     pub fn send_if_possible(&mut self, bytes: &[u8]) -> bool {
         self.stream.get_mut().write_all(bytes).is_ok()
     }
 
-    /// Says that nothing more will be sent.
+    /// Half-closes the connection.
     pub fn finish(&mut self) {
         let _ = self.stream.get_mut().shutdown(Shutdown::Write);
     }
@@ -44,7 +44,7 @@ impl Raw {
                 assert_eq!(line.pop(), Some(b'\n'), "half a line: {line:?}");
                 Some(line)
             }
-            // A server that closes while bytes are on their way to it resets the connection.
+            // A server that closes with unread input resets the connection.
             Err(error) if error.kind() == std::io::ErrorKind::ConnectionReset => None,
             Err(error) => panic!("no line: {error}"),
         }
@@ -59,7 +59,7 @@ impl Raw {
         Reply::read(&mut self.stream)
     }
 
-    /// All that comes until the server closes the connection.
+    /// Reads until the server closes the connection.
     pub fn rest(&mut self) -> Vec<u8> {
         let mut rest = Vec::new();
         match self.stream.read_to_end(&mut rest) {
@@ -69,7 +69,7 @@ impl Raw {
         }
     }
 
-    /// Exactly so many bytes.
+    /// Reads exactly `count` bytes.
     pub fn bytes(&mut self, count: usize) -> Vec<u8> {
         let mut bytes = vec![0; count];
         self.stream.read_exact(&mut bytes).expect("the server answers");
@@ -81,7 +81,7 @@ impl Raw {
         self.stream.get_ref().local_addr().expect("it is connected").port()
     }
 
-    /// Whether a reply is there already, without waiting for one.
+    /// Whether a reply has arrived. Does not block.
     pub fn has_reply(&mut self) -> bool {
         if !self.stream.buffer().is_empty() {
             return true;
@@ -93,8 +93,8 @@ impl Raw {
         ready
     }
 
-    /// Whether anything comes, the end included, before this time is over.
-    pub fn hears_within(&mut self, time: Duration) -> bool {
+    /// Whether data or EOF arrives within `time`.
+    pub fn is_readable_within(&mut self, time: Duration) -> bool {
         if !self.stream.buffer().is_empty() {
             return true;
         }
@@ -106,7 +106,7 @@ impl Raw {
     }
 }
 
-/// A connection that speaks the text protocol as a person does.
+/// A connection that uses the text protocol.
 pub struct Text {
     raw: Raw,
 }
@@ -131,7 +131,7 @@ impl Text {
         self.raw.line().expect("the server keeps the connection")
     }
 
-    /// The bytes below.
+    /// Returns the underlying connection.
     pub fn raw(&mut self) -> &mut Raw {
         &mut self.raw
     }

@@ -16,26 +16,26 @@ use super::until;
 pub struct Cluster {
     nodes: Vec<Node>,
     voters: usize,
-    /// The member list, as every node is told it.
+    /// The member list that every node is started with.
     members: Vec<String>,
     arguments: Vec<String>,
     directory: tempfile::TempDir,
 }
 
-/// Where a node is, and how it is run.
+/// The addresses and the launch settings of a node.
 pub struct Place {
-    /// Where it serves clients.
+    /// The client address.
     pub client: String,
-    /// Where the others call it.
+    /// The advertised peer address.
     pub peer: String,
-    /// Flags of its own.
+    /// Flags for this node only.
     pub arguments: Vec<String>,
-    /// The program that becomes the node, with its arguments; empty: none is needed.
+    /// A wrapper command that executes the node, or empty for none.
     pub under: Vec<String>,
 }
 
 impl Place {
-    /// On the loopback interface, where nobody else is.
+    /// Chooses free loopback addresses.
     pub fn free() -> Place {
         let (client, peer) = (free_address(), free_address());
         Place { client, peer, arguments: Vec::new(), under: Vec::new() }
@@ -46,17 +46,17 @@ struct Node {
     place: Place,
     data: PathBuf,
     server: Option<Server>,
-    /// What it is told of the others and of itself, if that is not the member list.
-    told: Option<Vec<String>>,
+    /// The flags that replace the member list, if any.
+    member_flags: Option<Vec<String>>,
 }
 
 impl Cluster {
-    /// Starts so many voters, and waits until one of them leads.
+    /// Starts the voters, and waits for a leader.
     pub fn start(voters: usize) -> Cluster {
         Cluster::start_with(voters, 0, &[])
     }
 
-    /// The same with learners, and with further flags for every node.
+    /// Like [`Cluster::start`], with learners and with further flags for every node.
     pub fn start_with(voters: usize, learners: usize, arguments: &[&str]) -> Cluster {
         let mut cluster = Cluster::prepare(voters, learners, arguments);
         (1..=voters + learners).for_each(|id| cluster.start_node(id));
@@ -64,13 +64,13 @@ impl Cluster {
         cluster
     }
 
-    /// Nodes that know of each other; none is started.
+    /// Configures the nodes, but starts none.
     pub fn prepare(voters: usize, learners: usize, arguments: &[&str]) -> Cluster {
         let places = (0..voters + learners).map(|_| Place::free()).collect();
         Cluster::prepare_at(places, voters, arguments)
     }
 
-    /// The same at these places: the voters', then the learners'.
+    /// Like [`Cluster::prepare`], at the given addresses, with the voters first.
     pub fn prepare_at(places: Vec<Place>, voters: usize, arguments: &[&str]) -> Cluster {
         let directory = tempfile::tempdir().expect("a temporary directory can be made");
         let mut members = Vec::new();
@@ -79,7 +79,7 @@ impl Cluster {
             let flag = if id <= voters { "--member" } else { "--learner" };
             members.extend([flag.to_owned(), format!("{id}={}/{}", place.client, place.peer)]);
             let data = directory.path().join(format!("node{id}"));
-            nodes.push(Node { place, data, server: None, told: None });
+            nodes.push(Node { place, data, server: None, member_flags: None });
         }
         Cluster {
             nodes,
@@ -90,19 +90,19 @@ impl Cluster {
         }
     }
 
-    /// One more node, which is not started: it shall join those that run now.
+    /// Configures a node that will join the running ones, but does not start it.
     pub fn add_node(&mut self) -> usize {
         let id = self.nodes.len() + 1;
         let servers: Vec<&str> = self.running().map(|id| self.address(id)).collect();
-        let told = Some(vec!["--join".to_owned(), servers.join(",")]);
+        let member_flags = Some(vec!["--join".to_owned(), servers.join(",")]);
         let data = self.directory.path().join(format!("node{id}"));
-        self.nodes.push(Node { place: Place::free(), data, server: None, told });
+        self.nodes.push(Node { place: Place::free(), data, server: None, member_flags });
         id
     }
 
-    /// From its next start on a node is told nothing of the others.
-    pub fn tell_nothing(&mut self, id: usize) {
-        self.nodes[id - 1].told = Some(Vec::new());
+    /// Omits the membership flags from a node's later starts.
+    pub fn omit_member_flags(&mut self, id: usize) {
+        self.nodes[id - 1].member_flags = Some(Vec::new());
     }
 
     /// Starts a node, for the first time or again.
@@ -119,7 +119,7 @@ impl Cluster {
         self.start_node(1);
     }
 
-    /// The same with further flags.
+    /// Starts a node with further flags.
     pub fn start_node_with(&mut self, id: usize, more: &[&str]) {
         let started = self.try_start(id, more);
         started.unwrap_or_else(|exit| panic!("node {id} did not start: {exit:?}"));
@@ -139,7 +139,7 @@ impl Cluster {
         self.try_start(id, &[])
     }
 
-    /// The same with further flags.
+    /// Starts a node with further flags, which may fail.
     pub fn try_start_node_with(&mut self, id: usize, more: &[&str]) -> Result<(), Exit> {
         self.try_start(id, more)
     }
@@ -148,38 +148,38 @@ impl Cluster {
         let arguments = self.arguments_of(id);
         let arguments: Vec<&str> =
             arguments.iter().map(String::as_str).chain(more.iter().copied()).collect();
-        let Node { place, data, told, .. } = &self.nodes[id - 1];
-        let server = match told.is_some() {
-            true => Server::try_start_at_home(data, &arguments)?,
+        let Node { place, data, member_flags, .. } = &self.nodes[id - 1];
+        let server = match member_flags.is_some() {
+            true => Server::try_start_without_listen(data, &arguments)?,
             false => Server::try_start_under(&place.under, data, &arguments)?,
         };
         self.nodes[id - 1].server = Some(server);
         Ok(())
     }
 
-    /// What a node that does not run is told at its next start.
+    /// Returns the arguments for a stopped node's next start.
     fn arguments_of(&self, id: usize) -> Vec<String> {
         assert!(self.nodes[id - 1].server.is_none(), "node {id} runs");
-        let Node { place, told, .. } = &self.nodes[id - 1];
+        let Node { place, member_flags, .. } = &self.nodes[id - 1];
         let mut own = vec!["--id".to_owned(), id.to_string()];
-        if told.is_none() {
+        if member_flags.is_none() {
             own.extend(["--listen".to_owned(), place.client.clone()]);
         }
-        let told = told.as_ref().unwrap_or(&self.members);
-        own.extend(told.iter().chain(&self.arguments).chain(&place.arguments).cloned());
+        let member_flags = member_flags.as_ref().unwrap_or(&self.members);
+        own.extend(member_flags.iter().chain(&self.arguments).chain(&place.arguments).cloned());
         own
     }
 
-    /// Starts a node that was [added](Cluster::add_node), and kills it when it is time, whether or
-    /// not it serves by then.
+    /// Starts an [added](Cluster::add_node) node, and kills it once a condition holds, even if it
+    /// is not ready yet.
     pub fn start_node_and_kill(&mut self, id: usize, is_time: impl FnMut() -> bool) {
         let arguments = self.arguments_of(id);
         let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
-        let exit = Server::start_at_home_and_kill(&self.data(id), &arguments, is_time);
+        let exit = Server::start_without_listen_and_kill(&self.data(id), &arguments, is_time);
         assert!(exit.signal.is_some(), "it has ended by itself: {exit:?}");
     }
 
-    /// Puts the data of a node, before its first start, elsewhere.
+    /// Sets a node's data directory before its first start.
     pub fn keep_data_in(&mut self, id: usize, data: PathBuf) {
         self.nodes[id - 1].data = data;
     }
@@ -189,7 +189,7 @@ impl Cluster {
         self.nodes[id - 1].data.clone()
     }
 
-    /// A node that runs.
+    /// Returns a running node.
     pub fn node(&self, id: usize) -> &Server {
         self.nodes[id - 1].server.as_ref().unwrap_or_else(|| panic!("node {id} does not run"))
     }
@@ -198,22 +198,22 @@ impl Cluster {
         self.nodes[id - 1].server.as_mut().unwrap_or_else(|| panic!("node {id} does not run"))
     }
 
-    /// A new connection to a node that speaks the text protocol.
+    /// Opens a text protocol connection to a node.
     pub fn text(&self, id: usize) -> Text {
         self.node(id).text()
     }
 
-    /// Where a node serves clients, whether or not it runs.
+    /// Returns a node's client address, even if it is stopped.
     pub fn address(&self, id: usize) -> &str {
         &self.nodes[id - 1].place.client
     }
 
-    /// Where a node serves its peers, whether or not it runs.
+    /// Returns a node's peer address, even if it is stopped.
     pub fn peer_address(&self, id: usize) -> &str {
         &self.nodes[id - 1].place.peer
     }
 
-    /// The member list, as every node is told it.
+    /// Returns the member list that every node is started with.
     pub fn member_list(&self) -> MemberList {
         let parse = |pair: &[String]| {
             let role = if pair[0] == "--member" { Role::Voter } else { Role::Learner };
@@ -222,8 +222,8 @@ impl Cluster {
         MemberList::new(self.members.chunks(2).map(parse).collect()).expect("a list of members")
     }
 
-    /// Starts a node that will not live, and waits for its end.
-    pub fn start_in_vain(&mut self, id: usize) -> Exit {
+    /// Starts a node that must fail, and waits for its exit.
+    pub fn start_and_fail(&mut self, id: usize) -> Exit {
         match self.try_start(id, &[]) {
             Err(exit) => exit,
             Ok(()) => {
@@ -241,7 +241,7 @@ impl Cluster {
         addresses.join(",")
     }
 
-    /// Voters and learners that run.
+    /// Returns the running voters and learners.
     pub fn running(&self) -> impl Iterator<Item = usize> {
         (1..=self.nodes.len()).filter(|id| self.nodes[id - 1].server.is_some())
     }
@@ -251,7 +251,7 @@ impl Cluster {
         self.leader_of(&self.running().collect::<Vec<_>>())
     }
 
-    /// The same among some of the nodes.
+    /// Like [`Cluster::leader`], among the given nodes.
     pub fn leader_of(&self, ids: &[usize]) -> usize {
         until("the nodes agree on a leader", || {
             let mut named = ids.iter().map(|&id| self.node(id).status("leader"));
@@ -266,7 +266,7 @@ impl Cluster {
         })
     }
 
-    /// The voters that run and do not lead.
+    /// Returns the running voters other than the leader.
     pub fn followers(&self) -> Vec<usize> {
         let leader = self.leader();
         self.running().filter(|&id| id != leader && id <= self.voters).collect()
@@ -280,27 +280,27 @@ impl Cluster {
         }
     }
 
-    /// Kills a node as a crash does.
+    /// Sends SIGKILL to a node, and waits for its exit.
     pub fn kill(&mut self, id: usize) {
         self.node_mut(id).kill();
         self.nodes[id - 1].server = None;
     }
 
-    /// Waits until a node ends by itself; answers what it said.
+    /// Waits until a node exits by itself.
     pub fn wait_for_end(&mut self, id: usize) -> Exit {
         let exit = self.node_mut(id).wait();
         self.nodes[id - 1].server = None;
         exit
     }
 
-    /// Asks a node to stop, as an operator does; answers what it said.
+    /// Sends SIGTERM to a node, and waits for its exit.
     pub fn terminate(&mut self, id: usize) -> Exit {
         let exit = self.node_mut(id).terminate();
         self.nodes[id - 1].server = None;
         exit
     }
 
-    /// Holds a node up; it hears nothing and says nothing until [`resume`](Cluster::resume).
+    /// Suspends a node until [`resume`](Cluster::resume).
     pub fn pause(&self, id: usize) {
         self.node(id).pause();
     }
@@ -310,7 +310,7 @@ impl Cluster {
     }
 }
 
-/// What the nodes have logged, when a test fails.
+/// Prints the logs of the nodes if the test has failed.
 impl Drop for Cluster {
     fn drop(&mut self) {
         if !std::thread::panicking() {

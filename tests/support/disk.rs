@@ -9,7 +9,7 @@ use super::{tool, try_tool};
 /// No journal and no reserved blocks: nearly all of it is for files.
 const EXT4: [&str; 6] = ["mkfs.ext4", "-q", "-m", "0", "-O", "^has_journal"];
 
-/// What is overwritten is written elsewhere, and takes new space.
+/// A copy-on-write file system, where overwrites need free space.
 const BTRFS: [&str; 2] = ["mkfs.btrfs", "-q"];
 
 /// Whether file systems may be mounted here; see [`super::is_allowed`].
@@ -27,15 +27,15 @@ impl SmallDisk {
         SmallDisk::try_new(mebibytes).unwrap_or_else(|reason| panic!("{reason}"))
     }
 
-    /// The same with btrfs.
+    /// Creates a btrfs file system.
     pub fn btrfs(mebibytes: u64) -> SmallDisk {
         SmallDisk::try_make(&BTRFS, mebibytes).unwrap_or_else(|reason| panic!("{reason}"))
     }
 
-    /// The same where the machine may forbid it.
+    /// Creates a file system, unless this machine forbids it.
     ///
     /// # Errors
-    /// What mount(8) says.
+    /// The error message of mount(8).
     pub fn try_new(mebibytes: u64) -> Result<SmallDisk, String> {
         SmallDisk::try_make(&EXT4, mebibytes)
     }
@@ -53,26 +53,26 @@ impl SmallDisk {
         Ok(disk)
     }
 
-    /// Where it is mounted.
+    /// Returns the mount point.
     pub fn path(&self) -> std::path::PathBuf {
         self.directory.path().join("mount")
     }
 
-    /// Holds up every write to it until the result is dropped.
+    /// Blocks all writes until the result is dropped.
     pub fn freeze(&self) -> Frozen {
         let path = self.path();
         tool("fsfreeze", &["-f", path.to_str().expect("UTF-8")]);
         Frozen { path }
     }
 
-    /// Takes all free space, but for less than a megabyte, with a file that is removed when the
-    /// ballast is dropped. Others may be taking space at the same time.
+    /// Fills the disk to within a megabyte until the result is dropped. Other processes may
+    /// allocate space concurrently.
     pub fn fill(&self) -> Ballast {
         self.fill_in_pieces(&[1 << 20])
     }
 
-    /// The same to the last block.
-    pub fn fill_to_the_brim(&self) -> Ballast {
+    /// Fills the disk to the last block.
+    pub fn fill_completely(&self) -> Ballast {
         self.fill_in_pieces(&[1 << 20, 4096])
     }
 
@@ -94,7 +94,7 @@ impl SmallDisk {
     }
 }
 
-/// A file system that takes no writes: they wait.
+/// A frozen file system, which is thawed on drop.
 pub struct Frozen {
     path: std::path::PathBuf,
 }

@@ -2,32 +2,31 @@
 
 use std::fmt;
 
-/// A moment: how many events came before it.
+/// A logical time: the number of earlier events.
 pub type Moment = u64;
 
 /// Names an operation in its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct OperationId(usize);
 
-/// A call, and what is known of its outcome.
+/// A call and its outcome.
 #[derive(Clone, Debug)]
 pub struct Operation<C, R> {
-    /// Who called; for people who read a trace.
+    /// The caller, for traces.
     pub client: u32,
     pub call: C,
     pub called_at: Moment,
     pub outcome: Outcome<R>,
 }
 
-/// What became of a call.
+/// The outcome of a call.
 #[derive(Clone, Debug)]
 pub enum Outcome<R> {
-    /// No answer, or one that leaves it open: it may take effect at any time after the call, the
-    /// far future included, or never.
+    /// Indeterminate: the call may take effect at any later time, or never.
     Open,
     /// It took effect between the call and this moment, with this answer.
     Returned(Moment, R),
-    /// No answer, but its effect was seen by somebody who returned at this moment.
+    /// The call got no reply, but an operation that returned at this moment observed its effect.
     Seen(Moment),
     /// It was refused, with the promise that it never takes effect.
     NotApplied,
@@ -66,15 +65,14 @@ impl<C, R> Default for History<C, R> {
 }
 
 impl<C: fmt::Debug, R: fmt::Debug> History<C, R> {
-    /// A call begins; to be noted before anything is sent.
+    /// Records a call. Must precede sending the request.
     pub fn call(&mut self, client: u32, call: C) -> OperationId {
         let called_at = self.tick();
         self.operations.push(Operation { client, call, called_at, outcome: Outcome::Open });
         OperationId(self.operations.len() - 1)
     }
 
-    /// A call has returned; to be noted after the answer was received. A call without this, or the
-    /// next, stays open.
+    /// Records a reply after it was received. A call without a recorded outcome is indeterminate.
     pub fn returned(&mut self, id: OperationId, answer: R) {
         let at = self.tick();
         self.settle(id, Outcome::Returned(at, answer));

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use super::PATIENCE;
 
-/// An answer.
+/// An HTTP response.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
@@ -13,7 +13,7 @@ pub struct Answer {
     pub body: String,
 }
 
-/// Asks for a path, on a connection of its own; `None` when nobody is there.
+/// Sends a GET on a new connection. Returns `None` if the server is unreachable.
 pub fn try_get(address: &str, path: &str) -> Option<Answer> {
     try_send(address, &format!("GET {path} HTTP/1.1\r\nHost: {address}\r\n"), "")
 }

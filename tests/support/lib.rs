@@ -49,29 +49,27 @@ use std::time::{Duration, Instant};
 use self::process::Run as _;
 pub use self::programs::program;
 
-/// How long anything may take before the test gives up. Far above what it takes on a busy machine:
-/// no test is about speed.
+/// The timeout of every wait. It is generous even for a busy machine, since no test measures speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
 
-/// The end of the patience that begins now.
+/// Returns the time at which a wait that starts now times out.
 pub fn deadline() -> Instant {
     Instant::now() + PATIENCE
 }
 
-/// Looks again and again until there is something to see: what other processes do among themselves
-/// they announce to nobody here.
+/// Polls until `look` returns a value. Panics with `what` after [`PATIENCE`].
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = deadline();
     loop {
         if let Some(found) = look() {
             return found;
         }
-        assert!(Instant::now() < deadline, "in vain: {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(2));
     }
 }
 
-/// Raises a flag when it is dropped, also in a panic: for threads that run until it is raised.
+/// Sets a stop flag on drop, so that a test's threads end even if it panics.
 pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for SetOnDrop<'_> {
@@ -80,37 +78,37 @@ impl Drop for SetOnDrop<'_> {
     }
 }
 
-/// Says that something was not tested because this machine does not allow it. `tests/run` counts
-/// these lines, so the test harness must not swallow them.
+/// Reports a test that this machine cannot run. The line bypasses the harness's output capture,
+/// because `tests/run` counts it.
 pub fn skipped(what: &str, reason: &str) {
     let line = format!("SKIPPED {what}: this machine does not allow it: {reason}\n");
     let _ = std::io::stderr().write_all(line.as_bytes());
 }
 
-/// Whether the machine allows what the test needs that asks, as an attempt has shown. Where it does
-/// not, says that the test is skipped: it should end.
+/// Returns whether a probe for a required feature has succeeded. If not, reports the calling test
+/// as skipped.
 fn is_allowed(attempt: Result<(), String>) -> bool {
     let Err(reason) = attempt else { return true };
     skipped(std::thread::current().name().unwrap_or("a test"), &reason);
     false
 }
 
-/// Runs a tool of the system to its end, and panics with what it said when it fails.
+/// Runs a system tool, and panics with its standard error if it fails.
 pub fn tool(program: &str, arguments: &[&str]) {
     try_tool(program, arguments).unwrap_or_else(|reason| panic!("{reason}"));
 }
 
-/// Runs a tool of the system to its end.
+/// Runs a system tool.
 ///
 /// # Errors
-/// What it said when it failed.
+/// The tool's exit status and standard error.
 pub fn try_tool(program: &str, arguments: &[&str]) -> Result<(), String> {
     let output = Command::new(program).args(arguments).stdin(Stdio::null()).run();
     if output.status.success() {
         return Ok(());
     }
-    let said = String::from_utf8_lossy(&output.stderr);
-    Err(format!("{program} {arguments:?} ({}): {}", output.status, said.trim()))
+    let printed = String::from_utf8_lossy(&output.stderr);
+    Err(format!("{program} {arguments:?} ({}): {}", output.status, printed.trim()))
 }
 
 /// Whether the searches that have a short form run in full, as they do in `.ci/run --full`.

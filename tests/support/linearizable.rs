@@ -27,7 +27,7 @@ use super::history::{Moment, Operation, Outcome};
 /// Far more than any history of our tests takes; the memory stays under about 100 MB.
 pub const STEPS_MAX: u64 = 1_000_000;
 
-/// What one object does when one client at a time uses it.
+/// The sequential specification of one object.
 pub trait Model {
     type State: Clone + Eq + std::hash::Hash + fmt::Display;
     type Call: fmt::Display;
@@ -36,8 +36,8 @@ pub trait Model {
     /// The state before the first call.
     fn initial(&self) -> Self::State;
 
-    /// The state after a call that is answered like this, or `None` when that is no right answer in
-    /// this state. A call that was not answered does what it does, whatever the answer.
+    /// Returns the state after a call, or `None` if its answer is invalid in this state. A call
+    /// without an answer is always valid.
     fn step(
         &self,
         state: &Self::State,
@@ -45,39 +45,38 @@ pub trait Model {
         answer: Option<&Self::Return>,
     ) -> Option<Self::State>;
 
-    /// Whether it makes no difference to anybody which of two calls, both with an open outcome, has
-    /// taken effect.
+    /// Whether two indeterminate calls are interchangeable.
     fn are_twins(&self, one: &Self::Call, other: &Self::Call) -> bool;
 
-    /// Whether a call with this answer changes nothing, in whatever state it is right.
+    /// Whether a call with this answer leaves every state unchanged in which it is valid.
     fn is_read(&self, call: &Self::Call, answer: &Self::Return) -> bool;
 
-    /// A number that never falls along a right order, if the answer tells one.
+    /// Returns a number that never decreases along a valid order, if the answer has one.
     fn rank(&self, answer: &Self::Return) -> Option<u64>;
 
-    /// Whether this call may be where the answer comes from; for people who read a trace.
+    /// Whether this call may have produced the answer. Used only for traces.
     fn is_source(&self, call: &Self::Call, answer: &Self::Return) -> bool;
 }
 
 type Op<M> = Operation<<M as Model>::Call, <M as Model>::Return>;
 
-/// What the search has found.
+/// The result of the search.
 #[derive(Debug)]
 pub enum Verdict {
     Linearizable,
     NotLinearizable(CounterExample),
-    /// It was not decided in so many steps. If it is not linearizable, then most likely because of
-    /// the place that no order has passed so far.
+    /// The step limit was reached. Any violation is most likely at the furthest point of the
+    /// search.
     OutOfSteps(Option<CounterExample>),
 }
 
-/// Where every order of the operations ends.
+/// The point at which every order of the operations fails.
 #[derive(Debug)]
 pub struct CounterExample {
-    /// The position of the operation that no order explains: all that was called before it
-    /// returned is a counter-example, and what had happened just before it returned is none.
+    /// The position of the operation that no order explains. The history is linearizable until just
+    /// before its return.
     pub unexplained: usize,
-    /// For people.
+    /// A readable description.
     trace: String,
 }
 
@@ -87,8 +86,8 @@ impl fmt::Display for CounterExample {
     }
 }
 
-/// Searches for an order of these operations, which are in the order of their calls, with at most
-/// `steps` tries. Also tells how many tries it took.
+/// Searches for a valid order of operations, which must be sorted by call time, within `steps`.
+/// Also returns the number of steps used.
 pub fn check<M: Model>(model: &M, operations: &[&Op<M>], steps: u64) -> (Verdict, u64) {
     let mut search = Search::new(model, operations, steps);
     let verdict = search.run();
@@ -103,44 +102,44 @@ struct Event {
     is_return: bool,
 }
 
-/// How far an order has come.
+/// A node of the search tree.
 struct Point<S> {
     state: S,
-    /// The state without the operation before, when that one is open: the next has to tell.
+    /// The state without the previous operation, if that is indeterminate. The next operation must
+    /// distinguish the two states.
     without: Option<S>,
-    /// A hash of the set of operations in the order, but for the open ones.
+    /// A hash of the set of ordered operations, excluding indeterminate ones.
     settled: u64,
-    /// The open operations in the order, as bits.
+    /// A bit set of the ordered indeterminate operations.
     open: Vec<u64>,
 }
 
-/// A decision that can be taken back.
+/// A backtracking point.
 struct Choice<S> {
     operation: usize,
     from: Point<S>,
-    /// What to try instead.
+    /// The remaining alternatives.
     others: IntoIter<usize>,
 }
 
 struct Search<'a, M: Model> {
     model: &'a M,
     operations: &'a [&'a Op<M>],
-    /// By time; the links below run through those that are not in the order, from the extra
-    /// position at the end and back to it.
+    /// Sorted by time. The unordered events form a circular list, with a sentinel at the end.
     events: Vec<Event>,
     next: Vec<usize>,
     previous: Vec<usize>,
     /// The positions in `events` of each operation's call and return.
     places: Vec<(usize, usize)>,
-    /// The open operations, by their calls, each with its twin before it.
+    /// The indeterminate operations in call order, each with its preceding twin.
     open: Vec<(usize, Option<usize>)>,
-    /// For each operation, the number of open ones before it.
+    /// For each operation, the number of indeterminate ones before it.
     open_before: Vec<usize>,
-    /// Whether the operation is in the order; used for open ones.
+    /// Whether each indeterminate operation is in the order.
     is_taken: Vec<bool>,
     returns_left: usize,
     choices: Vec<Choice<M::State>>,
-    /// The hashes of all points but for their open operations, and the smallest sets of these.
+    /// The hash of each visited point, with its minimal sets of indeterminate operations.
     seen: HashMap<u64, Vec<Vec<u64>>>,
     steps_left: u64,
     /// The furthest that any order has come: the operation whose return is next, and some of the
@@ -229,8 +228,8 @@ impl<'a, M: Model> Search<'a, M> {
         Verdict::Linearizable
     }
 
-    /// What is to be tried next in the order, of all that was called before anything else returned:
-    /// first what returned first, which is the most likely, and at last what is open.
+    /// Returns the operations that were called before the next return. The earliest to return is
+    /// the most likely and is tried first, and indeterminate ones are tried last.
     fn candidates(&self, state: &M::State) -> IntoIter<usize> {
         let mut candidates = Vec::new();
         let mut place = self.next[self.events.len()];
@@ -271,7 +270,7 @@ impl<'a, M: Model> Search<'a, M> {
             && self.model.step(state, call, answer).is_some_and(|after| after == *state)
     }
 
-    /// Where the order comes with this operation next, if it is right there and needed.
+    /// Returns the point after this operation, if the operation is valid and necessary here.
     fn step(&self, from: &Point<M::State>, position: usize) -> Option<Point<M::State>> {
         let operation = self.operations[position];
         let answer = operation.answer();
@@ -297,7 +296,7 @@ impl<'a, M: Model> Search<'a, M> {
         Some(Point { state, without: Some(from.state.clone()), settled: from.settled, open })
     }
 
-    /// Whether nothing that was seen leads wherever this does; then it is seen.
+    /// Records a point and returns true, unless a visited point subsumes it.
     fn is_new(&mut self, point: &Point<M::State>) -> bool {
         let seen = self.seen.entry(hash(point)).or_default();
         if seen.iter().any(|seen| is_subset(seen, &point.open)) {
@@ -358,7 +357,8 @@ impl<'a, M: Model> Search<'a, M> {
         let (end, unexplained, states) =
             self.furthest.as_ref().expect("a search fails at a return");
         let culprit = self.operations[*unexplained];
-        // In flight at the end, or what returned last before it, or where the answer comes from.
+        // Shows the operations in flight, the last to return, and the possible sources of the
+        // answer.
         let mut around: Vec<usize> = (0..self.operations.len())
             .filter(|&position| {
                 let operation = self.operations[position];
@@ -371,8 +371,8 @@ impl<'a, M: Model> Search<'a, M> {
             let is_source = culprit
                 .answer()
                 .is_some_and(|answer| self.model.is_source(&operation.call, answer));
-            let last_heard_of = operation.settled_at().unwrap_or(operation.called_at);
-            let age = end.saturating_sub(last_heard_of);
+            let last_event_at = operation.settled_at().unwrap_or(operation.called_at);
+            let age = end.saturating_sub(last_event_at);
             (!is_source && position != *unexplained, age)
         });
         around.truncate(OPERATIONS_SHOWN);
@@ -423,8 +423,8 @@ fn is_subset(one: &[u64], other: &[u64]) -> bool {
     one.iter().zip(other).all(|(one, other)| one & !other == 0)
 }
 
-/// `without` does not count: what it forbids at one point is reached from the point before, with
-/// one open operation less.
+/// Ignores `without`: the orders that it excludes are reachable from the previous point, with one
+/// indeterminate operation fewer.
 fn hash<S: std::hash::Hash>(point: &Point<S>) -> u64 {
     let mut hasher = DefaultHasher::new();
     point.settled.hash(&mut hasher);

@@ -48,13 +48,13 @@ impl From<&Record> for Fact {
     }
 }
 
-/// Everything that recovery told.
+/// The records that recovery has replayed.
 #[derive(Default)]
-pub struct Told {
+pub struct Replayed {
     pub facts: BTreeMap<Lsn, Fact>,
 }
 
-impl RecoverySink for Told {
+impl RecoverySink for Replayed {
     fn record(
         &mut self,
         lsn: Lsn,
@@ -67,7 +67,7 @@ impl RecoverySink for Told {
             RecordView::Truncate { end } => Fact::Truncate(*end),
             RecordView::Install { end } => Fact::Install(*end),
             RecordView::Repair { state } => Fact::Repair(*state),
-            RecordView::State { .. } | RecordView::Mark => panic!("marks are not told"),
+            RecordView::State { .. } | RecordView::Mark => panic!("marks are not replayed"),
         };
         if let Some((last, _)) = self.facts.last_key_value() {
             assert_eq!(lsn, last.next(), "records come without gaps");
@@ -81,33 +81,32 @@ impl RecoverySink for Told {
     }
 }
 
-/// What was sent to a log, and what it promised.
+/// The records that were submitted to a log, and their reported durability.
 #[derive(Clone, Default)]
 pub struct Journal {
     pub sent: BTreeMap<Lsn, Fact>,
     /// Everything up to here was reported as durable.
     pub durable: Lsn,
-    /// Everything up to here may have been given up for a snapshot.
+    /// Records up to here may have been compacted.
     pub released: LogIndex,
-    /// What was called committed when each record was staged.
+    /// The commit index at which each record was staged.
     commits: BTreeMap<Lsn, LogIndex>,
-    /// What was called committed last.
+    /// The latest commit index.
     pub commit: LogIndex,
     /// Makes every value different from all others.
     counter: u64,
 }
 
 impl Journal {
-    /// Compares what a recovery told with what was sent. What was sent and not told is forgotten:
-    /// the log went on without it.
-    pub fn check(&mut self, told: &Told, recovered: &Recovered) {
-        let last = told.facts.last_key_value().map_or(recovered.last_lsn, |(lsn, _)| *lsn);
+    /// Compares the recovered records with the submitted ones, and forgets those that were lost.
+    pub fn check(&mut self, replayed: &Replayed, recovered: &Recovered) {
+        let last = replayed.facts.last_key_value().map_or(recovered.last_lsn, |(lsn, _)| *lsn);
         assert_eq!(last, recovered.last_lsn);
         assert!(last >= self.durable, "durable up to {}, came back up to {last}", self.durable);
-        for (lsn, fact) in &told.facts {
+        for (lsn, fact) in &replayed.facts {
             assert_eq!(Some(fact), self.sent.get(lsn), "lsn {lsn} was changed, or never sent");
         }
-        let first = told.facts.first_key_value().map_or(last.next(), |(lsn, _)| *lsn);
+        let first = replayed.facts.first_key_value().map_or(last.next(), |(lsn, _)| *lsn);
         for (lsn, fact) in self.sent.range(..first.min(self.durable.next())) {
             let Fact::Batch(bytes) = fact else { continue };
             let header = kvorum_protocol::batch::check(bytes).unwrap();
@@ -119,21 +118,21 @@ impl Journal {
         let state = &recovered.state;
         assert_eq!((state.term, state.voted_for), (term, voted_for));
         assert_eq!(Some(&state.end), ends.last());
-        // A mark may have brought a newer one than the last record.
+        // A mark may carry a later commit index than the last record.
         let noted = self.commits.last_key_value().map_or(LogIndex(0), |(_, commit)| *commit);
         assert!(recovered.commit >= noted && recovered.commit <= self.commit);
         assert!(recovered.commit <= state.end.index, "a hint is never beyond the log");
         self.commit = recovered.commit;
-        // Everything that was told is durable now.
+        // All recovered records are durable now.
         self.durable = last;
     }
 }
 
-/// What the records sent add up to.
+/// The state that results from the submitted records.
 pub struct Summed {
     pub term: Term,
     pub voted_for: Option<NodeId>,
-    /// Of the batches that stand, and of the empty log before them.
+    /// The ends of the empty log and of each valid batch.
     pub ends: Vec<LogEnd>,
 }
 
@@ -163,13 +162,13 @@ pub struct Running {
     pub writer: Writer,
     pub recovered: Recovered,
     term: Term,
-    /// Of the batches that stand, and of the empty log before them.
+    /// The ends of the empty log and of each valid batch.
     ends: Vec<LogEnd>,
     lsn: Lsn,
 }
 
 impl Running {
-    /// Opens the log and checks what it tells.
+    /// Opens the log, and checks the recovered records.
     pub fn open(disk: &MemoryDisk, journal: &mut Journal) -> Result<Running, WalError> {
         Running::open_with(disk, journal, config())
     }
@@ -179,10 +178,10 @@ impl Running {
         journal: &mut Journal,
         config: WalConfig,
     ) -> Result<Running, WalError> {
-        let mut told = Told::default();
+        let mut replayed = Replayed::default();
         let config = WalConfig { snapshot_index: journal.released, ..config };
-        let (writer, recovered) = wal::open(disk.handle(), config, &mut told)?;
-        journal.check(&told, &recovered);
+        let (writer, recovered) = wal::open(disk.handle(), config, &mut replayed)?;
+        journal.check(&replayed, &recovered);
         let Summed { term, ends, .. } = journal.summed();
         let lsn = recovered.last_lsn;
         Ok(Running { writer, recovered, term, ends, lsn })
@@ -211,7 +210,7 @@ impl Running {
         self.stage(journal, &Record::TermVote { term: self.term, voted_for: None });
     }
 
-    /// Gives the vote of this term.
+    /// Votes in the current term.
     pub fn vote_for(&mut self, journal: &mut Journal, node: NodeId) {
         self.stage(journal, &Record::TermVote { term: self.term, voted_for: Some(node) });
     }
@@ -230,8 +229,8 @@ impl Running {
         self.stage(journal, &Record::Batch(batch));
     }
 
-    /// Cuts so many of the last batches off, or as many as are there and not committed. As in a
-    /// cluster, where another leader's entries take their place, the next term comes first.
+    /// Truncates up to the given number of uncommitted batches. As in a cluster, a new term starts
+    /// first.
     pub fn truncate(&mut self, journal: &mut Journal, batches: usize) {
         let committed = journal.commit.max(journal.released);
         let committed = self.ends.partition_point(|end| end.index <= committed);
@@ -244,7 +243,7 @@ impl Running {
         self.stage(journal, &Record::Truncate { end: self.end() });
     }
 
-    /// A snapshot that covers so many more entries takes the place of the log.
+    /// Replaces the log with a snapshot that is ahead of it by the given number of entries.
     #[allow(dead_code, reason = "not every test that writes logs does this")]
     pub fn install(&mut self, journal: &mut Journal, entries: u64) {
         let before = self.end();
@@ -254,7 +253,7 @@ impl Running {
         self.stage(journal, &Record::Install { end });
     }
 
-    /// All batches but so many of the last ones are decided.
+    /// Commits all but the given number of batches.
     pub fn commit(&mut self, journal: &mut Journal, open_batches: usize) {
         let last = self.ends.len().saturating_sub(open_batches + 1);
         journal.commit = journal.commit.max(self.ends[last].index);
@@ -281,7 +280,7 @@ impl Running {
     }
 }
 
-/// Does what the log of a lone voter does, with restarts, until it is done or something fails.
+/// Runs the workload of a single voter, with restarts, up to the first error.
 pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
     let mut log = Running::open(disk, journal)?;
     log.vote(journal);
@@ -294,7 +293,7 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
         log.sync(journal)?;
         log.maintain()?;
     }
-    // Written and not synced, then more behind it; across the end of a segment.
+    // Unsynced writes, followed by more, across a segment boundary.
     for round in 0..4 {
         log.batch(journal, 100 + 2000 * round);
         log.writer.write()?;
@@ -314,7 +313,7 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
     log.vote(journal);
     log.batch(journal, 7000);
     log.sync(journal)?;
-    // A snapshot: old segments come back as new ones.
+    // A snapshot lets the log recycle old segments.
     log.release(journal);
     for round in 0..8 {
         log.maintain()?;
@@ -333,18 +332,18 @@ pub fn run_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalErr
     log.sync(journal)
 }
 
-/// What a member of a cluster does beside that: its terms and votes change, other leaders' entries
-/// take the place of its own, also from before a restart, and it learns what is decided.
+/// Runs the workload of a cluster member: new terms, votes, commits and truncations, including
+/// those of entries from before a restart.
 pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
     let mut log = Running::open(disk, journal)?;
-    // A term that was heard of, then the vote in it.
+    // A new term, and then a vote in it.
     log.enter_term(journal);
     log.sync(journal)?;
     log.vote_for(journal, NodeId(2));
     log.batch(journal, 100);
     log.sync(journal)?;
-    // The entries of leader after leader, most of them void again. The truncation alone, with what
-    // takes the place, across the end of a segment, not synced, and twice in one group.
+    // Successive leaders truncate most entries. A truncation occurs alone, with its replacement,
+    // across a segment boundary, unsynced, and twice in one group.
     for round in 0..8 {
         log.batch(journal, 1500);
         log.batch(journal, 20);
@@ -376,14 +375,14 @@ pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
     }
     log.writer.write()?;
     drop(log);
-    // What stood there before the restart is replaced after it.
+    // Entries from before the restart are replaced after it.
     let mut log = Running::open(disk, journal)?;
     log.truncate(journal, 5);
     log.vote_for(journal, NodeId(3));
     log.sync(journal)?;
     log.batch(journal, 30);
     log.sync(journal)?;
-    // A snapshot gives up segments, also such as only hold what was void before.
+    // A snapshot releases segments, including those with only truncated entries.
     log.release(journal);
     for _ in 0..4 {
         log.maintain()?;
@@ -398,7 +397,8 @@ pub fn run_cluster_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<()
     Running::open(disk, journal).map(drop)
 }
 
-/// Large groups, for which segments are only reserved; then small ones, which take zeros along.
+/// Writes large groups, whose segments are only reserved, and then small ones, which write zeros
+/// ahead.
 pub fn run_reserving_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<(), WalError> {
     let config = WalConfig {
         segment_bytes_min: 128 << 10,
@@ -418,13 +418,12 @@ pub fn run_reserving_script(disk: &MemoryDisk, journal: &mut Journal) -> Result<
     log.writer.close().map(drop)
 }
 
-/// A sequence of everything that one log can do.
+/// A workload for one log.
 pub type Script = fn(&MemoryDisk, &mut Journal) -> Result<(), WalError>;
 
-/// All of them.
 pub const SCRIPTS: [Script; 3] = [run_script, run_cluster_script, run_reserving_script];
 
-/// After whatever happened: the log comes back, takes more, and comes back again.
+/// Asserts that the log recovers, accepts more records, and recovers again.
 pub fn check_recovers(
     disk: &MemoryDisk,
     journal: &Journal,

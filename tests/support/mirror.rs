@@ -14,34 +14,33 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::{PATIENCE, SetOnDrop, until};
 
-/// Those that end by themselves begin with this: a listing misses them a little earlier than the
-/// log removes them.
+/// The prefix of keys with a TTL, which listings omit slightly before the log removes them.
 const ENDING: &str = "m:ending:";
 
 type Keys = BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)>;
 
-/// What has come of it.
+/// The statistics of a run.
 #[derive(Debug, Default)]
-pub struct Told {
-    /// Events that were told.
+pub struct MirrorStats {
+    /// The number of events received.
     pub events: usize,
-    /// How often everything had to begin anew.
+    /// The number of resets.
     pub resets: usize,
     /// Listings that were compared.
     pub compared: usize,
 }
 
-/// Keeps such a copy of keys of the cluster at `servers` while `play` does what it does.
+/// Mirrors keys of the cluster at `servers` while `play` runs.
 ///
 /// # Panics
-/// The copy was not the same.
-pub fn mirror_during(servers: &str, play: impl FnOnce()) -> Told {
+/// If the mirror differs from a listing.
+pub fn mirror_during(servers: &str, play: impl FnOnce()) -> MirrorStats {
     let connect = || {
         let options = Options { timeout: PATIENCE, ..Options::default() };
         Client::connect(servers.split(','), options).expect("a server lives")
     };
     let is_over = AtomicBool::new(false);
-    // What the watch has to reach; 0 while nobody knows.
+    // The index that the watch must reach, or 0 until it is known.
     let end = AtomicU64::new(0);
     thread::scope(|scope| {
         let (is_over, end, connect) = (&is_over, &end, &connect);
@@ -76,7 +75,7 @@ pub fn mirror_during(servers: &str, play: impl FnOnce()) -> Told {
     })
 }
 
-/// What is told up to the progress mark at the end.
+/// Collects events up to the final progress mark.
 fn watch_until(mut watch: Watch, end: &AtomicU64) -> Vec<WatchEvent> {
     let mut events = Vec::new();
     loop {
@@ -91,7 +90,7 @@ fn watch_until(mut watch: Watch, end: &AtomicU64) -> Vec<WatchEvent> {
     }
 }
 
-/// Changes keys in every way until it is over.
+/// Makes all kinds of changes until it is stopped.
 fn write(client: &Client, seed: u64, is_over: &AtomicBool) {
     let rng = &mut SmallRng::seed_from_u64(seed);
     let mut count = 0;
@@ -132,23 +131,23 @@ fn list(client: &Client) -> (LogIndex, Keys) {
     (index(&reply[1]), found.collect())
 }
 
-/// Does again what was told, and stops at each listing.
-fn compare(events: &[WatchEvent], listings: &[(LogIndex, Keys)]) -> Told {
-    let (mut told, mut keys) = (Told::default(), Keys::new());
+/// Replays the events, and compares the result with each listing.
+fn compare(events: &[WatchEvent], listings: &[(LogIndex, Keys)]) -> MirrorStats {
+    let (mut stats, mut keys) = (MirrorStats::default(), Keys::new());
     let end = listings.last().expect("there is one");
     let mut listings = listings.iter().peekable();
-    // Whether all keys are known, and up to where.
+    // Whether the mirror is complete, and its index.
     let (mut is_whole, mut last) = (false, LogIndex(0));
-    // A key that has ended may be set by the same entry.
+    // One entry may both expire a key and set it.
     let mut of_last: Vec<(&[u8], bool)> = Vec::new();
     for event in events {
-        told.events += 1;
+        stats.events += 1;
         let (key, version, value) = match event {
             WatchEvent::Set { key, version, value } => (key, *version, Some(value)),
             WatchEvent::Deleted { key, version } => (key, *version, None),
             WatchEvent::Expired { key, version } => (key, *version, None),
             WatchEvent::Reset => {
-                told.resets += 1;
+                stats.resets += 1;
                 (is_whole, keys) = (false, Keys::new());
                 continue;
             }
@@ -156,7 +155,7 @@ fn compare(events: &[WatchEvent], listings: &[(LogIndex, Keys)]) -> Told {
                 while let Some((at, there)) = listings.next_if(|(at, _)| at <= version) {
                     if is_whole && *at >= last {
                         assert_same(*at, &keys, there);
-                        told.compared += 1;
+                        stats.compared += 1;
                     }
                 }
                 (is_whole, last) = (true, *version);
@@ -169,10 +168,10 @@ fn compare(events: &[WatchEvent], listings: &[(LogIndex, Keys)]) -> Told {
             while let Some((at, there)) = listings.next_if(|(at, _)| *at < version) {
                 if *at >= last {
                     assert_same(*at, &keys, there);
-                    told.compared += 1;
+                    stats.compared += 1;
                 }
             }
-            assert!(version >= last, "{event:?} comes behind {last}");
+            assert!(version >= last, "{event:?} comes after {last}");
             if version > last {
                 of_last.clear();
             }
@@ -188,7 +187,7 @@ fn compare(events: &[WatchEvent], listings: &[(LogIndex, Keys)]) -> Told {
     }
     assert!(is_whole && listings.next().is_none(), "it ends too early");
     assert_eq!(keys, end.1, "at the end");
-    told
+    stats
 }
 
 #[track_caller]

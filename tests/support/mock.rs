@@ -16,7 +16,7 @@ pub fn mark_of(server: &Server) -> String {
     ClusterMark::parse(&server.text().ask("MEMBERS")).expect("a mark").to_string()
 }
 
-/// Takes what a client begins with, and shows it this mark.
+/// Reads a client's greeting, and replies with this cluster mark.
 pub fn greet(stream: &mut TcpStream, mark: &str) -> io::Result<()> {
     let head = RequestHead::default();
     let mut opening = PREFACE.to_vec();

@@ -21,7 +21,7 @@ pub enum Action {
     Delete,
 }
 
-/// An answer. The text protocol and RESP tell no versions.
+/// A reply. Those of the text protocol and RESP have no versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
     /// To a set.
@@ -45,7 +45,7 @@ impl Answer {
     }
 }
 
-/// What a store's clients saw.
+/// The history of a store's clients.
 pub type StoreHistory = History<Call, Answer>;
 
 type StoreOperation = Operation<Call, Answer>;
@@ -55,13 +55,13 @@ type StoreOperation = Operation<Call, Answer>;
 pub enum Failure {
     /// The operations on one key.
     Key(u32, CounterExample),
-    /// It would take longer to decide this key.
+    /// The search for this key has reached its step limit.
     OutOfSteps(u32, Option<CounterExample>),
-    /// A version was given that is not above one that was known before the call; or given twice.
+    /// A version was assigned twice, or does not exceed one that was returned before the call.
     Version { write: Box<StoreOperation>, known: Box<StoreOperation> },
 }
 
-/// Checks a whole store, with at most `steps` tries for each key. Tells how many tries it took.
+/// Checks a store within `steps` for each key, and returns the number of steps used.
 pub fn check_store(history: &StoreHistory, steps: u64) -> Result<u64, Failure> {
     let mut keys: BTreeMap<u32, Vec<&StoreOperation>> = BTreeMap::new();
     for operation in history.operations() {
@@ -80,11 +80,10 @@ pub fn check_store(history: &StoreHistory, steps: u64) -> Result<u64, Failure> {
     Ok(taken)
 }
 
-/// Checks the operations on one key. Also tells how many tries it took.
+/// Checks the operations on one key, and also returns the number of steps used.
 ///
-/// What can be said beforehand spares the search its most expensive guesses: a get without an
-/// answer matters to nobody, and a set without an answer whose value somebody read did take effect,
-/// before that read returned.
+/// Two rules prune the search: an unanswered get is irrelevant, and an unanswered set whose value
+/// was read took effect before that read returned.
 pub fn check_key(operations: &[&StoreOperation], steps: u64) -> (Verdict, u64) {
     let mut first_seen: HashMap<u64, Moment> = HashMap::new();
     for operation in operations {
@@ -94,7 +93,7 @@ pub fn check_key(operations: &[&StoreOperation], steps: u64) -> (Verdict, u64) {
         }
     }
     let mut values = HashSet::new();
-    let told: Vec<StoreOperation> = operations
+    let pruned: Vec<StoreOperation> = operations
         .iter()
         .map(|&operation| {
             let mut operation = operation.clone();
@@ -112,27 +111,27 @@ pub fn check_key(operations: &[&StoreOperation], steps: u64) -> (Verdict, u64) {
             operation
         })
         .collect();
-    check(&Register, &told.iter().collect::<Vec<_>>(), steps)
+    check(&Register, &pruned.iter().collect::<Vec<_>>(), steps)
 }
 
-/// Versions are positions in the one log. So a write, on whatever key, gets a higher one than all
-/// that anybody was told before it was called, and one that nobody else gets.
+/// Versions are log indexes, so each write's version must be unique, and above all versions that
+/// were returned before its call, for any key.
 fn check_versions(history: &StoreHistory) -> Result<(), Failure> {
-    let mut told: Vec<(Moment, u64, &StoreOperation)> = Vec::new();
+    let mut pruned: Vec<(Moment, u64, &StoreOperation)> = Vec::new();
     for operation in history.operations() {
         if let Outcome::Returned(at, answer) = operation.outcome {
-            told.extend(answer.version().map(|version| (at, version, operation)));
+            pruned.extend(answer.version().map(|version| (at, version, operation)));
         }
     }
-    told.sort_unstable_by_key(|(at, _, _)| *at);
+    pruned.sort_unstable_by_key(|(at, _, _)| *at);
     let mut writes: Vec<_> =
-        told.iter().filter(|(_, _, operation)| operation.call.action != Action::Get).collect();
+        pruned.iter().filter(|(_, _, operation)| operation.call.action != Action::Get).collect();
     let failure = |write: &StoreOperation, known: &StoreOperation| Failure::Version {
         write: Box::new(write.clone()),
         known: Box::new(known.clone()),
     };
     writes.sort_unstable_by_key(|(_, _, write)| write.called_at);
-    let mut unknown = told.iter().peekable();
+    let mut unknown = pruned.iter().peekable();
     let mut highest: Option<(u64, &StoreOperation)> = None;
     for &&(_, version, write) in &writes {
         while let Some((_, known, by)) = unknown.next_if(|(at, _, _)| *at < write.called_at) {
@@ -151,42 +150,42 @@ fn check_versions(history: &StoreHistory) -> Result<(), Failure> {
     }
 }
 
-/// One key, when no open set was seen by anybody.
+/// The model of one key, given that no indeterminate set was observed.
 pub struct Register;
 
-/// What a key holds.
+/// The state of a key.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct Held {
     value: Option<u64>,
     version: Version,
 }
 
-/// What is known of the version of a key: it only rises.
+/// The known bound on a key's version, which only increases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Version {
     Is(u64),
-    /// The last change told none.
+    /// The last write returned no version.
     IsAbove(u64),
 }
 
 impl Version {
-    /// The version after a change that told this one; `None` when it can not be.
-    fn change(self, told: Option<u64>) -> Option<Version> {
+    /// Returns the version after a write, or `None` if the reported one is impossible.
+    fn change(self, pruned: Option<u64>) -> Option<Version> {
         let (Version::Is(floor) | Version::IsAbove(floor)) = self;
-        match told {
+        match pruned {
             None => Some(Version::IsAbove(floor)),
             Some(version) => (version > floor).then_some(Version::Is(version)),
         }
     }
 
-    /// The version as a read told it; `None` when it can not be.
-    fn read(self, told: Option<u64>) -> Option<Version> {
-        let Some(told) = told else { return Some(self) };
+    /// Returns the version after a read, or `None` if the reported one is impossible.
+    fn read(self, pruned: Option<u64>) -> Option<Version> {
+        let Some(pruned) = pruned else { return Some(self) };
         let fits = match self {
-            Version::Is(version) => version == told,
-            Version::IsAbove(floor) => told > floor,
+            Version::Is(version) => version == pruned,
+            Version::IsAbove(floor) => pruned > floor,
         };
-        fits.then_some(Version::Is(told))
+        fits.then_some(Version::Is(pruned))
     }
 }
 
@@ -204,17 +203,17 @@ impl Model for Register {
         let (value, version) = match (call.action, answer) {
             (Action::Get, None) => return Some(held.clone()),
             (Action::Get, Some(Answer::NotFound)) if there.is_none() => return Some(held.clone()),
-            (Action::Get, Some(Answer::Value { value, version: told })) => {
+            (Action::Get, Some(Answer::Value { value, version: pruned })) => {
                 let is_there = there == Some(*value);
-                (there, version.read(*told).filter(|_| is_there)?)
+                (there, version.read(*pruned).filter(|_| is_there)?)
             }
             (Action::Set(value), None) => (Some(value), version.change(None)?),
-            (Action::Set(value), Some(Answer::Written { version: told })) => {
-                (Some(value), version.change(*told)?)
+            (Action::Set(value), Some(Answer::Written { version: pruned })) => {
+                (Some(value), version.change(*pruned)?)
             }
             (Action::Delete, None) => (None, version.change(None)?),
-            (Action::Delete, Some(Answer::Deleted { existed, version: told })) => {
-                (None, version.change(*told).filter(|_| *existed == there.is_some())?)
+            (Action::Delete, Some(Answer::Deleted { existed, version: pruned })) => {
+                (None, version.change(*pruned).filter(|_| *existed == there.is_some())?)
             }
             _ => return None,
         };

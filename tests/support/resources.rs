@@ -7,7 +7,7 @@ pub fn resident_bytes(pid: u32) -> usize {
     status(pid, "VmRSS:")
 }
 
-/// The most resident memory that there ever was, in bytes.
+/// Peak resident memory in bytes.
 pub fn resident_bytes_max(pid: u32) -> usize {
     status(pid, "VmHWM:")
 }
@@ -18,7 +18,7 @@ fn status(pid: u32, name: &str) -> usize {
     line.trim().trim_end_matches(" kB").parse::<usize>().expect("a number") << 10
 }
 
-/// CPU time of all threads since the start, in the kernel and out of it.
+/// Total user and system CPU time of all threads.
 pub fn cpu_time(pid: u32) -> Duration {
     let stat = std::fs::read_to_string(format!("/proc/{pid}/stat")).expect("it runs");
     // The name of the program may hold anything, but the last parenthesis closes it.
@@ -27,15 +27,15 @@ pub fn cpu_time(pid: u32) -> Duration {
     Duration::from_millis(ticks * 1000 / rustix::param::clock_ticks_per_second())
 }
 
-/// How many files it has open, sockets included.
+/// Counts the open descriptors, including sockets.
 pub fn open_files(pid: u32) -> usize {
     std::fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").count()
 }
 
-/// How many sockets it has open. Files come and go with the segments of its log, too.
+/// Counts the open sockets, which unlike files do not vary with the log's segments.
 pub fn open_sockets(pid: u32) -> usize {
     let files = std::fs::read_dir(format!("/proc/{pid}/fd")).expect("it runs").flatten();
-    // One that was closed since it was listed is none.
+    // Skips descriptors that were closed after the listing.
     let targets = files.filter_map(|file| std::fs::read_link(file.path()).ok());
     targets.filter(|target| target.to_string_lossy().starts_with("socket:")).count()
 }

@@ -15,17 +15,17 @@ pub fn encode(words: &[&[u8]]) -> Vec<u8> {
 }
 
 /// Like [`encode`], for text.
-pub fn spell(words: &[&str]) -> String {
+pub fn encode_text(words: &[&str]) -> String {
     String::from_utf8(encode(&words.iter().map(|word| word.as_bytes()).collect::<Vec<_>>()))
         .unwrap()
 }
 
-/// A string as it is sent.
+/// Encodes a bulk string.
 pub fn bulk(word: &str) -> String {
     format!("${}\r\n{word}\r\n", word.len())
 }
 
-/// A value of which no two pages are alike.
+/// Returns a value in which all memory pages differ.
 pub fn numbered(mark: char, bytes: usize) -> String {
     let numbers = (0..).flat_map(|number| format!("{mark}{number}").into_bytes());
     String::from_utf8(numbers.take(bytes).collect()).unwrap()
@@ -86,11 +86,10 @@ impl Resp {
     }
 
     pub fn send(&mut self, words: &[&str]) {
-        self.stream.get_mut().write_all(spell(words).as_bytes()).expect("it reads");
+        self.stream.get_mut().write_all(encode_text(words).as_bytes()).expect("it reads");
     }
 
-    /// The next thing that comes, whole, with a space for each line end; `None`: the connection has
-    /// ended.
+    /// Returns the next reply or push with a space for each CRLF, or `None` if the read fails.
     pub fn try_next(&mut self) -> Option<String> {
         let mut text = String::new();
         Reply::read(&mut self.stream).ok()?.flatten_into(&mut text);
@@ -98,28 +97,28 @@ impl Resp {
     }
 
     pub fn next(&mut self) -> String {
-        self.try_next().expect("the connection goes on")
+        self.try_next().expect("the connection stays open")
     }
 
-    /// All that has come before the answer to a PING that is sent now.
-    pub fn heard(&mut self) -> Vec<String> {
+    /// Sends a PING, and returns all messages that precede its reply.
+    pub fn received(&mut self) -> Vec<String> {
         self.marks += 1;
         let mark = format!("mark{}", self.marks);
         self.send(&["PING", &mark]);
-        let mut heard = Vec::new();
+        let mut received = Vec::new();
         loop {
             let next = self.next();
             if next.ends_with(&format!("{mark} ")) {
-                return heard;
+                return received;
             }
-            heard.push(next);
+            received.push(next);
         }
     }
 
-    /// Sends a command, and answers all that has come by then.
+    /// Sends a command, and returns its reply with all pending messages.
     pub fn ask(&mut self, words: &[&str]) -> Vec<String> {
         self.send(words);
-        self.heard()
+        self.received()
     }
 }
 

@@ -36,7 +36,7 @@ pub fn kvorum_at(binary: &Path) -> Command {
     command
 }
 
-/// The binary under test, by a program that becomes it.
+/// Returns a command that runs the binary under test through a wrapper program.
 fn under(program: &[String]) -> Command {
     let binary = kvorum();
     let [program, arguments @ ..] = program else { return binary };
@@ -53,7 +53,7 @@ fn under(program: &[String]) -> Command {
 
 /// A server on a free port of the loopback interface; killed when it is dropped.
 pub struct Server {
-    /// Kept for as long as the server, when it is the server's own.
+    /// The temporary directory, if the server owns one.
     _temporary: Option<tempfile::TempDir>,
     data: PathBuf,
     arguments: Vec<String>,
@@ -62,7 +62,7 @@ pub struct Server {
     ready_line: String,
 }
 
-/// How a process ended, and what it had to say.
+/// The exit status and the output of a process.
 #[derive(Debug)]
 pub struct Exit {
     pub code: Option<i32>,
@@ -83,11 +83,10 @@ impl Exit {
         }
     }
 
-    /// The one line on standard error that the contract asks of a process that stops; the lines of
-    /// the log before it begin with a time.
-    pub fn last_words(&self) -> &str {
+    /// Returns the error line that a failing process prints last, after its timestamped log.
+    pub fn error_line(&self) -> &str {
         let words = self.stderr.lines().last().unwrap_or_default();
-        assert!(words.starts_with("kvorum: "), "no last words:\n{}", self.stderr);
+        assert!(words.starts_with("kvorum: "), "no error line:\n{}", self.stderr);
         words
     }
 }
@@ -113,8 +112,7 @@ impl Server {
         Server::try_start_by(kvorum(), data, arguments)
     }
 
-    /// Starts a server on this directory by a program that becomes it, such as
-    /// `["nsenter", "--net=FILE"]`; which may fail.
+    /// Starts a server through a wrapper such as `["nsenter", "--net=FILE"]`, which may fail.
     pub fn try_start_under(
         program: &[String],
         data: &Path,
@@ -123,7 +121,7 @@ impl Server {
         Server::try_start_by(under(program), data, arguments)
     }
 
-    /// Starts a server in a new directory that may have so many files and sockets open.
+    /// Starts a server in a new directory, with a limit of `count` file descriptors.
     pub fn start_with_descriptors(count: u32, arguments: &[&str]) -> Server {
         let temporary = tempfile::tempdir().expect("a temporary directory can be made");
         let prlimit = ["prlimit".to_owned(), format!("--nofile={count}:{count}")];
@@ -134,14 +132,14 @@ impl Server {
         server
     }
 
-    /// Starts a server that finds out by itself where to listen.
-    pub fn try_start_at_home(data: &Path, arguments: &[&str]) -> Result<Server, Exit> {
+    /// Starts a server without adding `--listen`, which may fail.
+    pub fn try_start_without_listen(data: &Path, arguments: &[&str]) -> Result<Server, Exit> {
         Server::try_start_exactly(kvorum(), data, arguments)
     }
 
-    /// Starts a server that finds out by itself where to listen, and kills it when it is time,
-    /// whether or not it serves by then.
-    pub fn start_at_home_and_kill(
+    /// Starts a server without adding `--listen`, and kills it once `is_time` returns true, even if
+    /// it is not ready yet.
+    pub fn start_without_listen_and_kill(
         data: &Path,
         arguments: &[&str],
         mut is_time: impl FnMut() -> bool,
@@ -157,8 +155,8 @@ impl Server {
     /// Starts a server on this directory with this command, which may fail.
     pub fn try_start_by(command: Command, data: &Path, arguments: &[&str]) -> Result<Server, Exit> {
         let anywhere = ["--listen", "127.0.0.1:0"];
-        let is_told = arguments.contains(&"--listen");
-        let listen = if is_told { &[][..] } else { &anywhere };
+        let has_listen = arguments.contains(&"--listen");
+        let listen = if has_listen { &[][..] } else { &anywhere };
         Server::try_start_exactly(command, data, &[arguments, listen].concat())
     }
 
@@ -185,22 +183,22 @@ impl Server {
         })
     }
 
-    /// What the server printed when it was ready.
+    /// Returns the line that the server printed when it became ready.
     pub fn ready_line(&self) -> &str {
         &self.ready_line
     }
 
-    /// Waits for its next line on standard output; `None` when it has ended.
+    /// Waits for the next line of standard output. Returns `None` after the exit.
     pub fn next_line(&mut self) -> Option<String> {
         self.process.stdout.next()
     }
 
-    /// Its client port.
+    /// Returns the client address.
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     pub fn data(&self) -> &Path {
         &self.data
     }
@@ -209,47 +207,47 @@ impl Server {
         self.process.id()
     }
 
-    /// A new connection that speaks the text protocol.
+    /// Opens a text protocol connection.
     pub fn text(&self) -> Text {
         Text::connect(&self.address)
     }
 
-    /// A new connection for bytes of any kind.
+    /// Opens a connection for arbitrary bytes.
     pub fn raw(&self) -> Raw {
         Raw::connect(&self.address)
     }
 
-    /// A new connection that speaks the binary protocol.
+    /// Opens a binary protocol connection.
     pub fn binary(&self) -> Connection {
         Connection::open(&self.address, deadline()).expect("the server accepts connections")
     }
 
-    /// Kills it as a crash does, without a chance to finish anything.
+    /// Sends SIGKILL, and waits for the exit.
     pub fn kill(&mut self) -> Exit {
         self.process.signal(Signal::KILL);
         Exit::of(&mut self.process)
     }
 
-    /// Kills it while system calls of it are being delayed, which are then never executed.
+    /// Kills the server while strace delays its system calls, which thus never execute.
     pub fn kill_in_the_middle_of(&mut self, delay: Strace) -> Exit {
         self.process.signal(Signal::KILL);
-        // It holds up the end of what it traces.
+        // A tracer delays the exit of its tracee.
         delay.kill();
         Exit::of(&mut self.process)
     }
 
-    /// Kills it unless it has ended.
-    pub fn make_sure_it_is_gone(&mut self) {
+    /// Kills the server, unless it has already exited.
+    pub fn ensure_killed(&mut self) {
         self.process.kill();
     }
 
-    /// Asks it to stop, as an operator does.
+    /// Sends SIGTERM, and waits for the exit.
     pub fn terminate(&mut self) -> Exit {
         self.process.signal(Signal::TERM);
         Exit::of(&mut self.process)
     }
 
-    /// Stops it in its tracks; [`resume`](Server::resume) lets it go on.
+    /// Suspends the server until [`resume`](Server::resume).
     pub fn pause(&self) {
         self.process.pause();
     }
@@ -263,12 +261,12 @@ impl Server {
         Exit::of(&mut self.process)
     }
 
-    /// Waits until it ends by itself.
+    /// Waits until the server exits by itself.
     pub fn wait(&mut self) -> Exit {
         Exit::of(&mut self.process)
     }
 
-    /// Starts it again on the same directory after it has ended, on a port of its own choice.
+    /// Restarts a stopped server on the same directory, possibly on another port.
     pub fn start_again(&mut self) {
         let arguments: Vec<&str> = self.arguments.iter().map(String::as_str).collect();
         let mut again = Server::start_in(&self.data, &arguments);
@@ -289,8 +287,8 @@ impl Server {
         self.status(name).parse().expect("a number")
     }
 
-    /// Waits until a number of the STATUS line is as wished.
-    pub fn wait_for_status(&self, name: &str, wished: impl Fn(u64) -> bool) {
-        until(name, || wished(self.status_number(name)).then_some(()));
+    /// Waits until a number of the STATUS line meets a condition.
+    pub fn wait_for_status(&self, name: &str, condition: impl Fn(u64) -> bool) {
+        until(name, || condition(self.status_number(name)).then_some(()));
     }
 }

@@ -25,14 +25,14 @@ pub struct Contents {
     pub sessions: BTreeMap<LogIndex, Session>,
 }
 
-/// A state that goes on.
+/// A state that keeps changing.
 pub struct Living {
     pub state: State,
     next: LogIndex,
 }
 
 impl Living {
-    /// With so many keys, and values up to so many bytes, and some sessions.
+    /// Creates a state with some sessions, and the given key count and maximum value size.
     pub fn new(keys: u64, value_bytes_max: u64) -> Living {
         let state = State::new(HASH_SEED, SessionBounds::default());
         let mut living = Living { state, next: LogIndex(1) };
@@ -50,7 +50,7 @@ impl Living {
         index
     }
 
-    /// Sets a key to a value of so many bytes that no other entry has set, in a session.
+    /// Sets a key to a unique value of the given size, in a session.
     pub fn set(&mut self, key: u64, value_bytes: u64) {
         let index = self.take_index();
         let mut value = vec![0; usize::try_from(value_bytes).unwrap()];
@@ -72,7 +72,7 @@ impl Living {
         self.state.store.delete(&key.to_be_bytes());
     }
 
-    /// What a snapshot of now says of itself.
+    /// Returns the snapshot header for the current state.
     pub fn head(&self) -> SnapshotHead {
         let index = LogIndex(self.next.0 - 1);
         SnapshotHead {
@@ -91,10 +91,10 @@ impl Living {
         contents(&mut self.state)
     }
 
-    /// Writes a snapshot of now, in slices of so many bytes, with changes between them.
+    /// Writes a snapshot in slices of the given size, and changes the state between them.
     ///
     /// # Errors
-    /// What the writer says.
+    /// The writer's error.
     pub fn write_snapshot(
         &mut self,
         disk: Arc<dyn Disk>,
@@ -151,7 +151,7 @@ impl Living {
     }
 }
 
-/// All sessions as they stand in a snapshot, and how many there are.
+/// Returns the sessions in their snapshot encoding, and their number.
 pub fn encoded_sessions(state: &State) -> (u32, Vec<u8>) {
     let mut encoded = Vec::new();
     let all = state.sessions.in_order();
@@ -168,9 +168,9 @@ pub fn contents(state: &mut State) -> Contents {
     let mut pairs = BTreeMap::new();
     let mut rest = &encoded[..];
     while !rest.is_empty() {
-        let (EncodedItem { version, key, value, .. }, behind) = EncodedItem::decode(rest).unwrap();
+        let (EncodedItem { version, key, value, .. }, after) = EncodedItem::decode(rest).unwrap();
         assert!(pairs.insert(key.to_vec(), (version, value.to_vec())).is_none());
-        rest = behind;
+        rest = after;
     }
     assert_eq!(pairs.len(), state.store.len());
     let sessions = state.sessions.in_order().into_iter().map(|(id, one)| (id, one.clone()));
@@ -180,7 +180,7 @@ pub fn contents(state: &mut State) -> Contents {
 /// Loads a snapshot whole.
 ///
 /// # Errors
-/// What the loader says.
+/// The loader's error.
 pub fn load(
     disk: &dyn Disk,
     info: &SnapshotInfo,

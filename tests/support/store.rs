@@ -11,7 +11,7 @@ use kvorum_protocol::shards::{
 use super::cluster::{Cluster, Place};
 use super::ports::free_address;
 use super::process::Run as _;
-use super::resp::{Resp, spell};
+use super::resp::{Resp, encode_text};
 use super::server::kvorum;
 use super::until;
 
@@ -52,7 +52,7 @@ impl Group {
     /// Returns a node's reply to `SHARD STATUS`.
     pub fn shard_status(&self, id: usize) -> Status {
         let mut client = self.node(id).raw();
-        client.send(spell(&["SHARD", "STATUS"]).as_bytes());
+        client.send(encode_text(&["SHARD", "STATUS"]).as_bytes());
         let reply = client.resp_reply().expect("the node replies");
         let status = reply.bulk.unwrap_or_else(|| panic!("SHARD STATUS: {}", reply.header));
         Status::decode(&status[..]).expect("the reply is a status")

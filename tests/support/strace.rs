@@ -55,13 +55,12 @@ impl Strace {
         Ok(Strace { child })
     }
 
-    /// Lets the process go on by itself. A call that was being delayed is executed now.
+    /// Detaches from the process, which then executes any delayed call.
     pub fn detach(self) {
         drop(self);
     }
 
-    /// Ends strace without a word to the process, which has been killed. Asked to detach from
-    /// threads that are dying, it may wait for them forever.
+    /// Kills strace after its tracee was killed. Detaching from dying threads could block forever.
     pub fn kill(mut self) {
         self.child.kill();
     }

@@ -18,7 +18,7 @@ pub struct Terminal {
     keyboard: File,
     screen: Receiver<Vec<u8>>,
     child: Process,
-    /// What was printed and not expected yet.
+    /// The output that `expect` has not consumed yet.
     unread: String,
 }
 
@@ -29,7 +29,7 @@ impl Terminal {
             .expect("a terminal");
         grantpt(&master).expect("it is ours");
         unlockpt(&master).expect("it opens");
-        // Of a terminal without a size programs ask where their cursor is.
+        // Without a window size, programs would query the cursor position.
         let size = Winsize { ws_row: 24, ws_col: 120, ws_xpixel: 0, ws_ypixel: 0 };
         tcsetwinsize(&master, size).expect("it has a size");
         let name = ptsname(&master, Vec::new()).expect("it has a name");
@@ -38,14 +38,14 @@ impl Terminal {
         let child = Process::spawn(
             command.env("TERM", "xterm").stdin(open()).stdout(open()).stderr(open()),
         );
-        // The command would keep its side of the terminal open behind the program's end.
+        // Otherwise `command` would keep the terminal open after the program exits.
         command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
         let keyboard = File::from(master);
         let mut output = keyboard.try_clone().expect("a descriptor");
         let (printed, screen) = channel();
         thread::spawn(move || {
             let mut chunk = [0; 4096];
-            // An error is how a terminal ends whose other side is closed.
+            // A read fails once the other side of the terminal is closed.
             while let Ok(read @ 1..) = output.read(&mut chunk) {
                 if printed.send(chunk[..read].to_vec()).is_err() {
                     break;
@@ -55,26 +55,26 @@ impl Terminal {
         Terminal { keyboard, screen, child, unread: String::new() }
     }
 
-    /// Presses keys. Before a prompt a program may throw away what was typed: await the prompt.
+    /// Presses keys. Wait for the prompt first, because a program may discard earlier input.
     pub fn press(&mut self, keys: &str) {
         self.keyboard.write_all(keys.as_bytes()).expect("the terminal takes it");
     }
 
-    /// Reads past `words`; answers what came before them.
+    /// Reads past `words`, and returns the output before them.
     #[track_caller]
     pub fn expect(&mut self, words: &str) -> String {
         let deadline = deadline();
         loop {
-            if let Some((before, behind)) = self.unread.split_once(words) {
-                let (before, behind) = (before.to_owned(), behind.to_owned());
-                self.unread = behind;
+            if let Some((before, after)) = self.unread.split_once(words) {
+                let (before, after) = (before.to_owned(), after.to_owned());
+                self.unread = after;
                 return before;
             }
             assert!(self.read(deadline), "ended before {words:?}: {:?}", self.unread);
         }
     }
 
-    /// Waits for the end of the program; answers its exit code, and what it printed at last.
+    /// Waits for the exit, and returns the exit code and the remaining output.
     #[track_caller]
     pub fn end(mut self) -> (Option<i32>, String) {
         let deadline = deadline();
@@ -92,7 +92,7 @@ impl Terminal {
                 true
             }
             Err(RecvTimeoutError::Disconnected) => false,
-            Err(RecvTimeoutError::Timeout) => panic!("silent behind {:?}", self.unread),
+            Err(RecvTimeoutError::Timeout) => panic!("no output after {:?}", self.unread),
         }
     }
 }

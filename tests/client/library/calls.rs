@@ -30,7 +30,7 @@ fn keys_and_values_are_bytes_and_every_result_has_its_version() {
 }
 
 #[test]
-fn several_keys_are_read_written_and_deleted_at_one_point_of_the_log() {
+fn multi_key_calls_are_atomic() {
     let server = Server::start(&[]);
     let client = Client::connect([server.address()], options()).unwrap();
     let version = client.set_many(&[("a", "1"), ("b", "2"), ("c", "3")]).unwrap();
@@ -61,7 +61,7 @@ fn a_call_may_have_its_own_w_r_and_timeout() {
 }
 
 #[test]
-fn the_cluster_can_be_looked_at_and_led() {
+fn the_client_inspects_and_administers_the_cluster() {
     let cluster = Cluster::start_with(3, 1, &[]);
     let client = connect(&cluster);
     let leader = cluster.leader();
@@ -117,13 +117,13 @@ fn many_threads_share_one_client() {
             });
         }
     });
-    // More threads than a session has numbers at once are served by turns, and by one session.
+    // The threads share one session, even though they outnumber its window.
     let leader = cluster.node(cluster.leader());
     assert_eq!(leader.status_number("sessions"), 1);
 }
 
 #[test]
-fn a_client_need_not_wait_for_its_cluster() {
+fn a_client_can_be_created_before_its_cluster_starts() {
     let mut cluster = Cluster::prepare(1, 0, &[]);
     let given = [cluster.address(1).to_owned()];
     let client = Client::new(given, Options { read_from: ReadFrom::Random, ..options() }).unwrap();

@@ -39,7 +39,7 @@ fn any_command_can_be_run() {
 }
 
 #[test]
-fn values_end_when_they_are_told_to() {
+fn keys_expire_after_their_ttl() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let hour = Duration::from_secs(3600);
@@ -58,7 +58,7 @@ fn values_end_when_they_are_told_to() {
 }
 
 #[test]
-fn writes_depend_on_what_is_there() {
+fn conditional_writes_check_the_current_state() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let absent = SetOptions::default().if_absent();
@@ -81,7 +81,7 @@ fn writes_depend_on_what_is_there() {
 }
 
 #[test]
-fn a_transaction_happens_as_a_whole_or_not_at_all() {
+fn a_transaction_is_atomic() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let version = client.set("from", "10").unwrap();
@@ -92,7 +92,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     assert_eq!(answers, [Value::Integer(7), Value::Integer(3), seven]);
     assert_eq!(client.transaction(&checks, &moves).unwrap(), None);
     assert_eq!(client.get("to").unwrap().unwrap().value, b"3");
-    // A command that fails leaves the others as they are.
+    // A failing command does not affect the other commands.
     let answers = client.transaction(
         &[Check::value("to", "3"), Check::exists("from"), Check::created_by("from", version)],
         &[Command::set("to", "x"), Command::incr("to", 1), Command::delete("from")],
@@ -100,7 +100,7 @@ fn a_transaction_happens_as_a_whole_or_not_at_all() {
     let answers = answers.unwrap().expect("the checks hold");
     assert_eq!((&answers[0], &answers[2]), (&status("OK"), &Value::Integer(1)));
     assert!(matches!(&answers[1], Value::Error(words) if words.starts_with("ERR ")), "{answers:?}");
-    // One that only reads is no entry of the log.
+    // A read-only transaction appends no log entry.
     let last = server.status_number("last");
     let answers = client.transaction(&[], &[Command::get("to"), Command::new(&["TTL", "to"])]);
     let x = Value::Bytes(b"x".to_vec());
@@ -127,9 +127,9 @@ fn all_keys_with_a_prefix_are_found() {
     assert_eq!(client.scan("").filter(Result::is_ok).count(), 5003);
 }
 
-/// Each sum is answered once, though leaders die: what was sent again has added nothing.
+/// Each sum is returned once, so no retry has incremented twice.
 #[test]
-fn additions_happen_once_whoever_leads() {
+fn increments_apply_exactly_once_across_failovers() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     let mut sum = 0;
@@ -154,7 +154,7 @@ fn additions_happen_once_whoever_leads() {
 }
 
 #[test]
-fn any_member_answers_what_only_reads() {
+fn any_member_serves_read_only_commands() {
     let cluster = Cluster::start(3);
     let client = connect(&cluster);
     let SetOutcome::Stored(min_version) =
@@ -193,9 +193,9 @@ fn a_script_is_loaded_once_and_again_when_it_was_flushed() {
     assert_eq!((error.kind(), error.cause()), (ErrorKind::WrongUsage, &Cause::CommandFailed));
 }
 
-/// Loaded scripts are data, and what a script does happens once, whoever dies meanwhile.
+/// Loaded scripts are replicated, and each call executes exactly once.
 #[test]
-fn a_script_survives_its_leader() {
+fn a_loaded_script_survives_a_failover() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     let count = client.script("return redis.call('INCR', KEYS[1])");

@@ -14,7 +14,7 @@ use crate::support::{SetOnDrop, until};
 
 const WRITERS: usize = 6;
 
-/// Additions of all writers between two events.
+/// The total number of increments between two faults.
 const STRIDE: u64 = 200;
 
 fn duration() -> Duration {
@@ -52,7 +52,7 @@ impl Counters {
             assert_eq!(found, count, "writer {writer}");
             count += 1;
             client.set(&key, count.to_string()).unwrap();
-            // What a second execution would show.
+            // This would reveal a duplicate execution.
             if count % 2 == 1 {
                 client.set(&turn, "").unwrap();
             } else {
@@ -86,7 +86,7 @@ fn counters_lose_nothing_and_count_nothing_twice() {
         while Instant::now() < end {
             let first = chance.random_range(1..=3);
             cluster.kill(first);
-            // Sometimes the majority goes, and writers wait for it.
+            // Sometimes the majority fails, and the writers wait for it.
             let second = chance.random_range(1..=3);
             let has_second = second != first && chance.random_ratio(1, 2);
             if has_second {

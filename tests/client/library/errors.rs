@@ -15,12 +15,12 @@ fn within(timeout: Duration) -> CallOptions {
 
 #[test]
 fn without_any_server_connecting_fails_at_once_and_a_call_at_its_deadline() {
-    let nobody = [Place::free().client, Place::free().client];
-    let error = Client::connect(&nobody, options()).unwrap_err();
+    let unreachable = [Place::free().client, Place::free().client];
+    let error = Client::connect(&unreachable, options()).unwrap_err();
     assert_eq!(error.kind(), ErrorKind::NotApplied);
     assert!(matches!(error.cause(), Cause::NoServer(_)), "{error}");
-    assert!(nobody.iter().any(|address| error.server() == Some(address)), "{error}");
-    let client = Client::new(&nobody, options()).unwrap();
+    assert!(unreachable.iter().any(|address| error.server() == Some(address)), "{error}");
+    let client = Client::new(&unreachable, options()).unwrap();
     let began = Instant::now();
     let timeout = Duration::from_millis(200);
     for error in [
@@ -34,7 +34,7 @@ fn without_any_server_connecting_fails_at_once_and_a_call_at_its_deadline() {
 }
 
 #[test]
-fn a_quorum_that_is_not_there_leaves_the_outcome_open() {
+fn a_missing_quorum_makes_the_outcome_unknown() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     client.set("k", "1").unwrap();
@@ -42,10 +42,10 @@ fn a_quorum_that_is_not_there_leaves_the_outcome_open() {
     let all = CallOptions { write_quorum: Some(Quorum::All), ..within(Duration::from_millis(500)) };
     let error = client.with(all).set("k", "2").unwrap_err();
     assert_eq!((error.kind(), error.cause()), (ErrorKind::OutcomeUnknown, &Cause::Quorum));
-    // Without a majority there is soon no leader, which promises that nothing was applied.
+    // Without a majority the leader steps down, and the error guarantees that nothing was applied.
     cluster.kill(cluster.followers()[0]);
     let left = cluster.running().next().unwrap();
-    until("nobody leads", || (cluster.node(left).status("leader") == "none").then_some(()));
+    until("there is no leader", || (cluster.node(left).status("leader") == "none").then_some(()));
     // If the deadline passes while a retry is unanswered, the client cannot promise that.
     let error = until("every attempt is answered in time", || {
         let error = client.with(within(Duration::from_millis(300))).set("k", "3").unwrap_err();
@@ -57,11 +57,11 @@ fn a_quorum_that_is_not_there_leaves_the_outcome_open() {
         read_from: Some(ReadFrom::Random),
         ..CallOptions::default()
     };
-    assert!(client.with(local).get("k").unwrap().is_some(), "R = 1 needs nobody else");
+    assert!(client.with(local).get("k").unwrap().is_some(), "R = 1 needs no other node");
 }
 
 #[test]
-fn what_can_not_succeed_is_wrong_usage_at_once() {
+fn invalid_calls_fail_immediately_as_usage_errors() {
     let server = Server::start(&["--value-bytes-max", "2000000"]);
     let client = Client::connect([server.address()], options()).unwrap();
     let wrong = |error: kvorum::client::Error, cause: Cause| {
@@ -73,7 +73,7 @@ fn what_can_not_succeed_is_wrong_usage_at_once() {
     wrong(client.get(&long_key).unwrap_err(), Cause::TooLarge);
     wrong(client.get_many(&[&long_key]).unwrap_err(), Cause::TooLarge);
     wrong(client.delete(&long_key).unwrap_err(), Cause::TooLarge);
-    // Over the limit of this server: a little, and so much that it closes the connection.
+    // One value slightly exceeds the limit. The other is so large that the server disconnects.
     wrong(client.set("k", vec![0; 2_000_001]).unwrap_err(), Cause::TooLarge);
     wrong(client.set("k", vec![0; 30_000_000]).unwrap_err(), Cause::TooLarge);
     wrong(client.set("k", vec![0; 70_000_000]).unwrap_err(), Cause::TooLarge);
@@ -89,22 +89,22 @@ fn what_can_not_succeed_is_wrong_usage_at_once() {
     let calls = client.with(CallOptions { read_quorum: all, ..CallOptions::default() });
     wrong(calls.get("k").unwrap_err(), Cause::BadRequest);
     wrong(client.transfer(Some(kvorum::client::NodeId(9))).unwrap_err(), Cause::BadRequest);
-    let nobody: [&str; 0] = [];
-    wrong(Client::new(nobody, options()).unwrap_err(), Cause::BadRequest);
+    let unreachable: [&str; 0] = [];
+    wrong(Client::new(unreachable, options()).unwrap_err(), Cause::BadRequest);
     assert_eq!(client.get("k").unwrap(), None, "nothing was applied");
 }
 
 #[test]
-fn a_full_memory_is_told_from_a_full_disk() {
+fn full_memory_is_distinguished_from_a_full_disk() {
     let server = Server::start(&["--memory-max", "100000"]);
     let client = Client::connect([server.address()], options()).unwrap();
     let error = client.set("k", vec![0; 200_000]).unwrap_err();
     assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::MemoryLimit));
 }
 
-/// A server that is full, or any that refuses a connection, has not seen the request.
+/// A server that refuses a connection has not received the request.
 #[test]
-fn a_server_without_room_has_applied_nothing() {
+fn a_rejected_connection_is_reported_as_not_applied() {
     let server = Server::start(&["--connections-max", "1"]);
     let mut first = server.text();
     assert_eq!(first.ask("PING"), "PONG");
@@ -117,14 +117,14 @@ fn a_server_without_room_has_applied_nothing() {
 
 /// Without a session a write whose answer is lost is not sent again.
 #[test]
-fn without_a_session_a_lost_answer_leaves_the_outcome_open() {
+fn without_a_session_a_lost_reply_makes_the_outcome_unknown() {
     let mut cluster = Cluster::start(3);
     let loose = Options { exactly_once: false, ..options() };
     let client = Client::connect(cluster.servers().split(','), loose).unwrap();
     client.set("k", "1").unwrap();
     let leader = cluster.leader();
     let followers = cluster.followers();
-    // The leader takes the write, and nobody confirms it.
+    // The leader accepts the write, but no follower acknowledges it.
     followers.iter().for_each(|&id| cluster.pause(id));
     let error = std::thread::scope(|scope| {
         let writer = scope.spawn(|| client.set("k", "2").unwrap_err());
@@ -140,8 +140,8 @@ fn without_a_session_a_lost_answer_leaves_the_outcome_open() {
     cluster.kill(leader);
 }
 
-/// A server answers a read only behind the unfinished write of the same connection: such a
-/// connection is not used again.
+/// A read waits for earlier writes on its connection, so a connection with an unfinished write must
+/// not be reused.
 #[test]
 fn an_unfinished_write_does_not_hold_up_local_reads() {
     let cluster = Cluster::start(3);

@@ -11,7 +11,7 @@ use crate::support::{SetOnDrop, until};
 
 const THREADS: usize = 8;
 
-/// How many calls each thread has to complete before and after what happens to the cluster.
+/// The number of calls that each thread must complete before and after the fault.
 const CALLS: u64 = 50;
 
 /// Threads that write, delete and read, each its own key, until they are stopped.
@@ -47,22 +47,22 @@ impl Load {
             let version = self.timed(thread, || self.client.set(&key, "v").unwrap());
             let found = self.timed(thread, || self.client.get(&key).unwrap());
             assert_eq!(found.unwrap().version, version);
-            // Were it applied twice, the second answer would say 0.
+            // A duplicate execution would return 0.
             let deleted = self.timed(thread, || self.client.delete(&key).unwrap());
             assert_eq!(deleted.count, 1);
         }
     }
 
-    /// Waits until every thread has completed so many calls more.
+    /// Waits until every thread has completed further calls.
     fn wait_for_progress(&self) {
         let before = self.calls.each_ref().map(|calls| calls.load(Ordering::Relaxed));
-        until("every thread goes on", || {
+        until("every thread makes progress", || {
             let mut pairs = self.calls.iter().zip(before);
             pairs.all(|(now, was)| now.load(Ordering::Relaxed) >= was + CALLS).then_some(())
         });
     }
 
-    /// What happens while they run.
+    /// Injects a fault while the threads run.
     fn during(self, name: &str, happens: impl FnOnce(&Load)) {
         std::thread::scope(|scope| {
             for thread in 0..THREADS {
@@ -94,7 +94,7 @@ fn the_leader_is_killed_under_load_and_no_call_fails() {
 }
 
 #[test]
-fn the_leader_falls_silent_under_load_and_no_call_fails() {
+fn the_leader_hangs_under_load_and_no_call_fails() {
     let cluster = Cluster::start(3);
     let load = Load::new(connect(&cluster));
     load.during("a leader that hangs", |load| {
@@ -143,7 +143,7 @@ fn all_nodes_are_restarted_in_turn_and_no_call_fails() {
 }
 
 #[test]
-fn dead_and_hanging_servers_among_those_given_are_passed_over() {
+fn dead_and_hanging_seed_servers_are_skipped() {
     let cluster = Cluster::start(3);
     let (leader, hanging) = (cluster.leader(), cluster.followers()[0]);
     cluster.pause(hanging);
@@ -160,7 +160,7 @@ fn dead_and_hanging_servers_among_those_given_are_passed_over() {
     cluster.resume(hanging);
 }
 
-/// R = 1 reads go on when there is no leader any more.
+/// Reads with R = 1 need no leader.
 #[test]
 fn local_reads_survive_the_loss_of_the_majority() {
     let mut cluster = Cluster::start_with(3, 1, &[]);

@@ -16,16 +16,16 @@ use super::options;
 use crate::support::mock::{MARK, greet, mark_of};
 use crate::support::server::Server;
 
-/// How long a call with a hostile server alone may take.
+/// The timeout of a call when the only server is hostile.
 const TIMEOUT: Duration = Duration::from_millis(150);
 
-/// How much later than that a busy machine may let it end.
+/// The allowance for a busy machine.
 const SLACK: Duration = Duration::from_secs(10);
 
-/// What a server does with each request; false: it closes the connection.
+/// A request handler, which returns false to close the connection.
 type Answer = dyn Fn(&mut TcpStream, u32, bool) -> bool + Send + Sync;
 
-/// A server that speaks the protocol, shows this mark, and answers like this.
+/// Starts a mock server with a cluster mark and a request handler.
 fn speaking(
     mark: &str,
     answer: impl Fn(&mut TcpStream, u32, bool) -> bool + Send + Sync + 'static,
@@ -52,7 +52,7 @@ fn speaking(
     })
 }
 
-/// A server that does this with each connection.
+/// Starts a mock server with a connection handler.
 fn serving(script: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -67,17 +67,17 @@ fn serving(script: impl Fn(TcpStream) + Send + Sync + 'static) -> String {
     address
 }
 
-fn say(stream: &mut TcpStream, id: u32, response: &Response<'_>) -> bool {
+fn respond(stream: &mut TcpStream, id: u32, response: &Response<'_>) -> bool {
     let mut bytes = Vec::new();
     encode_response(&mut bytes, id, response);
     stream.write_all(&bytes).is_ok()
 }
 
 fn refuse(stream: &mut TcpStream, id: u32, code: ErrorCode) -> bool {
-    say(stream, id, &Response::Error { code, message: "because" })
+    respond(stream, id, &Response::Error { code, message: "because" })
 }
 
-fn call_in_vain(server: &str) -> [Error; 2] {
+fn failing_calls(server: &str) -> [Error; 2] {
     let client = Client::new([server], options()).unwrap();
     let calls = client.with(CallOptions { timeout: Some(TIMEOUT), ..CallOptions::default() });
     let began = Instant::now();
@@ -86,11 +86,11 @@ fn call_in_vain(server: &str) -> [Error; 2] {
     errors
 }
 
-/// A server that is never of use: alone it is a clean error, among others it is passed over.
+/// Asserts that a broken server causes a clean error alone, and is skipped among healthy ones.
 #[track_caller]
 fn useless(what: &str, good: &Server, server: &str) {
-    for error in call_in_vain(server) {
-        // The session can not be opened: no write was ever sent.
+    for error in failing_calls(server) {
+        // The session cannot be opened: no write was ever sent.
         assert_eq!(error.kind(), ErrorKind::NotApplied, "{what}: {error}");
     }
     let servers = [server, good.address()];
@@ -102,7 +102,7 @@ fn useless(what: &str, good: &Server, server: &str) {
 }
 
 #[test]
-fn useless_servers_are_passed_over() {
+fn broken_servers_are_skipped() {
     let good = &Server::start(&[]);
     let mark = &mark_of(good);
     useless("it closes at once", good, &serving(drop));
@@ -123,7 +123,7 @@ fn useless_servers_are_passed_over() {
     useless(
         "it answers others",
         good,
-        &speaking(mark, |stream, id, _| say(stream, id.wrapping_add(77), &Response::NotFound)),
+        &speaking(mark, |stream, id, _| respond(stream, id.wrapping_add(77), &Response::NotFound)),
     );
     useless(
         "it says half of it",
@@ -152,9 +152,9 @@ fn useless_servers_are_passed_over() {
     );
 }
 
-/// They name a leader that is none.
+/// The servers redirect to a node that is not the leader.
 #[test]
-fn leaders_that_are_none_are_not_run_after() {
+fn false_redirects_are_not_followed_forever() {
     let good = &Server::start(&[]);
     let mark = &mark_of(good);
     let nowhere = "127.0.0.1:1";
@@ -162,14 +162,14 @@ fn leaders_that_are_none_are_not_run_after() {
         "its leader is not there",
         good,
         &speaking(mark, move |stream, id, _| {
-            say(stream, id, &Response::NotLeader { leader: nowhere })
+            respond(stream, id, &Response::NotLeader { leader: nowhere })
         }),
     );
     useless(
         "its leader has no address",
         good,
         &speaking(mark, |stream, id, _| {
-            say(stream, id, &Response::NotLeader { leader: "nonsense" })
+            respond(stream, id, &Response::NotLeader { leader: "nonsense" })
         }),
     );
     let counter = std::sync::atomic::AtomicU64::new(0);
@@ -178,33 +178,32 @@ fn leaders_that_are_none_are_not_run_after() {
         good,
         &speaking(mark, move |stream, id, _| {
             let n = counter.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-            say(stream, id, &Response::NotLeader { leader: &format!("127.0.0.{}:1", n % 250) })
+            respond(stream, id, &Response::NotLeader { leader: &format!("127.0.0.{}:1", n % 250) })
         }),
     );
 }
 
-/// Each session is forgotten before it is used.
+/// Each session expires before its first use.
 #[test]
-fn sessions_that_are_forgotten_at_once_are_an_error_in_time() {
+fn sessions_that_always_expire_fail_within_the_timeout() {
     let server = speaking(MARK, |stream, id, is_write| {
         static OPENED: std::sync::atomic::AtomicBool = std::sync::atomic::AtomicBool::new(false);
         // Opens and writes alternate.
         if is_write && !OPENED.fetch_xor(true, std::sync::atomic::Ordering::Relaxed) {
-            return say(stream, id, &Response::Written { version: LogIndex(7) });
+            return respond(stream, id, &Response::Written { version: LogIndex(7) });
         }
         refuse(stream, id, ErrorCode::SessionExpired)
     });
     let error = Client::new([&server], options()).unwrap().set("k", "v").unwrap_err();
     assert_eq!((error.kind(), error.cause()), (ErrorKind::NotApplied, &Cause::SessionExpired));
-    call_in_vain(&server);
+    failing_calls(&server);
 }
 
-/// Answers to other questions are no answers.
 #[test]
-fn a_wrong_answer_is_an_error_and_leaves_a_write_open() {
+fn a_mismatched_reply_is_an_error_with_an_unknown_outcome() {
     let server = speaking(MARK, |stream, id, is_write| match is_write {
-        true => say(stream, id, &Response::Written { version: LogIndex(7) }),
-        false => say(stream, id, &Response::Number(3)),
+        true => respond(stream, id, &Response::Written { version: LogIndex(7) }),
+        false => respond(stream, id, &Response::Number(3)),
     });
     let client = Client::new([&server], options()).unwrap();
     assert_eq!(client.get("k").unwrap_err().kind(), ErrorKind::NotApplied);
@@ -214,9 +213,9 @@ fn a_wrong_answer_is_an_error_and_leaves_a_write_open() {
     assert!(client.status(&server).is_err() && client.members().is_err());
 }
 
-/// Random bytes, behind a good preface or not, whole answers among them.
+/// Random bytes, with or without a valid preface, mixed with complete replies.
 #[test]
-fn noise_is_an_error_in_time() {
+fn random_bytes_fail_within_the_timeout() {
     for seed in 0..30 {
         let mut chance = SmallRng::seed_from_u64(seed);
         let has_preface = chance.random_ratio(3, 4);
@@ -235,7 +234,7 @@ fn noise_is_an_error_in_time() {
             let _ = stream.write_all(&noise);
             let _ = stream.read_to_end(&mut Vec::new());
         });
-        for error in call_in_vain(&server) {
+        for error in failing_calls(&server) {
             assert_eq!(error.kind(), ErrorKind::NotApplied, "seed {seed}: {error}");
         }
     }

@@ -19,22 +19,22 @@ fn client_of(server: &Server) -> Client {
     Client::connect([server.address()], options()).unwrap()
 }
 
-/// Waits until so much time has passed in the log.
-fn let_pass(client: &Client, time: Duration) {
+/// Waits until log time has advanced by a duration.
+fn wait_log_time(client: &Client, time: Duration) {
     client.set_with("witness", "", SetOptions::default().ttl(time)).unwrap();
     until("time has passed", || client.get("witness").unwrap().is_none().then_some(()));
 }
 
 #[test]
-fn keys_of_a_lease_are_there_as_long_as_it_is_held() {
+fn leased_keys_exist_while_the_lease_is_held() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let lease = client.lease(SECOND).unwrap();
     let version = lease.set("service", "here").unwrap();
     client.transaction(&[], &[Command::set("other", "here"), lease.attach("other")]).unwrap();
     assert_eq!(client.get("service").unwrap().unwrap().version, version);
-    // Longer than it would last by itself.
-    let_pass(&client, SECOND * 5 / 2);
+    // Longer than the TTL.
+    wait_log_time(&client, SECOND * 5 / 2);
     assert!(!lease.is_lost() && lease.left() > SECOND / 4, "{:?}", lease.left());
     assert!(client.get("service").unwrap().is_some() && client.get("other").unwrap().is_some());
     lease.release().unwrap();
@@ -42,28 +42,28 @@ fn keys_of_a_lease_are_there_as_long_as_it_is_held() {
 }
 
 #[test]
-fn a_lease_that_the_cluster_has_ended_tells_its_program() {
+fn the_holder_is_notified_when_its_lease_ends() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let (lease, lock) = (client.lease(SECOND).unwrap(), client.lock("lock").unwrap());
-    let told = Arc::new(AtomicUsize::new(0));
-    let count = |told: &Arc<AtomicUsize>| {
-        let told = Arc::clone(told);
+    let notified = Arc::new(AtomicUsize::new(0));
+    let count = |notified: &Arc<AtomicUsize>| {
+        let notified = Arc::clone(notified);
         move || {
-            told.fetch_add(1, Ordering::Relaxed);
+            notified.fetch_add(1, Ordering::Relaxed);
         }
     };
-    lease.on_lost(count(&told));
+    lease.on_lost(count(&notified));
     client.command(&["LEASE", "REVOKE", &lease.id().to_string()]).unwrap();
-    until("the program is told", || (told.load(Ordering::Relaxed) == 1).then_some(()));
+    until("the holder is notified", || (notified.load(Ordering::Relaxed) == 1).then_some(()));
     assert!(lease.is_lost() && lease.left().is_zero() && !lock.is_lost());
-    lease.on_lost(count(&told));
-    assert_eq!(told.load(Ordering::Relaxed), 2, "whoever comes later is told at once");
+    lease.on_lost(count(&notified));
+    assert_eq!(notified.load(Ordering::Relaxed), 2, "a later callback runs immediately");
     assert!(lease.set("k", "v").is_err());
 }
 
 #[test]
-fn one_program_at_a_time_has_a_lock() {
+fn a_lock_has_one_holder_at_a_time() {
     let server = Server::start(&[]);
     let client = client_of(&server);
     let lock = client.try_lock("lock").unwrap().expect("it is free");
@@ -80,9 +80,9 @@ fn one_program_at_a_time_has_a_lock() {
     assert_eq!(client.get("k").unwrap().unwrap().value, b"first");
 }
 
-/// All of them wait at the same time, and nobody is passed over.
+/// All clients wait concurrently, and none is skipped.
 #[test]
-fn a_hundred_programs_have_a_lock_in_turn() {
+fn a_hundred_clients_acquire_a_lock_in_order() {
     const COUNT: usize = 100;
     let server = Server::start(&[]);
     let client = client_of(&server);
@@ -98,8 +98,8 @@ fn a_hundred_programs_have_a_lock_in_turn() {
                 served.lock().unwrap().push((number, lock.token()));
                 is_inside.store(false, Ordering::SeqCst);
             });
-            // The next one comes when this one stands in the queue.
-            until("it waits", || (leases_behind(&client, first.token()) > number).then_some(()));
+            // The next client starts once this one is queued.
+            until("it waits", || (leases_after(&client, first.token()) > number).then_some(()));
         }
         drop(first);
     });
@@ -108,8 +108,8 @@ fn a_hundred_programs_have_a_lock_in_turn() {
     assert!(served.is_sorted_by(|one, other| one.1 < other.1), "tokens grow");
 }
 
-/// How many leases were granted behind an entry, and have not ended.
-fn leases_behind(client: &Client, entry: LogIndex) -> usize {
+/// Counts the live leases that were granted after an entry.
+fn leases_after(client: &Client, entry: LogIndex) -> usize {
     let last = client.set("mark", "").unwrap();
     let ids = entry.0 + 1..last.0;
     let infos: Vec<_> = ids.map(|id| Command::new(&["LEASE", "INFO", &id.to_string()])).collect();
@@ -118,18 +118,18 @@ fn leases_behind(client: &Client, entry: LogIndex) -> usize {
 }
 
 #[test]
-fn an_outage_longer_than_every_lease_ends_none() {
+fn leases_survive_an_outage_longer_than_their_ttl() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     let lease = client.lease(SECOND).unwrap();
     lease.set("service", "here").unwrap();
     let lock = client.lock_with("leader", LockOptions::default().ttl(SECOND).value("me"));
     let lock = lock.unwrap().expect("it is free");
-    let (tell, told) = channel();
-    lock.on_lost(move || tell.send(()).expect("the test listens"));
+    let (notify, notified) = channel();
+    lock.on_lost(move || notify.send(()).expect("the test listens"));
     let ids: Vec<usize> = cluster.running().collect();
     ids.iter().for_each(|id| cluster.kill(*id));
-    told.recv_timeout(PATIENCE).expect("nobody knows whether another one has the lock");
+    notified.recv_timeout(PATIENCE).expect("nobody knows whether another one has the lock");
     assert!(lock.is_lost() && !lease.is_lost());
     let began = Instant::now();
     until("it would have ended", || (began.elapsed() > 2 * SECOND).then_some(()));
@@ -138,7 +138,7 @@ fn an_outage_longer_than_every_lease_ends_none() {
     assert_eq!(client.get("service").unwrap().unwrap().value, b"here");
     assert_eq!(client.elected("leader").unwrap().unwrap().version, lock.token());
     until("the lock is renewed", || (!lock.is_lost()).then_some(()));
-    let_pass(&client, 2 * SECOND);
+    wait_log_time(&client, 2 * SECOND);
     assert!(!lease.is_lost() && client.get("service").unwrap().is_some());
     assert!(lock.write(&[Command::set("k", "v")]).unwrap().is_some());
 }
@@ -158,7 +158,7 @@ fn a_registry_of_100_000_keys_on_10_000_leases_renews_in_few_entries() {
     let leases: Vec<_> = (0..10_000).map(register).collect();
     let version = || client.set("mark", "").unwrap().0;
     let before = version();
-    let_pass(&client, TTL + SECOND);
+    wait_log_time(&client, TTL + SECOND);
     let entries = version() - before;
     assert!(entries < 200, "{entries} entries for 30,000 renewals");
     assert!(leases.iter().all(|lease| !lease.is_lost()));

@@ -11,7 +11,7 @@ use super::{connect_with, options};
 use crate::support::cluster::Cluster;
 use crate::support::server::Server;
 
-/// Stores so many keys, of which each has a neighbour that may come and go.
+/// Stores keys, each with a neighbour that may be created and deleted concurrently.
 fn fill(client: &Client, keys: u32) {
     for first in (0..keys).step_by(10_000) {
         let numbers = first..keys.min(first + 10_000);
@@ -25,7 +25,7 @@ fn key(number: u32) -> String {
 }
 
 #[test]
-fn every_key_comes_once_and_in_order_while_servers_die() {
+fn every_key_is_listed_once_and_in_order_while_servers_die() {
     let mut cluster = Cluster::start(3);
     let client = connect_with(&cluster, Options { read_from: ReadFrom::Random, ..options() });
     fill(&client, 20_000);
@@ -50,7 +50,7 @@ fn every_key_comes_once_and_in_order_while_servers_die() {
 
 /// A page ends at 1 MiB, but a single value may be larger.
 #[test]
-fn large_values_come_one_by_one() {
+fn large_values_are_listed_one_per_page() {
     let server = Server::start(&[]);
     let client = Client::connect([server.address()], options()).unwrap();
     let values: BTreeMap<Vec<u8>, Vec<u8>> = (0..6u8)
@@ -63,9 +63,9 @@ fn large_values_come_one_by_one() {
     assert_eq!(listed.collect::<Result<BTreeMap<_, _>, _>>().unwrap(), values);
 }
 
-/// The first listing has the index made, and the others turn pages, over the same connection.
+/// The first listing builds the index, and the later ones only read pages, on one connection.
 #[test]
-fn a_listing_of_many_keys_holds_nobody_up() {
+fn a_long_listing_does_not_block_other_calls() {
     const KEYS: u32 = 300_000;
     let server = Server::start(&["--fsync", "never"]);
     let options = Options { connections_max: 1, ..options() };
@@ -97,6 +97,6 @@ fn a_listing_of_many_keys_holds_nobody_up() {
     waits.sort_unstable();
     let slow = waits[waits.len() * 99 / 100];
     println!("{} rounds; 99 %: {slow:?}, longest: {:?}", waits.len(), waits.last().unwrap());
-    // Whoever was held up by a listing as a whole would have come to three.
+    // If each listing blocked the client, there would be only three rounds.
     assert!(waits.len() > 100, "only {} rounds", waits.len());
 }

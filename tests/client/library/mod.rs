@@ -21,14 +21,14 @@ use kvorum::client::{Client, Options};
 
 use crate::support::cluster::Cluster;
 
-/// Far above what any call takes here.
+/// Far longer than any call takes.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn options() -> Options {
     Options { timeout: TIMEOUT, ..Options::default() }
 }
 
-/// A client that was told of all nodes.
+/// Returns a client that has the addresses of all nodes.
 fn connect(cluster: &Cluster) -> Client {
     connect_with(cluster, options())
 }
@@ -37,7 +37,7 @@ fn connect_with(cluster: &Cluster, options: Options) -> Client {
     Client::connect(cluster.servers().split(','), options).expect("a server lives")
 }
 
-/// What a key of the store holds as a number; 0 when it is absent.
+/// Returns a key's value as a number, or 0 if it is absent.
 fn number(client: &Client, key: &str) -> u64 {
     let found = client.get(key).expect("a server answers");
     found.map_or(0, |found| {

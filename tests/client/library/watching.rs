@@ -10,7 +10,7 @@ use crate::support::cluster::Cluster;
 use crate::support::server::Server;
 use crate::support::{PATIENCE, until};
 
-/// The next event that is no progress mark.
+/// Returns the next event other than a progress mark.
 fn next(watch: &mut Watch) -> WatchEvent {
     loop {
         match watch.wait(PATIENCE).unwrap().expect("something happens") {
@@ -20,7 +20,7 @@ fn next(watch: &mut Watch) -> WatchEvent {
     }
 }
 
-/// The keys and values behind a reset.
+/// Returns the keys and values that follow a reset.
 fn all(watch: &mut Watch) -> Vec<(String, String)> {
     assert_eq!(watch.wait(PATIENCE).unwrap(), Some(WatchEvent::Reset));
     let mut pairs = Vec::new();
@@ -40,7 +40,7 @@ fn set(key: &str, value: &str, version: kvorum::client::LogIndex) -> WatchEvent 
 }
 
 #[test]
-fn a_watch_goes_on_at_another_server() {
+fn a_watch_resumes_at_another_server() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     let mut watch = client.watch("a:").unwrap();
@@ -68,7 +68,7 @@ fn a_watch_goes_on_at_another_server() {
 }
 
 #[test]
-fn a_watch_that_is_too_late_begins_with_all_keys() {
+fn a_watch_from_before_the_history_starts_with_a_reset() {
     let server = Server::start(&["--history-bytes", "1kb"]);
     let client = Client::connect([server.address()], options()).unwrap();
     let first = client.set("a:0", "gone").unwrap();
@@ -96,7 +96,7 @@ fn a_watch_that_is_too_late_begins_with_all_keys() {
 }
 
 #[test]
-fn a_watch_can_be_stopped_while_somebody_waits() {
+fn a_blocked_watch_can_be_stopped() {
     let server = Server::start(&[]);
     let client = Client::connect([server.address()], options()).unwrap();
     let mut watch = client.watch("").unwrap();

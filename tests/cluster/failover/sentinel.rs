@@ -69,7 +69,7 @@ fn a_sentinel_port_serves_no_data() {
     assert_contains(&ask(&mut sentinel, "SENTINEL failover mymaster"), "-NOGOODSLAVE ");
     ask(&mut sentinel, "PSUBSCRIBE *");
     assert_eq!(ask(&mut client, "PUBLISH channel message"), ":0");
-    assert_eq!(sentinel.heard(), [""; 0]);
+    assert_eq!(sentinel.received(), [""; 0]);
 }
 
 #[test]
@@ -108,7 +108,7 @@ fn a_single_node_on_a_wildcard_address_names_its_client_port() {
     let [listen, sentinel_listen] = [&own, &sentinel].map(|it| format!("0.0.0.0:{}", port(it)));
     let data = tempfile::tempdir().unwrap();
     let flags = ["--listen", &listen, "--sentinel-listen", &sentinel_listen];
-    let _server = Server::try_start_at_home(data.path(), &flags).unwrap();
+    let _server = Server::try_start_without_listen(data.path(), &flags).unwrap();
     assert_eq!(ask(&mut Resp::connect(&sentinel), MASTER), master_at(&own));
 }
 
@@ -151,7 +151,7 @@ fn each_survivor_announces_the_new_leader() {
             message = subscriber.next();
         }
     }
-    assert_eq!([application.heard(), cluster_client.heard()], [[""; 0]; 2]);
+    assert_eq!([application.received(), cluster_client.received()], [[""; 0]; 2]);
     let replicas = ask(&mut nodes.sentinel_client(new), "SENTINEL replicas mymaster");
     assert_contains(&replicas, "s_down,slave");
 }

@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::ask;
 use crate::support::cluster::Cluster;
 use crate::support::ports::free_address;
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::Server;
 use crate::support::{PATIENCE, SetOnDrop, http, until};
 
@@ -28,8 +28,10 @@ fn count_on(mut stream: TcpStream, answered: &AtomicU64, is_done: &AtomicBool) {
     stream.set_read_timeout(Some(PATIENCE)).unwrap();
     let mut replies = BufReader::new(stream.try_clone().unwrap()).lines();
     // `READWRITE` waits for the earlier replies, so the second half is read but not begun.
-    let half = spell(&["INCR", "counter"]).repeat(PIPELINE / 2);
-    let pipeline = [&*half, &spell(&["READWRITE"]), &half, &spell(&["EXISTS", "counter"])].concat();
+    let half = encode_text(&["INCR", "counter"]).repeat(PIPELINE / 2);
+    let pipeline =
+        [&*half, &encode_text(&["READWRITE"]), &half, &encode_text(&["EXISTS", "counter"])]
+            .concat();
     while !is_done.load(Relaxed) && stream.write_all(pipeline.as_bytes()).is_ok() {
         for position in 0..PIPELINE + 2 {
             let Some(Ok(reply)) = replies.next() else {

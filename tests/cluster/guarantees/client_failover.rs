@@ -1,4 +1,4 @@
-//! Step 6: a client with automatic routing and failover.
+//! The client routes requests and fails over automatically.
 
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -9,7 +9,7 @@ use crate::support::cluster::{Cluster, Place};
 use crate::support::server::Server;
 use crate::support::{SetOnDrop, until};
 
-/// Far above what any call takes here.
+/// Returns options with a timeout that no call reaches.
 fn options() -> Options {
     Options { timeout: Duration::from_secs(30), ..Options::default() }
 }
@@ -18,7 +18,7 @@ fn connect(cluster: &Cluster) -> Client {
     Client::connect(cluster.servers().split(','), options()).expect("a server lives")
 }
 
-/// A number that a server's INFO shows.
+/// Returns a numeric field of INFO.
 fn info(server: &Server, name: &str) -> u64 {
     let mut raw = server.raw();
     raw.send(b"*1\r\n$4\r\nINFO\r\n");
@@ -27,7 +27,7 @@ fn info(server: &Server, name: &str) -> u64 {
     found.unwrap_or_else(|| panic!("no {name} in {text}")).trim_end().parse().expect("a number")
 }
 
-/// How many connections a server has accepted during this, besides those that ask for the number.
+/// Counts the connections that a server accepts during `act`, excluding those for INFO.
 fn accepted(server: &Server, act: impl FnOnce()) -> u64 {
     let before = info(server, "total_connections_received");
     act();
@@ -35,7 +35,7 @@ fn accepted(server: &Server, act: impl FnOnce()) -> u64 {
 }
 
 #[test]
-fn m6_a_connection_is_reused() {
+fn a_connection_is_reused() {
     let server = Server::start(&[]);
     let opened = accepted(&server, || {
         let client = Client::connect([server.address()], options()).unwrap();
@@ -47,9 +47,8 @@ fn m6_a_connection_is_reused() {
     assert_eq!(opened, 1);
 }
 
-/// What the first request pays for and the second does not is the connection.
 #[test]
-fn m6_the_second_request_needs_no_new_connection() {
+fn the_second_request_needs_no_new_connection() {
     let server = Server::start(&[]);
     let client = Client::new([server.address()], options()).unwrap();
     assert_eq!(accepted(&server, || assert_eq!(client.get("k").unwrap(), None)), 1);
@@ -57,7 +56,7 @@ fn m6_the_second_request_needs_no_new_connection() {
 }
 
 #[test]
-fn m6_more_takers_than_the_maximum_are_served_and_the_surplus_is_not_kept() {
+fn connections_beyond_the_pool_limit_are_served_but_not_kept() {
     const THREADS: usize = 20;
     const CALLS: usize = 100;
     let server = Server::start(&[]);
@@ -82,12 +81,12 @@ fn m6_more_takers_than_the_maximum_are_served_and_the_surplus_is_not_kept() {
     });
     assert_eq!(served.into_inner(), THREADS * CALLS);
     assert!((1..=2).contains(&opened), "{opened} connections");
-    // The one that asks is counted, too.
+    // The count includes the connection for INFO.
     assert!(info(&server, "connected_clients") <= 2 + 1);
 }
 
 #[test]
-fn m6_writes_find_the_leader_by_themselves() {
+fn writes_are_routed_to_the_leader() {
     let cluster = Cluster::start_with(3, 1, &[]);
     for id in 1..=4 {
         let client = Client::connect([cluster.address(id)], options()).unwrap();
@@ -95,7 +94,7 @@ fn m6_writes_find_the_leader_by_themselves() {
         client.set(&key, "v").unwrap();
         assert_eq!(client.delete(&key).unwrap().count, 1);
     }
-    // Also one that learns of nobody else before it needs the leader.
+    // This includes a client that has not discovered any other member yet.
     for id in 1..=4 {
         let client = Client::new([cluster.address(id)], options()).unwrap();
         client.set("k", id.to_string()).unwrap();
@@ -103,7 +102,7 @@ fn m6_writes_find_the_leader_by_themselves() {
     }
 }
 
-/// How many requests of this work each node has answered, without those that ask for the number.
+/// Counts the requests that each node serves during the work, excluding those for INFO.
 fn answered(cluster: &Cluster, act: impl FnOnce()) -> [u64; 3] {
     let count = |id| info(cluster.node(id), "total_commands_processed");
     let before = [1, 2, 3].map(count);
@@ -113,7 +112,7 @@ fn answered(cluster: &Cluster, act: impl FnOnce()) -> [u64; 3] {
 }
 
 #[test]
-fn m6_reads_spread_as_the_policy_says() {
+fn reads_are_distributed_by_the_policy() {
     const READS: usize = 300;
     let cluster = Cluster::start(3);
     let leader = cluster.leader() - 1;
@@ -134,21 +133,21 @@ fn m6_reads_spread_as_the_policy_says() {
     assert!(counts[leader] >= READS as u64, "{counts:?}");
     let others: u64 = counts.iter().sum::<u64>() - counts[leader];
     assert!(others < 10, "{counts:?}");
-    // A third each; the client's own questions are a few more.
+    // A third each, plus the client's discovery requests.
     let counts = answered(&cluster, || read(ReadFrom::RoundRobin, READS));
     assert!(counts.iter().all(|count| (90..=120).contains(count)), "{counts:?}");
     let counts = answered(&cluster, || read(ReadFrom::Random, READS));
     assert!(counts.iter().all(|count| *count > 50), "{counts:?}");
-    // One thread never has a request in flight when it makes the next: all are loaded alike.
+    // A single thread has no other request in flight, so all nodes have equal load.
     let counts = answered(&cluster, || read(ReadFrom::LeastLoaded, READS));
     assert!(counts.iter().all(|count| (90..=120).contains(count)), "{counts:?}");
     let nearest = answered(&cluster, || read(ReadFrom::Nearest, READS));
     assert!(nearest.iter().sum::<u64>() >= READS as u64, "{nearest:?}");
 }
 
-/// A node that hangs keeps its requests; the others get the new ones.
+/// Requests pile up at a hanging node, so new ones go to the other nodes.
 #[test]
-fn m6_the_least_loaded_and_the_nearest_are_not_those_that_hang() {
+fn least_loaded_and_nearest_avoid_hanging_nodes() {
     let cluster = Cluster::start(3);
     let client = connect(&cluster);
     client.set("k", "v").unwrap();
@@ -178,7 +177,7 @@ fn m6_the_least_loaded_and_the_nearest_are_not_those_that_hang() {
 }
 
 #[test]
-fn m6_a_program_reads_its_own_writes_on_replicas() {
+fn a_client_reads_its_own_writes_on_replicas() {
     let cluster = Cluster::start_with(1, 2, &[]);
     let client = connect(&cluster);
     let mut reads = CallOptions {
@@ -194,7 +193,7 @@ fn m6_a_program_reads_its_own_writes_on_replicas() {
 }
 
 #[test]
-fn m6_after_the_leaders_crash_the_next_write_finds_the_new_one() {
+fn after_the_leaders_crash_the_next_write_finds_the_new_one() {
     let mut cluster = Cluster::start(3);
     let client = connect(&cluster);
     for round in 0..3 {
@@ -210,13 +209,13 @@ fn m6_after_the_leaders_crash_the_next_write_finds_the_new_one() {
 }
 
 #[test]
-fn m6_a_crash_of_the_leader_under_load_is_latency_and_no_error() {
+fn a_leader_crash_under_load_causes_no_errors() {
     const THREADS: usize = 8;
     const CALLS: usize = 100;
     let mut cluster = Cluster::start(3);
     let client = Client::connect(cluster.servers().split(','), Options::default()).unwrap();
     let (calls, is_over) = (AtomicUsize::new(0), AtomicBool::new(false));
-    let go_on = || {
+    let advance = || {
         let before = calls.load(Ordering::Relaxed);
         until("calls go on", || {
             (calls.load(Ordering::Relaxed) >= before + THREADS * CALLS).then_some(())
@@ -239,9 +238,9 @@ fn m6_a_crash_of_the_leader_under_load_is_latency_and_no_error() {
             })
             .collect();
         let over = SetOnDrop(&is_over);
-        go_on();
+        advance();
         cluster.kill(cluster.leader());
-        go_on();
+        advance();
         drop(over);
         threads.into_iter().map(|thread| thread.join().unwrap()).max().unwrap()
     });
@@ -250,7 +249,7 @@ fn m6_a_crash_of_the_leader_under_load_is_latency_and_no_error() {
 }
 
 #[test]
-fn m6_a_dead_first_server_is_passed_over() {
+fn a_dead_first_server_is_skipped() {
     let cluster = Cluster::start(3);
     let servers = format!("{},{}", Place::free().client, cluster.servers());
     let client = Client::connect(servers.split(','), options()).unwrap();
@@ -259,7 +258,7 @@ fn m6_a_dead_first_server_is_passed_over() {
 }
 
 #[test]
-fn m6_who_is_leader_and_not_leader_work_from_netcat() {
+fn who_is_leader_and_not_leader_work_from_netcat() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader();
     let address = cluster.address(leader);

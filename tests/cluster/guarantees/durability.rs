@@ -1,11 +1,11 @@
-//! Step 2: a write-ahead log.
+//! Acknowledged writes are durable in the write-ahead log.
 
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, DISK_WRITES, Strace};
 use crate::support::until;
 
 #[test]
-fn m2_appended_writes_are_replayed_in_order() {
+fn appended_writes_are_replayed_in_order() {
     let mut server = Server::start(&[]);
     let mut client = server.text();
     for n in 0..1000 {
@@ -24,13 +24,13 @@ fn m2_appended_writes_are_replayed_in_order() {
     }
 }
 
-/// While the disk holds a sync back, the write is neither acknowledged nor visible; reads go on.
+/// While a sync is stalled, the write is neither acknowledged nor visible, and reads continue.
 #[test]
-fn m2_logged_before_memory_changes_and_synced_before_ok() {
+fn a_write_is_synced_before_it_is_visible_or_acknowledged() {
     if !strace::is_allowed() {
         return;
     }
-    // How long the disk holds it back is for the tracer to say, which may be slow.
+    // The stall lasts until strace detaches, which may be slow.
     let server = Server::start(&["--quorum-timeout-ms", "60000"]);
     let mut writer = server.text();
     let mut reader = server.text();
@@ -47,7 +47,7 @@ fn m2_logged_before_memory_changes_and_synced_before_ok() {
 }
 
 #[test]
-fn m2_state_survives_a_restart() {
+fn state_survives_a_restart() {
     let mut server = Server::start(&[]);
     assert_eq!(server.text().ask("SET k v"), "OK");
     assert_eq!(server.terminate().code, Some(0));
@@ -56,7 +56,7 @@ fn m2_state_survives_a_restart() {
 }
 
 #[test]
-fn m2_deletes_survive() {
+fn deletes_survive_a_restart() {
     let mut server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET gone v"), "OK");
@@ -70,12 +70,12 @@ fn m2_deletes_survive() {
 }
 
 #[test]
-fn m2_the_log_grows_with_writes_and_reads_never_touch_it() {
+fn the_log_grows_with_writes_and_reads_never_touch_it() {
     if !strace::is_allowed() {
         return;
     }
     let mut server = Server::start(&[]);
-    // It is filled beside all else. The next start finds it, and has nothing to do but serve.
+    // The next segment is allocated in the background. Once it exists, a restart writes no other.
     let next_segment = server.data().join("segment-0000000000000002.log");
     until("the next segment is made", || next_segment.exists().then_some(()));
     assert_eq!(server.terminate().code, Some(0));
@@ -99,14 +99,14 @@ fn m2_the_log_grows_with_writes_and_reads_never_touch_it() {
 }
 
 #[test]
-fn m2_a_crash_keeps_what_was_acknowledged() {
+fn acknowledged_writes_survive_a_crash() {
     let mut server = Server::start(&[]);
     for round in 0..5 {
         let mut client = server.text();
         for n in 0..200 {
             client.send(&format!("SET r{round}k{n} {n}"));
         }
-        // Some are acknowledged, others are on their way.
+        // Some writes are acknowledged, and the rest are in flight.
         let acknowledged = 50 * round;
         for _ in 0..acknowledged {
             assert_eq!(client.reply(), "OK");
@@ -121,7 +121,7 @@ fn m2_a_crash_keeps_what_was_acknowledged() {
 }
 
 #[test]
-fn m2_batched_sync_beats_one_sync_a_write() {
+fn group_commit_shares_syncs_between_writes() {
     if !strace::is_allowed() {
         return;
     }

@@ -1,4 +1,4 @@
-//! Step 4: quorum writes.
+//! Writes and reads wait for their quorums, W and R.
 
 use crate::settings::await_quorum_timeout;
 use crate::support::client::Text;
@@ -9,13 +9,13 @@ use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::until;
 
-/// A quorum timeout beyond a test's patience, so that a write that waits for it fails the test.
+/// A quorum timeout above the test's own, so that a write that waits for it fails the test.
 const NO_TIMEOUT: [&str; 2] = ["--quorum-timeout-ms", "600000"];
 
 /// The default of `--quorum-timeout-ms`.
 const TIMEOUT_MS: u16 = 5000;
 
-/// For tests about one leader: a machine that is busy with other tests must not bring an election.
+/// A long election timeout, so that a busy machine causes no election.
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
 
 #[track_caller]
@@ -24,7 +24,7 @@ fn is_open(reply: &str) {
 }
 
 #[test]
-fn m4_n_w_and_r_are_configurable() {
+fn n_w_and_r_are_configurable() {
     let cluster = Cluster::start_with(
         3,
         0,
@@ -37,7 +37,7 @@ fn m4_n_w_and_r_are_configurable() {
     }
     let mut client = cluster.text(cluster.leader());
     assert_eq!(client.ask("SET k v"), "OK");
-    // And for one connection.
+    // A connection can override the quorums.
     assert_eq!(client.ask("QUORUM w=1 r=1"), "OK");
     assert_eq!(client.ask("SET k w"), "OK");
     assert_eq!(client.ask("QUORUM w=majority r=majority"), "OK");
@@ -49,7 +49,7 @@ fn m4_n_w_and_r_are_configurable() {
 }
 
 #[test]
-fn m4_three_nodes_with_w_2_succeed() {
+fn three_nodes_with_w_2_succeed() {
     let cluster = Cluster::start_with(3, 0, &["--write-quorum", "2"]);
     let mut client = cluster.text(cluster.leader());
     assert_eq!(client.ask("SET k v"), "OK");
@@ -58,19 +58,19 @@ fn m4_three_nodes_with_w_2_succeed() {
 }
 
 #[test]
-fn m4_three_nodes_with_w_3_and_two_up_fail_after_the_timeout() {
+fn three_nodes_with_w_3_and_two_up_fail_after_the_timeout() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let leader = cluster.leader();
     cluster.kill(cluster.followers()[0]);
     let (mut client, reply) = await_quorum_timeout(cluster.node(leader), "3", TIMEOUT_MS);
     is_open(&reply);
-    // The connection goes on, and so does everybody who asks for less.
+    // The connection stays open, and writes with a lower W succeed.
     assert_eq!(client.ask("QUORUM w=2"), "OK");
     assert_eq!(client.ask("SET other v"), "OK");
 }
 
 #[test]
-fn m4_with_one_slow_or_dead_replica_w_2_does_not_wait_for_it() {
+fn with_one_slow_or_dead_replica_w_2_does_not_wait_for_it() {
     if !strace::is_allowed() {
         return;
     }
@@ -97,7 +97,7 @@ fn m4_with_one_slow_or_dead_replica_w_2_does_not_wait_for_it() {
 }
 
 #[test]
-fn m4_five_nodes_with_w_3_go_on_with_two_dead() {
+fn five_nodes_with_w_3_tolerate_two_failures() {
     let flags = [NO_TIMEOUT, ["--write-quorum", "3"], ["--read-quorum", "3"]].concat();
     let mut cluster = Cluster::start_with(5, 0, &flags);
     let leader = cluster.leader();
@@ -111,7 +111,7 @@ fn m4_five_nodes_with_w_3_go_on_with_two_dead() {
 }
 
 #[test]
-fn m4_with_w_plus_r_over_n_reads_see_every_acknowledged_write() {
+fn with_w_plus_r_over_n_reads_see_every_acknowledged_write() {
     let cluster = Cluster::start_with(3, 0, &CALM);
     let leader = cluster.leader();
     let followers = cluster.followers();
@@ -133,14 +133,14 @@ fn m4_with_w_plus_r_over_n_reads_see_every_acknowledged_write() {
 
 /// The disk of one replica is full: two hold a write, the third does not count.
 #[test]
-fn m4_a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
+fn a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
     if !disk::is_allowed() {
         return;
     }
     let disk = SmallDisk::new(256);
     let mut cluster = Cluster::prepare(3, 0, &["--quorum-timeout-ms", "1000"]);
     cluster.keep_data_in(3, disk.path().join("data"));
-    // A follower is wanted on that disk: the others are a majority without it.
+    // The other two nodes start first, so that the node on the small disk becomes a follower.
     (1..=2).for_each(|id| cluster.start_node(id));
     cluster.leader();
     cluster.start_node(3);
@@ -160,7 +160,7 @@ fn m4_a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
     is_open(&client.ask("SET k all"));
     assert_eq!(client.ask("QUORUM w=2"), "OK");
     assert_eq!(client.ask("SET k two"), "OK");
-    // With room again it catches up.
+    // The replica catches up once space is freed.
     drop(ballast);
     assert_eq!(client.ask("QUORUM w=3"), "OK");
     until("all three hold a write again", || (client.ask("SET k three") == "OK").then_some(()));
@@ -169,7 +169,7 @@ fn m4_a_replica_with_a_full_disk_counts_as_no_acknowledgement() {
 
 /// A replica whose log is damaged does not even start.
 #[test]
-fn m4_a_replica_with_bad_data_counts_as_no_acknowledgement() {
+fn a_replica_with_bad_data_counts_as_no_acknowledgement() {
     let mut cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "500"]);
     let leader = cluster.leader();
     let bad = cluster.followers()[0];
@@ -194,31 +194,29 @@ fn m4_a_replica_with_bad_data_counts_as_no_acknowledgement() {
 /// "Not applied" is never applied; "may still be applied" is one or the other, and the same
 /// everywhere.
 #[test]
-fn m4_what_an_error_says_about_the_outcome_is_true() {
+fn errors_report_the_outcome_accurately() {
     let mut cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "500"]);
     let leader = cluster.leader();
     let followers = cluster.followers();
     assert_eq!(cluster.text(leader).ask("SET k before"), "OK");
-    // Not applied: another node leads.
+    // Not applied: another node is the leader.
     let refusal = cluster.text(followers[0]).ask("SET k refused");
     assert_eq!(refusal, format!("NOT_LEADER leader={}", cluster.address(leader)));
     assert_eq!(cluster.text(leader).ask("GET k"), "VALUE before");
-    // Open: W was not reached, though a majority was.
+    // Unknown: a majority has the write, but W was not reached.
     cluster.kill(followers[1]);
     let mut client = cluster.text(leader);
     assert_eq!(client.ask("QUORUM w=3"), "OK");
     is_open(&client.ask("SET k open"));
     assert_eq!(client.ask("GET k"), "VALUE open");
-    // Open: the leader is alone now, and loses its office over it.
+    // Unknown: the leader loses its quorum and steps down.
     cluster.kill(followers[0]);
     let reply = cluster.text(leader).ask("SET k alone");
     let codes = ["ERROR QUORUM_TIMEOUT ", "ERROR LEADER_CHANGED ", "ERROR NO_LEADER "];
     assert!(codes.iter().any(|code| reply.starts_with(code)), "{reply}");
-    // Not applied: nobody leads.
+    // Not applied: there is no leader.
     let server: &Server = cluster.node(leader);
-    until("the node knows that it leads nobody", || {
-        (server.status("leader") == "none").then_some(())
-    });
+    until("the leader steps down", || (server.status("leader") == "none").then_some(()));
     let refusal = server.text().ask("SET k nobody leads");
     assert!(
         refusal.starts_with("ERROR NO_LEADER ") && refusal.contains("not applied"),

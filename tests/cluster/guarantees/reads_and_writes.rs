@@ -1,4 +1,4 @@
-//! Step 1: an in-memory store over TCP.
+//! Reads return the latest write, for any number of clients.
 
 use std::thread;
 
@@ -6,7 +6,7 @@ use crate::support::client::Text;
 use crate::support::server::Server;
 
 #[test]
-fn m1_set_then_get() {
+fn get_returns_the_value_that_was_set() {
     let server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET name Ada"), "OK");
@@ -14,12 +14,12 @@ fn m1_set_then_get() {
 }
 
 #[test]
-fn m1_get_of_a_missing_key() {
+fn get_of_a_missing_key_returns_not_found() {
     assert_eq!(Server::start(&[]).text().ask("GET nobody"), "NOT_FOUND");
 }
 
 #[test]
-fn m1_delete_then_it_is_gone() {
+fn delete_removes_the_key() {
     let server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET k v"), "OK");
@@ -28,7 +28,7 @@ fn m1_delete_then_it_is_gone() {
 }
 
 #[test]
-fn m1_overwrite() {
+fn set_overwrites_the_value() {
     let server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET k old"), "OK");
@@ -38,7 +38,7 @@ fn m1_overwrite() {
 }
 
 #[test]
-fn m1_get_set_set_with_spaces_and_delete_are_parsed() {
+fn get_set_set_with_spaces_and_delete_are_parsed() {
     let server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET k one"), "OK");
@@ -48,7 +48,7 @@ fn m1_get_set_set_with_spaces_and_delete_are_parsed() {
 }
 
 #[test]
-fn m1_wrong_commands_answer_an_error_and_the_connection_goes_on() {
+fn invalid_commands_return_an_error_and_keep_the_connection() {
     let server = Server::start(&[]);
     let mut client = server.text();
     for line in ["NONSENSE", "GET", "SET onlykey", "DELETE", ""] {
@@ -59,7 +59,7 @@ fn m1_wrong_commands_answer_an_error_and_the_connection_goes_on() {
 }
 
 #[test]
-fn m1_many_clients_at_once_are_each_served() {
+fn concurrent_clients_are_all_served() {
     let server = Server::start(&[]);
     let address = server.address();
     thread::scope(|scope| {
@@ -77,9 +77,9 @@ fn m1_many_clients_at_once_are_each_served() {
     assert_eq!(server.status_number("keys"), 16);
 }
 
-/// A reader whose replies can not be delivered stands for every slow reader.
+/// A reader whose replies cannot be delivered stands for every slow reader.
 #[test]
-fn m1_reads_never_wait_for_reads() {
+fn reads_never_wait_for_reads() {
     let server = Server::start(&[]);
     let mut quick = server.text();
     assert_eq!(quick.ask(&format!("SET big {}", "x".repeat(1 << 20))), "OK");

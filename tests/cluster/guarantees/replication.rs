@@ -1,4 +1,4 @@
-//! Step 3: asynchronous replication. One voter, the primary, and learners that copy it.
+//! Learners replicate a single voter, the primary, asynchronously.
 
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
@@ -7,8 +7,7 @@ use crate::support::server::Server;
 /// The primary is the only voter.
 const PRIMARY: usize = 1;
 
-/// A machine that is busy with other tests must not keep a replica from its primary for so long
-/// that it gives that up, nor let a write wait in vain.
+/// Long timeouts, so that a busy machine neither disconnects a replica nor fails a write.
 const CALM: [&str; 4] = ["--election-timeout-ms", "30000", "--quorum-timeout-ms", "600000"];
 
 /// A connection whose reads are answered by the node itself.
@@ -29,7 +28,7 @@ fn write(cluster: &Cluster, keys: std::ops::Range<usize>) {
 }
 
 #[test]
-fn m3_a_replica_that_comes_while_running_first_gets_the_current_state() {
+fn a_late_replica_first_receives_the_current_state() {
     let mut cluster = Cluster::prepare(1, 1, &CALM);
     cluster.start_node(PRIMARY);
     assert_eq!(cluster.leader(), PRIMARY);
@@ -45,7 +44,7 @@ fn m3_a_replica_that_comes_while_running_first_gets_the_current_state() {
 }
 
 #[test]
-fn m3_writes_reach_the_replica() {
+fn writes_reach_the_replica() {
     let cluster = Cluster::start_with(1, 1, &CALM);
     let mut primary = cluster.text(PRIMARY);
     let mut replica = local(&cluster, 2);
@@ -61,7 +60,7 @@ fn m3_writes_reach_the_replica() {
 }
 
 #[test]
-fn m3_several_replicas_get_the_same_data() {
+fn several_replicas_get_the_same_data() {
     let cluster = Cluster::start_with(1, 3, &CALM);
     write(&cluster, 0..300);
     cluster.wait_until_applied(&[2, 3, 4]);
@@ -75,18 +74,18 @@ fn m3_several_replicas_get_the_same_data() {
 }
 
 #[test]
-fn m3_a_dead_or_missing_replica_never_blocks_or_fails_a_write() {
+fn a_dead_or_missing_replica_never_blocks_or_fails_a_write() {
     let mut cluster = Cluster::prepare(1, 3, &CALM);
-    // Node 4 never comes.
+    // Node 4 never starts.
     (1..=3).for_each(|id| cluster.start_node(id));
     assert_eq!(cluster.leader(), PRIMARY);
     write(&cluster, 0..100);
     cluster.kill(2);
     cluster.pause(3);
     write(&cluster, 100..400);
-    // The time that a write may wait for its quorum is far longer than the test's patience.
+    // The quorum timeout is far longer than the test's own.
     assert_eq!(cluster.text(PRIMARY).ask("SET last v"), "OK");
-    // Both catch up when they are there again.
+    // Both replicas catch up when they return.
     cluster.resume(3);
     cluster.start_node(2);
     cluster.wait_until_applied(&[2, 3]);
@@ -95,13 +94,13 @@ fn m3_a_dead_or_missing_replica_never_blocks_or_fails_a_write() {
 }
 
 #[test]
-fn m3_replicas_answer_reads_and_refuse_writes_with_a_redirect() {
+fn replicas_answer_reads_and_refuse_writes_with_a_redirect() {
     let mut cluster = Cluster::start_with(1, 2, &CALM);
     write(&cluster, 0..10);
     let redirect = format!("NOT_LEADER leader={}", cluster.address(PRIMARY));
     for id in [2, 3] {
         let mut replica = cluster.text(id);
-        // As the default is: from any node, and never stale.
+        // By default, reads are linearizable on every node.
         assert_eq!(replica.ask("GET k9"), "VALUE v9");
         assert_eq!(replica.ask("SET k9 other"), redirect);
         assert_eq!(replica.ask("DELETE k9"), redirect);
@@ -109,7 +108,7 @@ fn m3_replicas_answer_reads_and_refuse_writes_with_a_redirect() {
         assert_eq!(replica.ask("WHO_IS_LEADER"), leader);
     }
     assert_eq!(cluster.text(PRIMARY).ask("GET k9"), "VALUE v9");
-    // Possibly stale: whatever a replica lacks, it answers with what it has, if that is asked for.
+    // On request, a replica serves possibly stale reads from its own state.
     cluster.wait_until_applied(&[2, 3]);
     cluster.kill(PRIMARY);
     assert_eq!(local(&cluster, 2).ask("GET k9"), "VALUE v9");
@@ -119,7 +118,7 @@ fn m3_replicas_answer_reads_and_refuse_writes_with_a_redirect() {
 }
 
 #[test]
-fn m3_replicas_survive_restarts_on_either_side() {
+fn replicas_survive_restarts_on_either_side() {
     let mut cluster = Cluster::start_with(1, 1, &CALM);
     write(&cluster, 0..50);
     cluster.kill(2);

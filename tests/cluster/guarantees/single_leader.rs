@@ -1,4 +1,4 @@
-//! Step 5: leader election.
+//! A majority elects at most one leader per term.
 
 use std::collections::HashMap;
 use std::sync::mpsc::{Sender, channel};
@@ -18,7 +18,7 @@ fn terms(cluster: &Cluster) -> Vec<u64> {
     cluster.running().map(|id| cluster.node(id).status_number("term")).collect()
 }
 
-/// Waits until one of the others leads.
+/// Waits until another node is the leader.
 fn next_leader(cluster: &Cluster, old: usize) -> usize {
     cluster.leader_of(&others(cluster, old))
 }
@@ -27,8 +27,8 @@ fn others(cluster: &Cluster, than: usize) -> Vec<usize> {
     cluster.running().filter(|&id| id != than).collect()
 }
 
-/// Writes at the leader of these nodes, whoever that is by then: a starved machine may elect
-/// another at any time. Answers who it was.
+/// Writes at the current leader among these nodes, and returns its id. A starved machine may cause
+/// an election at any time.
 fn set_among(cluster: &Cluster, ids: &[usize], value: &str) -> usize {
     until("a leader takes the write", || {
         let leader = cluster.leader_of(ids);
@@ -41,7 +41,7 @@ fn set(cluster: &Cluster, value: &str) -> usize {
     set_among(cluster, &cluster.running().collect::<Vec<_>>(), value)
 }
 
-/// What a node answers as soon as it knows a leader: never an older value.
+/// Asserts that a node returns this value, and no stale one, once it has a leader.
 fn assert_holds(cluster: &Cluster, id: usize, value: &str) {
     let reply = until("the node knows a leader", || {
         Some(cluster.text(id).ask("GET k")).filter(|reply| !reply.starts_with("ERROR "))
@@ -49,17 +49,17 @@ fn assert_holds(cluster: &Cluster, id: usize, value: &str) {
     assert_eq!(reply, format!("VALUE {value}"));
 }
 
-/// Who leads needs to say so often enough that nobody stands for election.
+/// Heartbeats must be frequent enough to prevent elections.
 #[test]
-fn m5_the_leader_sends_heartbeats() {
+fn the_leader_sends_heartbeats() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
     (1..=3).for_each(|id| cluster.start_node_with(id, &["--trace-peers"]));
     // Several election timeouts. A machine that is starved may need more than one try; without
     // heartbeats there would be no end of elections.
-    let leader = until("nobody stands for election for two seconds", || {
+    let leader = until("no election starts for two seconds", || {
         let (leader, before) = (cluster.leader(), terms(&cluster));
         let mut waiting = cluster.text(leader);
-        assert!(!waiting.raw().hears_within(Duration::from_secs(2)), "nothing was asked");
+        assert!(!waiting.raw().is_readable_within(Duration::from_secs(2)), "nothing was asked");
         (terms(&cluster) == before).then_some(leader)
     });
     let follower = others(&cluster, leader)[0];
@@ -69,7 +69,7 @@ fn m5_the_leader_sends_heartbeats() {
 }
 
 #[test]
-fn m5_a_follower_that_hears_none_stands_for_election() {
+fn a_follower_without_heartbeats_starts_an_election() {
     let cluster = Cluster::start(3);
     let old = cluster.leader();
     let term = cluster.node(old).status_number("term");
@@ -79,9 +79,9 @@ fn m5_a_follower_that_hears_none_stands_for_election() {
     cluster.resume(old);
 }
 
-/// What the logs of all nodes say, for every term: who voted for whom, and who led.
+/// Checks the votes and the leader of every term in the logs of all nodes.
 #[test]
-fn m5_one_vote_a_term_and_the_higher_term_wins() {
+fn a_node_votes_once_per_term_and_the_higher_term_wins() {
     let mut cluster = Cluster::start_with(3, 0, &QUICK);
     let mut highest = 0;
     for round in 0..5 {
@@ -115,7 +115,7 @@ fn m5_one_vote_a_term_and_the_higher_term_wins() {
     assert!(votes.len() >= 5, "{votes:?}");
 }
 
-/// The votes in the log of a node that has ended: term and candidate.
+/// Returns the term and the candidate of each vote in a stopped node's log.
 fn votes_of(cluster: &Cluster, id: usize) -> Vec<(u64, usize)> {
     let output = kvorum().args(["wal", "dump"]).arg(cluster.data(id)).run();
     assert!(output.status.success(), "{output:?}");
@@ -131,13 +131,13 @@ fn votes_of(cluster: &Cluster, id: usize) -> Vec<(u64, usize)> {
 }
 
 #[test]
-fn m5_a_majority_elects() {
+fn an_election_needs_a_majority() {
     for (voters, majority) in [(3, 2), (5, 3), (7, 4)] {
         let mut cluster = Cluster::prepare(voters, 0, &QUICK);
         (1..majority).for_each(|id| cluster.start_node(id));
         // Long enough for many elections, if there could be any.
         let mut client = cluster.text(1);
-        assert!(!client.raw().hears_within(Duration::from_millis(1000)));
+        assert!(!client.raw().is_readable_within(Duration::from_millis(1000)));
         for id in 1..majority {
             assert_ne!(cluster.node(id).status("role"), "leader", "{majority} of {voters} elect");
         }
@@ -147,9 +147,9 @@ fn m5_a_majority_elects() {
     }
 }
 
-/// Four nodes that start at once, and four of which the leader dies, time and again.
+/// Four nodes start simultaneously, and then repeatedly lose their leader.
 #[test]
-fn m5_split_votes_retry_until_one_wins() {
+fn split_votes_retry_until_one_wins() {
     let mut cluster = Cluster::start_with(4, 0, &QUICK);
     for round in 0..6 {
         let leader = set(&cluster, &round.to_string());
@@ -164,7 +164,7 @@ fn m5_split_votes_retry_until_one_wins() {
 }
 
 #[test]
-fn m5_an_old_leader_that_comes_back_steps_down() {
+fn an_old_leader_that_comes_back_steps_down() {
     let cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "1000"]);
     let old = set(&cluster, "first");
     let mut late = cluster.text(old);
@@ -176,14 +176,14 @@ fn m5_an_old_leader_that_comes_back_steps_down() {
     until("the old leader follows", || {
         (cluster.node(old).status("role") == "follower").then_some(())
     });
-    // What it was asked as a leader without followers was not acknowledged.
+    // The old leader has not acknowledged the request that it received without a quorum.
     let reply = late.reply();
     assert_ne!(reply, "OK");
     assert_holds(&cluster, old, "second");
 }
 
 #[test]
-fn m5_a_minority_never_elects_and_never_accepts_a_quorum_write() {
+fn a_minority_never_elects_and_never_accepts_a_quorum_write() {
     let mut cluster = Cluster::start_with(5, 0, &["--quorum-timeout-ms", "500"]);
     let leader = set(&cluster, "kept");
     let followers = others(&cluster, leader);
@@ -191,7 +191,7 @@ fn m5_a_minority_never_elects_and_never_accepts_a_quorum_write() {
     // The leader and one follower are left.
     followers[..3].iter().for_each(|&id| cluster.kill(id));
     let minority: Vec<usize> = cluster.running().collect();
-    until("nobody leads", || {
+    until("there is no leader", || {
         let led = minority.iter().any(|&id| cluster.node(id).status("leader") != "none");
         (!led).then_some(())
     });
@@ -206,14 +206,14 @@ fn m5_a_minority_never_elects_and_never_accepts_a_quorum_write() {
             assert_ne!(cluster.node(id).status("role"), "leader");
         }
     }
-    // They only ask whether they would be elected, which changes nothing.
+    // Pre-votes do not raise the term.
     assert_eq!(terms(&cluster), terms_before);
     followers[..3].iter().for_each(|&id| cluster.start_node(id));
     assert_holds(&cluster, cluster.leader(), "kept");
 }
 
 #[test]
-fn m5_roles_terms_and_votes_can_be_watched() {
+fn roles_terms_and_votes_are_observable() {
     let mut cluster = Cluster::prepare(3, 1, &[]);
     (1..=4).for_each(|id| cluster.start_node_with(id, &["--trace-peers"]));
     let (leader, term) = until("all say the same of themselves", || {
@@ -232,14 +232,14 @@ fn m5_roles_terms_and_votes_can_be_watched() {
         (1..=4).all(is_shown).then_some((leader, term))
     });
     assert_eq!(cluster.node(leader).status("peers").split(',').count(), 3);
-    // One table of all of them.
+    // `kvorum status` lists all nodes.
     let output = kvorum().args(["status", "--servers", &cluster.servers()]).run();
     let table = String::from_utf8(output.stdout).unwrap();
     assert_eq!(output.status.code(), Some(0), "{table}");
     for word in [" leader ", " follower ", " learner "] {
         assert!(table.contains(word), "{table}");
     }
-    // The votes, as they were asked for and given, and as they stand in the log.
+    // The votes appear in both the server's log and the write-ahead log.
     let log = cluster.terminate(leader).stderr;
     for word in ["VOTE_REQUEST term=", "VOTE_REPLY term=", "candidate="] {
         assert!(log.contains(word), "no {word} in:\n{log}");
@@ -248,8 +248,8 @@ fn m5_roles_terms_and_votes_can_be_watched() {
     assert!(voted.contains(&(term.parse().unwrap(), leader)), "{voted:?}");
 }
 
-/// Writes keys of its own as fast as they are answered, until the connection is closed. Answers
-/// which were acknowledged, and which refused. Says once when it is in full swing.
+/// Writes distinct keys until the connection closes, and signals once that it is under way. Returns
+/// the acknowledged and the refused keys.
 fn write_until_closed(address: &str, writer: usize, swing: &Sender<()>) -> [Vec<String>; 2] {
     let mut connection = Raw::connect(address);
     let (mut acknowledged, mut refused) = (Vec::new(), Vec::new());
@@ -272,16 +272,16 @@ fn write_until_closed(address: &str, writer: usize, swing: &Sender<()>) -> [Vec<
             }
         }
         if round == 20 {
-            swing.send(()).expect("somebody waits");
+            swing.send(()).expect("a client waits");
         }
     }
     [acknowledged, refused]
 }
 
-/// SIGTERM in the middle of writes: another node is asked to lead, nothing acknowledged is lost,
-/// and nothing refused is there.
+/// On SIGTERM under load, leadership moves, no acknowledged write is lost, and no refused write is
+/// applied.
 #[test]
-fn m5_a_leader_that_is_stopped_hands_over() {
+fn a_leader_that_is_stopped_hands_over() {
     let mut cluster = Cluster::prepare(3, 0, &[]);
     (1..=3).for_each(|id| cluster.start_node_with(id, &["--trace-peers"]));
     let old = cluster.leader();

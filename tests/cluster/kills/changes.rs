@@ -10,8 +10,7 @@ use super::{ARGUMENTS, change, rounds, servers, write_ballast};
 use crate::support::cluster::Cluster;
 use crate::support::until;
 
-/// Makes one change, while a voter is killed: at once, or as soon as the change is in force
-/// somewhere.
+/// Makes one change, and kills a voter either immediately or once any node has adopted the change.
 fn change_and_kill(cluster: &mut Cluster, chance: &mut SmallRng, words: &[&str]) {
     let leader = cluster.leader();
     let before = cluster.node(leader).status("members");
@@ -32,10 +31,9 @@ fn change_and_kill(cluster: &mut Cluster, chance: &mut SmallRng, words: &[&str])
     });
 }
 
-/// Anybody may be killed while a node is added, promoted, demoted and removed, and each of these
-/// happens once.
+/// Each addition, promotion, demotion and removal takes effect once, whichever node is killed.
 #[test]
-fn voters_are_killed_while_members_change() {
+fn membership_changes_survive_killed_voters() {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
     write_ballast(cluster.text(cluster.leader()));
     let mut chance = SmallRng::seed_from_u64(4);
@@ -51,7 +49,7 @@ fn voters_are_killed_while_members_change() {
             change_and_kill(cluster, &mut chance, &["promote", &id]);
             change_and_kill(cluster, &mut chance, &["remove", &id]);
             let exit = cluster.wait_for_end(new);
-            assert!(exit.last_words().contains("was removed"), "{exit:?}");
+            assert!(exit.error_line().contains("was removed"), "{exit:?}");
             until("everybody counts the same", || {
                 let counts = |id| cluster.node(id).status("voters") == "1,2,3";
                 (1..=3).all(counts).then_some(())

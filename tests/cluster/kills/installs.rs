@@ -11,11 +11,11 @@ use super::{ARGUMENTS, change, file_bytes, part_of_a_snapshot, rounds, servers, 
 use crate::support::cluster::Cluster;
 use crate::support::until;
 
-/// Far above what 16 MB of keys need, and far below what is written until a pause after a failure
-/// is over.
+/// Far more than 16 MB of keys need, and far less than is written during the backoff after a
+/// failure.
 const DISK_BYTES_MAX: u64 = 800 << 20;
 
-/// Whom it hits.
+/// The end of the transfer that is killed.
 #[derive(Clone, Copy, Debug)]
 enum End {
     Receiver,
@@ -23,8 +23,8 @@ enum End {
     Both,
 }
 
-/// Writes until none of these nodes has the log that follows `index`.
-fn give_up_log(cluster: &Cluster, ids: &[usize], index: u64) {
+/// Writes until these nodes have compacted their logs beyond `index`.
+fn compact_log(cluster: &Cluster, ids: &[usize], index: u64) {
     until("the log is given up", || {
         write_ballast(cluster.text(cluster.leader()));
         let is_gone = |id: &usize| cluster.node(*id).status_number("log_from") > index + 1;
@@ -32,8 +32,8 @@ fn give_up_log(cluster: &Cluster, ids: &[usize], index: u64) {
     });
 }
 
-/// Waits until so much of a snapshot has come to a node; false when all of it was there before
-/// anybody looked.
+/// Waits until a node has received part of a snapshot. Returns false if the transfer has already
+/// finished.
 fn wait_for_part(cluster: &Cluster, id: usize, part: u64, lacks: u64) -> bool {
     let temporary = cluster.data(id).join("install.tmp");
     until("a snapshot is on its way", || {
@@ -44,14 +44,14 @@ fn wait_for_part(cluster: &Cluster, id: usize, part: u64, lacks: u64) -> bool {
     })
 }
 
-/// What the files of a data directory take.
+/// Returns the total size of the files in a data directory.
 fn directory_bytes(data: &Path) -> u64 {
     let entries = fs::read_dir(data).unwrap();
-    // A file may go while the directory is read.
+    // A file may be deleted while the directory is read.
     entries.filter_map(|entry| entry.unwrap().metadata().ok()).map(|file| file.len()).sum()
 }
 
-/// Whether a whole snapshot is there.
+/// Whether a complete snapshot exists.
 fn has_snapshot(data: &Path) -> bool {
     let mut names = fs::read_dir(data).into_iter().flatten().map(|entry| entry.unwrap().path());
     names.any(|path| path.extension().is_some_and(|kind| kind == "kv"))
@@ -68,7 +68,7 @@ fn is_cut_off_at(end: End) {
             cluster.kill(away);
             let staying: Vec<usize> = cluster.running().collect();
             let gone_at = cluster.node(cluster.leader()).status_number("last");
-            give_up_log(cluster, &staying, gone_at);
+            compact_log(cluster, &staying, gone_at);
             let leader = cluster.leader();
             cluster.start_node(away);
             let part = part_of_a_snapshot(&mut chance);
@@ -88,23 +88,23 @@ fn is_cut_off_at(end: End) {
 }
 
 #[test]
-fn an_install_is_cut_off_at_the_receiver() {
+fn a_snapshot_install_survives_a_killed_receiver() {
     is_cut_off_at(End::Receiver);
 }
 
 #[test]
-fn an_install_is_cut_off_at_the_sender() {
+fn a_snapshot_install_survives_a_killed_sender() {
     is_cut_off_at(End::Sender);
 }
 
 #[test]
-fn an_install_is_cut_off_at_both_ends() {
+fn a_snapshot_install_survives_kills_at_both_ends() {
     is_cut_off_at(End::Both);
 }
 
-/// It begins with nothing, and the log does not begin at its beginning any more.
+/// The new node is empty, and the leader's log is already compacted.
 #[test]
-fn a_joining_node_is_killed_while_it_gets_its_first_snapshot() {
+fn a_joining_node_recovers_from_a_kill_during_its_first_snapshot() {
     let mut cluster = Cluster::start_with(1, 0, &ARGUMENTS);
     let mut chance = SmallRng::seed_from_u64(3);
     let mut cut_off = 0;
@@ -112,13 +112,14 @@ fn a_joining_node_is_killed_while_it_gets_its_first_snapshot() {
         for round in 0..rounds().min(6) {
             let staying: Vec<usize> = cluster.running().collect();
             let last = cluster.node(cluster.leader()).status_number("last");
-            give_up_log(cluster, &staying, last);
+            compact_log(cluster, &staying, last);
             for id in &staying {
-                // Also of those that have just come by a snapshot: they take their own at once.
+                // This includes nodes that have just installed a snapshot, which take their own
+                // immediately.
                 let bytes = directory_bytes(&cluster.data(*id));
                 assert!(bytes < DISK_BYTES_MAX, "{bytes} bytes on the disk of node {id}");
             }
-            // Who has the list: the new one learns of itself late.
+            // Only existing members are used, because the new node receives the member list late.
             let servers = servers(cluster);
             let id = cluster.add_node();
             let place = format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id));
@@ -129,8 +130,8 @@ fn a_joining_node_is_killed_while_it_gets_its_first_snapshot() {
             cluster
                 .start_node_and_kill(id, || file_bytes(&temporary) >= part || has_snapshot(&data));
             cut_off += u64::from(temporary.exists());
-            // It knows whom it joins, also without any flag.
-            cluster.tell_nothing(id);
+            // The node resumes joining without any flags.
+            cluster.omit_member_flags(id);
             cluster.start_node(id);
             change(&servers, &["add", &place]);
             let node = cluster.node(id);

@@ -18,15 +18,14 @@ const WRITERS: u64 = 4;
 /// Keys of one writer.
 const KEYS: u64 = 50;
 
-/// What was written.
-pub type Books = BTreeMap<String, String>;
+/// The expected contents of the store.
+pub type Ledger = BTreeMap<String, String>;
 
-/// Does something to a cluster while clients write, then compares every node with what they have
-/// written.
+/// Runs an action while clients write, then compares every node with their writes.
 pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
     let servers: Vec<String> = servers(cluster).split(',').map(str::to_owned).collect();
     let is_over = AtomicBool::new(false);
-    let books = thread::scope(|scope| {
+    let ledger = thread::scope(|scope| {
         let writers: Vec<_> = (0..WRITERS)
             .map(|writer| {
                 let (servers, is_over) = (&servers, &is_over);
@@ -37,36 +36,36 @@ pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
         act(cluster);
         drop(raises);
         let written = writers.into_iter().flat_map(|writer| writer.join().expect("no call fails"));
-        written.collect::<Books>()
+        written.collect::<Ledger>()
     });
-    assert!(!books.is_empty(), "nothing was written");
-    check(cluster, &books);
+    assert!(!ledger.is_empty(), "nothing was written");
+    check(cluster, &ledger);
 }
 
-/// Sets and deletes until it is over; each write is done before the next.
-fn write(writer: u64, servers: &[String], is_over: &AtomicBool) -> Books {
+/// Sets and deletes keys, one at a time, until it is stopped.
+fn write(writer: u64, servers: &[String], is_over: &AtomicBool) -> Ledger {
     let options = Options { timeout: PATIENCE, ..Options::default() };
     let client = Client::connect(servers, options).expect("a server answers");
     let mut chance = SmallRng::seed_from_u64(writer);
-    let mut books = Books::new();
+    let mut ledger = Ledger::new();
     let mut count = 0_u64;
     while !is_over.load(Ordering::Relaxed) {
         let key = format!("w{writer}k{}", chance.random_range(0..KEYS));
         if chance.random_bool(0.2) {
-            let was_there = books.remove(&key).is_some();
+            let was_there = ledger.remove(&key).is_some();
             let deleted = client.delete(&key).expect("a write").count;
             assert_eq!(deleted, u32::from(was_there), "{key}");
         } else {
             count += 1;
             client.set(&key, count.to_string()).expect("a write");
-            books.insert(key, count.to_string());
+            ledger.insert(key, count.to_string());
         }
     }
-    books
+    ledger
 }
 
-/// Every node holds this, and nothing else of these keys.
-fn check(cluster: &Cluster, books: &Books) {
+/// Asserts that every node has exactly the expected keys and values.
+fn check(cluster: &Cluster, ledger: &Ledger) {
     let ids: Vec<usize> = cluster.running().collect();
     cluster.wait_until_applied(&ids);
     let local = CallOptions { read_quorum: Some(Quorum::Count(1)), ..CallOptions::default() };
@@ -78,7 +77,7 @@ fn check(cluster: &Cluster, books: &Books) {
         for key in (0..WRITERS).flat_map(|writer| (0..KEYS).map(move |key| (writer, key))) {
             let key = format!("w{}k{}", key.0, key.1);
             let found = client.get(&key).expect("a read").map(|found| found.value);
-            let expected = books.get(&key).map(|value| value.as_bytes().to_vec());
+            let expected = ledger.get(&key).map(|value| value.as_bytes().to_vec());
             assert_eq!(found, expected, "{key} at node {id}");
         }
     }

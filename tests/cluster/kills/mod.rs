@@ -5,9 +5,9 @@
 //! The tests detect each phase from the files on disk, then kill after a random delay.
 //! `KVORUM_KILL_ROUNDS` sets the number of kills per test; the default is small.
 
-pub mod ledger;
 mod changes;
 mod installs;
+pub mod ledger;
 mod snapshots;
 
 use std::path::Path;
@@ -20,11 +20,11 @@ use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
-/// Snapshots are taken often, and a node that is away is soon given up: after a time that is
-/// counted in election timeouts.
+/// Frequent snapshots and a short election timeout, which also limits how long the log is retained
+/// for an offline node.
 const ARGUMENTS: [&str; 4] = ["--snapshot-log-bytes-min", "1mb", "--election-timeout-ms", "200"];
 
-/// Keys that make snapshots large enough to be cut off.
+/// Enough keys that a snapshot can be interrupted.
 const BALLAST_KEYS: usize = 2_000;
 const BALLAST_VALUE_BYTES: usize = 8_000;
 
@@ -33,7 +33,7 @@ fn rounds() -> u64 {
     rounds.map_or(3, |rounds| rounds.parse().expect("a number"))
 }
 
-/// Writes the ballast, for the first time or again: so the log goes on.
+/// Writes or overwrites the ballast, which advances the log.
 fn write_ballast(mut leader: Text) {
     let value = "x".repeat(BALLAST_VALUE_BYTES);
     for keys in (0..BALLAST_KEYS).collect::<Vec<_>>().chunks(100) {
@@ -51,13 +51,13 @@ fn file_bytes(path: &Path) -> u64 {
     path.metadata().map_or(0, |file| file.len())
 }
 
-/// Some length of a snapshot before its end.
+/// Returns a random length below that of a snapshot.
 fn part_of_a_snapshot(chance: &mut SmallRng) -> u64 {
     let bytes = (BALLAST_KEYS * BALLAST_VALUE_BYTES) as u64;
     chance.random_range(1..bytes * 3 / 4)
 }
 
-/// A command about members, which must work whoever is killed meanwhile.
+/// Runs a membership command, which must succeed despite kills.
 fn change(servers: &str, words: &[&str]) {
     let mut command = kvorum();
     command.arg("member").args(words).args(["--servers", servers, "--timeout-ms", "30000"]);
@@ -65,7 +65,7 @@ fn change(servers: &str, words: &[&str]) {
     assert!(output.status.success(), "{words:?}: {output:?}");
 }
 
-/// Where the nodes that run serve clients.
+/// Returns the client addresses of the running nodes.
 fn servers(cluster: &Cluster) -> String {
     let servers: Vec<&str> = cluster.running().map(|id| cluster.address(id)).collect();
     servers.join(",")

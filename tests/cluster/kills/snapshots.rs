@@ -8,9 +8,9 @@ use super::{ARGUMENTS, file_bytes, part_of_a_snapshot, rounds, write_ballast};
 use crate::support::cluster::Cluster;
 use crate::support::until;
 
-/// A snapshot that was not finished is none, and the one before and the log are as good as ever.
+/// Recovery ignores the unfinished snapshot, and uses the previous one and the log.
 #[test]
-fn a_node_is_killed_while_it_writes_a_snapshot() {
+fn a_node_recovers_from_a_kill_during_a_snapshot() {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
     write_ballast(cluster.text(cluster.leader()));
     let mut chance = SmallRng::seed_from_u64(1);
@@ -37,9 +37,9 @@ fn a_node_is_killed_while_it_writes_a_snapshot() {
     assert!(cut_off > 0, "none was killed in time");
 }
 
-/// All nodes give up log, and whoever is killed just then finds its snapshot and what is left.
+/// A killed node recovers from its snapshot and the remaining log.
 #[test]
-fn nodes_are_killed_while_they_give_up_log() {
+fn nodes_recover_from_kills_during_log_compaction() {
     let mut cluster = Cluster::start_with(3, 0, &ARGUMENTS);
     let mut chance = SmallRng::seed_from_u64(2);
     under_load(&mut cluster, |cluster| {
@@ -47,7 +47,7 @@ fn nodes_are_killed_while_they_give_up_log() {
             let victim = chance.random_range(1..=3);
             let node = cluster.node(victim);
             let from = node.status_number("log_from");
-            // Two are kept: what the older one covers is given up with the next.
+            // Two snapshots are kept, so it takes two to compact the log.
             for _ in 0..2 {
                 write_ballast(cluster.text(cluster.leader()));
                 assert!(cluster.text(victim).ask("SNAPSHOT").starts_with("SNAPSHOT"));

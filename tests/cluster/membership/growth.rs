@@ -9,37 +9,37 @@ use crate::support::process::Run as _;
 use crate::support::until;
 
 #[test]
-fn one_becomes_five_and_one_again_under_load() {
+fn a_cluster_grows_to_five_nodes_and_shrinks_to_one_under_load() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     under_load(&mut cluster, |cluster| {
         for expected in ["1,2", "1,2,3", "1,2,3,4", "1,2,3,4,5"] {
             grow(cluster);
             wait_for_voters(cluster, expected);
         }
-        // The leader goes first: it hands over.
+        // The leader is removed first, and transfers leadership.
         for id in [1, 3, 2, 5] {
             change(cluster, &["remove", &id.to_string()]);
             let exit = cluster.wait_for_end(id);
             assert_eq!(exit.code, Some(1), "{exit:?}");
-            let words = exit.last_words();
+            let words = exit.error_line();
             assert!(words.contains(&format!("node {id} was removed from the cluster")), "{words}");
         }
         wait_for_voters(cluster, "4");
     });
     assert_works(&cluster);
-    // It goes by its own log alone, where none of the flags would be true any more.
+    // The flags are outdated by now, so the node must rely on its log.
     cluster.kill(4);
-    cluster.tell_nothing(4);
+    cluster.omit_member_flags(4);
     cluster.start_node(4);
     assert_eq!(cluster.text(4).ask("GET still"), "VALUE works");
     assert_eq!(voters(&cluster, 4), "4");
 }
 
 #[test]
-fn a_node_may_wait_for_its_cluster_and_its_cluster_for_it() {
+fn a_node_can_start_before_or_after_it_is_added() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     let id = cluster.add_node();
-    // The command waits for the node, which was not started; the node does not find itself there.
+    // The command waits for a node that has not started, and a node waits until it is added.
     thread::scope(|scope| {
         let (servers, place) = (super::servers(&cluster), place(&cluster, id));
         let adds = scope.spawn(move || {
@@ -63,9 +63,9 @@ fn a_node_may_wait_for_its_cluster_and_its_cluster_for_it() {
     assert_works(&cluster);
 }
 
-/// Killed at any moment, the node or the cluster goes on where it was.
+/// Joining resumes after a kill at any point.
 #[test]
-fn a_member_that_is_killed_while_it_joins_goes_on_without_flags() {
+fn a_member_killed_while_joining_resumes_without_flags() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     let text = "x".repeat(1000);
     let mut client = cluster.text(1);
@@ -76,13 +76,13 @@ fn a_member_that_is_killed_while_it_joins_goes_on_without_flags() {
     change(&cluster, &["add", "--learner", &place(&cluster, id)]);
     cluster.start_node(id);
     cluster.kill(id);
-    cluster.tell_nothing(id);
+    cluster.omit_member_flags(id);
     cluster.start_node(id);
     change(&cluster, &["promote", "2"]);
     cluster.kill(1);
     cluster.kill(id);
     for id in [1, 2] {
-        cluster.tell_nothing(id);
+        cluster.omit_member_flags(id);
         cluster.start_node(id);
     }
     wait_for_voters(&cluster, "1,2");
@@ -91,7 +91,7 @@ fn a_member_that_is_killed_while_it_joins_goes_on_without_flags() {
 }
 
 #[test]
-fn changes_survive_a_leader_that_is_killed_in_their_midst() {
+fn membership_changes_survive_a_leader_crash() {
     let mut cluster = Cluster::start(3);
     under_load(&mut cluster, |cluster| {
         let id = cluster.add_node();
@@ -124,12 +124,12 @@ fn changes_survive_a_leader_that_is_killed_in_their_midst() {
 
 /// A node that began alone has no peer address; it may get one later.
 #[test]
-fn a_lone_node_says_later_where_others_find_it() {
+fn a_single_node_can_get_its_peer_address_later() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     cluster.kill(1);
     let data = cluster.data(1);
     std::fs::remove_dir_all(&data).expect("it can be removed");
-    cluster.tell_nothing(1);
+    cluster.omit_member_flags(1);
     let address = cluster.address(1).to_owned();
     cluster.start_node_with(1, &["--listen", &address]);
     assert_eq!(cluster.text(1).ask("SET k v"), "OK");

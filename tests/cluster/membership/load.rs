@@ -9,11 +9,10 @@ use super::servers;
 use crate::support::cluster::Cluster;
 use crate::support::{PATIENCE, SetOnDrop};
 
-/// How many clients there are.
 const CLIENTS: usize = 3;
 
-/// Does something to a cluster while clients write and read. None of their requests may fail, and
-/// each read must see the client's last write.
+/// Runs an action while clients write and read. No request may fail, and each read must see its
+/// client's last write.
 pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
     let servers: Vec<String> = servers(cluster).split(',').map(str::to_owned).collect();
     let is_over = AtomicBool::new(false);
@@ -34,7 +33,7 @@ pub fn under_load(cluster: &mut Cluster, act: impl FnOnce(&mut Cluster)) {
     });
 }
 
-/// Writes and reads until it is over; answers how often.
+/// Writes and reads until it is stopped, and returns the number of rounds.
 fn ask(number: usize, servers: &[String], is_over: &AtomicBool) -> u64 {
     let options = Options { timeout: PATIENCE, ..Options::default() };
     let client = Client::connect(servers, options).expect("a server answers");

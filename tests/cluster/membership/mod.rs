@@ -12,17 +12,17 @@ use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
-/// Tests of one leader: a machine that is busy with other tests must not bring an election.
+/// A long election timeout, so that a busy machine causes no election.
 const CALM: [&str; 2] = ["--election-timeout-ms", "1000"];
 
-/// `kvorum member` with these words, from its start to its end.
+/// Runs `kvorum member` with these arguments.
 fn member(cluster: &Cluster, words: &[&str]) -> Output {
     let mut command = kvorum();
     command.arg("member").args(words).args(["--servers", &servers(cluster)]);
     command.run()
 }
 
-/// The same, which must work; what it says.
+/// Runs a change that must succeed, and returns its output.
 #[track_caller]
 fn change(cluster: &Cluster, words: &[&str]) -> String {
     let output = member(cluster, words);
@@ -30,7 +30,7 @@ fn change(cluster: &Cluster, words: &[&str]) -> String {
     String::from_utf8(output.stdout).expect("words")
 }
 
-/// The same, which makes no sense; why.
+/// Runs an invalid change, and returns its error.
 #[track_caller]
 fn refusal(cluster: &Cluster, words: &[&str]) -> String {
     failure(&member(cluster, words), 2)
@@ -45,13 +45,13 @@ fn failure(output: &Output, code: i32) -> String {
     line
 }
 
-/// Where the nodes that run serve clients.
+/// Returns the client addresses of the running nodes.
 fn servers(cluster: &Cluster) -> String {
     let servers: Vec<&str> = cluster.running().map(|id| cluster.address(id)).collect();
     servers.join(",")
 }
 
-/// A node as `kvorum member add` takes it.
+/// Formats a node as an argument of `kvorum member add`.
 fn place(cluster: &Cluster, id: usize) -> String {
     format!("{id}={}/{}", cluster.address(id), cluster.peer_address(id))
 }
@@ -65,12 +65,12 @@ fn grow(cluster: &mut Cluster) -> usize {
     id
 }
 
-/// The voters as a node counts them.
+/// Returns the voters that a node reports.
 fn voters(cluster: &Cluster, id: usize) -> String {
     cluster.node(id).status("voters")
 }
 
-/// Waits until all nodes that run count these voters.
+/// Waits until all running nodes report these voters.
 #[track_caller]
 fn wait_for_voters(cluster: &Cluster, expected: &str) {
     crate::support::until("everybody counts the same", || {
@@ -78,7 +78,7 @@ fn wait_for_voters(cluster: &Cluster, expected: &str) {
     });
 }
 
-/// A write and a read, everywhere.
+/// Asserts that a write is readable on every node.
 fn assert_works(cluster: &Cluster) {
     assert_eq!(cluster.text(cluster.leader()).ask("SET still works"), "OK");
     for id in cluster.running() {

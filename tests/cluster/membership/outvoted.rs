@@ -14,11 +14,10 @@ use super::{CALM, assert_works, change, grow, wait_for_voters};
 use crate::support::client::Text;
 use crate::support::cluster::Cluster;
 
-/// States are compared after so many entries.
+/// The number of entries between two comparisons of the state hashes.
 const BETWEEN_CHECKPOINTS: usize = 4096;
 
-/// The newest snapshot of a node that is stopped holds another value from now on, and every
-/// checksum says that it is right.
+/// Alters a value in a stopped node's newest snapshot, and recomputes all checksums.
 fn change_snapshot(data: &Path, key: &[u8], value: &[u8]) {
     let disk: Arc<dyn Disk> = Arc::new(FileDisk::open(data, false).expect("nobody else uses it"));
     let identity = wal::read_identity(&*disk).expect("a log").expect("it is in use");
@@ -39,7 +38,7 @@ fn change_snapshot(data: &Path, key: &[u8], value: &[u8]) {
     writer.finish().expect("it takes the place of the other");
 }
 
-/// Writes until the nodes have something to compare again.
+/// Writes until the next comparison of the state hashes.
 fn pass_a_checkpoint(mut leader: Text) {
     let lines = "SET filler x\n".repeat(BETWEEN_CHECKPOINTS + 1);
     leader.raw().send(lines.as_bytes());
@@ -49,7 +48,7 @@ fn pass_a_checkpoint(mut leader: Text) {
 }
 
 #[test]
-fn a_node_that_differs_stops_and_is_replaced_under_load() {
+fn a_diverged_node_stops_and_is_replaced_under_load() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let leader = cluster.leader();
     let differs = cluster.followers()[0];
@@ -66,15 +65,15 @@ fn a_node_that_differs_stops_and_is_replaced_under_load() {
         pass_a_checkpoint(cluster.text(cluster.leader()));
         let exit = cluster.wait_for_end(differs);
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        let words = exit.last_words();
+        let words = exit.error_line();
         assert!(words.contains("differs from that of the majority"), "{words}");
         let way = format!("kvorum member remove {differs}, then kvorum member add");
         assert!(words.contains(&way), "{words}");
         let directory = cluster.data(differs).display().to_string();
         assert!(words.contains(&directory), "{words}");
-        // Not even if something starts it again by itself.
-        let again = cluster.start_in_vain(differs);
-        assert_eq!((again.code, again.last_words()), (Some(1), words));
+        // An automatic restart fails too.
+        let again = cluster.start_and_fail(differs);
+        assert_eq!((again.code, again.error_line()), (Some(1), words));
 
         change(cluster, &["remove", &differs.to_string()]);
         let id = grow(cluster);
@@ -88,7 +87,7 @@ fn a_node_that_differs_stops_and_is_replaced_under_load() {
     for id in cluster.running() {
         assert_eq!(cluster.text(id).ask("GET truth"), "VALUE 1", "node {id}");
     }
-    // The states of all that are left are compared, and found equal.
+    // The remaining nodes pass the next comparison.
     pass_a_checkpoint(cluster.text(cluster.leader()));
     cluster.wait_until_applied(&cluster.running().collect::<Vec<_>>());
     assert_works(&cluster);

@@ -8,7 +8,7 @@ use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
 #[test]
-fn nonsense_is_refused_in_one_line_and_changes_nothing() {
+fn invalid_changes_are_rejected_without_effect() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let index = cluster.node(1).status("members");
     let [one, two] = [1, 2].map(|id| place(&cluster, id));
@@ -25,7 +25,7 @@ fn nonsense_is_refused_in_one_line_and_changes_nothing() {
         let line = refusal(&cluster, words);
         assert!(line.contains(expected), "{words:?}: {line}");
     }
-    // A voter where it is already is what was asked for, unless it is to stay a learner.
+    // Adding an existing voter at its address succeeds, unless it is added as a learner.
     assert_eq!(change(&cluster, &["add", &two]), "node 2 is a voter already\n");
     assert!(refusal(&cluster, &["add", "--learner", &two]).contains("member 2 exists already"));
     assert_eq!(cluster.node(1).status("members"), index);
@@ -49,7 +49,7 @@ fn nonsense_is_refused_in_one_line_and_changes_nothing() {
 }
 
 #[test]
-fn who_is_not_there_is_not_promoted() {
+fn an_unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     let id = cluster.add_node();
     change(&cluster, &["add", "--learner", &place(&cluster, id)]);
@@ -67,9 +67,9 @@ fn who_is_not_there_is_not_promoted() {
     wait_for_voters(&cluster, "1,2");
 }
 
-/// What is a matter of the moment is no fault of whoever asks.
+/// A temporary condition is not a usage error.
 #[test]
-fn voters_that_could_not_go_on_are_waited_for() {
+fn a_change_waits_until_the_new_voters_have_a_quorum() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let [gone, here] = cluster.followers()[..] else { panic!("two follow") };
     cluster.kill(gone);
@@ -85,9 +85,9 @@ fn voters_that_could_not_go_on_are_waited_for() {
     });
 }
 
-/// Two operators with the same in mind, at once: it is done once, and both are told so.
+/// The node is added once.
 #[test]
-fn a_node_is_added_by_two_at_once() {
+fn concurrent_additions_of_one_node_both_succeed() {
     let mut cluster = Cluster::start_with(1, 0, &CALM);
     let id = cluster.add_node();
     let (place, servers) = (place(&cluster, id), cluster.address(1).to_owned());
@@ -109,9 +109,9 @@ fn a_node_is_added_by_two_at_once() {
     wait_for_voters(&cluster, "1,2");
 }
 
-/// Two who change the members at once: one change after the other, or a refusal that says why.
+/// Concurrent changes are serialized, or refused with the reason.
 #[test]
-fn a_change_in_flight_keeps_others_out() {
+fn only_one_change_is_in_flight_at_a_time() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let leader = cluster.leader();
     let followers = cluster.followers();
@@ -125,7 +125,7 @@ fn a_change_in_flight_keeps_others_out() {
     let line = second.ask("MEMBER add 9=127.0.0.1:3/127.0.0.1:4");
     let in_flight = "BUSY another change of the members is in flight";
     assert!(line.starts_with(&format!("ERROR {in_flight}")), "{line}");
-    // Whoever can wait has it made afterwards; whoever can not is told why.
+    // A command with a long timeout succeeds later, and one with a short timeout gets the reason.
     let at_leader = ["--servers", cluster.address(leader)];
     let command = |words: &[&str]| {
         let mut command = kvorum();

@@ -20,27 +20,27 @@ fn a_dead_node_is_replaced_under_load() {
         assert_eq!(id, 4);
         let expected: Vec<String> = left.iter().map(usize::to_string).collect();
         wait_for_voters(cluster, &expected.join(","));
-        // The dead one comes back, and is told.
-        let exit = cluster.start_in_vain(dead);
+        // The dead node restarts, and is notified of its removal.
+        let exit = cluster.start_and_fail(dead);
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        let words = exit.last_words().to_owned();
+        let words = exit.error_line().to_owned();
         assert!(words.contains(&format!("node {dead} was removed from the cluster")), "{words}");
-        // It knows now, or is told again.
-        let exit = cluster.start_in_vain(dead);
+        // A second restart fails in the same way.
+        let exit = cluster.start_and_fail(dead);
         assert_eq!(exit.code, Some(1), "{exit:?}");
     });
     assert_works(&cluster);
 }
 
 #[test]
-fn a_voter_that_lost_its_directory_is_told_the_way_back() {
+fn a_voter_that_lost_its_directory_reports_the_remedy() {
     let mut cluster = Cluster::start_with(3, 0, &CALM);
     let id = cluster.followers()[0];
     cluster.kill(id);
     fs::remove_dir_all(cluster.data(id)).expect("it can be removed");
-    let exit = cluster.start_in_vain(id);
+    let exit = cluster.start_and_fail(id);
     let way = format!("kvorum member remove {id}, then kvorum member add");
-    assert!(exit.last_words().contains(&way), "{}", exit.last_words());
+    assert!(exit.error_line().contains(&way), "{}", exit.error_line());
     change(&cluster, &["remove", &id.to_string()]);
     grow(&mut cluster);
     assert_works(&cluster);
@@ -54,7 +54,7 @@ fn a_removed_leader_hands_over_under_load() {
         change(cluster, &["remove", &leader.to_string()]);
         let exit = cluster.wait_for_end(leader);
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        assert!(exit.last_words().contains("was removed"), "{exit:?}");
+        assert!(exit.error_line().contains("was removed"), "{exit:?}");
         let leader = cluster.leader();
         change(cluster, &["remove", &leader.to_string()]);
         cluster.wait_for_end(leader);

@@ -11,18 +11,18 @@ use crate::support::process::Run as _;
 use crate::support::server::Exit;
 use crate::support::until;
 
-/// It said once what is wrong and what to do, and where.
+/// Asserts that the node has logged the cause, the remedy and the directory once.
 #[track_caller]
 fn assert_forgot(cluster: &Cluster, id: usize, exit: &Exit) {
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(cluster.data(id).to_str().unwrap()), "{words}");
     assert!(words.contains("is empty or older than the state that node"), "{words}");
     assert!(words.contains("restore this node's most recent data directory"), "{words}");
     assert_eq!(lines(exit, "is empty or older").len(), 1, "{}", exit.stderr);
 }
 
-/// Waits until node `id` has noted, durably, that node `of` remembers `term`.
+/// Waits until node `id` has durably recorded that node `of` has reached `term`.
 fn wait_until_known(cluster: &Cluster, id: usize, of: usize, term: u64) {
     until("the term is known", || {
         let text = fs::read_to_string(cluster.data(id).join("peers")).ok()?;
@@ -41,7 +41,7 @@ fn a_voter_with_an_empty_directory_stops_before_it_counts() {
     let id = cluster.followers()[0];
     cluster.kill(id);
     fs::remove_dir_all(cluster.data(id)).unwrap();
-    let exit = cluster.start_in_vain(id);
+    let exit = cluster.start_and_fail(id);
     assert_forgot(&cluster, id, &exit);
     assert_works(&cluster);
 }
@@ -55,7 +55,7 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
     let copy = copy_of(&cluster, id);
     let before = term(&cluster, id).0;
     cluster.start_node(id);
-    // On a starved machine it may be that very node: then its term is a later one already.
+    // On a starved machine this node may be the leader, and then already has a later term.
     let leader = Some(cluster.leader()).filter(|leader| *leader != id);
     if let Some(leader) = leader {
         cluster.kill(leader);
@@ -64,20 +64,19 @@ fn a_voter_with_an_old_directory_stops_before_it_counts() {
     if let Some(leader) = leader {
         cluster.start_node(leader);
     }
-    // Both others have to know it. Whoever does not lets the node in, and if that one is elected
-    // before the node has met the other, its term is a later one than anybody knows of.
+    // Both peers must record the term. Otherwise one would admit the node, and an election could
+    // raise its term before the other peer checks it.
     for other in (1..=3).filter(|other| *other != id) {
         wait_until_known(&cluster, other, id, before + 1);
     }
     cluster.kill(id);
     bring_back(&cluster, id, &copy);
-    let exit = cluster.start_in_vain(id);
+    let exit = cluster.start_and_fail(id);
     assert_forgot(&cluster, id, &exit);
     assert_works(&cluster);
 }
 
-/// The directory of node `id` as it is now, beside it. The node may run, and then prepares its next
-/// segment in a file that gets another name.
+/// Copies the directory of node `id`. A running node may rename its next segment meanwhile.
 fn copy_of(cluster: &Cluster, id: usize) -> PathBuf {
     let copy = cluster.data(id).with_extension("old");
     until("no file got another name meanwhile", || {
@@ -88,17 +87,17 @@ fn copy_of(cluster: &Cluster, id: usize) -> PathBuf {
     copy
 }
 
-/// Puts that copy in the place of what node `id`, which does not run, has now.
+/// Replaces the directory of the stopped node `id` with a copy.
 fn bring_back(cluster: &Cluster, id: usize, copy: &Path) {
     fs::remove_dir_all(cluster.data(id)).unwrap();
     fs::rename(copy, cluster.data(id)).unwrap();
 }
 
-/// Nothing happens between the copy and its return but writes: no term tells it from the newest.
+/// Only writes follow the copy, so its term does not reveal that it is outdated.
 #[test]
 fn a_voter_with_an_old_directory_of_the_same_term_stops_before_it_counts() {
     for stop in [Cluster::kill, |cluster: &mut Cluster, id| _ = cluster.terminate(id)] {
-        // A machine that is busy with other tests must not bring an election.
+        // A busy machine must not cause an election.
         let mut cluster = Cluster::start_with(3, 0, &["--election-timeout-ms", "1000"]);
         assert_works(&cluster);
         let (leader, id) = (cluster.leader(), cluster.followers()[0]);
@@ -110,15 +109,19 @@ fn a_voter_with_an_old_directory_of_the_same_term_stops_before_it_counts() {
         assert_eq!(client.ask("SET forgotten by-one"), "OK");
         stop(&mut cluster, id);
         bring_back(&cluster, id, &copy);
-        let exit = cluster.start_in_vain(id);
+        let exit = cluster.start_and_fail(id);
         assert_forgot(&cluster, id, &exit);
         assert_eq!(cluster.text(leader).ask("GET forgotten"), "VALUE by-one");
         assert_works(&cluster);
-        assert_eq!(cluster.node(leader).status_number("term"), term, "another term would tell");
+        assert_eq!(
+            cluster.node(leader).status_number("term"),
+            term,
+            "a new term would reveal the old copy"
+        );
     }
 }
 
-/// A leader acknowledges nothing; what it has is known from what it says itself.
+/// A leader sends no acknowledgements, so peers infer its log position from its appends.
 #[test]
 fn a_leader_with_an_old_directory_of_its_own_term_stops_before_it_counts() {
     let mut cluster = Cluster::start(3);
@@ -127,18 +130,18 @@ fn a_leader_with_an_old_directory_of_its_own_term_stops_before_it_counts() {
     assert_works(&cluster);
     let last = cluster.node(id).status_number("last");
     cluster.node(id).wait_for_status("durable", |durable| durable >= last);
-    // The next heartbeats say it. A read asks for some, and waits until a follower has heard them.
+    // Heartbeats carry the position. A read triggers them, and waits until a follower replies.
     assert_eq!(cluster.text(id).ask("GET still"), "VALUE works");
     cluster.kill(id);
     bring_back(&cluster, id, &copy);
-    let exit = cluster.start_in_vain(id);
+    let exit = cluster.start_and_fail(id);
     assert_forgot(&cluster, id, &exit);
     assert_works(&cluster);
 }
 
-/// A crash, a truncation and a longer log of the same term are nothing to be refused for.
+/// A crash, a truncation or a longer log in the same term must not cause a rejection.
 #[test]
-fn a_voter_that_crashes_under_load_is_still_known() {
+fn a_voter_that_crashes_under_load_can_rejoin() {
     let mut cluster = Cluster::start(3);
     for round in 0..6 {
         let leader = cluster.leader();
@@ -155,7 +158,7 @@ fn a_voter_that_crashes_under_load_is_still_known() {
 }
 
 #[test]
-fn a_voter_that_crashes_again_and_again_is_still_known() {
+fn a_voter_that_crashes_repeatedly_can_rejoin() {
     let mut cluster = Cluster::start(3);
     for round in 0..6 {
         let id = if round % 2 == 0 { cluster.leader() } else { cluster.followers()[0] };
@@ -167,7 +170,7 @@ fn a_voter_that_crashes_again_and_again_is_still_known() {
 }
 
 #[test]
-fn a_learner_may_come_back_with_nothing() {
+fn a_learner_can_rejoin_with_an_empty_directory() {
     let mut cluster = Cluster::start_with(1, 1, &[]);
     assert_works(&cluster);
     cluster.wait_until_applied(&[2]);

@@ -13,7 +13,7 @@ use crate::support::cluster::Cluster;
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;
 
-/// What member `from` would say to member `to`, which runs.
+/// Returns the introduction that member `from` would send to the running member `to`.
 pub fn introduction(cluster: &Cluster, from: usize, to: usize) -> Introduction {
     let members = cluster.member_list();
     let id = |id| NodeId(u16::try_from(id).expect("a node id"));
@@ -39,8 +39,7 @@ pub fn introduction(cluster: &Cluster, from: usize, to: usize) -> Introduction {
     }
 }
 
-/// The highest that a node remembers. It must not be told another: whoever hears of a higher one
-/// does not let the real node in again.
+/// Returns a node's highest term. A peer that received a higher one would reject the real node.
 pub fn term(cluster: &Cluster, id: usize) -> Term {
     if cluster.running().any(|running| running == id) {
         return Term(cluster.node(id).status_number("term"));
@@ -51,14 +50,14 @@ pub fn term(cluster: &Cluster, id: usize) -> Term {
     Term(word.expect("a number").parse().expect("a number"))
 }
 
-/// That of a node's data directory.
+/// Returns the incarnation of a node's data directory.
 fn incarnation(cluster: &Cluster, id: usize) -> u64 {
     let text = fs::read_to_string(cluster.data(id).join("identity")).expect("an identity");
     let found = text.lines().find_map(|line| line.strip_prefix("incarnation "));
     u64::from_str_radix(found.expect("an incarnation"), 16).expect("a number")
 }
 
-/// A connection to a peer port, after a handshake that went well.
+/// Connects to a peer port, and completes the handshake.
 pub fn call(cluster: &Cluster, own: Introduction) -> Result<Raw, Failure> {
     let to = usize::from(own.to.0);
     let mut socket = Raw::connect(cluster.peer_address(to));
@@ -71,13 +70,13 @@ pub fn call(cluster: &Cluster, own: Introduction) -> Result<Raw, Failure> {
     }
 }
 
-/// The handshake alone.
+/// Performs only the handshake.
 pub fn introduce(socket: &mut Raw, own: Introduction) -> Result<(), Failure> {
     let (mut dialer, proof) = greet(socket, own)?;
     finish(socket, &mut dialer, &proof)
 }
 
-/// The handshake up to the proof that the caller owes, which is not sent.
+/// Performs the handshake up to, but excluding, the initiator's proof.
 pub fn greet(socket: &mut Raw, own: Introduction) -> Result<(Dialer, Vec<u8>), Failure> {
     let mut out = Vec::new();
     let mut dialer = Dialer::new(own, None, &mut out);

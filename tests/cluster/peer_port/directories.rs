@@ -6,11 +6,11 @@ use crate::support::disk::{self, SmallDisk};
 use crate::support::server::{Exit, Server};
 use crate::support::until;
 
-/// It said that the directory belongs to another cluster than was asked for.
+/// Asserts that the node has rejected the directory of another cluster.
 #[track_caller]
 fn assert_other_cluster(cluster: &Cluster, exit: &Exit) {
     assert_eq!(exit.code, Some(1), "{exit:?}");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(cluster.data(1).to_str().unwrap()), "{words}");
     assert!(words.contains("belongs to another cluster"), "{words}");
 }
@@ -21,12 +21,12 @@ fn a_directory_of_another_cluster_is_refused() {
     let mut other = Cluster::prepare(3, 0, &[]);
     (1..=3).for_each(|id| drop(one.terminate(id)));
     other.keep_data_in(1, one.data(1));
-    // Its members have other places than the log says: as after a move, until one answers.
+    // The addresses differ from those in the log, which looks like a move until a peer replies.
     other.start_node(2);
     other.start_node(3);
-    let exit = other.start_in_vain(1);
+    let exit = other.start_and_fail(1);
     assert_other_cluster(&other, &exit);
-    // Nothing was done to it.
+    // The directory is unchanged.
     (1..=3).for_each(|id| one.start_node(id));
     one.leader();
     one.wait_until_applied(&[1, 2, 3]);
@@ -38,14 +38,14 @@ fn a_directory_of_a_lone_node_does_not_join_a_cluster() {
     let mut lone = Server::start_in(&cluster.data(1), &[]);
     assert_eq!(lone.text().ask("SET k v"), "OK");
     lone.terminate();
-    let exit = cluster.start_in_vain(1);
+    let exit = cluster.start_and_fail(1);
     assert_other_cluster(&cluster, &exit);
     lone.start_again();
     assert_eq!(lone.text().ask("GET k"), "VALUE v");
 }
 
 #[test]
-fn without_a_list_the_log_says_who_the_members_are() {
+fn without_a_member_list_the_log_supplies_the_members() {
     let mut cluster = Cluster::start(3);
     cluster.wait_until_applied(&[1, 2, 3]);
     cluster.terminate(1);
@@ -55,9 +55,9 @@ fn without_a_list_the_log_says_who_the_members_are() {
     assert_eq!(node.status("voters"), "1,2,3");
 }
 
-/// What a node must note of a member before it lets it in needs no new space.
+/// Recording a peer's state during the handshake needs no new disk space.
 #[test]
-fn a_full_disk_keeps_no_member_out() {
+fn a_full_disk_does_not_prevent_peer_connections() {
     if !disk::is_allowed() {
         return;
     }
@@ -66,16 +66,16 @@ fn a_full_disk_keeps_no_member_out() {
     cluster.keep_data_in(1, disk.path().join("data"));
     (1..=3).for_each(|id| cluster.start_node(id));
     assert_works(&cluster);
-    let _ballast = disk.fill_to_the_brim();
+    let _ballast = disk.fill_completely();
     cluster.kill(3);
-    // In a new term there is something to note.
+    // A new term must be recorded.
     let leader = cluster.leader();
     let to = 3 - leader;
     assert_eq!(cluster.text(leader).ask(&format!("TRANSFER {to}")), "OK");
     until("it has moved", || (cluster.leader() == to).then_some(()));
     cluster.start_node(3);
     cluster.wait_until_applied(&[3]);
-    // Node 1 and node 3 have nobody else now.
+    // The quorum now needs both node 1 and node 3.
     cluster.kill(2);
     cluster.leader();
 }

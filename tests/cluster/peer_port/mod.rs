@@ -4,15 +4,15 @@
 mod amnesia;
 mod caller;
 mod directories;
+mod non_members;
 mod releases;
 mod replaced;
 mod secrets;
-mod non_members;
 
 use crate::support::cluster::Cluster;
 use crate::support::server::Exit;
 
-/// The cluster takes a write and gives it back.
+/// Asserts that a write succeeds and can be read back.
 fn assert_works(cluster: &Cluster) {
     let mut client = cluster.text(cluster.leader());
     assert_eq!(client.ask("SET still works"), "OK");
@@ -25,6 +25,11 @@ fn lines<'a>(exit: &'a Exit, words: &str) -> Vec<&'a str> {
 }
 
 #[track_caller]
-fn assert_said_once(exit: &Exit, words: &str) {
-    assert_eq!(lines(exit, words).len(), 1, "{words:?} is not said once:\n{}", exit.stderr);
+fn assert_logged_once(exit: &Exit, words: &str) {
+    assert_eq!(
+        lines(exit, words).len(),
+        1,
+        "{words:?} is not logged exactly once:\n{}",
+        exit.stderr
+    );
 }

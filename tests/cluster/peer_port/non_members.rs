@@ -5,12 +5,12 @@ use kvorum_protocol::peer::{Introduction, Message, Reason, wire};
 use kvorum_protocol::{ClusterId, LogIndex, NodeId, Term};
 
 use super::caller::{call, finish, greet, introduction};
-use super::{assert_said_once, assert_works};
+use super::{assert_logged_once, assert_works};
 use crate::support::client::Raw;
 use crate::support::cluster::Cluster;
 
 #[test]
-fn each_difference_is_refused_with_its_reason_and_one_line() {
+fn each_handshake_mismatch_is_rejected_and_logged_once() {
     let mut cluster = Cluster::start(3);
     let good = || introduction(&cluster, 2, 1);
     let cases = [
@@ -30,7 +30,7 @@ fn each_difference_is_refused_with_its_reason_and_one_line() {
             other => panic!("{reason:?}: {:?}", other.err()),
         }
     }
-    // Node 1 answers where node 3 is called.
+    // A connection for node 3 reaches node 1.
     let lost = Introduction { to: NodeId(3), ..good() };
     let mut socket = Raw::connect(cluster.peer_address(1));
     match super::caller::introduce(&mut socket, lost) {
@@ -41,9 +41,9 @@ fn each_difference_is_refused_with_its_reason_and_one_line() {
     let exit = cluster.terminate(1);
     assert_eq!(exit.code, Some(0));
     for (_, _, words) in &cases {
-        assert_said_once(&exit, words);
+        assert_logged_once(&exit, words);
     }
-    assert_said_once(&exit, "node 1 answered at the address of node 3");
+    assert_logged_once(&exit, "node 1 answered at the address of node 3");
 }
 
 #[test]
@@ -62,23 +62,23 @@ fn bytes_of_other_protocols_close_their_connection_and_nothing_else() {
     }
     assert_works(&cluster);
     let exit = cluster.terminate(1);
-    // The 'T' of "HTTP" stands where a frame has its kind.
-    assert_said_once(&exit, "invalid peer protocol data: opcode 0x54 is not known");
-    assert_said_once(&exit, "invalid peer protocol data: frame is over the limit");
-    assert_said_once(&exit, "invalid peer protocol data: opcode 0x16 is not known");
+    // The 'T' of "HTTP" is at the offset of the frame kind.
+    assert_logged_once(&exit, "invalid peer protocol data: opcode 0x54 is not known");
+    assert_logged_once(&exit, "invalid peer protocol data: frame is over the limit");
+    assert_logged_once(&exit, "invalid peer protocol data: opcode 0x16 is not known");
 }
 
 #[test]
-fn a_caller_that_says_nothing_is_not_waited_for() {
+fn a_silent_connection_times_out() {
     let mut cluster = Cluster::start(3);
     let mut silent = Raw::connect(cluster.peer_address(1));
     assert_eq!(silent.rest(), b"");
     assert_works(&cluster);
-    assert_said_once(&cluster.terminate(1), "the handshake timed out");
+    assert_logged_once(&cluster.terminate(1), "the handshake timed out");
 }
 
 #[test]
-fn a_crowd_of_callers_keeps_no_member_out() {
+fn a_connection_flood_does_not_lock_members_out() {
     let mut cluster = Cluster::start(3);
     cluster.kill(3);
     let crowd: Vec<Raw> =
@@ -89,21 +89,21 @@ fn a_crowd_of_callers_keeps_no_member_out() {
     drop(crowd);
 }
 
-/// Whoever has introduced itself is let in before those that say nothing, however many come.
+/// A peer that has sent its HELLO has priority over any number of silent connections.
 #[test]
-fn a_crowd_that_says_nothing_does_not_push_out_a_caller_in_its_handshake() {
+fn silent_connections_do_not_evict_a_handshake_in_progress() {
     let mut cluster = Cluster::start(3);
     cluster.kill(3);
     let mut caller = Raw::connect(cluster.peer_address(1));
     let (mut dialer, proof) = greet(&mut caller, introduction(&cluster, 3, 1)).unwrap();
     let mut crowd: Vec<Raw> = (0..40).map(|_| Raw::connect(cluster.peer_address(1))).collect();
-    // By then more have come than are waited for.
+    // The limit on pending handshakes is exceeded by now.
     assert_eq!(crowd[0].rest(), b"");
     assert_eq!(finish(&mut caller, &mut dialer, &proof), Ok(()));
 }
 
 #[test]
-fn a_member_that_says_what_no_node_says_loses_its_connection() {
+fn a_member_that_sends_invalid_messages_is_disconnected() {
     let mut cluster = Cluster::start(3);
     cluster.kill(3);
     let mut bad_crc = Vec::new();
@@ -126,7 +126,7 @@ fn a_member_that_says_what_no_node_says_loses_its_connection() {
     cluster.start_node(3);
     cluster.wait_until_applied(&[1, 2, 3]);
     let exit = cluster.terminate(1);
-    assert_said_once(&exit, "member 3: invalid peer protocol data: the checksum does not match");
-    assert_said_once(&exit, "member 3: invalid peer protocol data: frame is over the limit");
-    assert_said_once(&exit, "member 3: protocol violation: its term is implausibly high");
+    assert_logged_once(&exit, "member 3: invalid peer protocol data: the checksum does not match");
+    assert_logged_once(&exit, "member 3: invalid peer protocol data: frame is over the limit");
+    assert_logged_once(&exit, "member 3: protocol violation: its term is implausibly high");
 }

@@ -20,22 +20,22 @@ use super::{assert_works, lines};
 /// That release is a member only while the cluster is at version 1.
 const HELD: [&str; 2] = ["--hold-cluster-version", "1"];
 
-/// Where node 3 would listen.
+/// A mock that listens at the address of node 3.
 struct OldMember {
     listener: TcpListener,
     own: Introduction,
-    /// In which versions each lane of each node was greeted.
-    heard: BTreeMap<(NodeId, bool), Vec<u16>>,
+    /// The protocol versions that each node has offered on each lane.
+    offered: BTreeMap<(NodeId, bool), Vec<u16>>,
 }
 
 impl OldMember {
     fn new(cluster: &Cluster) -> OldMember {
         let listener = TcpListener::bind(cluster.peer_address(3)).expect("its port is free");
         listener.set_nonblocking(true).expect("an option can be set");
-        OldMember { listener, own: introduction(cluster, 3, 1), heard: BTreeMap::new() }
+        OldMember { listener, own: introduction(cluster, 3, 1), offered: BTreeMap::new() }
     }
 
-    /// The next caller's HELLO, with who it is.
+    /// Accepts a connection, and returns its HELLO and its sender.
     fn hello(&self) -> (TcpStream, Vec<u8>) {
         let mut socket = until("a member calls", || self.listener.accept().ok()).0;
         socket.set_nonblocking(false).expect("an option can be set");
@@ -44,13 +44,13 @@ impl OldMember {
         (socket, hello)
     }
 
-    /// Lets the next caller in, if it speaks version 3.
+    /// Admits the next peer if it offers version 3.
     fn serve(&mut self, cluster: &Cluster) -> Option<(Introduction, TcpStream)> {
         let (mut socket, hello) = self.hello();
         let number = |at: usize| u16::from_le_bytes([hello[at], hello[at + 1]]);
         let (version, from) = (number(FRAME_HEAD_BYTES), NodeId(number(FRAME_HEAD_BYTES + 4)));
         let is_bulk = hello[FRAME_HEAD_BYTES + 3] == 1;
-        self.heard.entry((from, is_bulk)).or_default().push(version);
+        self.offered.entry((from, is_bulk)).or_default().push(version);
         if version != 3 {
             socket.write_all(&refusal()).expect("the caller reads");
             return None;
@@ -71,7 +71,7 @@ impl OldMember {
     }
 }
 
-/// What that release says to a version that it does not know.
+/// Returns that release's reply to an unknown version.
 fn refusal() -> Vec<u8> {
     let sentence = b"node 3 speaks version 3 of the peer protocol and the other side version 4";
     let mut frame = vec![0; FRAME_HEAD_BYTES + 32];
@@ -92,7 +92,7 @@ fn next_frame(socket: &mut TcpStream, phase: Phase) -> Vec<u8> {
         let had = frame.len();
         match length {
             Some(length) if length == had => return frame,
-            // The length of an Append is told when its whole head is here.
+            // The length of an Append is known once its header is complete.
             _ => frame.resize(length.unwrap_or(had + 1), 0),
         }
         socket.read_exact(&mut frame[had..]).expect("the rest of it comes");
@@ -100,7 +100,7 @@ fn next_frame(socket: &mut TcpStream, phase: Phase) -> Vec<u8> {
 }
 
 #[test]
-fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
+fn an_old_member_is_contacted_in_its_protocol_version() {
     let mut cluster = Cluster::start_with(3, 0, &HELD);
     cluster.kill(3);
     let leader = cluster.leader_of(&[1, 2]);
@@ -109,16 +109,16 @@ fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
     while open.len() < 4 {
         open.extend(old.serve(&cluster));
     }
-    for (lane, versions) in &old.heard {
+    for (lane, versions) in &old.offered {
         assert_eq!(versions, &[4, 3], "{lane:?}");
     }
     let is_leaders = |(theirs, _): &&mut (Introduction, TcpStream)| {
         usize::from(theirs.from.0) == leader && theirs.lane == Lane::Control
     };
-    let (_, heard) = open.iter_mut().find(is_leaders).expect("all lanes are there");
+    let (_, offered) = open.iter_mut().find(is_leaders).expect("all lanes are there");
     for _ in 0..3 {
         loop {
-            let frame = next_frame(heard, Phase::Open);
+            let frame = next_frame(offered, Phase::Open);
             assert!(frame[8] <= kind::STATE_DIFFERS, "version 3 has no kind {:#x}", frame[8]);
             let decoded = wire::decode(&Bytes::from(frame)).expect("a message");
             if matches!(decoded, Frame::Message(Message::Heartbeat { .. })) {
@@ -126,13 +126,13 @@ fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
             }
         }
     }
-    // It may be a newer release when it comes back.
-    old.heard.clear();
+    // The member may have been upgraded when it returns.
+    old.offered.clear();
     drop(open);
-    while old.heard.len() < 4 {
+    while old.offered.len() < 4 {
         old.serve(&cluster);
     }
-    assert!(old.heard.values().all(|versions| versions[0] == 4), "{:?}", old.heard);
+    assert!(old.offered.values().all(|versions| versions[0] == 4), "{:?}", old.offered);
     drop(old);
     cluster.start_node(3);
     cluster.wait_until_applied(&[1, 2, 3]);
@@ -143,9 +143,9 @@ fn a_member_of_the_release_before_is_spoken_to_in_its_version() {
     }
 }
 
-/// It was replaced just when it was called: the release before has refused, the newer one answers.
+/// The old release refuses the first attempt, and the new release accepts the second.
 #[test]
-fn a_member_that_was_taken_for_the_release_before_is_called_again() {
+fn a_member_upgraded_during_the_handshake_is_reconnected() {
     let mut cluster = Cluster::start_with(3, 0, &HELD);
     cluster.kill(3);
     let mut old = OldMember::new(&cluster);
@@ -153,14 +153,14 @@ fn a_member_that_was_taken_for_the_release_before_is_called_again() {
     while open.len() < 4 {
         open.extend(old.serve(&cluster));
     }
-    old.heard.clear();
+    old.offered.clear();
     let own = old.own.clone();
     let _standing = call(&cluster, own).unwrap_or_else(|failure| panic!("{failure:?}"));
     let is_called = |old: &OldMember| {
-        [false, true].iter().all(|is_bulk| old.heard.contains_key(&(NodeId(1), *is_bulk)))
+        [false, true].iter().all(|is_bulk| old.offered.contains_key(&(NodeId(1), *is_bulk)))
     };
     while !is_called(&old) {
         old.serve(&cluster);
     }
-    assert!(old.heard.values().all(|versions| versions[0] == 4), "{:?}", old.heard);
+    assert!(old.offered.values().all(|versions| versions[0] == 4), "{:?}", old.offered);
 }

@@ -29,7 +29,7 @@ fn third_node(flags: &[&str], expected: &str) {
         .map(|flag| if *flag == "WRONG" { wrong.to_str().unwrap() } else { flag })
         .collect();
     cluster.start_node_with(3, &flags);
-    // It knows of no leader, though there is one and both call each other all the time.
+    // The node finds no leader, although both sides keep reconnecting.
     let leader = cluster.leader_of(&[1, 2]);
     let mut client = cluster.text(leader);
     for _ in 0..50 {
@@ -44,12 +44,12 @@ fn third_node(flags: &[&str], expected: &str) {
 }
 
 #[test]
-fn a_node_with_another_secret_stays_outside() {
+fn a_node_with_another_secret_is_rejected() {
     third_node(&["--cluster-secret-file", "WRONG"], "have different cluster secrets");
 }
 
 #[test]
-fn a_node_without_the_secret_stays_outside() {
+fn a_node_without_the_secret_is_rejected() {
     third_node(&[], "has a cluster secret and node 3 has none");
 }
 

@@ -11,7 +11,7 @@ use kvorum_protocol::shards::{Map, ROOT};
 
 use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::redis::Redis;
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::{Server, kvorum};
 use crate::support::store::{Group, Store, keys_in};
 use crate::support::{SetOnDrop, until};
@@ -237,7 +237,8 @@ fn the_commands_of_an_aof_go_to_the_groups_of_their_keys() {
     store.move_slots(UPPER_HALF, 2);
     // Group 1 owns b and c, and group 2 owns a and d.
     let import = |commands: &str, flags: &[&str]| {
-        let commands = commands.split("; ").map(|it| spell(&it.split(' ').collect::<Vec<_>>()));
+        let commands =
+            commands.split("; ").map(|it| encode_text(&it.split(' ').collect::<Vec<_>>()));
         let file = directory.path().join("appendonly.aof");
         fs::write(&file, commands.collect::<String>()).unwrap();
         let mut command = store.command(&["import"]);

@@ -237,7 +237,7 @@ fn the_highest_epoch_crashes_no_root() {
 }
 
 #[test]
-fn a_dead_end_of_a_move_blocks_no_other_move() {
+fn a_dead_source_or_target_blocks_no_other_move() {
     for [source, target] in [[2, 3], [3, 2]] {
         let mut store = start(3);
         if source == 3 {

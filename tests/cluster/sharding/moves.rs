@@ -121,7 +121,7 @@ fn every_type_moves_out_and_back() {
         assert_eq!(call(&mut target, &["FCALL", "first", "1", "string"]), "$6 string ");
         let earlier = std::mem::replace(&mut last, version(&mut target).unwrap());
         assert!(last > earlier, "the version went from {earlier} to {last}");
-        // The way back must bring them again.
+        // Moving back must transfer the scripts again.
         call(&mut source, &["SCRIPT", "FLUSH"]);
         call(&mut source, &["FUNCTION", "FLUSH"]);
     }
@@ -231,7 +231,7 @@ fn a_write_that_needs_all_keys_gets_no_partial_result_at_the_first_handover() {
     let mut client = Resp::connect(store.root().address(1));
     (0..KEYS).for_each(|at| _ = client.ask(&["SET", &format!("key:{at}"), "v"]));
     let count = ["EVAL", "return redis.call('DBSIZE')", "0"];
-    // Some of these are always on their way to the log.
+    // Some of these writes are always in flight.
     (0..32).for_each(|_| client.send(&count));
     store.plan("0-8191", &[[1, 2]]);
     let patience = deadline();

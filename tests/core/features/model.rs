@@ -102,7 +102,8 @@ impl Model {
         self.keys.insert(name, Key { value, version: self.index, created, expires_at, lease });
     }
 
-    /// Stores a changed collection. Its key keeps its TTL and its lease, or goes if it is empty.
+    /// Stores a changed collection. Its key keeps its TTL and its lease, or is deleted if it is
+    /// empty.
     pub fn update(&mut self, name: Name, value: Value) {
         if value.is_empty_collection() {
             self.keys.remove(&name);
@@ -155,13 +156,13 @@ impl Model {
         self.keys.get_mut(name).expect("just written").lease = Some(id);
     }
 
-    /// Does what follows the commands of every entry.
+    /// Runs the steps that follow the commands of every entry.
     pub fn end_entry(&mut self) {
         self.locks().iter().for_each(|name| self.end_broken_lock(name));
         self.locks().iter().for_each(|name| self.hand_over(name));
     }
 
-    /// Lets time pass, and removes what has expired.
+    /// Advances the time, and removes expired data.
     pub fn advance(&mut self, ms: u64) {
         self.time += ms;
         let time = self.time;

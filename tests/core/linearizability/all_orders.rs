@@ -29,7 +29,8 @@ fn has_an_order<M: Model>(model: &M, operations: &[&Op<M>]) -> bool {
     search(model, &model.initial(), operations)
 }
 
-/// Compares a verdict with the truth. A counter-example must be one, and end where it becomes one.
+/// Compares a verdict with the brute-force result. A counterexample must be the shortest invalid
+/// prefix.
 fn compare<M>(model: &M, operations: &[&Op<M>], verdict: &Verdict) -> TestCaseResult
 where
     M: Model,
@@ -49,7 +50,7 @@ where
     Ok(())
 }
 
-/// The operation just before this moment.
+/// Returns the operation as it was just before this moment.
 fn as_it_stood<C: Clone, R: Clone>(operation: &Operation<C, R>, end: u64) -> Operation<C, R> {
     let outcome = match operation.outcome.clone() {
         Outcome::Returned(at, _) if at >= end => Outcome::Open,
@@ -62,15 +63,15 @@ fn as_it_stood<C: Clone, R: Clone>(operation: &Operation<C, R>, end: u64) -> Ope
 #[derive(Clone, Debug)]
 struct Event {
     client: usize,
-    /// Steers which call is made, or whether the client gives up the call that it has made.
+    /// Selects the call, or whether the client abandons its pending call.
     kind: u8,
-    /// Steers the values.
+    /// Selects the values.
     number: u8,
-    /// Steers the version.
+    /// Selects the version.
     version: u8,
 }
 
-/// Up to some ten operations of four clients.
+/// Generates up to about ten operations of four clients.
 fn random_events() -> impl Strategy<Value = Vec<Event>> {
     let event = (0..4_usize, 0..6_u8, 0..5_u8, 0..8_u8);
     let event =
@@ -100,7 +101,7 @@ fn random_history<C: Clone + std::fmt::Debug, R: std::fmt::Debug>(
     history
 }
 
-/// Values are set once: they are positions in the history.
+/// Values are positions in the history, so each is written once.
 fn store_call(event: &Event, position: usize) -> Call {
     let action = match event.kind {
         0..=2 => Action::Get,
@@ -110,7 +111,7 @@ fn store_call(event: &Event, position: usize) -> Call {
     Call { key: 0, action }
 }
 
-/// Often nearly right.
+/// Generates a reply that is often nearly correct.
 fn store_answer(event: &Event, call: &Call) -> Answer {
     let version = (event.version < 6).then_some(u64::from(event.version));
     match call.action {
@@ -121,7 +122,7 @@ fn store_answer(event: &Event, call: &Call) -> Answer {
     }
 }
 
-/// Few values, so that they come again and again.
+/// Uses few values, so that they repeat.
 fn cas_call(event: &Event, _: usize) -> jepsen_etcd::Call {
     let number = u32::from(event.number) % 2;
     match event.kind {
@@ -149,7 +150,7 @@ proptest! {
     })]
 
     #[test]
-    fn a_key_is_judged_as_by_trying_all_orders(events in random_events()) {
+    fn register_verdicts_match_a_brute_force_search(events in random_events()) {
         let history = random_history(&events, store_call, store_answer);
         let operations: Vec<_> = history.operations().iter().collect();
         let (verdict, _) = check_key(&operations, STEPS_MAX);
@@ -157,7 +158,7 @@ proptest! {
     }
 
     #[test]
-    fn a_cas_register_is_judged_as_by_trying_all_orders(events in random_events()) {
+    fn cas_register_verdicts_match_a_brute_force_search(events in random_events()) {
         let history = random_history(&events, cas_call, cas_answer);
         let operations: Vec<_> = history.operations().iter().collect();
         let (verdict, _) = check(&CasRegister, &operations, STEPS_MAX);

@@ -18,11 +18,11 @@ use crate::support::history::OperationId;
 use crate::support::register::{Action, Answer, Call, StoreHistory};
 use crate::support::{PATIENCE, deadline, resp};
 
-/// Few, so that clients meet.
+/// Few keys, so that clients contend.
 pub const KEYS: u32 = 4;
 
-/// How long a client that has been told to stop waits for answers that are on their way.
-const LAST_CALL: Duration = Duration::from_millis(50);
+/// How long a stopping client waits for replies in flight.
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// The history, shared by the clients that write it.
 #[derive(Default)]
@@ -33,18 +33,18 @@ pub struct Recorder {
 
 impl Recorder {
     pub fn history(&self) -> MutexGuard<'_, StoreHistory> {
-        self.history.lock().expect("nobody panics while holding it")
+        self.history.lock().expect("the lock is not poisoned")
     }
 
-    /// Waits until the history is as wished.
-    pub fn wait_until(&self, wished: impl Fn(&StoreHistory) -> bool) {
+    /// Waits until the history meets a condition.
+    pub fn wait_until(&self, condition: impl Fn(&StoreHistory) -> bool) {
         let deadline = deadline();
         let mut history = self.history();
-        while !wished(&history) {
+        while !condition(&history) {
             let left = deadline.saturating_duration_since(Instant::now());
             assert!(!left.is_zero(), "the clients are stuck: {}", history.returned_count());
             let waited = self.changed.wait_timeout(history, left);
-            (history, _) = waited.expect("nobody panics while holding it");
+            (history, _) = waited.expect("the lock is not poisoned");
         }
     }
 
@@ -60,7 +60,6 @@ impl Recorder {
     }
 }
 
-/// A protocol, as a client chooses it.
 #[derive(Clone, Copy, Debug)]
 pub enum Protocol {
     Binary,
@@ -68,7 +67,7 @@ pub enum Protocol {
     Resp,
 }
 
-/// Who asks for what.
+/// The configuration of one client.
 pub struct Client {
     number: u32,
     protocol: Protocol,
@@ -95,7 +94,8 @@ impl Client {
         }
     }
 
-    /// Asks so many things, or until the server is gone, or until `stop` and no more answers come.
+    /// Sends requests until the count is reached, the server dies, or `stop` is set and replies
+    /// cease.
     pub fn ask(&mut self, mut link: Link, recorder: &Recorder, requests: usize, stop: &AtomicBool) {
         let mut asked = 0;
         loop {
@@ -154,7 +154,7 @@ impl Client {
 #[derive(Debug)]
 pub struct Gone;
 
-/// A connection, and what is in flight on it.
+/// A connection and its requests in flight.
 pub enum Link {
     Binary(Connection, HashMap<RequestId, OperationId>),
     Lines(Lines),
@@ -190,11 +190,11 @@ impl Link {
         }
     }
 
-    /// The next answer; `None` when none comes for a while.
+    /// Returns the next reply, or `None` after a timeout.
     fn receive(&mut self) -> Result<Option<(OperationId, Answer)>, Gone> {
         match self {
             Link::Binary(connection, in_flight) => {
-                let (request, reply) = match connection.receive(Instant::now() + LAST_CALL) {
+                let (request, reply) = match connection.receive(Instant::now() + DRAIN_TIMEOUT) {
                     Ok(answer) => answer,
                     Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) => return Ok(None),
                     Err(error) => return Err(gone(error)),
@@ -207,7 +207,7 @@ impl Link {
     }
 }
 
-/// A server that dies does nothing else to its clients.
+/// Accepts only the errors that a dying server can cause.
 fn gone(error: ConnectionError) -> Gone {
     match error {
         ConnectionError::Lost { reason: Reason::Io(_) | Reason::Closed, .. } => Gone,
@@ -233,7 +233,7 @@ fn key(call: &Call) -> String {
     format!("k{}", call.key)
 }
 
-/// A number in as many digits as make values of many sizes.
+/// Pads a number with zeros, so that values vary in size.
 fn value(call: &Call) -> String {
     match call.action {
         Action::Set(value) => {
@@ -269,7 +269,7 @@ impl Lines {
         let stream = TcpStream::connect(address).expect("the server accepts connections");
         stream.set_nodelay(true).expect("an option can be set");
         stream.set_write_timeout(Some(PATIENCE)).expect("a timeout can be set");
-        stream.set_read_timeout(Some(LAST_CALL)).expect("a timeout can be set");
+        stream.set_read_timeout(Some(DRAIN_TIMEOUT)).expect("a timeout can be set");
         Lines { stream, dialect, input: Vec::new(), in_flight: VecDeque::new() }
     }
 
@@ -285,7 +285,7 @@ impl Lines {
             [verb, &key, &value].into_iter().filter(|word| !word.is_empty()).collect();
         let request = match self.dialect {
             Dialect::Text => words.join(" ") + "\n",
-            Dialect::Resp => resp::spell(&words),
+            Dialect::Resp => resp::encode_text(&words),
         };
         self.in_flight.push_back((id, call.action));
         self.stream.write_all(request.as_bytes()).map_err(|_| Gone)
@@ -310,7 +310,7 @@ impl Lines {
         }
     }
 
-    /// The reply at the start of the input, without its line ends, and how long it is with them.
+    /// Returns the first reply in the input without line ends, and its encoded length.
     fn reply(&self) -> Option<(String, usize)> {
         if matches!(self.dialect, Dialect::Text) {
             let text = String::from_utf8_lossy(&self.input);

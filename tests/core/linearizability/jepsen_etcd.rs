@@ -24,11 +24,11 @@ pub enum Call {
 pub enum Answer {
     Value(Option<u32>),
     Written,
-    /// Whether the first value was there.
+    /// Whether the comparison succeeded.
     Swapped(bool),
 }
 
-/// What is there; displayed in a trace.
+/// The register's value, as a trace displays it.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct Held(Option<u32>);
 
@@ -104,7 +104,7 @@ fn read_log(log: &str) -> History<Call, Answer> {
         let [_, "jepsen.util", _, process, kind, function, arguments @ ..] = &words[..] else {
             continue;
         };
-        // The rest are the words of the nemesis.
+        // The other lines come from the nemesis.
         let Ok(process) = process.parse::<u32>() else { continue };
         let number = |position: usize| -> u32 {
             let word: &str = arguments[position];
@@ -151,7 +151,7 @@ fn verdicts(source: &str) -> Vec<(&str, bool)> {
 }
 
 #[test]
-fn judges_etcd_as_others_do() {
+fn etcd_histories_get_their_published_verdicts() {
     let folder = package("todc-utils").join("tests/linearizability");
     let source = std::fs::read_to_string(folder.join("etcd.rs")).expect("the verdicts");
     let verdicts = verdicts(&source);

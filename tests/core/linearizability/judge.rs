@@ -20,8 +20,8 @@ fn value_at(value: u64, version: u64) -> Answer {
     Answer::Value { value, version: Some(version) }
 }
 
-/// What happens to a client that has one call at a time. One that calls again without a return
-/// never learns what became of the first call.
+/// An event of a client with one call at a time. A second call without a return makes the first
+/// indeterminate.
 enum Event {
     Call(u32, Action),
     Return(u32, Answer),
@@ -59,7 +59,7 @@ fn bad(events: &[Event]) -> String {
 }
 
 #[test]
-fn one_client_at_a_time() {
+fn sequential_histories_are_checked_against_the_model() {
     good(&[]);
     good(&[
         C(1, Get),
@@ -83,7 +83,7 @@ fn one_client_at_a_time() {
 }
 
 #[test]
-fn a_stale_read() {
+fn a_stale_read_is_rejected() {
     let trace = bad(&[
         C(1, Set(1)),
         R(1, WRITTEN),
@@ -104,17 +104,17 @@ fn a_stale_read() {
 }
 
 #[test]
-fn a_lost_update() {
+fn a_lost_update_is_rejected() {
     bad(&[C(1, Set(1)), R(1, WRITTEN), C(2, Get), R(2, Answer::NotFound)]);
-    // Refused, and then it was there after all.
+    // A refused write must not be visible.
     bad(&[C(1, Set(1)), N(1), C(2, Get), R(2, value(1))]);
     good(&[C(1, Set(1)), N(1), C(2, Get), R(2, Answer::NotFound)]);
 }
 
 #[test]
-fn a_value_that_nobody_wrote() {
+fn a_value_that_was_never_written_is_rejected() {
     bad(&[C(1, Set(1)), R(1, WRITTEN), C(2, Get), R(2, value(2))]);
-    // Nor before it was asked for.
+    // A write must not be visible before its call.
     bad(&[C(2, Get), R(2, value(2)), C(1, Set(2)), R(1, WRITTEN)]);
 }
 
@@ -132,14 +132,14 @@ fn reads_during_a_write_may_see_it_but_not_unsee_it() {
 }
 
 #[test]
-fn an_open_write_takes_effect_late_or_never_and_at_most_once() {
+fn an_indeterminate_write_takes_effect_at_most_once() {
     let open = || vec![C(1, Set(1)), R(1, WRITTEN), C(2, Set(2))];
     let then = |more: Vec<Event>| open().into_iter().chain(more).collect::<Vec<_>>();
     good(&then(vec![C(3, Get), R(3, value(1))]));
     good(&then(vec![C(3, Get), R(3, value(2))]));
     good(&then(vec![C(3, Set(3)), R(3, WRITTEN), C(3, Get), R(3, value(2))]));
     bad(&then(vec![C(3, Get), R(3, value(2)), C(3, Get), R(3, value(1))]));
-    // Twice.
+    // The write must not take effect twice.
     bad(&then(vec![
         C(3, Get),
         R(3, value(2)),
@@ -148,7 +148,7 @@ fn an_open_write_takes_effect_late_or_never_and_at_most_once() {
         C(3, Get),
         R(3, value(2)),
     ]));
-    // The second delete finds something: only an open write explains it, and only once.
+    // The second delete finds a key. Only the indeterminate write explains that, and only once.
     let twice = || vec![C(3, Delete), R(3, DELETED), C(3, Delete), R(3, DELETED)];
     good(&then(twice()));
     bad(&then(twice().into_iter().chain([C(3, Delete), R(3, DELETED)]).collect()));
@@ -157,9 +157,9 @@ fn an_open_write_takes_effect_late_or_never_and_at_most_once() {
 }
 
 #[test]
-fn open_writes_that_nobody_read_cost_nothing() {
-    // Two hundred of them, deletes that find something, and a stale read: there would be far too
-    // many ways to try and explain it with the open writes.
+fn unread_indeterminate_writes_do_not_slow_the_search() {
+    // Two hundred indeterminate writes, successful deletes and a stale read: a naive search would
+    // have far too many orders to try.
     let mut events = vec![C(1, Set(1)), R(1, WRITTEN)];
     for client in 10..210 {
         events.push(C(client, Set(u64::from(client))));
@@ -172,7 +172,7 @@ fn open_writes_that_nobody_read_cost_nothing() {
 }
 
 #[test]
-fn a_search_that_takes_too_long_is_given_up() {
+fn the_search_stops_at_its_step_limit() {
     let sets = (0..40).map(|client| C(client, Set(u64::from(client))));
     let answers = (0..40).map(|client| R(client, WRITTEN));
     let read = [C(99, Get), R(99, value(99))];
@@ -191,7 +191,7 @@ fn versions_rise_and_belong_to_their_value() {
     good(&after(5, [C(2, Set(2)), R(2, written(6))]));
     bad(&after(5, [C(2, Set(2)), R(2, written(5))]));
     bad(&after(5, [C(2, Delete), R(2, Answer::Deleted { existed: true, version: Some(4) })]));
-    // An open write has some version above the last, the same for all who read it.
+    // An indeterminate write has a higher version than the last, and all readers see the same one.
     let open = |first, second| {
         let reads = [C(3, Get), R(3, value_at(2, first)), C(3, Get), R(3, value_at(2, second))];
         set(5).into_iter().chain([C(2, Set(2))]).chain(reads).collect::<Vec<_>>()
@@ -202,7 +202,7 @@ fn versions_rise_and_belong_to_their_value() {
 }
 
 #[test]
-fn versions_rise_through_all_keys() {
+fn versions_increase_across_all_keys() {
     let two_keys = |first, second| {
         let mut history = StoreHistory::default();
         for (key, version) in [(1, first), (2, second)] {

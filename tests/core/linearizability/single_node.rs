@@ -10,27 +10,26 @@ use crate::support::register::{StoreHistory, check_store};
 use crate::support::server::Server;
 use crate::support::strace::{self, DISK_SYNCS, DISK_WRITES, Strace};
 
-/// The most that one client asks between two restarts. More than is ever answered before the
-/// trouble comes, so that it meets a server at work.
+/// The request limit of one client between restarts. It is never reached, so each fault hits a busy
+/// server.
 const REQUESTS_MAX: usize = 5000;
 
-/// What ends a round.
+/// The fault that ends a round.
 #[derive(Clone, Copy, Debug)]
-enum Trouble {
+enum Fault {
     /// A crash. Some of its last answers are lost with it.
     Kill,
-    /// A crash of a server that has stopped for a moment, so that its last answers, the most
-    /// interesting, arrive.
+    /// A crash after a short pause, which lets the last replies arrive.
     PauseAndKill,
-    /// A crash while nothing can be written: what was in the log but not in its file is lost.
+    /// A crash while disk writes are stalled, which loses the unwritten entries.
     KillWithStuckWrites,
-    /// The disk takes its time, and then a crash.
+    /// A crash after a stalled sync.
     KillAfterStuckSync,
-    /// An order to stop.
+    /// SIGTERM.
     Terminate,
 }
 
-use Trouble::{Kill, KillAfterStuckSync, KillWithStuckWrites, PauseAndKill, Terminate};
+use Fault::{Kill, KillAfterStuckSync, KillWithStuckWrites, PauseAndKill, Terminate};
 
 fn clients() -> Vec<Client> {
     let kinds = [
@@ -46,18 +45,17 @@ fn clients() -> Vec<Client> {
     numbered.map(|(number, (protocol, depth))| Client::new(number, protocol, depth)).collect()
 }
 
-/// Runs the clients through these troubles, the server started again after each, and checks what
-/// they saw.
-fn live_through(arguments: &[&str], troubles: &[Trouble]) {
-    // No write gives up while the disk is stuck, however slow this machine is.
+/// Injects these faults under load, restarts the server after each, and checks the history.
+fn run_with_faults(arguments: &[&str], faults: &[Fault]) {
+    // No write may time out while the disk is stalled, however slow this machine is.
     let mut server = Server::start(&[arguments, &["--quorum-timeout-ms", "60000"]].concat());
     let mut clients = clients();
     let observer = Client::new(99, Protocol::Binary, 1);
     let recorder = Recorder::default();
-    for (round, trouble) in (1..).zip(troubles) {
-        // Another number of answers each time, so that the trouble meets another moment.
+    for (round, fault) in (1..).zip(faults) {
+        // The count varies, so that the fault hits a different point each time.
         let answers = recorder.history().returned_count() + 1500 + round * 97;
-        run_round(&mut server, &mut clients, &observer, &recorder, answers, *trouble);
+        run_round(&mut server, &mut clients, &observer, &recorder, answers, *fault);
         server.start_again();
         observer.look(server.address(), &recorder);
     }
@@ -77,15 +75,16 @@ fn run_round(
     observer: &Client,
     recorder: &Recorder,
     answers: usize,
-    trouble: Trouble,
+    fault: Fault,
 ) {
     let stop = AtomicBool::new(false);
     let depth: usize = clients.iter().map(|client| client.depth).sum();
     let address = server.address().to_owned();
-    // Before the trouble begins.
+    // The clients connect before the fault.
     let links: Vec<_> = clients.iter().map(|client| client.connect(&address)).collect();
     let open_before = open_calls(&recorder.history());
-    // Until every client waits, or (which is a fault, but not one to stop at) answers go on.
+    // Waits until all clients are blocked, or until replies continue, which the checker would
+    // catch.
     let all_wait = || {
         recorder.wait_until(|history| {
             let open = open_calls(history) - open_before;
@@ -103,7 +102,7 @@ fn run_round(
             .collect();
         let _stop = SetOnDrop(&stop);
         recorder.wait_until(|history| history.returned_count() >= answers);
-        match trouble {
+        match fault {
             Kill => {}
             PauseAndKill => {
                 server.pause();
@@ -145,7 +144,7 @@ fn a_node_that_crashes_and_stalls_is_linearizable() {
     if !strace::is_allowed() {
         return;
     }
-    let troubles = [
+    let faults = [
         KillWithStuckWrites,
         Kill,
         PauseAndKill,
@@ -159,14 +158,14 @@ fn a_node_that_crashes_and_stalls_is_linearizable() {
         KillAfterStuckSync,
         PauseAndKill,
     ];
-    live_through(&[], &troubles);
+    run_with_faults(&[], &faults);
 }
 
 #[test]
-fn a_node_without_fsync_is_linearizable_while_the_machine_lives() {
+fn a_node_without_fsync_is_linearizable_across_process_crashes() {
     if !strace::is_allowed() {
         return;
     }
-    let troubles = [PauseAndKill, KillWithStuckWrites, Kill, PauseAndKill, Terminate, PauseAndKill];
-    live_through(&["--fsync", "never"], &troubles);
+    let faults = [PauseAndKill, KillWithStuckWrites, Kill, PauseAndKill, Terminate, PauseAndKill];
+    run_with_faults(&["--fsync", "never"], &faults);
 }

@@ -133,7 +133,8 @@ const COUNTS: &str = "#!lua name=counts
     redis.register_function('count', function(keys, args)
         redis.call('SET', keys[2], tostring(keys)) return redis.call('INCR', keys[1]) end)";
 
-/// Scripts, which see all that a node could have of its own. They come with three keys and a value.
+/// Scripts that observe everything that could differ between nodes. Each takes three keys and a
+/// value.
 const SCRIPTS: &[&str] = &[
     "return 1",
     "return redis.call('INCR', KEYS[1])",
@@ -168,21 +169,21 @@ const SCRIPTS: &[&str] = &[
     "this is no Lua",
 ];
 
-/// These change much at once, and come less often.
+/// Commands with large effects, which are drawn less often.
 const LARGE: &[&str] =
     &["SCRIPT FLUSH", "FUNCTION FLUSH", "FLUSHDB", "FLUSHALL", "SWAPDB D D", "SWAPDB 0 D"];
 
 struct Draw {
     rng: SmallRng,
-    /// The last sessions and how far each has counted.
+    /// The latest sessions and their sequence numbers.
     sessions: Vec<SessionSequence>,
-    /// The ids of those that there are.
+    /// The ids of the live leases.
     leases: Vec<u64>,
 }
 
 impl Draw {
     fn key(&mut self) -> Vec<u8> {
-        // One is what a RENAME onto itself takes.
+        // The empty key is an edge case for a RENAME onto itself.
         let number = self.rng.random_range(0..12);
         if number == 0 { Vec::new() } else { format!("key{number}").into_bytes() }
     }
@@ -264,7 +265,7 @@ impl Draw {
         bytes
     }
 
-    /// What the leader removes: what it has seen before this batch.
+    /// Draws a removal, which the leader bases on the state before this batch.
     fn removal(&mut self, state: &State, time: LogTimeMs, out: &mut Vec<u8>) {
         let reason = if self.rng.random_bool(0.7) { Reason::Ended } else { Reason::Evicted };
         let chance = self.rng.random();
@@ -282,7 +283,7 @@ impl Draw {
         Removal::encode(reason, removed, out);
     }
 
-    /// The name of a write: a new one, or one that was there before.
+    /// Draws the session and sequence number of a write, which may be a retry.
     fn name(&mut self) -> Option<SessionSequence> {
         if self.rng.random_bool(0.6) {
             return None;
@@ -294,7 +295,7 @@ impl Draw {
     }
 }
 
-/// The log of a seed, with what there is after each entry, and its reply.
+/// Generates the log of a seed, with the state and the reply after each entry.
 pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
     let mut draw =
         Draw { rng: SmallRng::seed_from_u64(seed), sessions: Vec::new(), leases: Vec::new() };

@@ -44,14 +44,14 @@ impl Mirror {
         }
     }
 
-    /// Reads all that is told; answers how much that was.
+    /// Reads all available changes, and returns their number.
     pub fn read(&mut self, state: &State, applied: LogIndex) -> usize {
         let (mut replaced, mut count) = (Vec::new(), 0);
         let Mirror { databases, position } = self;
         loop {
-            let told = position.told();
+            let delivered = position.told();
             let step = state.read_history(position, applied, |event| {
-                assert!(event.version > told, "nothing is told twice");
+                assert!(event.version > delivered, "no event is delivered twice");
                 count += 1;
                 let Event { version, database, what } = *event;
                 let keys = &mut databases[usize::from(database)];
@@ -85,7 +85,7 @@ impl Mirror {
     pub fn check(&self, state: &State, seed: u64) {
         for (number, keys) in (0..).zip(&self.databases) {
             let mut there = keys.clone();
-            // Nobody was told yet that these have ended.
+            // These keys have expired, but no event has reported that yet.
             for item in state.store.due_items(state.store.time()) {
                 if item.database() == state.metadata.db_index(number) {
                     there.remove(item.key());
@@ -97,8 +97,8 @@ impl Mirror {
 }
 
 #[test]
-fn a_mirror_of_the_history_is_the_state() {
-    let mut told = 0;
+fn a_mirror_of_the_history_equals_the_state() {
+    let mut delivered = 0;
     for seed in 0..SEEDS {
         let (log, _) = draw::log(seed);
         let rng = &mut SmallRng::seed_from_u64(seed);
@@ -119,7 +119,7 @@ fn a_mirror_of_the_history_is_the_state() {
                     apply(state, time, entry);
                     for mirror in mirrors.iter_mut() {
                         if rng.random_bool(0.3) {
-                            told += mirror.read(state, entry.index);
+                            delivered += mirror.read(state, entry.index);
                             mirror.check(state, seed);
                         }
                     }
@@ -131,12 +131,12 @@ fn a_mirror_of_the_history_is_the_state() {
             );
         }
     }
-    assert!(told > 1000, "{told} events");
+    assert!(delivered > 1000, "{delivered} events");
 }
 
-/// What is given up is not told in part.
+/// A reader never gets a partial history.
 #[test]
-fn whoever_is_too_far_behind_is_lost() {
+fn a_reader_that_lags_beyond_the_history_is_lost() {
     let (log, _) = draw::log(1);
     let mut state = State::new(1, BOUNDS);
     state.history.set_bytes_max(4000);
@@ -151,20 +151,20 @@ fn whoever_is_too_far_behind_is_lost() {
     let mut first = first.expect("it began there");
     assert_eq!(state.read_history(&mut first, applied, |_| {}), Step::Lost);
     assert_eq!(state.history.position(LogIndex(0), applied), None);
-    // What is kept can be read from its first entry on.
-    let oldest =
-        (0..applied.0).find(|told| state.history.position(LogIndex(*told), applied).is_some());
+    // The retained history is readable from its first entry.
+    let oldest = (0..applied.0)
+        .find(|delivered| state.history.position(LogIndex(*delivered), applied).is_some());
     let mut position = state.history.position(LogIndex(oldest.unwrap()), applied).unwrap();
     assert_eq!(state.read_history(&mut position, applied, |_| {}), Step::Entry);
     assert_eq!(position.told(), LogIndex(oldest.unwrap() + 1));
-    // Another state takes its place.
+    // The state is replaced.
     let mut end = state.history.position(applied, applied).unwrap();
     state.history = state.history.restarted();
     assert_eq!(state.read_history(&mut end, applied, |_| {}), Step::Lost);
 }
 
 #[test]
-fn what_is_too_old_is_given_up() {
+fn old_history_is_dropped() {
     let (log, _) = draw::log(1);
     let time = |batch: &Batch| batch.header().log_time.0;
     let last = log.last().unwrap();

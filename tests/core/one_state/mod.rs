@@ -27,22 +27,22 @@ use rand::{RngExt, SeedableRng};
 use crate::support::memory_disk::MemoryDisk;
 use crate::support::replica::contents;
 
-/// How many logs there are.
+/// The number of logs.
 const SEEDS: u64 = 8;
 
 const BATCHES: usize = 150;
 
-/// The logs use so many databases.
+/// The number of databases in use.
 const DB_SLOTS: u8 = 3;
 
 const CLUSTER: ClusterId = ClusterId(1);
 
 const BOUNDS: SessionBounds = SessionBounds { sessions: 3, slots: 40, idle_ms: 2000 };
 
-/// Where a key is, what it is like, and its value.
+/// A key's location, metadata and value.
 type Key = (u8, Vec<u8>, LogIndex, Fields, Vec<u8>);
 
-/// What there is after an entry.
+/// The state after an entry.
 #[derive(Debug, PartialEq, Eq)]
 struct Seen {
     index: LogIndex,
@@ -75,7 +75,7 @@ fn keys_of(state: &State) -> Vec<Key> {
     keys
 }
 
-/// Executes a batch; `each` is told what there is after each entry, with its reply.
+/// Executes a batch, and calls `each` with the state and the reply after each entry.
 fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) {
     let (first, time) = (batch.header().first_index, batch.header().log_time);
     let flow = for_each_entry(
@@ -101,12 +101,12 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
     assert_eq!(state.hash(), state.hash_from_scratch(), "the hash is kept, {first}");
 }
 
-/// Where the entry at an index stands in a list of all.
+/// Converts a log index to a position in the list of entries.
 fn place(index: LogIndex) -> usize {
     usize::try_from(index.0 - 1).expect("logs are short")
 }
 
-/// What a node does besides, at any time.
+/// Does the background work that a node may do at any time.
 fn work(state: &mut State, rng: &mut SmallRng) {
     match rng.random_range(0..8) {
         0..3 => state.store.do_maintenance(),
@@ -120,7 +120,7 @@ fn work(state: &mut State, rng: &mut SmallRng) {
 /// A snapshot that is written while entries are executed.
 struct Walk {
     writer: SnapshotWriter,
-    /// The batch behind the cut.
+    /// The first batch after the snapshot's index.
     next: usize,
     has_sessions: bool,
 }
@@ -145,7 +145,7 @@ impl Walk {
     }
 
     /// Writes the next part; true when that was the last one.
-    fn go_on(&mut self, state: &mut State, rng: &mut SmallRng) -> bool {
+    fn advance(&mut self, state: &mut State, rng: &mut SmallRng) -> bool {
         let (places, mut body) = (rng.random_range(1..1500), Vec::new());
         if !self.has_sessions {
             let slice = state.sessions.walk(places, usize::MAX, &mut body);
@@ -182,15 +182,15 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
             }
             None => {}
             Some(going) => {
-                let is_through = going.go_on(&mut state, rng);
+                let is_through = going.advance(&mut state, rng);
                 if is_through {
-                    let Walk { writer, next, .. } = walk.take().expect("it goes on");
+                    let Walk { writer, next, .. } = walk.take().expect("it continues");
                     drop((state.sessions.end_walk(), state.store.end_walk()));
                     let info = writer.finish().unwrap();
                     let secret = HashSecret(rng.random());
                     let disk: Arc<_> = disk.handle();
                     let loaded = snapshot::load(&*disk, &info, Some(CLUSTER), 2, secret, BOUNDS);
-                    go_on_from(loaded.unwrap().1, &log[next..], expected, rng);
+                    replay_from(loaded.unwrap().1, &log[next..], expected, rng);
                     snapshots += 1;
                 }
             }
@@ -200,8 +200,8 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
     assert!(snapshots > 0, "log {seed} has no snapshot");
 }
 
-/// The rest of the log behind a snapshot. Replies of what came before are not in it.
-fn go_on_from(mut state: State, log: &[Batch], expected: &[(Seen, Vec<u8>)], rng: &mut SmallRng) {
+/// Replays the log after a snapshot, which lacks the replies of earlier entries.
+fn replay_from(mut state: State, log: &[Batch], expected: &[(Seen, Vec<u8>)], rng: &mut SmallRng) {
     if let Some(first) = log.first() {
         let before = &expected[place(first.header().first_index) - 1].0;
         assert_eq!((state.hash(), &keys_of(&state)), (before.hash, &before.keys), "as it was");

@@ -67,7 +67,7 @@ fn known_attacks_get_a_reply() {
     for version in COMMANDS..=NEWEST {
         let mut node = Node::of_version(version, 1);
         for (name, script, expected) in CASES {
-            let reply = node.say(&["EVAL", script, "0"]);
+            let reply = node.call(&["EVAL", script, "0"]);
             assert!(reply.contains(expected), "{name}, version {version}: {reply:.200}");
         }
     }
@@ -88,12 +88,12 @@ fn libraries_and_metatables_are_read_only_from_version_4_on() {
             "table.insert(t, 1)",
             "setmetatable({}, {__newindex = t}).new = 1",
         ] {
-            let reply = node.say(&["EVAL", &format!("local t = {table}; {change}"), "0"]);
+            let reply = node.call(&["EVAL", &format!("local t = {table}; {change}"), "0"]);
             assert!(reply.contains("modify a readonly table"), "{table}, {change}: {reply}");
         }
     }
     let script = "KEYS[1], ARGV[1] = 1, 2 return KEYS[1] + ARGV[1]";
-    assert_eq!(node.say(&["EVAL", script, "0"]), r":3\r\n");
+    assert_eq!(node.call(&["EVAL", script, "0"]), r":3\r\n");
     let script = "string.len = 7 return string.len";
-    assert_eq!(Node::of_version(COUNTED_LOOPS, 1).say(&["EVAL", script, "0"]), r":7\r\n");
+    assert_eq!(Node::of_version(COUNTED_LOOPS, 1).call(&["EVAL", script, "0"]), r":7\r\n");
 }

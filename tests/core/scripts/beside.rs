@@ -8,7 +8,7 @@ use super::draw;
 use super::node::Node;
 use super::redis::Redis;
 
-/// How many programs are drawn, unless `BESIDE_REDIS_SCRIPTS` says otherwise.
+/// The number of random programs, unless `BESIDE_REDIS_SCRIPTS` overrides it.
 const PROGRAMS: u64 = 3000;
 
 /// One script each, with two keys and two arguments.
@@ -30,7 +30,7 @@ impl Both {
         self.redis.ask(&[b"HELLO", if version == Version::Resp2 { b"2" } else { b"3" }]);
     }
 
-    /// What each answers, when that differs.
+    /// Returns both replies if they differ.
     pub fn differ(&mut self, command: &[&[u8]]) -> Option<String> {
         let (ours, theirs) = (self.node.ask(command), self.redis.ask(command));
         let [ours, theirs] = [ours, theirs].map(|reply| without_addresses(&reply));
@@ -45,7 +45,7 @@ impl Both {
     }
 }
 
-/// What `tostring` makes of a table or a function begins alike.
+/// Removes the addresses that `tostring` prints for tables and functions.
 fn without_addresses(reply: &[u8]) -> String {
     let text = reply.escape_ascii().to_string();
     let mut parts = text.split(": 0x");
@@ -118,10 +118,10 @@ fn commands_about_scripts_answer_as_in_redis() {
 }
 
 #[test]
-fn programs_that_are_drawn_do_as_in_redis() {
+fn random_programs_behave_as_in_redis() {
     let mut both = Both::start();
-    let wished = std::env::var("BESIDE_REDIS_SCRIPTS").ok();
-    let programs = wished.map_or(PROGRAMS, |wished| wished.parse().expect("a number"));
+    let requested = std::env::var("BESIDE_REDIS_SCRIPTS").ok();
+    let programs = requested.map_or(PROGRAMS, |requested| requested.parse().expect("a number"));
     let mut differences = Vec::new();
     for seed in 0..programs {
         let program = draw::program(&mut SmallRng::seed_from_u64(seed));

@@ -24,7 +24,7 @@ fn buffers_outside_the_arena_are_bounded() {
         "redis.call('PING', unpack(t))",
         "for i = 1, 300 do t[i] = {verbatim_string = {format = 'txt', string = s}} end return t",
     ] {
-        let reply = node.say(&["EVAL", &format!("{start}; {rest}"), "0"]);
+        let reply = node.call(&["EVAL", &format!("{start}; {rest}"), "0"]);
         assert!(reply.starts_with(OVER), "{rest}: {reply:.200}");
     }
     let library = "#!lua name=long
@@ -32,7 +32,7 @@ fn buffers_outside_the_arena_are_bounded() {
         for i = 1, 300 do
             redis.register_function{function_name = 'f' .. i, callback = s.len, description = s}
         end";
-    assert!(node.say(&["FUNCTION", "LOAD", library]).starts_with(OVER));
+    assert!(node.call(&["FUNCTION", "LOAD", library]).starts_with(OVER));
 }
 
 /// The deepest recursions of C and Rust, on top of each other, fit in half of a node's stack.
@@ -53,7 +53,7 @@ fn nested_recursions_fit_on_the_stack() {
         return type(assert(loadstring(source)))";
     let run = move || {
         for version in COMMANDS..=NEWEST {
-            let reply = Node::of_version(version, 1).say(&["EVAL", script, "0"]);
+            let reply = Node::of_version(version, 1).call(&["EVAL", script, "0"]);
             assert_eq!(reply, r"$8\r\nfunction\r\n");
         }
     };
@@ -64,7 +64,7 @@ fn nested_recursions_fit_on_the_stack() {
 #[test]
 fn the_step_limit_interrupts_a_loop_within_lua() {
     let script = "('a'):rep(5e4):gfind('.-.-.-.-b')()";
-    assert!(Node::of_version(COUNTED_LOOPS, 1).say(&["EVAL", script, "0"]).starts_with(OVER));
+    assert!(Node::of_version(COUNTED_LOOPS, 1).call(&["EVAL", script, "0"]).starts_with(OVER));
 }
 
 #[test]
@@ -76,7 +76,7 @@ fn similar_strings_cost_no_more_than_random_ones() {
                 "local t = {{}} for i = 1000, 1999 do
                     t[i] = 'id' .. i .. ({part}):rep({padding} / 40) end"
             );
-            assert_eq!(node.say(&["EVAL", &script, "0"]), r"$-1\r\n");
+            assert_eq!(node.call(&["EVAL", &script, "0"]), r"$-1\r\n");
             node.state.script_steps()
         });
         assert!(similar <= random, "{similar} and {random} steps");
@@ -87,7 +87,7 @@ fn similar_strings_cost_no_more_than_random_ones() {
 fn a_command_may_have_as_many_arguments_as_unpack_returns() {
     let script = "local t = {} for i = 1, 7999 do t[i] = i end
         return redis.call('EXISTS', 'k', unpack(t))";
-    assert_eq!(Node::new(1).say(&["EVAL", script, "0"]), r":0\r\n");
+    assert_eq!(Node::new(1).call(&["EVAL", script, "0"]), r":0\r\n");
 }
 
 /// Only the first call on a node loads the library. Later ones start from a cached image.
@@ -97,6 +97,6 @@ fn setresp_while_a_library_loads_has_no_effect_on_calls() {
     let library = "#!lua name=lib
         redis.setresp(3)
         redis.register_function('f', function() return type(redis.call('GET', 'k')) end)";
-    node.say(&["FUNCTION", "LOAD", library]);
-    assert_eq!([(); 2].map(|()| node.say(&["FCALL", "f", "0"])), [r"$7\r\nboolean\r\n"; 2]);
+    node.call(&["FUNCTION", "LOAD", library]);
+    assert_eq!([(); 2].map(|()| node.call(&["FCALL", "f", "0"])), [r"$7\r\nboolean\r\n"; 2]);
 }

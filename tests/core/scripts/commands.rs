@@ -9,7 +9,7 @@ use super::node::Node;
 const OVER: &str = "-ERR the script is over the limits";
 
 fn eval(node: &mut Node, script: &str) -> String {
-    node.say(&["EVAL", script, "0"])
+    node.call(&["EVAL", script, "0"])
 }
 
 /// Creates the keys `prefix:1` to `prefix:count` in a database.
@@ -55,7 +55,7 @@ fn scan_pages_honour_count_and_are_equal_on_all_nodes() {
         // Each page comes from another script, and a key is added between two of them.
         let (mut cursor, mut keys) = ("0".to_owned(), Vec::new());
         loop {
-            let reply = node.say(&["EVAL", page, "0", &cursor]);
+            let reply = node.call(&["EVAL", page, "0", &cursor]);
             let mut words = reply.split(r"\r\n").nth(1).unwrap().split(' ').map(str::to_owned);
             cursor = words.next().unwrap();
             let page: Vec<String> = words.collect();
@@ -64,7 +64,7 @@ fn scan_pages_honour_count_and_are_equal_on_all_nodes() {
             if cursor == "0" {
                 return keys;
             }
-            node.say(&["SET", &format!("new:{cursor}"), "v"]);
+            node.call(&["SET", &format!("new:{cursor}"), "v"]);
         }
     });
     assert_eq!(one, other);
@@ -92,7 +92,7 @@ fn scan_sees_the_writes_of_its_script() {
         end
         return {ok = table.concat(seen, ',')}";
     let mut node = Node::new(1);
-    node.say(&["SET", "a", "1"]);
+    node.call(&["SET", "a", "1"]);
     assert_eq!(eval(&mut node, script), r"+ab,abc,bc,,d,bc,,e\r\n");
 }
 
@@ -116,7 +116,7 @@ fn randomkey_varies_and_is_equal_on_all_nodes() {
 fn passing_over_the_keys_of_other_databases_is_counted() {
     let mut node = Node::new(1);
     fill(&mut node, 1, "other", 20_000);
-    node.say(&["SET", "only", "v"]);
+    node.call(&["SET", "only", "v"]);
     for (name, command) in [
         ("EVAL", "'KEYS', '*'"),
         ("EVAL_RO", "'KEYS', '*'"),
@@ -124,7 +124,7 @@ fn passing_over_the_keys_of_other_databases_is_counted() {
         ("EVAL_RO", "'RANDOMKEY'"),
     ] {
         let script = format!("for i = 1, 500 do redis.call({command}) end");
-        assert!(node.say(&[name, &script, "0"]).starts_with(OVER), "{name} {command}");
+        assert!(node.call(&[name, &script, "0"]).starts_with(OVER), "{name} {command}");
     }
 }
 
@@ -135,14 +135,14 @@ fn the_step_limit_is_a_setting_of_cluster_version_4() {
     node.set_steps_max(100_000);
     assert!(eval(&mut node, script).contains("raise script-steps-max"));
     for (name, value) in [("script-steps-max", "0"), ("script-steps-max", "x"), ("port", "1")] {
-        assert!(node.say(&["CONFIG", "REPLICATE", name, value]).starts_with("-ERR CONFIG SET"));
+        assert!(node.call(&["CONFIG", "REPLICATE", name, value]).starts_with("-ERR CONFIG SET"));
     }
     assert_eq!(settings::script_steps_max(&node.state.store), 100_000);
-    assert_eq!(node.say(&["FLUSHALL"]), r"+OK\r\n");
+    assert_eq!(node.call(&["FLUSHALL"]), r"+OK\r\n");
     assert_eq!(settings::script_steps_max(&node.state.store), 100_000);
 
     let mut old = Node::of_version(COUNTED_LOOPS, 1);
-    let reply = old.say(&["CONFIG", "REPLICATE", "script-steps-max", "100000"]);
+    let reply = old.call(&["CONFIG", "REPLICATE", "script-steps-max", "100000"]);
     assert!(reply.starts_with("-ERR unknown subcommand"), "{reply}");
     assert_eq!(eval(&mut old, script), r":1\r\n");
 }
@@ -153,7 +153,7 @@ fn a_script_that_writes_too_much_applies_nothing() {
     node.set_steps_max(SCRIPT_STEPS_DEFAULT);
     let script = "for i = 1, 130 do redis.call('SETRANGE', 'k' .. i, 4 * 2 ^ 20, 'x') end";
     assert!(eval(&mut node, script).starts_with(OVER));
-    assert_eq!(node.say(&["DBSIZE"]), r":0\r\n");
+    assert_eq!(node.call(&["DBSIZE"]), r":0\r\n");
 }
 
 #[test]
@@ -175,8 +175,8 @@ fn a_read_only_script_in_an_entry_does_not_see_the_order_of_the_table() {
         let mut node = Node::new(secret);
         node.state.store.rekey(secret.into());
         fill(&mut node, 0, "k", 50);
-        node.say(&["FUNCTION", "LOAD", library]);
-        node.say(&["FCALL", "list", "0"])
+        node.call(&["FUNCTION", "LOAD", library]);
+        node.call(&["FCALL", "list", "0"])
     });
     assert!(one.starts_with(r"*3\r\n*50"), "{one}");
     assert_eq!(one, other);
@@ -192,14 +192,15 @@ fn a_script_of_cluster_version_3_reads_the_summaries_of_its_release() {
 #[test]
 fn a_read_only_script_has_the_newest_rules_before_the_cluster_version_is_raised() {
     let mut node = Node::of_version(COUNTED_LOOPS, 1);
-    assert!(node.say(&["EVAL_RO", "string.len = 1", "0"]).contains("readonly table"));
+    assert!(node.call(&["EVAL_RO", "string.len = 1", "0"]).contains("readonly table"));
     assert_eq!(eval(&mut node, "string.len = 1"), r"$-1\r\n");
 }
 
 #[test]
 fn a_rule_for_config_set_covers_config_replicate() {
     let mut node = Node::new(1);
-    node.say(&["ACL", "SETUSER", "app", "on", "+@all", "-config|set"]);
-    let reply = node.say(&["ACL", "DRYRUN", "app", "CONFIG", "REPLICATE", "script-steps-max", "1"]);
+    node.call(&["ACL", "SETUSER", "app", "on", "+@all", "-config|set"]);
+    let reply =
+        node.call(&["ACL", "DRYRUN", "app", "CONFIG", "REPLICATE", "script-steps-max", "1"]);
     assert!(reply.contains("no permissions"), "{reply}");
 }

@@ -115,7 +115,7 @@ pub fn program(chance: &mut SmallRng) -> String {
     out
 }
 
-/// Replaces the single capital letters by what they stand for.
+/// Expands the placeholders, which are single capital letters.
 fn fill(pattern: &str, chance: &mut SmallRng, depth: u32, out: &mut String) {
     let letters: Vec<char> = pattern.chars().collect();
     for (at, &letter) in letters.iter().enumerate() {

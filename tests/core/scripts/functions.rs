@@ -13,7 +13,7 @@ const READER: &str = "#!lua name=reader\nredis.register_function{function_name =
     callback = function(keys) return redis.call('GET', keys[1]) end, flags = {'no-writes'}, \
     description = 'reads'}";
 
-/// Each line is the code of a library behind its first line.
+/// Each line is the code of a library, without the shebang.
 const REFUSED: &str = r#"return 1
 foo(
 error("a")
@@ -140,15 +140,15 @@ fn dumps_go_from_redis_to_kvorum_and_back() {
     assert_eq!(both.differ(&[b"FUNCTION", b"LIST", b"WITHCODE"]), None);
 }
 
-/// Other than in Redis, where what a library keeps differs from node to node.
+/// This differs from Redis, where a library's state can vary between nodes.
 #[test]
-fn nothing_lasts_from_call_to_call() {
+fn no_state_persists_between_calls() {
     let mut node = Node::new(1);
     let code = "#!lua name=counter\nlocal count = 0\n\
         redis.register_function('count', function() count = count + 1 return count end)";
-    node.say(&["FUNCTION", "LOAD", code]);
-    assert_eq!(node.say(&["FCALL", "count", "0"]), r":1\r\n");
-    assert_eq!(node.say(&["FCALL", "count", "0"]), r":1\r\n");
+    node.call(&["FUNCTION", "LOAD", code]);
+    assert_eq!(node.call(&["FCALL", "count", "0"]), r":1\r\n");
+    assert_eq!(node.call(&["FCALL", "count", "0"]), r":1\r\n");
 }
 
 #[test]
@@ -163,11 +163,11 @@ fn duplicates_within_a_payload_change_nothing() {
         let payload = [library('a'), library(second), footer].concat();
         for policy in ["APPEND", "REPLACE", "FLUSH"] {
             assert_eq!(both.differ(&[b"FUNCTION", b"RESTORE", &payload, policy.as_bytes()]), None);
-            assert_eq!(both.node.say(&["FUNCTION", "LIST"]), r"*0\r\n");
+            assert_eq!(both.node.call(&["FUNCTION", "LIST"]), r"*0\r\n");
         }
         let mut released = Node::of_version(5, 1);
         assert!(released.ask(&[b"FUNCTION", b"RESTORE", &payload]).ends_with(b"exists\r\n"));
-        assert_ne!(released.say(&["FUNCTION", "LIST"]), r"*0\r\n");
+        assert_ne!(released.call(&["FUNCTION", "LIST"]), r"*0\r\n");
     }
 }
 
@@ -177,12 +177,12 @@ fn the_versions_and_the_names_of_valkey_exist_from_cluster_version_9() {
         local is_new = redis.REDIS_VERSION_NUM >= 0x070000 and server.VALKEY_VERSION_NUM > 0\n\
         server.register_function('f', function() return is_new and server.call('ECHO', name) end)";
     let mut node = Node::new(1);
-    assert_eq!(node.say(&["FUNCTION", "LOAD", library]), r"$1\r\nv\r\n");
-    assert_eq!(node.say(&["FCALL", "f", "0"]), r"$11\r\nvalkey9.1.0\r\n");
-    assert_eq!(node.say(&["EVAL", "return server == redis", "0"]), r":1\r\n");
-    assert!(node.say(&["EVAL", "server.call = 1", "0"]).contains("readonly"));
+    assert_eq!(node.call(&["FUNCTION", "LOAD", library]), r"$1\r\nv\r\n");
+    assert_eq!(node.call(&["FCALL", "f", "0"]), r"$11\r\nvalkey9.1.0\r\n");
+    assert_eq!(node.call(&["EVAL", "return server == redis", "0"]), r":1\r\n");
+    assert!(node.call(&["EVAL", "server.call = 1", "0"]).contains("readonly"));
 
     let mut node = Node::of_version(SHARDS, 1);
-    assert!(node.say(&["FUNCTION", "LOAD", library]).contains("nonexistent global"));
-    assert!(node.say(&["EVAL", "return server", "0"]).contains("nonexistent global"));
+    assert!(node.call(&["FUNCTION", "LOAD", library]).contains("nonexistent global"));
+    assert!(node.call(&["EVAL", "return server", "0"]).contains("nonexistent global"));
 }

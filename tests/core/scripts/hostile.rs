@@ -78,30 +78,29 @@ const HOSTILE: &[&str] = &[
 ];
 
 #[test]
-fn every_script_ends_and_nothing_of_it_is_applied() {
+fn every_hostile_script_is_aborted_without_effect() {
     let mut node = Node::new(1);
-    node.say(&["MSET", "k", "v", "other", "1"]);
+    node.call(&["MSET", "k", "v", "other", "1"]);
     let before = node.state.hash();
     for script in HOSTILE {
         let script = format!(
             "redis.call('SET', 'k', 'x') redis.call('DEL', 'other') redis.call('FLUSHALL') {script}"
         );
         let began = std::time::Instant::now();
-        let reply = node.say(&["EVAL_RO", "return 1", "0"]);
+        let reply = node.call(&["EVAL_RO", "return 1", "0"]);
         assert_eq!(reply, r":1\r\n");
-        let reply = node.say(&["EVAL", &script, "0"]);
+        let reply = node.call(&["EVAL", &script, "0"]);
         println!("{:?} {}", began.elapsed(), &script[86..]);
         assert!(reply.starts_with("-ERR the script is over the limits"), "{script}: {reply}");
-        assert_eq!(node.say(&["MGET", "k", "other"]), r"*2\r\n$1\r\nv\r\n$1\r\n1\r\n", "{script}");
+        assert_eq!(node.call(&["MGET", "k", "other"]), r"*2\r\n$1\r\nv\r\n$1\r\n1\r\n", "{script}");
         // The script itself is kept, as in Redis.
-        node.say(&["SCRIPT", "FLUSH"]);
+        node.call(&["SCRIPT", "FLUSH"]);
         assert_eq!(node.state.hash(), before, "{script}");
     }
 }
 
-/// The stack of the node must not end before they do.
 #[test]
-fn what_is_nested_deeply_ends() {
+fn deep_nesting_does_not_overflow_the_stack() {
     let mut node = Node::new(1);
     for script in [
         "local t = {} for i = 1, 1e5 do t = {t} end return t",
@@ -119,19 +118,19 @@ fn what_is_nested_deeply_ends() {
         "local function f() return coroutine.wrap(f)() end return f()",
         "local function f(a, b) table.sort({1, 2, 3}, f) end f()",
     ] {
-        // Most are errors; what matters is that there is an answer.
-        assert!(node.say(&["EVAL", script, "0"]).ends_with(r"\r\n"), "{script}");
-        assert_eq!(node.say(&["EVAL", "return 1", "0"]), r":1\r\n");
+        // Most replies are errors. The test only requires a reply.
+        assert!(node.call(&["EVAL", script, "0"]).ends_with(r"\r\n"), "{script}");
+        assert_eq!(node.call(&["EVAL", "return 1", "0"]), r":1\r\n");
     }
 }
 
-/// Whatever a script does to what it finds, the next one finds it as it was.
+/// A script's changes to its environment are invisible to the next script.
 #[test]
-fn nothing_outlives_a_script() {
+fn no_state_outlives_a_script() {
     let mut node = Node::new(1);
     let check = "local x = pcall(function() return x end)
         return {x, ('x'):rep(3), type(redis.call), type(table.sort)}";
-    let expected = node.say(&["EVAL", check, "0"]);
+    let expected = node.call(&["EVAL", check, "0"]);
     for script in [
         "string.rep = nil return 1",
         "getmetatable('').__index = nil return 1",
@@ -140,20 +139,20 @@ fn nothing_outlives_a_script() {
         "local t = {} for i = 1, 1e5 do t[i] = {i} end return 1",
         "coroutine.wrap(function() coroutine.yield() end)() return 1",
     ] {
-        node.say(&["EVAL", script, "0"]);
-        assert_eq!(node.say(&["EVAL", check, "0"]), expected, "{script}");
+        node.call(&["EVAL", script, "0"]);
+        assert_eq!(node.call(&["EVAL", check, "0"]), expected, "{script}");
     }
 }
 
 #[test]
-fn what_reaches_outside_is_not_there() {
+fn functions_that_escape_the_sandbox_are_absent() {
     let mut node = Node::new(1);
     for name in ["os", "io", "require", "package", "debug", "dofile", "loadfile", "print", "module"]
     {
-        let reply = node.say(&["EVAL", &format!("return {name}"), "0"]);
+        let reply = node.call(&["EVAL", &format!("return {name}"), "0"]);
         assert!(reply.contains(&format!("nonexistent global variable \\'{name}\\'")), "{reply}");
     }
-    // Compiled code could be made by hand, and do anything.
+    // Crafted bytecode could escape the sandbox.
     let script = "return loadstring(string.dump(function() end))";
-    assert_eq!(node.say(&["EVAL", script, "0"]), r"$-1\r\n");
+    assert_eq!(node.call(&["EVAL", script, "0"]), r"$-1\r\n");
 }

@@ -38,7 +38,7 @@ impl Node {
     }
 
     pub fn set_steps_max(&mut self, steps: i64) {
-        let reply = self.say(&["CONFIG", "REPLICATE", "script-steps-max", &steps.to_string()]);
+        let reply = self.call(&["CONFIG", "REPLICATE", "script-steps-max", &steps.to_string()]);
         assert_eq!(reply, r"+OK\r\n");
     }
 
@@ -62,7 +62,7 @@ impl Node {
         self.next = self.next.next();
     }
 
-    /// Answers a command as RESP has it.
+    /// Executes a command, and returns its RESP reply.
     pub fn ask(&mut self, command: &[&[u8]]) -> Vec<u8> {
         let (mut bytes, mut args, mut reply) = (Vec::new(), Args::new(), Vec::new());
         Call::encode(0, command.iter().copied(), &mut bytes);
@@ -79,8 +79,8 @@ impl Node {
         out
     }
 
-    /// The same with words, and the reply as text.
-    pub fn say(&mut self, command: &[&str]) -> String {
+    /// Like `ask`, for text.
+    pub fn call(&mut self, command: &[&str]) -> String {
         let command: Vec<&[u8]> = command.iter().map(|word| word.as_bytes()).collect();
         self.ask(&command).escape_ascii().to_string()
     }

@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use crate::support::resp::encode;
 use crate::support::{PATIENCE, redis};
 
-/// What an `ECHO` behind each command answers, so that its reply is known to be complete.
+/// The reply to the `ECHO` that follows each command, which marks the end of the command's reply.
 const MARK: &[u8] = b"$18\r\nthat was the reply\r\n";
 
 pub struct Redis {
@@ -26,11 +26,11 @@ impl Redis {
     pub fn ask(&mut self, command: &[&[u8]]) -> Vec<u8> {
         let request = [encode(command), encode(&[b"ECHO", b"that was the reply"])].concat();
         self.stream.write_all(&request).expect("Redis reads");
-        let (mut reply, mut room) = (Vec::new(), vec![0; 1 << 16]);
+        let (mut reply, mut buffer) = (Vec::new(), vec![0; 1 << 16]);
         loop {
-            let count = self.stream.read(&mut room).expect("Redis answers");
+            let count = self.stream.read(&mut buffer).expect("Redis answers");
             assert!(count > 0, "Redis has closed the connection");
-            reply.extend_from_slice(&room[..count]);
+            reply.extend_from_slice(&buffer[..count]);
             if let Some(whole) = reply.strip_suffix(MARK) {
                 return whole.to_vec();
             }

@@ -7,7 +7,7 @@ use super::node::Node;
 
 fn steps(node: &mut Node, script: &str) -> u64 {
     let before = node.state.script_steps();
-    let reply = node.say(&["EVAL", script, "0"]);
+    let reply = node.call(&["EVAL", script, "0"]);
     assert!(!reply.starts_with('-'), "{script}: {reply}");
     node.state.script_steps() - before
 }
@@ -23,7 +23,7 @@ fn each_cluster_version_keeps_its_count_and_its_memory() {
         let mut node = Node::of_version(version, 1);
         let counted = steps(&mut node, script);
         assert_eq!(steps(&mut node, script), counted, "when it need not be compiled");
-        format!("{counted} {}", node.say(&["EVAL", "return tostring({})", "0"]))
+        format!("{counted} {}", node.call(&["EVAL", "return tostring({})", "0"]))
     });
     assert_eq!(
         found,
@@ -37,7 +37,7 @@ fn each_cluster_version_keeps_its_count_and_its_memory() {
 
 /// Each of these does thousands of things within a few instructions.
 #[test]
-fn what_one_instruction_repeats_is_counted() {
+fn work_within_one_instruction_is_counted() {
     let mut node = Node::new(1);
     for (before, repeated) in [
         ("local s = ('x'):rep(7000)", "s:byte(1, -1)"),
@@ -56,20 +56,20 @@ fn what_one_instruction_repeats_is_counted() {
 }
 
 #[test]
-fn what_version_3_corrects_stays_as_it_was_before() {
+fn corrections_of_version_3_leave_older_entries_alone() {
     for (version, is_corrected) in [(COMMANDS, false), (COUNTED_LOOPS, true)] {
         let mut node = Node::of_version(version, 1);
         let hashes = [(); 2].map(|()| {
-            node.say(&["BITFIELD", "k", "SET", "u8", "0", "7"]);
+            node.call(&["BITFIELD", "k", "SET", "u8", "0", "7"]);
             node.state.hash()
         });
         assert_eq!(hashes[0] == hashes[1], is_corrected);
 
-        node.say(&["ACL", "SETUSER", "reader", "on", "+eval", "+get", "~a*"]);
+        node.call(&["ACL", "SETUSER", "reader", "on", "+eval", "+get", "~a*"]);
         let script = "local may = redis.acl_check_cmd
             return {may('GET', 'a'), may('GET', 'b'), may('DEL', 'a'), (pcall(may, 'NONE'))}";
         let denied = if is_corrected { r"$-1\r\n" } else { r":1\r\n" };
-        let reply = node.say(&["ACL", "RUN", "reader", "EVAL", script, "0"]);
+        let reply = node.call(&["ACL", "RUN", "reader", "EVAL", script, "0"]);
         assert_eq!(reply, format!(r"*4\r\n:1\r\n{}", denied.repeat(3)));
     }
 }
@@ -78,10 +78,10 @@ fn what_version_3_corrects_stays_as_it_was_before() {
 fn library_corrections_of_version_4_leave_older_entries_alone() {
     let mut node = Node::of_version(COUNTED_LOOPS, 1);
     let script = "return {(pcall(cmsgpack.unpack, '\\255')), redis.error_reply('-X').err}";
-    assert_eq!(node.say(&["EVAL", script, "0"]), r"*2\r\n$-1\r\n$1\r\nX\r\n");
+    assert_eq!(node.call(&["EVAL", script, "0"]), r"*2\r\n$-1\r\n$1\r\nX\r\n");
 }
 
-/// Cluster version 2 takes the number for a place, and counts all elements behind that.
+/// Cluster version 2 treats the number as a position, and counts all elements after it.
 #[test]
 fn appending_a_number_moves_nothing() {
     let script = "local t = {} for i = 1, 10000 do table.insert(t, 1) end";

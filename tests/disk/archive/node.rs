@@ -104,7 +104,7 @@ fn commands_are_found_by_name_key_and_time_without_their_values() {
     for command in [&["MULTI"][..], &["SELECT", "3"], &["FLUSHDB"], &["INCR", "n"], &["EXEC"]] {
         client.send(command);
     }
-    client.heard();
+    client.received();
     wait_for_clock(1);
     client.ask(&["UNLINK", "user:1", "user:2"]);
     // A clean shutdown archives the rest, unless the disk takes more than a second.

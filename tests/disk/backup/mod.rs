@@ -45,7 +45,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// A directory with lines of pairs, some of which are no text.
+/// A directory with a file of key-value pairs, some of which are binary.
 struct Lines {
     directory: tempfile::TempDir,
     sorted: Vec<String>,
@@ -67,7 +67,7 @@ impl Lines {
         self.directory.path().join(name)
     }
 
-    /// Exactly these pairs are there.
+    /// Asserts that the store has exactly these pairs.
     #[track_caller]
     fn are_at(&self, server: &str) {
         let exported = works(&["export", "--servers", server, "-"]);
@@ -78,7 +78,7 @@ impl Lines {
 }
 
 #[test]
-fn what_is_imported_backed_up_and_restored_is_the_same() {
+fn data_survives_import_backup_and_restore() {
     let lines = Lines::new(3000);
     let mut server = Server::start(&[]);
     let address = server.address().to_owned();
@@ -86,11 +86,11 @@ fn what_is_imported_backed_up_and_restored_is_the_same() {
     let imported = works(&["import", "--servers", &address, text(&pairs)]);
     assert_eq!(imported, format!("imported {} pairs\n", lines.sorted.len()));
     lines.are_at(&address);
-    let said = works(&["backup", "--servers", &address, text(&backup)]);
-    assert!(said.contains(&format!(" keys={} ", lines.sorted.len())), "{said}");
-    assert_eq!(works(&["snapshot", "verify", text(&backup)]), said);
-    let said = works(&["snapshot", "--servers", &address]);
-    assert!(said.starts_with(&format!("{address} index=")), "{said}");
+    let printed = works(&["backup", "--servers", &address, text(&backup)]);
+    assert!(printed.contains(&format!(" keys={} ", lines.sorted.len())), "{printed}");
+    assert_eq!(works(&["snapshot", "verify", text(&backup)]), printed);
+    let printed = works(&["snapshot", "--servers", &address]);
+    assert!(printed.starts_with(&format!("{address} index=")), "{printed}");
 
     let exported = lines.path("exported.json");
     works(&["export", "--from", text(&backup), text(&exported)]);
@@ -99,8 +99,8 @@ fn what_is_imported_backed_up_and_restored_is_the_same() {
     server.terminate();
 
     let data = lines.path("data");
-    let said = works(&["restore", text(&backup), "--data", text(&data)]);
-    assert!(said.contains("kvorum serve --id 1 --data "), "{said}");
+    let printed = works(&["restore", text(&backup), "--data", text(&data)]);
+    assert!(printed.contains("kvorum serve --id 1 --data "), "{printed}");
     let mut restored = Server::start_in(&data, &[]);
     lines.are_at(restored.address());
     assert_eq!(restored.text().ask("SET more v"), "OK");
@@ -112,7 +112,7 @@ fn what_is_imported_backed_up_and_restored_is_the_same() {
 
 /// The same key in two databases is two keys.
 #[test]
-fn keys_are_exported_from_all_databases_and_imported_where_they_were() {
+fn export_and_import_preserve_the_database_of_each_key() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("pairs.json");
     let (one, other) = (Server::start(&[]), Server::start(&[]));
@@ -138,7 +138,7 @@ fn keys_are_exported_from_all_databases_and_imported_where_they_were() {
     assert_eq!(redis.ask(&["GET", "k"]), ["$5 three "]);
 }
 
-/// Loaded scripts are data, but no keys.
+/// Loaded scripts are replicated state, but are not keys.
 #[test]
 fn scripts_are_backed_up_and_not_exported() {
     let directory = tempfile::tempdir().unwrap();
@@ -167,7 +167,7 @@ fn scripts_are_backed_up_and_not_exported() {
     }
 }
 
-/// Of a cluster that is restored no node of the old one can be.
+/// A node of the old cluster cannot join the restored one.
 #[test]
 fn a_cluster_is_restored_as_another_cluster() {
     let lines = Lines::new(200);
@@ -194,7 +194,7 @@ fn a_cluster_is_restored_as_another_cluster() {
     let listed: Vec<&str> = listed.iter().map(String::as_str).collect();
     (1..=3).for_each(|id| old.kill(id));
 
-    // The same ids at the same places: only the identity tells them apart.
+    // The ids and addresses are equal, so only the cluster identity differs.
     let mut new = Cluster::prepare_at(places, 3, &[]);
     for id in [1, 2] {
         let (number, data) = (id.to_string(), lines.path(&format!("data{id}")));
@@ -212,7 +212,7 @@ fn a_cluster_is_restored_as_another_cluster() {
 }
 
 #[test]
-fn a_wrong_file_is_not_restored() {
+fn an_invalid_file_is_not_restored() {
     let lines = Lines::new(100);
     let server = Server::start(&[]);
     let address = server.address();
@@ -258,7 +258,7 @@ fn flipped(bytes: &[u8], at: usize) -> Vec<u8> {
     bytes
 }
 
-/// With another version in its first chunk, and good checksums.
+/// Changes the format version in the first chunk, and recomputes the checksums.
 fn of_version(bytes: &[u8], version: u8) -> Vec<u8> {
     let mut bytes = bytes.to_vec();
     let body_bytes = u32::from_le_bytes(*bytes[16..].first_chunk().unwrap()) as usize;
@@ -271,7 +271,7 @@ fn of_version(bytes: &[u8], version: u8) -> Vec<u8> {
 }
 
 #[test]
-fn a_backup_is_whole_or_not_there() {
+fn a_backup_is_complete_or_absent() {
     let lines = Lines::new(10);
     let server = Server::start(&[]);
     let address = server.address();
@@ -283,15 +283,15 @@ fn a_backup_is_whole_or_not_there() {
     refuses(&["backup", "--servers", address, text(&backup)], 1, "check the path");
     refuses(&["backup", "--servers", address, "-"], 2, "cannot be written to standard output");
     let backup = lines.path("other");
-    let nobody = Place::free().client;
+    let unreachable = Place::free().client;
     refuses(
-        &["backup", "--servers", &nobody, text(&backup)],
+        &["backup", "--servers", &unreachable, text(&backup)],
         1,
         "cannot read the data from any server",
     );
     assert!(!backup.exists());
     // The first server that answers is enough.
-    works(&["backup", "--servers", &format!("{nobody},{address}"), text(&backup)]);
+    works(&["backup", "--servers", &format!("{unreachable},{address}"), text(&backup)]);
 }
 
 /// A server that the backups reach through a proxy, which calls `before_read` whenever one is about
@@ -309,7 +309,7 @@ fn behind_proxy(server: &Server, mut before_read: impl FnMut() + Send + 'static)
                 (to_server.try_clone().unwrap(), client.try_clone().unwrap());
             let back = thread::spawn(move || io::copy(&mut from_server, &mut to_client));
             let (mut bytes, mut is_first) = (vec![0; 1 << 16], true);
-            // A client that waits for each answer sends each request in a piece of its own.
+            // The client waits for each reply, so each read returns one request.
             while let Ok(count @ 1..) = client.read(&mut bytes) {
                 if is_first && count > OPCODE_AT && bytes[OPCODE_AT] == SNAPSHOT_READ {
                     before_read();
@@ -330,7 +330,7 @@ fn a_backup_whose_snapshot_is_replaced_begins_again() {
     let server = Server::start(&[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET k v"), "OK");
-    // Only the two newest are kept, and what goes has gone before the next one is written.
+    // Only the two newest snapshots are kept, and the oldest is deleted before the next is written.
     let mut replace = move || {
         for n in 0..3 {
             assert_eq!(client.ask(&format!("SET k {n}")), "OK");
@@ -363,17 +363,17 @@ fn a_backup_whose_snapshot_is_replaced_begins_again() {
     assert!(!other.exists() && !lines.path("other.partial").exists());
 }
 
-/// A backup that was killed stands in nobody's way, one that goes on does.
+/// Only a running backup blocks another one.
 #[test]
-fn what_a_killed_backup_has_left_is_taken_over() {
+fn the_partial_file_of_a_killed_backup_is_replaced() {
     let lines = Lines::new(10);
     let server = Server::start(&[]);
     assert_eq!(server.text().ask("SET k v"), "OK");
     let (arrived, arrives) = channel();
-    let (go, goes) = channel::<()>();
+    let (release, released) = channel::<()>();
     let slow = behind_proxy(&server, move || {
         arrived.send(()).unwrap();
-        let _ = goes.recv();
+        let _ = released.recv();
     });
     let backup = lines.path("backup");
     let mut first = Process::start(kvorum().args([
@@ -388,14 +388,14 @@ fn what_a_killed_backup_has_left_is_taken_over() {
     let again = ["backup", "--servers", server.address(), text(&backup)];
     refuses(&again, 1, "backup.partial: another process is writing this file");
     first.kill();
-    drop(go);
+    drop(release);
     assert!(lines.path("backup.partial").exists());
     works(&again);
     assert!(!lines.path("backup.partial").exists());
 }
 
 #[test]
-fn a_full_disk_leaves_no_half_a_backup() {
+fn a_full_disk_leaves_no_partial_backup() {
     if !disk::is_allowed() {
         return;
     }
@@ -441,7 +441,7 @@ fn an_import_names_the_line_that_is_wrong() {
     let long = format!(r#"{{"key":"long","value":"{}"}}"#, "v".repeat(2000));
     fs::write(&file, format!("{good}\n\n{long}\n")).unwrap();
     refuses(&import, 1, "wrong.json:3: TOO_LARGE");
-    // Beyond what the server reads at all: it closes the connection.
+    // This exceeds the request limit, so the server closes the connection.
     let longer = long.replace(&"v".repeat(2000), &"v".repeat(9 << 20));
     fs::write(&file, format!("{good}\n{good}\n{longer}\n{good}\n")).unwrap();
     refuses(&import, 1, &format!("wrong.json:3: {address}: TOO_LARGE"));
@@ -462,9 +462,9 @@ fn an_import_names_the_line_that_is_wrong() {
     refuses(&[&import[..], &["--timeout-ms", "200"]].concat(), 1, "nothing was applied");
 }
 
-/// Arrays, several lines for a pair, marks and UTF-16: the same pairs. What is none of it is named.
+/// Arrays, multi-line pairs, byte order marks and UTF-16 are accepted. Other input is reported.
 #[test]
-fn an_import_takes_files_as_people_have_them() {
+fn an_import_accepts_common_json_layouts_and_encodings() {
     let lines = Lines::new(0);
     let server = Server::start(&[]);
     let file = lines.path("people.json");
@@ -515,7 +515,7 @@ fn an_import_takes_files_as_people_have_them() {
     }
 }
 
-/// Whoever reads a snapshot holds the server up with nothing, and does not lose it to a newer one.
+/// A reader neither blocks the server nor loses its snapshot to a newer one.
 #[test]
 fn a_snapshot_stays_readable_while_newer_ones_come() {
     let lines = Lines::new(10);

@@ -7,7 +7,7 @@ use kvorum::disk::{BLOCK_BYTES, Disk};
 use kvorum::wal::{self, Fault, Recovered, WalConfig, WalError};
 use kvorum_protocol::{ClusterId, Lsn, NodeId};
 
-use crate::support::log_workload::{Fact, Journal, Running, Told, config, run_script};
+use crate::support::log_workload::{Fact, Journal, Replayed, Running, config, run_script};
 use crate::support::memory_disk::{Loss, MemoryDisk};
 
 fn segment(sequence: u64) -> String {
@@ -44,12 +44,12 @@ fn small_log() -> (MemoryDisk, Journal) {
 }
 
 fn read(disk: &MemoryDisk) -> Result<(BTreeMap<Lsn, Fact>, Recovered), WalError> {
-    let mut told = Told::default();
-    let (_, recovered) = wal::open(disk.handle(), small(), &mut told)?;
-    Ok((told.facts, recovered))
+    let mut replayed = Replayed::default();
+    let (_, recovered) = wal::open(disk.handle(), small(), &mut replayed)?;
+    Ok((replayed.facts, recovered))
 }
 
-/// The error of a log that must be refused; and the disk must be as it was.
+/// Asserts that recovery fails without changing the disk, and returns the error.
 fn refusal(disk: &MemoryDisk) -> WalError {
     let image = |disk: &MemoryDisk| -> Vec<(String, Vec<u8>)> {
         let names = disk.list().unwrap().into_iter();
@@ -65,7 +65,7 @@ fn refusal(disk: &MemoryDisk) -> WalError {
     error
 }
 
-/// Flips one bit in each byte of each file; calls `check` with what is read then, if it is.
+/// Flips one bit in each byte of each file, and calls `check` if recovery succeeds.
 fn flip_every_byte(disk: &MemoryDisk, check: impl Fn(&str, usize, BTreeMap<Lsn, Fact>)) -> usize {
     let mut refused = 0;
     for name in disk.list().unwrap() {
@@ -107,7 +107,7 @@ fn a_flipped_bit_in_an_unmarked_log_can_only_cost_the_last_group() {
 }
 
 #[test]
-fn a_segment_whose_first_blocks_are_lost_is_no_spare() {
+fn a_segment_whose_first_blocks_are_lost_is_not_taken_for_a_spare() {
     let (disk, mut journal) = small_log();
     let mut log = Running::open_with(&disk, &mut journal, small()).unwrap();
     log.batch(&mut journal, 50);
@@ -143,7 +143,7 @@ fn damage_names_the_file_the_offset_and_the_entry() {
 }
 
 #[test]
-fn a_damaged_mark_does_not_take_the_group_behind_it_along() {
+fn a_damaged_mark_does_not_discard_the_next_group() {
     let (disk, mut journal) = small_log();
     let mut log = Running::open_with(&disk, &mut journal, small()).unwrap();
     log.batch(&mut journal, 10);
@@ -174,7 +174,7 @@ fn a_shorter_file_is_damage() {
     let (disk, _) = small_log();
     for length in [0, 1, 4095, 4096, 8192, 16383] {
         for sequence in [1, 2] {
-            // Only the last one may lack an end that nothing was written to.
+            // Only the last segment may lack its unused tail.
             if (sequence, length) == (2, 16383) {
                 continue;
             }
@@ -186,10 +186,10 @@ fn a_shorter_file_is_damage() {
     }
 }
 
-/// Copies that broke off, and file systems that forget a length: as long as it shows where the log
-/// ends, nothing of it is missing.
+/// Interrupted copies and some file systems shorten files. No data is missing if the end of the log
+/// is still visible.
 #[test]
-fn a_last_segment_without_its_unused_end_is_made_whole_again() {
+fn a_last_segment_without_its_unused_tail_is_extended() {
     let config =
         || WalConfig { segment_bytes_min: 64 << 10, segment_bytes_max: 64 << 10, ..small() };
     let (disk, mut journal) = (MemoryDisk::new(), Journal::default());
@@ -224,7 +224,7 @@ fn a_last_segment_without_its_unused_end_is_made_whole_again() {
 }
 
 #[test]
-fn a_missing_segment_is_never_passed_over() {
+fn a_missing_segment_is_never_skipped() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     run_script(&disk, &mut journal).unwrap();
@@ -239,7 +239,7 @@ fn a_missing_segment_is_never_passed_over() {
         let error = refusal(&copy);
         assert!(error.to_string().contains(name.as_str()), "{error}");
     }
-    // The first one, though a snapshot does not reach that far.
+    // The first segment is missing, and no snapshot covers it.
     let (disk, _) = small_log();
     disk.lose(&segment(1));
     assert!(matches!(refusal(&disk), WalError::Missing { path } if path.ends_with(segment(1))));
@@ -248,7 +248,7 @@ fn a_missing_segment_is_never_passed_over() {
 }
 
 #[test]
-fn a_missing_or_damaged_identity_is_no_first_boot() {
+fn a_missing_or_damaged_identity_is_not_taken_for_a_first_boot() {
     let (disk, _) = small_log();
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.lose("identity");
@@ -268,18 +268,18 @@ fn another_nodes_or_clusters_directory_is_refused() {
     let (disk, _) = small_log();
     let mut other = small();
     other.identity.node = NodeId(2);
-    let error = wal::open(disk.handle(), other, &mut Told::default()).err().unwrap();
+    let error = wal::open(disk.handle(), other, &mut Replayed::default()).err().unwrap();
     assert!(matches!(error, WalError::OtherNode { .. }));
     assert!(error.to_string().contains("start with --id 1"), "{error}");
     let other = WalConfig { cluster: Some(ClusterId(7)), ..small() };
-    let error = wal::open(disk.handle(), other, &mut Told::default()).err().unwrap();
+    let error = wal::open(disk.handle(), other, &mut Replayed::default()).err().unwrap();
     assert!(matches!(error, WalError::OtherCluster { .. }), "{error}");
     let same = WalConfig { cluster: Some(small().identity.cluster), ..small() };
-    wal::open(disk.handle(), same, &mut Told::default()).unwrap();
+    wal::open(disk.handle(), same, &mut Replayed::default()).unwrap();
 }
 
 #[test]
-fn a_segment_from_elsewhere_is_refused() {
+fn a_foreign_segment_is_refused() {
     let (disk, _) = small_log();
     // A copy under the next name.
     let copy = disk.after_power_cut(Loss::All, 0);
@@ -289,11 +289,11 @@ fn a_segment_from_elsewhere_is_refused() {
     let mut other = small();
     other.identity.incarnation += 1;
     let foreign = MemoryDisk::new();
-    wal::open(foreign.handle(), other, &mut Told::default()).unwrap();
+    wal::open(foreign.handle(), other, &mut Replayed::default()).unwrap();
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper(&segment(1), foreign.contents(&segment(1)));
     assert!(matches!(refusal(&copy), WalError::ForeignSegment { .. }));
-    // Something else under a segment's name, and a name that no segment has.
+    // A foreign file with a segment's name, and an invalid segment name.
     let copy = disk.after_power_cut(Loss::All, 0);
     copy.tamper(&segment(3), b"Dear diary".repeat(1000));
     assert!(matches!(refusal(&copy), WalError::Corrupt { fault: Fault::SegmentHeader, .. }));
@@ -303,7 +303,7 @@ fn a_segment_from_elsewhere_is_refused() {
 }
 
 #[test]
-fn another_version_of_the_format_is_named() {
+fn an_unknown_format_version_is_reported() {
     let (disk, _) = small_log();
     let mut bytes = disk.contents(&segment(1));
     bytes[8] = 2;
@@ -316,7 +316,7 @@ fn another_version_of_the_format_is_named() {
 }
 
 #[test]
-fn a_file_that_can_not_be_read_is_an_error_and_not_an_empty_log() {
+fn a_file_that_cannot_be_read_is_an_error_and_not_an_empty_log() {
     for name in ["identity".to_owned(), segment(1), segment(2)] {
         let (disk, _) = small_log();
         disk.make_unreadable(&name);
@@ -326,7 +326,7 @@ fn a_file_that_can_not_be_read_is_an_error_and_not_an_empty_log() {
 }
 
 #[test]
-fn files_without_a_name_yet_and_files_of_others_do_not_matter() {
+fn temporary_and_unrelated_files_are_ignored() {
     let (disk, journal) = small_log();
     disk.tamper("spare.tmp", b"half a segment".to_vec());
     disk.tamper("identity.tmp", Vec::new());
@@ -339,13 +339,13 @@ fn files_without_a_name_yet_and_files_of_others_do_not_matter() {
 }
 
 #[test]
-fn a_torn_group_is_cut_and_the_groups_behind_it_do_not_come_back() {
+fn a_torn_group_is_truncated_with_all_later_groups() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
-    // Three groups that no sync covers; the power cut takes the first one only.
+    // Three unsynced groups, of which the power cut loses only the first.
     for _ in 0..3 {
         log.batch(&mut journal, 10);
         log.writer.write().unwrap();

@@ -24,7 +24,7 @@ fn write(file: &dyn DiskFile, block: usize, byte: u8) -> io::Result<()> {
     file.write_at(block as u64 * 4096, bytes.as_slice())
 }
 
-/// The byte that each sector is full of.
+/// Returns the fill byte of each sector.
 fn sectors(disk: &MemoryDisk) -> Vec<u8> {
     let contents = disk.contents("file");
     let sectors = contents.chunks(512);
@@ -36,7 +36,7 @@ fn sectors(disk: &MemoryDisk) -> Vec<u8> {
         .collect()
 }
 
-/// What is left of four blocks that were written in order, for many seeds.
+/// Returns the crash images of four sequentially written blocks, for many seeds.
 fn left(loss: Loss) -> Vec<Vec<u8>> {
     let disk = MemoryDisk::new();
     let file = file(&disk);
@@ -46,12 +46,12 @@ fn left(loss: Loss) -> Vec<Vec<u8>> {
     let images = (0..100).map(|seed| sectors(&disk.after_power_cut(loss, seed)));
     let images: Vec<Vec<u8>> = images.collect();
     let again = (0..100).map(|seed| sectors(&disk.after_power_cut(loss, seed)));
-    assert!(again.eq(images.iter().cloned()), "a seed says it all");
+    assert!(again.eq(images.iter().cloned()), "the seed determines the result");
     images
 }
 
 #[test]
-fn each_kind_of_loss_leaves_what_it_says_and_all_of_it() {
+fn each_kind_of_loss_produces_exactly_its_documented_outcomes() {
     // How many sectors are left of each block.
     let counts = |image: &Vec<u8>| -> Vec<usize> {
         let blocks = image.chunks(8);
@@ -78,7 +78,7 @@ fn each_kind_of_loss_leaves_what_it_says_and_all_of_it() {
 }
 
 #[test]
-fn a_sync_that_takes_time_covers_what_was_written_before_it_began() {
+fn a_slow_sync_covers_only_earlier_writes() {
     let disk = MemoryDisk::new();
     let file = file(&disk);
     write(&*file, 0, 1).unwrap();
@@ -95,7 +95,7 @@ fn a_sync_that_takes_time_covers_what_was_written_before_it_began() {
 }
 
 #[test]
-fn a_failed_sync_that_takes_time_loses_what_it_would_have_covered_and_no_more() {
+fn a_failed_slow_sync_loses_only_earlier_writes() {
     let disk = MemoryDisk::new();
     let file = file(&disk);
     write(&*file, 0, 1).unwrap();
@@ -110,7 +110,7 @@ fn a_failed_sync_that_takes_time_loses_what_it_would_have_covered_and_no_more() 
 }
 
 #[test]
-fn a_trap_catches_the_operation_it_is_set_for_once() {
+fn a_trap_fails_its_operation_once() {
     let disk = MemoryDisk::new();
     let file = file(&disk);
     disk.fail_next(Operation::Write, 2, Failure::Full);
@@ -132,7 +132,7 @@ fn a_trap_catches_the_operation_it_is_set_for_once() {
 }
 
 #[test]
-fn a_corrupt_sector_is_read_by_everyone_until_it_is_written_again() {
+fn a_sector_stays_corrupt_for_all_readers_until_it_is_rewritten() {
     let disk = MemoryDisk::new();
     let file = file(&disk);
     let reading = disk.open_to_read("file").unwrap();
@@ -151,10 +151,9 @@ fn a_corrupt_sector_is_read_by_everyone_until_it_is_written_again() {
     assert_eq!(sectors(&disk), [0; 8 * BLOCKS]);
 }
 
-/// The writer can not do so by itself: it writes nothing while it syncs. Who drives it with syncs
-/// that take time could.
+/// The writer never writes during a sync, but a driver that simulates slow syncs could.
 #[test]
-fn who_counts_on_a_sync_for_what_was_written_during_it_is_found_out() {
+fn relying_on_a_sync_for_concurrent_writes_is_detected() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
@@ -185,7 +184,7 @@ fn a_failed_write_or_sync_of_the_log_stops_it_for_good_and_loses_nothing() {
                 let mut journal = Journal::default();
                 let mut log = Running::open(&disk, &mut journal).unwrap();
                 log.vote(&mut journal);
-                // That is tried again: `space.rs`.
+                // This failure is retried; see `space.rs`.
                 if matches!((operation, how), (Operation::Write, Failure::Full)) {
                     continue;
                 }

@@ -6,7 +6,7 @@ use kvorum::core::{LogEnd, Record};
 use kvorum::wal::{self, WalConfig};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Lsn, NodeId, Op, Term};
 
-use crate::support::log_workload::{Told, config};
+use crate::support::log_workload::{Replayed, config};
 use crate::support::memory_disk::MemoryDisk;
 
 /// Sixteen bytes a line; zeros at the end left out.
@@ -24,10 +24,10 @@ fn hex(bytes: &[u8], offset: usize) -> String {
 }
 
 #[test]
-fn the_worked_example_is_what_stands_on_the_disk() {
+fn the_worked_example_matches_the_bytes_on_disk() {
     let disk = MemoryDisk::new();
     let config = WalConfig { prepare_in_background: false, ..WalConfig::new(config().identity) };
-    let (mut writer, _) = wal::open(disk.handle(), config, &mut Told::default()).unwrap();
+    let (mut writer, _) = wal::open(disk.handle(), config, &mut Replayed::default()).unwrap();
     writer.stage(Lsn(1), &Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) });
     writer.write().unwrap();
     writer.sync().unwrap();

@@ -88,7 +88,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_is_done_with_a_log_it_keeps_what_it_reported(steps in steps()) {
+    fn random_operations_preserve_all_durable_records(steps in steps()) {
         run(steps);
     }
 
@@ -109,7 +109,7 @@ proptest! {
         for (at, byte) in wounds {
             *at.get_mut(&mut bytes) = byte;
         }
-        // One block takes the place of another, as when a write goes astray.
+        // One block overwrites another, as in a misdirected write.
         if let Some(block) = block.filter(|_| bytes.len() >= 8192) {
             let blocks = bytes.len() / 4096;
             let from = block.index(blocks) * 4096;
@@ -117,7 +117,7 @@ proptest! {
             bytes.copy_within(from..from + 4096, to);
         }
         disk.tamper(name, bytes);
-        // What was durable may be gone: a last group cannot be told from a torn one.
+        // Durable records may be lost, because a damaged last group looks like a torn one.
         journal.durable = kvorum_protocol::Lsn(0);
         let _ = Running::open(&disk, &mut journal);
     }

@@ -13,7 +13,7 @@ fn operations(script: Script) -> u64 {
     disk.operations()
 }
 
-/// Each script with each of its operations, or each of every so many.
+/// Yields each script with each of its operations, or with every nth.
 fn each_operation(step: usize) -> impl Iterator<Item = (Script, u64)> {
     SCRIPTS.into_iter().flat_map(move |script| {
         let operations = operations(script);
@@ -73,13 +73,13 @@ fn an_operation_that_fails_stops_the_log_or_is_tried_again_and_loses_nothing() {
             disk.fail_at(at, how);
             let mut journal = Journal::default();
             match script(&disk, &mut journal) {
-                // The preparation of a segment: made up for later.
+                // A failed preallocation is retried later.
                 Ok(()) => {}
                 Err(WalError::Io { .. } | WalError::NoSpace { .. }) => {}
                 Err(other) => panic!("{other}"),
             }
-            // The process is started again: it reads what the kernel still has in memory, which
-            // after a failed sync is not what the disk has. Then the power goes.
+            // The restarted process reads the page cache, which differs from the disk after a
+            // failed sync. Then the power fails.
             disk.heal();
             check_recovers(&disk, &journal, |disk| disk.after_power_cut(Loss::All, 0));
         }
@@ -87,7 +87,7 @@ fn an_operation_that_fails_stops_the_log_or_is_tried_again_and_loses_nothing() {
 }
 
 #[test]
-fn a_sync_covers_what_was_written_and_not_what_is_staged() {
+fn a_sync_covers_written_but_not_staged_records() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();

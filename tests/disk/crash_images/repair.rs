@@ -9,7 +9,7 @@ use kvorum::disk::BLOCK_BYTES;
 use kvorum::wal::{self, LogState, Recovered, WalConfig, WalError, diagnose};
 use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
 
-use crate::support::log_workload::{Fact, Journal, Running, Summed, Told, config};
+use crate::support::log_workload::{Fact, Journal, Replayed, Running, Summed, config};
 use crate::support::memory_disk::{Loss, MemoryDisk};
 
 /// Segments of a few blocks, so that every byte of a log can be tried.
@@ -52,12 +52,12 @@ fn log() -> (MemoryDisk, Journal) {
 type Read = (BTreeMap<Lsn, Fact>, Recovered);
 
 fn read(disk: &MemoryDisk) -> Result<Read, WalError> {
-    let mut told = Told::default();
-    let (_, recovered) = wal::open(disk.handle(), small(), &mut told)?;
-    Ok((told.facts, recovered))
+    let mut replayed = Replayed::default();
+    let (_, recovered) = wal::open(disk.handle(), small(), &mut replayed)?;
+    Ok((replayed.facts, recovered))
 }
 
-/// Finds the damage, and does what the order says.
+/// Finds the damage, and executes the repair order.
 fn repair(disk: &MemoryDisk) -> Result<Option<Read>, WalError> {
     let none = LogIndex(0);
     let Some(repair) = diagnose(&*disk.handle(), none, none)? else { return Ok(None) };
@@ -65,15 +65,15 @@ fn repair(disk: &MemoryDisk) -> Result<Option<Read>, WalError> {
     read(disk).map(Some)
 }
 
-/// What nobody may forget of the log of this journal.
+/// Returns the state that a repair must preserve.
 fn promised(journal: &Journal) -> (Term, Option<NodeId>, EntryId) {
     let Summed { term, voted_for, ends } = journal.summed();
     (term, voted_for, ends.last().expect("there are batches").id())
 }
 
-/// The log was cut somewhere, and goes on with the record of all that was promised.
+/// Asserts that the log is a prefix, followed by a record of the preserved state.
 fn check_repaired(journal: &Journal, (mut facts, recovered): Read) -> Lsn {
-    let (lsn, last) = facts.pop_last().expect("the repair is told");
+    let (lsn, last) = facts.pop_last().expect("the repair is replayed");
     let Fact::Repair(state) = last else { panic!("{last:?}") };
     let LogState { term, voted_for, former_end, .. } = state;
     assert_eq!((term, voted_for, former_end), promised(journal));
@@ -93,7 +93,7 @@ fn flipped(disk: &MemoryDisk, name: &str, at: usize) -> MemoryDisk {
 }
 
 #[test]
-fn whatever_byte_is_hit_no_promise_is_forgotten() {
+fn repair_of_any_byte_preserves_the_term_vote_and_last_index() {
     let (disk, journal) = log();
     let (mut sound, mut repaired, mut refused) = (0, 0, 0);
     // A prime, so that the short form hits each bit of a byte and each offset of a field.
@@ -111,7 +111,7 @@ fn whatever_byte_is_hit_no_promise_is_forgotten() {
                 Ok(Some(read_back)) => {
                     assert!(refuses, "{name} at {at}");
                     check_repaired(&journal, read_back);
-                    // And from now on it is a log like every other.
+                    // The repaired log behaves like any other.
                     let (facts, _) = read(&damaged).unwrap();
                     assert!(matches!(facts.last_key_value(), Some((_, Fact::Repair(_)))));
                     repaired += step;
@@ -125,12 +125,12 @@ fn whatever_byte_is_hit_no_promise_is_forgotten() {
             }
         }
     }
-    // In the header of the last segment, and what nothing stands behind.
+    // Repair is refused for the header of the last segment, and for the last records.
     assert!(sound > 1000 && repaired > 5000 && refused < 500, "{sound} {repaired} {refused}");
 }
 
 #[test]
-fn a_lost_segment_is_given_up_with_all_behind_it() {
+fn a_lost_segment_is_dropped_with_all_later_ones() {
     let (disk, journal) = log();
     for sequence in 1..=2 {
         let copy = disk.after_power_cut(Loss::All, 0);
@@ -139,7 +139,7 @@ fn a_lost_segment_is_given_up_with_all_behind_it() {
         let lsn = check_repaired(&journal, repair(&copy).unwrap().unwrap());
         assert_eq!(lsn == Lsn(1), sequence == 1, "without the first nothing is left");
     }
-    // Of the last one nobody can tell what stood in it, be the next one prepared or not.
+    // The contents of a lost last segment are unknown, with or without a spare.
     let copy = disk.after_power_cut(Loss::All, 0);
     assert!(copy.handle().list().unwrap().contains(&segment(4)), "a spare");
     copy.lose(&segment(3));
@@ -171,14 +171,14 @@ fn a_crash_in_the_middle_of_a_repair_loses_nothing() {
                 let interrupted = repair(&running);
                 assert!(interrupted.is_err() || crash_at == all, "at {crash_at} of {all}");
                 let after = running.after_power_cut(loss, crash_at);
-                // Whoever asks for the repair again, and not for a start, gets the same.
+                // Repeating the repair has the same result as a restart.
                 let again = after.after_power_cut(Loss::All, 0);
                 match repair(&again) {
                     Ok(Some(read_back)) => drop(check_repaired(&journal, read_back)),
                     Ok(None) => drop(check_repaired(&journal, read(&again).unwrap())),
                     Err(error) => panic!("at {crash_at} of {all}: {error}"),
                 }
-                // Nothing was decided yet, or it is done now.
+                // The repair has either not begun, or is now complete.
                 let read_back = match read(&after) {
                     Ok(read_back) => read_back,
                     Err(WalError::Corrupt { .. }) => repair(&after).unwrap().unwrap(),
@@ -193,7 +193,7 @@ fn a_crash_in_the_middle_of_a_repair_loses_nothing() {
 }
 
 #[test]
-fn a_log_can_be_repaired_again_before_it_is_filled() {
+fn a_log_can_be_repaired_again_before_it_catches_up() {
     let (disk, journal) = log();
     let damaged = flipped(&disk, &segment(2), 8222);
     check_repaired(&journal, repair(&damaged).unwrap().unwrap());
@@ -201,9 +201,9 @@ fn a_log_can_be_repaired_again_before_it_is_filled() {
     check_repaired(&journal, repair(&again).unwrap().unwrap());
 }
 
-/// The log goes on behind a snapshot that can not be used any more: it is useless from there on.
+/// The entries after an unusable snapshot are useless.
 #[test]
-fn a_log_behind_a_lost_snapshot_is_cut_before_it() {
+fn a_log_that_depends_on_a_lost_snapshot_is_truncated() {
     let (disk, mut journal) = log();
     let mut log = Running::open_with(&disk, &mut journal, small()).unwrap();
     log.install(&mut journal, 50);
@@ -220,9 +220,9 @@ fn a_log_behind_a_lost_snapshot_is_cut_before_it() {
     check_repaired(&journal, read(&disk).unwrap());
 }
 
-/// What a snapshot that is damaged may have been acknowledged for is promised, too.
+/// The node may have acknowledged the entries in the damaged snapshot.
 #[test]
-fn a_lost_snapshot_is_claimed() {
+fn repair_preserves_the_index_of_a_lost_snapshot() {
     let (disk, journal) = log();
     let (term, voted_for, end) = promised(&journal);
     let claimed = LogIndex(end.index.0 + 9);
@@ -237,7 +237,7 @@ fn a_lost_snapshot_is_claimed() {
 }
 
 #[test]
-fn an_order_of_another_directory_is_not_carried_out() {
+fn a_repair_order_of_another_directory_is_not_executed() {
     let (disk, _) = log();
     let damaged = flipped(&disk, &segment(2), 8222);
     let none = LogIndex(0);

@@ -9,7 +9,7 @@ use kvorum_protocol::{LogIndex, Term};
 use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 use crate::support::snapshot_workload::{CLUSTER, Contents, Living, load};
 
-/// How a new snapshot comes to be.
+/// A way to create a snapshot.
 type Making = fn(&MemoryDisk) -> Result<SnapshotInfo, SnapshotError>;
 
 const MAKINGS: [(Making, &str); 2] = [(write, "snapshot.tmp"), (receive, "install.tmp")];
@@ -35,7 +35,7 @@ fn receive(disk: &MemoryDisk) -> Result<SnapshotInfo, SnapshotError> {
     incoming.finish(Some(CLUSTER))
 }
 
-/// A disk with a snapshot, durable, and what that holds.
+/// Returns a disk with a durable snapshot, and the snapshot's contents.
 fn with_older() -> (MemoryDisk, SnapshotInfo, Contents) {
     let disk = MemoryDisk::new();
     let mut living = Living::new(40, 300);
@@ -44,8 +44,8 @@ fn with_older() -> (MemoryDisk, SnapshotInfo, Contents) {
     (disk, info, contents)
 }
 
-/// What the next process finds must be usable: the older snapshot as it was, the newer one whole
-/// or not at all. Says whether the newer one is there.
+/// Asserts that the older snapshot is intact, and that the newer one is complete or absent. Returns
+/// whether the newer one exists.
 fn check(disk: &MemoryDisk, older: &SnapshotInfo, contents: &Contents) -> bool {
     snapshot::remove_temporary_files(disk).unwrap();
     let names = disk.list().unwrap();
@@ -67,7 +67,7 @@ fn operations(making: Making) -> u64 {
 }
 
 #[test]
-fn a_power_cut_at_any_operation_leaves_the_older_snapshot_and_the_newer_one_whole_or_not_at_all() {
+fn a_snapshot_is_atomic_under_a_power_cut_at_any_operation() {
     let (mut with, mut without) = (0, 0);
     for (making, _) in MAKINGS {
         let operations = operations(making);
@@ -90,7 +90,7 @@ fn a_power_cut_at_any_operation_leaves_the_older_snapshot_and_the_newer_one_whol
                 }
             }
         }
-        // It was durable when it was told.
+        // A snapshot is durable once it is reported.
         let (disk, older, contents) = with_older();
         making(&disk).unwrap();
         assert!(check(&disk.after_power_cut(Loss::All, 0), &older, &contents));
@@ -99,7 +99,7 @@ fn a_power_cut_at_any_operation_leaves_the_older_snapshot_and_the_newer_one_whol
 }
 
 #[test]
-fn an_operation_that_fails_is_told_and_leaves_nothing_behind() {
+fn a_failed_operation_is_reported_and_leaves_no_file() {
     for (making, name) in MAKINGS {
         for how in [Failure::Io, Failure::Full, Failure::Short, Failure::Descriptors] {
             for at in 1..=operations(making) {
@@ -118,7 +118,7 @@ fn an_operation_that_fails_is_told_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn a_full_disk_in_the_middle_is_named() {
+fn a_full_disk_during_a_snapshot_is_reported() {
     let (disk, older, contents) = with_older();
     disk.fail_next(Operation::Write, 2, Failure::Full);
     let error = write(&disk).unwrap_err().to_string();
@@ -127,7 +127,7 @@ fn a_full_disk_in_the_middle_is_named() {
 }
 
 #[test]
-fn what_is_received_in_part_or_changed_never_gets_a_name() {
+fn a_partial_or_corrupt_transfer_is_never_published() {
     let sender = MemoryDisk::new();
     let sent = write(&sender).unwrap();
     let bytes = sender.contents(&snapshot::snapshot_name(sent.index));
@@ -141,7 +141,7 @@ fn what_is_received_in_part_or_changed_never_gets_a_name() {
         assert_eq!(check(&disk, &older, &contents), received.is_ok());
         received
     };
-    // Behind the last chunk's body are zeros to the end of the block: those may be left out.
+    // The zero padding after the last chunk is optional.
     for length in (0..bytes.len() - 4000).step_by(1000) {
         assert!(receive(sent.index, &bytes[..length]).is_err(), "{length} bytes");
     }
@@ -156,7 +156,7 @@ fn what_is_received_in_part_or_changed_never_gets_a_name() {
 }
 
 #[test]
-fn dropping_what_is_not_finished_removes_it() {
+fn dropping_an_unfinished_snapshot_removes_its_file() {
     let (disk, older, contents) = with_older();
     let mut incoming = Incoming::create(disk.handle(), LogIndex(7)).unwrap();
     incoming.write(0, &[1; 3 << 20]).unwrap();
@@ -165,10 +165,9 @@ fn dropping_what_is_not_finished_removes_it() {
     assert!(!check(&disk, &older, &contents));
 }
 
-/// A file that can not be loaded when it has got its name is known to nobody, and goes; then it can
-/// come again.
+/// A renamed file that fails to load is removed, so that the transfer can be repeated.
 #[test]
-fn what_arrives_and_is_not_loaded_does_not_stay() {
+fn a_received_snapshot_that_is_not_loaded_is_removed() {
     let sender = MemoryDisk::new();
     let sent = write(&sender).unwrap();
     let name = snapshot::snapshot_name(sent.index);

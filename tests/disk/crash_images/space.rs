@@ -10,11 +10,11 @@ use crate::support::memory_disk::{Failure, Loss, MemoryDisk, Operation};
 
 const VALUE_BYTES: usize = 3000;
 
-/// More than a batch with such a value takes.
+/// An upper bound on the size of a batch with such a value.
 const BATCH_FOOTPRINT: u64 = 4096;
 
 #[test]
-fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
+fn a_full_disk_is_reported_in_advance_and_clears_when_space_is_freed() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
@@ -28,7 +28,7 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
         if log.writer.room() < BATCH_FOOTPRINT {
             break;
         }
-        // All that is promised at once: it must fit.
+        // The whole reported capacity must be usable at once.
         for _ in 0..log.writer.room() / BATCH_FOOTPRINT {
             log.batch(&mut journal, VALUE_BYTES);
             batches += 1;
@@ -37,10 +37,10 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
     }
     assert_eq!(log.writer.next_segment(), NextSegment::Lacking);
     assert!(batches >= 8, "{batches}");
-    // The reserve still takes a vote.
+    // A vote still fits in the reserve.
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
-    // Who goes on regardless keeps everything staged.
+    // Records beyond the capacity stay staged.
     let error = loop {
         log.batch(&mut journal, VALUE_BYTES);
         if let Err(error) = log.sync(&mut journal) {
@@ -63,9 +63,9 @@ fn a_full_disk_is_told_before_anything_is_lost_and_ends_when_there_is_space() {
     Running::open(&disk, &mut journal).unwrap();
 }
 
-/// As copy-on-write has it: the segment has its blocks, and there is no space to write them anew.
+/// On a copy-on-write file system, overwriting allocated blocks needs free space.
 #[test]
-fn a_write_that_finds_no_space_is_made_up_for_later() {
+fn a_write_without_space_is_retried() {
     for after in 0..12 {
         let disk = MemoryDisk::new();
         let mut journal = Journal::default();
@@ -86,7 +86,7 @@ fn a_write_that_finds_no_space_is_made_up_for_later() {
             assert_eq!((log.writer.room(), log.writer.next_segment()), (0, NextSegment::Lacking));
             let crashed = disk.after_power_cut(Loss::Torn, after);
             Running::open(&crashed, &mut journal.clone()).unwrap();
-            // More may be staged meanwhile, though it is told that there is no room.
+            // More records can be staged, although the reported capacity is zero.
             log.batch(&mut journal, VALUE_BYTES);
             now = log.writer.maintain(now).unwrap().expect("it is tried again");
             assert!(log.writer.lacks_next_segment());
@@ -102,7 +102,7 @@ fn a_write_that_finds_no_space_is_made_up_for_later() {
     }
 }
 
-/// Nobody waits for a mark: without space for it the log goes on, and it is set later.
+/// No request waits for a mark, so the log continues without it.
 #[test]
 fn a_mark_that_finds_no_space_is_set_later() {
     let disk = MemoryDisk::new();
@@ -111,7 +111,7 @@ fn a_mark_that_finds_no_space_is_set_later() {
     log.vote(&mut journal);
     log.sync(&mut journal).unwrap();
     let mut now = Instant::now();
-    // The next segment is made before.
+    // The next segment is allocated first.
     now = log.writer.maintain(now).unwrap().expect("a mark is due");
     disk.fail_next(Operation::Write, 0, Failure::Full);
     now = log.writer.maintain(now).unwrap().expect("it is tried again");
@@ -126,8 +126,7 @@ fn a_mark_that_finds_no_space_is_set_later() {
     Running::open(&disk.after_power_cut(Loss::All, 0), &mut journal).unwrap();
 }
 
-/// Keeps `maintain` going for a minute after the disk became full; answers how often it was looked
-/// at.
+/// Runs `maintain` for a minute on a full disk, and returns the number of attempts.
 fn maintain_for_a_minute(log: &mut Running, start: Instant) -> u32 {
     let mut looks = 0;
     let mut now = start;
@@ -141,9 +140,9 @@ fn maintain_for_a_minute(log: &mut Running, start: Instant) -> u32 {
     looks
 }
 
-/// Nobody knows yet whether the next segment can be made: what is promised goes without it.
+/// Its allocation may still fail.
 #[test]
-fn a_segment_that_is_not_made_yet_is_not_promised() {
+fn an_unallocated_segment_does_not_count_as_capacity() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
@@ -161,7 +160,7 @@ fn a_segment_that_is_not_made_yet_is_not_promised() {
 }
 
 #[test]
-fn a_full_file_system_is_asked_often_and_not_written_to() {
+fn a_full_file_system_is_polled_without_writes() {
     let disk = MemoryDisk::new();
     let mut log = Running::open(&disk, &mut Journal::default()).unwrap();
     disk.set_space(Some(33 << 10));
@@ -174,7 +173,7 @@ fn a_full_file_system_is_asked_often_and_not_written_to() {
 }
 
 #[test]
-fn a_limit_that_nobody_tells_is_tried_ever_less_often() {
+fn a_hidden_quota_is_retried_with_backoff() {
     let disk = MemoryDisk::new();
     let mut log = Running::open(&disk, &mut Journal::default()).unwrap();
     disk.set_space(Some(33 << 10));
@@ -185,7 +184,7 @@ fn a_limit_that_nobody_tells_is_tried_ever_less_often() {
 }
 
 #[test]
-fn a_want_of_descriptors_is_not_taken_for_a_full_disk() {
+fn descriptor_exhaustion_is_not_taken_for_a_full_disk() {
     let disk = MemoryDisk::new();
     let mut log = Running::open(&disk, &mut Journal::default()).unwrap();
     disk.fail_at(1, Failure::Descriptors);
@@ -238,7 +237,7 @@ fn a_spare_from_before_the_limits_were_raised_is_replaced() {
 }
 
 #[test]
-fn a_batch_that_waits_gets_a_longer_segment_and_costs_no_room_when_there_is_no_space_for_one() {
+fn a_waiting_batch_gets_a_longer_segment_or_leaves_the_capacity_unchanged() {
     let disk = MemoryDisk::new();
     let mut journal = Journal::default();
     let mut log = Running::open(&disk, &mut journal).unwrap();
@@ -257,7 +256,7 @@ fn a_batch_that_waits_gets_a_longer_segment_and_costs_no_room_when_there_is_no_s
     log.writer.make_space(again, large);
     log.writer.maintain(again).unwrap();
     assert!(log.writer.room() >= footprint(large), "{}", log.writer.room());
-    // What was promised takes no further space.
+    // The reported capacity needs no further space.
     disk.set_space(Some(0));
     log.batch(&mut journal, large - 100);
     log.sync(&mut journal).unwrap();
@@ -297,7 +296,7 @@ fn a_mark_is_set_once_after_a_second_without_writes() {
     assert_eq!(log.writer.maintain(due).unwrap(), None);
     assert_eq!(log.writer.maintain(due + Duration::from_secs(9)).unwrap(), None);
     assert!(log.writer.room() <= room);
-    // A sync that comes late does not let the second begin again.
+    // A late sync does not restart the one-second timer.
     log.vote(&mut journal);
     log.writer.write().unwrap();
     assert_eq!(log.writer.maintain(start).unwrap(), None);

@@ -48,13 +48,13 @@ fn patronis_leader_lock_moves() {
 }
 
 #[test]
-fn python_clients() {
+fn python_clients_survive_a_failover() {
     let Some(libraries) = installed("python", "etcd3gw") else { return };
     run(python("python3").env("PYTHONPATH", libraries), "clients.py");
 }
 
 #[test]
-fn node_client() {
+fn the_node_client_survives_a_failover() {
     let Some(libraries) = installed("node/node_modules", "etcd3") else { return };
     run(Command::new("node").env("NODE_PATH", libraries).env("no_proxy", "127.0.0.1"), "client.js");
 }

@@ -1,4 +1,4 @@
-//! What the first pass finds, and files as a crash leaves them.
+//! The checks of the first pass, and files that a crash has truncated.
 
 use std::fs;
 
@@ -23,7 +23,7 @@ fn the_commands_of_a_slot_migration_are_replayed() {
 }
 
 #[test]
-fn a_dry_run_finds_what_the_target_would_reject() {
+fn a_dry_run_finds_data_that_the_target_would_reject() {
     let server = Server::start(&[]);
     let library = [vec![245], string("#!lua name=l\nerror('no')")].concat();
     let large = rdb(9, &[&list_key("a", &vec![noise(1, 1000); 300])]);

@@ -104,6 +104,6 @@ pub fn rdb(version: u16, records: &[&[u8]]) -> Vec<u8> {
 /// Returns an AOF of commands, which are separated by semicolons.
 pub fn aof(commands: &str) -> Vec<u8> {
     let encode =
-        |command: &str| crate::support::resp::spell(&command.split(' ').collect::<Vec<_>>());
+        |command: &str| crate::support::resp::encode_text(&command.split(' ').collect::<Vec<_>>());
     commands.split("; ").map(encode).collect::<String>().into()
 }

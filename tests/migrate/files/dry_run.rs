@@ -62,7 +62,7 @@ fn a_missing_permission_is_found() {
 }
 
 #[test]
-fn what_the_target_rejects_is_found_and_can_be_skipped() {
+fn rejected_data_is_found_and_can_be_skipped() {
     let Some(redis) = program("redis8", "redis-server") else { return };
     let sources = Sources::of(&redis, |client| {
         run(client, &format!("SET a 1; ARSET small 0 x; ARSET large 0 {} x", noise(1, 400_000)));

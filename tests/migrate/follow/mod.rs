@@ -173,7 +173,7 @@ impl Importer {
         self.process.pause();
     }
 
-    /// Waits for its end, and returns its whole log.
+    /// Waits for the exit, and returns the whole log.
     fn end(&mut self) -> Ran {
         let output = self.process.output();
         let stderr = String::from_utf8(output.stderr).unwrap();

@@ -5,7 +5,7 @@ use std::net::TcpStream;
 
 use super::{Importer, Source, assert_equal, call, cli, load_library, run};
 use crate::support::cluster::Cluster;
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::Server;
 
 const BEGIN: &str = "IMPORT ADVANCE redis-test  1 900000";
@@ -61,7 +61,8 @@ fn a_write_below_the_majority_is_not_acknowledged_before_its_refusal() {
     let mut stream = TcpStream::connect(cluster.address(cluster.leader())).unwrap();
     let mut replies = BufReader::new(stream.try_clone().unwrap()).lines().map(Result::unwrap);
     // The first write is admitted before the position is applied, and the second one after.
-    let (begin, set) = (spell(&BEGIN.split(' ').collect::<Vec<_>>()), spell(&["SET", "a", "1"]));
+    let (begin, set) =
+        (encode_text(&BEGIN.split(' ').collect::<Vec<_>>()), encode_text(&["SET", "a", "1"]));
     stream.write_all((begin + &set).as_bytes()).unwrap();
     assert_eq!(replies.next().unwrap(), "+OK");
     assert!(replies.next().unwrap().starts_with("-READONLY "));

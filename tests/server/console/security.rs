@@ -54,7 +54,7 @@ fn other_sites_cannot_use_the_console() {
 }
 
 #[test]
-fn slow_and_oversized_requests_keep_nobody_out() {
+fn slow_and_oversized_requests_do_not_block_other_clients() {
     let fixture = Fixture::start(&[]);
     let (console, session) = (&fixture.console, fixture.session());
     let head = |name: &str, length: usize| {
@@ -99,7 +99,7 @@ fn start_with_tls(certificates: &Certificates, host: &str, flags: &[&str]) -> (S
 fn beyond_loopback_it_needs_tls_and_a_password() {
     let data = tempfile::tempdir().unwrap();
     let exit = Server::try_start(data.path(), &["--console-listen", "0.0.0.0:0"]).err().unwrap();
-    assert!(exit.last_words().contains("the console requires TLS"), "{exit:?}");
+    assert!(exit.error_line().contains("the console requires TLS"), "{exit:?}");
 
     let certificates = Certificates::new();
     certificates.renew_node_as("db1.example");

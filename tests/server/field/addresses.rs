@@ -7,7 +7,7 @@ use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
 #[test]
-fn a_node_that_listens_everywhere_says_where_the_client_has_found_it() {
+fn a_node_on_a_wildcard_address_advertises_the_address_of_the_connection() {
     let server = Server::start(&["--listen", "[::]:0"]);
     let (_, port) = server.address().rsplit_once(':').unwrap();
     for host in ["127.0.0.1", "127.0.0.2"] {
@@ -34,7 +34,7 @@ fn place_of(cluster: &Cluster, id: usize) -> Place {
     Place { client, peer, ..Place::free() }
 }
 
-/// The same data at these places, and started.
+/// Starts nodes with the same data at new addresses.
 fn moved(from: &Cluster, places: Vec<Place>) -> Cluster {
     let mut cluster = Cluster::prepare_at(places, 3, &[]);
     for id in 1..=3 {
@@ -44,7 +44,7 @@ fn moved(from: &Cluster, places: Vec<Place>) -> Cluster {
     cluster
 }
 
-/// It serves, and the log says where its nodes are: they find each other by that alone.
+/// Asserts that the cluster serves, and that its nodes connect using only the addresses in the log.
 fn assert_at_home(cluster: &mut Cluster) {
     let leader = cluster.leader();
     assert_eq!(cluster.text(leader).ask("GET k"), "VALUE v");
@@ -58,11 +58,11 @@ fn assert_at_home(cluster: &mut Cluster) {
 }
 
 #[test]
-fn a_cluster_whose_addresses_have_all_changed_finds_itself() {
+fn a_cluster_reconnects_after_all_addresses_change() {
     let mut old = stopped();
     let mut new = moved(&old, (0..3).map(|_| Place::free()).collect());
     assert_at_home(&mut new);
-    // An old unit file moves the node that it starts, and nobody else.
+    // An outdated unit file changes only the address of its own node.
     new.terminate(3);
     old.start_node(3);
     let leader = new.leader_of(&[1, 2]);
@@ -72,9 +72,9 @@ fn a_cluster_whose_addresses_have_all_changed_finds_itself() {
     assert_eq!(returned.ask("WHO_IS_LEADER"), format!("LEADER {}", new.address(leader)));
 }
 
-/// It can not know whether it has moved, or is reached by a mapped port where it always was.
+/// A node cannot distinguish a changed address from a port mapping.
 #[test]
-fn a_node_that_nobody_finds_says_where_they_look() {
+fn an_unreachable_node_logs_the_address_that_its_peers_use() {
     let mut cluster = stopped();
     [1, 2].into_iter().for_each(|id| cluster.start_node(id));
     let new = Place::free();
@@ -93,21 +93,21 @@ fn a_node_that_nobody_finds_says_where_they_look() {
     );
     lost.stderr.wait_for(&line);
     lost.kill();
-    cluster.tell_nothing(3);
+    cluster.omit_member_flags(3);
     cluster.start_node_with(3, &["--member", &format!("3={}/{}", new.client, new.peer)]);
     let mut found = Text::connect(&new.client);
     until("it is found", || (found.ask("GET k") == "VALUE v").then_some(()));
 }
 
 #[test]
-fn two_nodes_may_change_places() {
+fn two_nodes_can_swap_addresses() {
     let old = stopped();
     let places = [2, 1, 3].map(|id| place_of(&old, id));
     assert_at_home(&mut moved(&old, places.into()));
 }
 
 #[test]
-fn another_cluster_may_live_at_the_old_addresses() {
+fn another_cluster_can_use_the_old_addresses() {
     let old = stopped();
     // Configured alike, so its id is the same.
     let places = [1, 2, 3].map(|id| place_of(&old, id));

@@ -10,7 +10,7 @@ use crate::support::cluster::{Cluster, Place};
 use crate::support::process::{Process, Run as _};
 use crate::support::server::{Server, kvorum};
 
-/// How long a call may look for a server of its own cluster where there is none.
+/// The timeout of calls that find no server of their cluster.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 fn options() -> Options {
@@ -26,7 +26,7 @@ fn is_refused(error: &kvorum::client::Error) {
 }
 
 #[test]
-fn a_store_that_took_over_an_address_gets_nothing() {
+fn a_foreign_store_at_a_known_address_gets_no_requests() {
     let mut own = Server::start(&[]);
     let address = own.address().to_owned();
     let client = Client::connect([&address], options()).unwrap();
@@ -37,7 +37,7 @@ fn a_store_that_took_over_an_address_gets_nothing() {
     own.kill();
     let other = Server::start(&["--listen", &address]);
     let last = other.status("last");
-    // This shows it that the connection has ended.
+    // This request detects the closed connection.
     let ticket = pipeline.get(b"k").unwrap();
     pipeline.wait(ticket).unwrap_err();
     is_refused(&client.set("k", "lost").unwrap_err());
@@ -46,13 +46,13 @@ fn a_store_that_took_over_an_address_gets_nothing() {
     is_refused(&pipeline.wait(ticket).unwrap_err());
     assert_eq!(other.text().ask("GET k"), "NOT_FOUND");
     assert_eq!(other.status("last"), last, "not even a session was opened");
-    // Who asks for the state of a server may ask any.
+    // Status requests are allowed for any cluster.
     assert!(client.status(&address).is_ok());
 }
 
 /// Copied configurations: the same member list, and so the same cluster id.
 #[test]
-fn a_cluster_that_began_with_the_same_list_is_another_one() {
+fn clusters_with_the_same_member_list_are_distinguished() {
     let places: Vec<Place> = (0..3).map(|_| Place::free()).collect();
     let again = places.iter().map(|place| Place {
         client: place.client.clone(),
@@ -92,7 +92,7 @@ fn a_cluster_that_began_with_the_same_list_is_another_one() {
     prompt.close_stdin();
     prompt.wait();
     assert_eq!(second.text(leader).ask("GET k"), "NOT_FOUND");
-    // Programs that begin now belong to it.
+    // New clients adopt the second cluster.
     let client = Client::connect(servers.split(','), options()).unwrap();
     client.set("k", "second").unwrap();
 }
@@ -118,18 +118,18 @@ fn a_command_with_the_servers_of_two_stores_writes_to_none() {
     ] {
         let arguments = [command, &["--servers", &servers]].concat();
         let output = kvorum().args(&arguments).run();
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(1), "{command:?}: {said}");
-        assert_eq!(said.lines().count(), 1, "{command:?}: {said}");
+        let printed = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(1), "{command:?}: {printed}");
+        assert_eq!(printed.lines().count(), 1, "{command:?}: {printed}");
         for store in &stores {
-            assert!(said.contains(store.address()), "{command:?}: {said}");
+            assert!(printed.contains(store.address()), "{command:?}: {printed}");
         }
     }
     assert_eq!(stores.each_ref().map(|store| store.status("last")), last);
     assert_eq!(directory.path().read_dir().unwrap().count(), 0);
 }
 
-/// A port that leads to a server's, as `docker run -p` makes it.
+/// A forwarded port, as `docker run -p` creates.
 struct Mapped {
     address: String,
     sockets: Arc<Mutex<Vec<TcpStream>>>,
@@ -165,7 +165,7 @@ impl Mapped {
     }
 }
 
-/// From here, the address that the node tells of itself leads to somebody else.
+/// For this client, the node's advertised address belongs to another server.
 #[test]
 fn a_client_keeps_to_a_mapped_port() {
     let foreign = Server::start(&[]);
@@ -196,9 +196,9 @@ fn a_client_keeps_to_a_mapped_port() {
     assert_eq!(foreign.status("last"), last);
 }
 
-/// There is nobody to wait for.
+/// Retrying could not succeed.
 #[test]
-fn a_call_ends_when_all_servers_are_of_another_cluster() {
+fn a_call_fails_when_all_servers_belong_to_another_cluster() {
     const LONG: Duration = Duration::from_secs(600);
     let mut own = Server::start(&[]);
     let address = own.address().to_owned();
@@ -236,9 +236,9 @@ fn a_command_waits_for_a_cluster_that_is_just_starting() {
     assert_eq!(server.text().ask("GET k"), "VALUE v");
 }
 
-/// What a program has read from the cluster may be newer than what was restored.
+/// A client may have read newer data than the backup has.
 #[test]
-fn a_restored_cluster_is_another_one() {
+fn a_restored_cluster_has_a_new_identity() {
     let directory = tempfile::tempdir().unwrap();
     let (backup, data) = (directory.path().join("backup"), directory.path().join("restored"));
     let run = |arguments: &[&str]| {

@@ -23,7 +23,7 @@ impl Cgroup {
         let cgroup = Cgroup(path.into());
         let set = |name, value: &str| {
             let path = cgroup.0.join(format!("memory.{name}"));
-            // A directory that is no control group has no such file.
+            // Only a control group has this file.
             fs::metadata(&path).and_then(|_| fs::write(path, value))
         };
         set(limit, &limit_bytes.to_string())?;

@@ -16,7 +16,7 @@ fn run(arguments: &[&str]) -> Output {
     kvorum().args(arguments).run()
 }
 
-/// What a command prints that succeeds.
+/// Returns the output of a command that must succeed.
 #[track_caller]
 fn works(arguments: &[&str]) -> String {
     let output = run(arguments);
@@ -30,14 +30,14 @@ fn fails(arguments: &[&str]) -> String {
     let output = run(arguments);
     assert_eq!(output.status.code(), Some(1), "{arguments:?}: {output:?}");
     let stderr = String::from_utf8(output.stderr).expect("UTF-8");
-    stderr.lines().last().expect("it says why").to_owned()
+    stderr.lines().last().expect("it reports the reason").to_owned()
 }
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("UTF-8")
 }
 
-/// All files of a directory and what is in them.
+/// Returns the names and contents of all files in a directory.
 fn image(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let entries = fs::read_dir(directory).unwrap().map(|entry| entry.unwrap().path());
     let mut files: Vec<_> = entries.map(|path| (path.clone(), fs::read(path).unwrap())).collect();
@@ -45,7 +45,7 @@ fn image(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     files
 }
 
-/// The segment that is written last; the one behind it is only prepared.
+/// Returns the active segment, which precedes the spare.
 fn last_segment(data: &Path) -> PathBuf {
     let in_use = |(path, bytes): &(PathBuf, Vec<u8>)| {
         text(path).contains("segment-") && bytes.starts_with(b"KVORUMLG")
@@ -71,7 +71,7 @@ fn a_fresh_volume_is_empty_for_a_restore() {
 }
 
 #[test]
-fn a_data_directory_that_is_gone_is_noticed_and_named() {
+fn a_deleted_data_directory_is_reported() {
     // The server may make a file meanwhile.
     let remove = |data: &Path| until("it is removed", || fs::remove_dir_all(data).ok());
     let replace = |data: &Path| {
@@ -85,7 +85,7 @@ fn a_data_directory_that_is_gone_is_noticed_and_named() {
         take_away(server.data());
         let exit = server.wait();
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        let words = exit.last_words();
+        let words = exit.error_line();
         assert!(words.contains(&format!("{} was removed", text(server.data()))), "{words}");
     }
 }
@@ -112,7 +112,7 @@ fn a_file_system_without_direct_io_gets_buffered_writes() {
 
 /// fsync of a directory is EINVAL there; that of the log's files is fdatasync.
 #[test]
-fn a_file_system_that_syncs_no_directories_holds_a_log() {
+fn the_log_works_without_directory_syncs() {
     if !strace::is_allowed() {
         return;
     }
@@ -121,7 +121,7 @@ fn a_file_system_that_syncs_no_directories_holds_a_log() {
     assert_eq!(client.ask("SET before v"), "OK");
     let strace = Strace::inject(server.pid(), "fsync", "error=EINVAL");
     let value = "v".repeat(1 << 20);
-    // More than the segments that are there.
+    // More data than the existing segments hold.
     for n in 0..40 {
         assert_eq!(client.ask(&format!("SET k{n} {value}")), "OK");
     }
@@ -142,7 +142,7 @@ fn a_full_btrfs_refuses_writes_until_there_is_space() {
     let mut server = Server::start_in(&data, &[]);
     let mut client = server.text();
     assert_eq!(client.ask("SET first v"), "OK");
-    let ballast = disk.fill_to_the_brim();
+    let ballast = disk.fill_completely();
     let value = "v".repeat(256 << 10);
     let mut stored = 0;
     let refusal = loop {
@@ -176,15 +176,15 @@ fn a_last_segment_that_has_lost_its_unused_end_is_read() {
     assert_eq!(server.text().ask("GET k"), "VALUE v");
     assert_eq!(file.metadata().unwrap().len(), length);
     server.kill();
-    // Here something that was acknowledged may be missing.
+    // This truncation may remove acknowledged writes.
     file.set_len(8192).unwrap();
     let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
-    let words = exit.last_words();
+    let words = exit.error_line();
     assert!(words.contains(text(&path)) && words.contains("kvorum restore"), "{words}");
 }
 
 #[test]
-fn one_node_of_three_makes_a_new_cluster() {
+fn one_node_of_three_is_restored_as_a_new_cluster() {
     let temp = tempfile::tempdir().unwrap();
     let mut old = Cluster::start(3);
     let leader = old.leader();
@@ -204,8 +204,11 @@ fn one_node_of_three_makes_a_new_cluster() {
     assert!(hint.contains("kvorum restore makes a new cluster"), "{hint}");
     old.kill(left);
     let before = image(&data);
-    let said = works(&restore);
-    assert!(said.contains(" keys=50\n") && said.contains("only other nodes have"), "{said}");
+    let printed = works(&restore);
+    assert!(
+        printed.contains(" keys=50\n") && printed.contains("only other nodes have"),
+        "{printed}"
+    );
     assert!(image(&data) == before, "the source was changed");
     let restored = Server::start_in(&new, &[]);
     for n in 0..50 {
@@ -214,9 +217,9 @@ fn one_node_of_three_makes_a_new_cluster() {
     assert_eq!(restored.text().ask("SET more v"), "OK");
 }
 
-/// A snapshot, more behind it, and damage behind that.
+/// The log has a snapshot, later entries, and then damage.
 #[test]
-fn what_is_sound_of_a_damaged_log_is_restored() {
+fn the_intact_part_of_a_damaged_log_is_restored() {
     let temp = tempfile::tempdir().unwrap();
     let mut server = Server::start(&[]);
     let mut client = server.text();
@@ -233,14 +236,17 @@ fn what_is_sound_of_a_damaged_log_is_restored() {
     let file = fs::OpenOptions::new().write(true).open(&path).unwrap();
     file.write_all_at(b"?", at as u64).unwrap();
     let exit = Server::try_start(server.data(), &[]).err().expect("it is refused");
-    assert!(exit.last_words().contains("from the intact part of this one"), "{exit:?}");
-    // Neither is needed: what is lost of them is in the segments.
+    assert!(exit.error_line().contains("from the intact part of this one"), "{exit:?}");
+    // Neither file is needed, because the segments have the same information.
     fs::remove_file(server.data().join("identity")).unwrap();
     fs::remove_file(server.data().join("LOCK")).unwrap();
     let new = temp.path().join("new");
-    let said = works(&["restore", text(server.data()), "--data", text(&new)]);
-    assert!(said.contains(&format!("truncated at the first damage: {}", text(&path))), "{said}");
-    assert!(said.contains("missing: index "), "{said}");
+    let printed = works(&["restore", text(server.data()), "--data", text(&new)]);
+    assert!(
+        printed.contains(&format!("truncated at the first damage: {}", text(&path))),
+        "{printed}"
+    );
+    assert!(printed.contains("missing: index "), "{printed}");
     let restored = Server::start_in(&new, &[]);
     assert_eq!(restored.status_number("keys"), 15);
     assert_eq!(restored.text().ask("GET k14"), "VALUE v14");

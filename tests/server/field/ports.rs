@@ -62,7 +62,7 @@ fn a_pipeline_that_is_read_late_gets_all_replies() {
     }
 }
 
-/// HAProxy's `tcp-check` for Redis as people copy it, and what else asks a Redis server in lines.
+/// HAProxy's usual `tcp-check` for Redis, and other inline health checks.
 #[test]
 fn health_checks_for_redis_are_answered_and_leave_no_line_in_the_log() {
     let mut server = Server::start(&[]);
@@ -92,9 +92,9 @@ fn health_checks_for_redis_are_answered_and_leave_no_line_in_the_log() {
     assert!(log.lines().count() < 50, "{log}");
 }
 
-/// A load balancer may have been told to ask in HTTP, or a person may have the wrong port.
+/// A load balancer may be configured for HTTP checks, or a user may have the wrong port.
 #[test]
-fn http_gets_one_answer_that_says_what_the_port_is() {
+fn an_http_request_gets_one_explanatory_response() {
     let server = Server::start(&[]);
     for request in [
         "GET / HTTP/1.1\r\nHost: kvorum\r\n\r\n",
@@ -110,9 +110,9 @@ fn http_gets_one_answer_that_says_what_the_port_is() {
     assert_eq!(server.text().ask("GET http"), "NOT_FOUND");
 }
 
-/// Clients of Redis try again when they hear exactly these words.
+/// Redis clients retry on exactly this message.
 #[test]
-fn a_client_without_a_place_is_told_in_its_own_words() {
+fn a_client_beyond_the_limit_gets_the_error_of_its_protocol() {
     let server = Server::start(&["--connections-max", "1"]);
     let mut served = server.text();
     assert_eq!(served.ask("PING"), "PONG");
@@ -144,14 +144,14 @@ fn a_hundred_thousand_keys_are_written_and_read_at_once() {
     };
     let mut ask = |request: Vec<u8>| {
         client.send(&request);
-        client.line().expect("the connection goes on")
+        client.line().expect("the connection stays open")
     };
     assert_eq!(ask(list(b"MSET", &keys, Some(b"v"))), "+OK\r");
     assert_eq!(ask(encode(&[b"DBSIZE"])), ":100000\r");
     assert_eq!(ask(list(b"EXISTS", &keys, None)), ":100000\r");
     assert_eq!(ask(list(b"MGET", &keys, None)), "*100000\r");
     assert!(client.bytes(KEYS * 7) == b"$1\r\nv\r\n".repeat(KEYS));
-    // Too many bytes are as bad as too many keys, and no worse, also amid a pipeline.
+    // Too many bytes are handled like too many keys, even within a pipeline.
     let too_large = list(b"MSET", &keys, Some(&[b'x'; 1000]));
     client.send(&[encode(&[b"PING"]), too_large, encode(&[b"STRLEN", b"user:7"])].concat());
     assert_eq!(client.line().as_deref(), Some("+PONG\r"));
@@ -181,8 +181,8 @@ fn files_of_redis_commands_go_to_the_port_for_resp() {
     };
     let others = "MSET a \"1 \\x41\\n\" b two c 'it\\'s'\r\nDEL user:1 user:2\r\nECHO \"\"\r\n";
     let output = pipe(&port, &(sets("\r\n") + others));
-    let said = String::from_utf8_lossy(&output.stdout);
-    assert!(output.status.success() && said.contains("errors: 0, replies: 20003"), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stdout);
+    assert!(output.status.success() && printed.contains("errors: 0, replies: 20003"), "{output:?}");
     let mut text = server.text();
     assert_eq!(text.ask("GET user:7"), "VALUE name 7");
     assert_eq!(text.ask("GET user:1"), "NOT_FOUND");
@@ -192,10 +192,10 @@ fn files_of_redis_commands_go_to_the_port_for_resp() {
     let shared = server.address().rsplit_once(':').expect("host:port").1;
     assert_eq!(text.ask("DELETE user:7"), "OK");
     let output = pipe(shared, &sets("\r\n"));
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(said.contains(&format!("port {port}")), "{output:?}");
+    let printed = String::from_utf8_lossy(&output.stderr);
+    assert!(printed.contains(&format!("port {port}")), "{output:?}");
     assert_eq!(text.ask("GET user:7"), "NOT_FOUND");
-    // A person's quotes are a person's.
+    // The text protocol keeps quotes as part of the value.
     assert_eq!(text.ask("SET quoted \"v\""), "OK");
     assert_eq!(text.ask("GET quoted"), "VALUE \"v\"");
 }
@@ -219,9 +219,9 @@ fn a_piped_file_of_redis_commands_is_not_read_as_text() {
     assert_eq!(closes.rest(), b"OK\nVALUE v NX\nVALUE v EX 1000\n");
 }
 
-/// One that never reads, and sends for ever, beside one that is good.
+/// One client sends forever and never reads, beside a well-behaved one.
 #[test]
-fn whoever_leaves_too_much_unread_is_closed_and_nobody_else_feels_it() {
+fn only_the_client_with_too_many_unread_replies_is_closed() {
     let mut server = Server::start(&["--client-output-max", "16MiB"]);
     let mut good = server.text();
     assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
@@ -243,7 +243,7 @@ fn whoever_leaves_too_much_unread_is_closed_and_nobody_else_feels_it() {
     for _ in 0..10 {
         assert_eq!(slow.line_bytes().expect("it holds less").len(), MIB + 6);
     }
-    // One that sends no more than it has to say, and reads then, is told why behind a whole reply.
+    // A client that stops sending and then reads gets the reason after a complete reply.
     let mut late = server.raw();
     // More than the buffers of the kernel (up to 36 MB) and of the server hold.
     let set = [b"SET k ", &[b'y'; 1000][..], b"\nGET big\n"].concat();
@@ -273,7 +273,7 @@ fn a_port_in_use_is_reported_with_its_own_flag() {
         }
         let exit = Server::try_start(data.path(), &arguments).err().expect("the port is in use");
         assert_eq!(exit.code, Some(1), "{exit:?}");
-        let line = exit.last_words();
+        let line = exit.error_line();
         assert!(line.contains(&format!("cannot listen on {address}: ")), "{line}");
         assert!(line.ends_with(&format!("; choose another address with {flag}")), "{line}");
     }

@@ -16,7 +16,7 @@ use crate::support::server::{Server, kvorum};
 use crate::support::strace::{self, DISK_SYNCS, Strace};
 use crate::support::until;
 
-/// Fills a pipe until it takes nothing more.
+/// Fills a pipe's buffer.
 fn fill(pipe: &mut PipeWriter) {
     ioctl_fionbio(&*pipe, true).unwrap();
     for bytes in [4096, 1] {
@@ -28,7 +28,7 @@ fn fill(pipe: &mut PipeWriter) {
 }
 
 #[test]
-fn a_full_standard_error_stops_nothing() {
+fn a_full_standard_error_does_not_block_the_node() {
     let temp = tempfile::tempdir().unwrap();
     let (mut reader, mut log) = pipe().unwrap();
     fill(&mut log);
@@ -44,13 +44,13 @@ fn a_full_standard_error_stops_nothing() {
         assert!(client.ask("SNAPSHOT").starts_with("SNAPSHOT"), "each of them is logged");
     }
     assert_eq!(node.stop(Signal::TERM).code(), Some(0));
-    let mut said = Vec::new();
-    reader.read_to_end(&mut said).unwrap();
-    assert!(said.iter().all(|byte| *byte == b'\n'), "the pipe was full");
+    let mut printed = Vec::new();
+    reader.read_to_end(&mut printed).unwrap();
+    assert!(printed.iter().all(|byte| *byte == b'\n'), "the pipe was full");
 }
 
 #[test]
-fn a_full_standard_output_stops_nothing() {
+fn a_full_standard_output_does_not_block_the_node() {
     let temp = tempfile::tempdir().unwrap();
     let (_reader, mut output) = pipe().unwrap();
     fill(&mut output);
@@ -69,23 +69,23 @@ fn a_full_standard_output_stops_nothing() {
 }
 
 #[test]
-fn the_last_words_are_said_before_the_end() {
+fn a_fatal_error_is_printed_before_the_exit() {
     let temp = tempfile::tempdir().unwrap();
     let first = Server::start_in(temp.path(), &[]);
     let second = Server::try_start(temp.path(), &[]).err().expect("the directory is in use");
     assert_eq!(second.code, Some(1));
-    assert!(second.last_words().contains(temp.path().to_str().unwrap()));
+    assert!(second.error_line().contains(temp.path().to_str().unwrap()));
     drop(first);
 }
 
 #[test]
-fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
+fn sigterm_stops_a_node_that_waits_to_join() {
     let temp = tempfile::tempdir().unwrap();
     let mut node = Process::start(
         kvorum().args(["serve", "--id", "4", "--join", "127.0.0.1:9", "--data"]).arg(temp.path()),
     );
     node.stderr.wait_for("retrying");
-    // A terminal that is closed, and a supervisor that is in a hurry.
+    // A closed terminal, and a supervisor that repeats its signal.
     for signal in [Signal::HUP, Signal::TERM, Signal::TERM] {
         node.signal(signal);
     }
@@ -93,9 +93,9 @@ fn a_node_that_waits_for_its_cluster_stops_when_it_is_asked_to() {
     assert_eq!((exit.code(), exit.signal()), (Some(0), None));
 }
 
-/// A start that hangs in the disk for ever: strace holds the first sync up.
+/// strace delays the first sync indefinitely.
 #[test]
-fn a_node_that_starts_on_a_dead_disk_stops_when_it_is_asked_to() {
+fn sigterm_stops_a_node_that_starts_on_a_hung_disk() {
     let temp = tempfile::tempdir().unwrap();
     let binary = kvorum();
     let inject = format!("inject={DISK_SYNCS}:delay_enter=600000000");
@@ -129,7 +129,7 @@ fn exit_code_of(process: i32) -> Option<i32> {
 }
 
 #[test]
-fn a_node_whose_disk_has_died_ends_in_failure() {
+fn a_node_with_a_dead_disk_exits_with_an_error() {
     if !strace::is_allowed() {
         return;
     }
@@ -148,7 +148,7 @@ fn a_node_whose_disk_has_died_ends_in_failure() {
 }
 
 #[test]
-fn a_hang_up_ends_nothing_and_changes_the_secret() {
+fn sighup_reloads_the_secret() {
     let temp = tempfile::tempdir().unwrap();
     let file = temp.path().join("secret");
     let write = |secret: &str| {
@@ -165,7 +165,7 @@ fn a_hang_up_ends_nothing_and_changes_the_secret() {
         let pid = i32::try_from(cluster.node(id).pid()).unwrap();
         kill_process(Pid::from_raw(pid).unwrap(), Signal::HUP).unwrap();
     }
-    // One that starts now knows only the new one, and the others must know it, too.
+    // A restarted node has only the new secret, so its peers must have reloaded it.
     let follower = cluster.followers()[0];
     cluster.terminate(follower);
     cluster.start_node(follower);
@@ -174,10 +174,9 @@ fn a_hang_up_ends_nothing_and_changes_the_secret() {
     assert_eq!(cluster.leader(), leader);
 }
 
-/// Who was kept from running finds much that others have said meanwhile, and has to hear it before
-/// their silence is judged.
+/// A resumed node must read its pending messages before it checks the election timeout.
 #[test]
-fn a_follower_that_was_late_itself_does_not_stand_for_election() {
+fn a_resumed_follower_starts_no_election() {
     let mut cluster = Cluster::start_with(3, 0, &["--trace-peers"]);
     let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
     cluster.wait_until_applied(&[follower]);
@@ -197,14 +196,14 @@ fn a_follower_that_was_late_itself_does_not_stand_for_election() {
     assert_eq!(cluster.node(leader).status("term"), term);
     let trace = cluster.terminate(follower).stderr;
     let own = format!(" {follower}->");
-    let mut said = trace.lines().filter(|line| line.contains(&own));
-    said.find(|line| line.contains(" ACK ")).expect("it has followed");
-    assert_eq!(said.find(|line| line.contains("PRE_VOTE_REQUEST")), None);
+    let mut printed = trace.lines().filter(|line| line.contains(&own));
+    printed.find(|line| line.contains(" ACK ")).expect("it has followed");
+    assert_eq!(printed.find(|line| line.contains("PRE_VOTE_REQUEST")), None);
 }
 
-/// Large values that are on their way must not keep the members from each other.
+/// Large values must not delay heartbeats.
 #[test]
-fn large_values_in_flight_move_no_office() {
+fn large_values_in_flight_cause_no_election() {
     const CONNECTIONS: usize = 10;
     const VALUES: usize = 6;
     let cluster = Cluster::start_with(3, 0, &["--quorum-timeout-ms", "60000"]);

@@ -5,12 +5,12 @@ use kvorum_protocol::binary::{CONNECTION_ID, PREFACE};
 use rand::rngs::StdRng;
 use rand::{Rng as _, RngExt as _, SeedableRng as _};
 
-use super::{MIB, SLACK_BYTES, assert_serves, farewell, get, set, wait_for_clients};
+use super::{MIB, SLACK_BYTES, assert_serves, get, read_until_closed, set, wait_for_clients};
 use crate::support::resources::resident_bytes;
 use crate::support::server::Server;
 
 #[test]
-fn garbage_crashes_nothing_and_disturbs_nobody() {
+fn garbage_affects_neither_the_server_nor_other_clients() {
     let server = Server::start(&[]);
     let mut good = server.text();
     assert_eq!(good.ask("SET k v"), "OK");
@@ -69,7 +69,7 @@ fn a_tls_client_gets_an_error_from_a_server_without_tls() {
 }
 
 #[test]
-fn a_preface_is_answered_when_it_is_known_what_it_is() {
+fn a_preface_is_answered_once_it_is_recognized() {
     let server = Server::start(&[]);
     let mut unfinished = server.raw();
     unfinished.send(&PREFACE[..5]);
@@ -87,7 +87,7 @@ fn a_preface_is_answered_when_it_is_known_what_it_is() {
 }
 
 #[test]
-fn a_damaged_frame_ends_the_connection_behind_the_replies_before_it() {
+fn a_damaged_frame_closes_the_connection_after_earlier_replies() {
     let server = Server::start(&[]);
     let good = [PREFACE.to_vec(), set(1, "k", b"v"), get(2, "k")].concat();
     let damaged = {
@@ -113,15 +113,15 @@ fn a_damaged_frame_ends_the_connection_behind_the_replies_before_it() {
     for (bad, code) in cases {
         let mut client = server.raw();
         client.send_if_possible(&[good.clone(), bad, get(5, "k")].concat());
-        let (mut answered, farewell) = farewell(&mut client);
+        let (mut answered, read_until_closed) = read_until_closed(&mut client);
         answered.sort_unstable();
-        assert_eq!((answered, farewell), (vec![1, 2], Some(code)));
+        assert_eq!((answered, read_until_closed), (vec![1, 2], Some(code)));
     }
     assert_eq!(server.text().ask("GET k"), "VALUE v");
 }
 
 #[test]
-fn lengths_over_the_limit_are_refused_before_anything_comes() {
+fn lengths_over_the_limit_are_refused_before_the_payload_arrives() {
     let server = Server::start(&[]);
     for (claim, refusal) in [
         ("*2097154\r\n", "-ERR Protocol error: invalid multibulk length\r\n"),
@@ -137,9 +137,9 @@ fn lengths_over_the_limit_are_refused_before_anything_comes() {
     assert_serves(&server);
 }
 
-/// Memory follows what has arrived, not what is claimed.
+/// Memory grows with the received bytes, and not with the declared length.
 #[test]
-fn claims_within_the_limits_take_no_memory() {
+fn declared_lengths_allocate_no_memory() {
     let server = Server::start(&[]);
     let large = u32::try_from(8 * MIB).expect("it fits").to_le_bytes();
     let before = resident_bytes(server.pid());

@@ -3,16 +3,16 @@
 use redis::Value;
 
 use super::assert_serves;
-use crate::support::resp::spell;
+use crate::support::resp::encode_text;
 use crate::support::server::Server;
 
-/// What a connection may have done, by the commands that bring it there.
+/// The commands that produce each connection state.
 const STATES: [&[&str]; 10] = [
     &[],
     &["HELLO 3"],
     &["READONLY"],
     &["HELLO 3", "CLIENT SETNAME a", "RESET"],
-    // What changes or shows the connection's state waits for the answer of these.
+    // Commands that read or change the connection's state wait for these replies.
     &["SET k v", "DEL k", "GET k"],
     &["SET k v", "WAIT 1 0"],
     &["MULTI"],
@@ -21,7 +21,7 @@ const STATES: [&[&str]; 10] = [
     &["QUIT"],
 ];
 
-/// All names, as COMMAND tells them; `client id` for a subcommand.
+/// Returns all names from COMMAND, with subcommands in the form `client id`.
 fn names(server: &Server) -> Vec<String> {
     let client = redis::Client::open(format!("redis://{}/", server.address())).expect("an address");
     let mut connection = client.get_connection().expect("the server accepts connections");
@@ -37,13 +37,13 @@ fn names(server: &Server) -> Vec<String> {
     names
 }
 
-/// As an array of the words.
+/// Encodes a line as a RESP array.
 fn command(line: &str) -> String {
-    spell(&line.split(' ').collect::<Vec<_>>())
+    encode_text(&line.split(' ').collect::<Vec<_>>())
 }
 
 #[test]
-fn no_command_ends_the_server_in_any_state_of_a_connection() {
+fn no_command_crashes_the_server_in_any_connection_state() {
     let server = Server::start(&[]);
     let names = names(&server);
     assert!(names.len() > 40 && names.iter().any(|name| name == "client id"), "{names:?}");
@@ -52,7 +52,7 @@ fn no_command_ends_the_server_in_any_state_of_a_connection() {
         for arguments in ["", " 1", " 1 1", " 1 1 1", &" 1".repeat(9)] {
             for state in STATES {
                 let line = format!("{name}{arguments}");
-                // Behind MULTI the last word would only be queued, and who listens may not say it.
+                // The final command would be queued after MULTI, and refused for a subscriber.
                 let lines = state.iter().copied().chain([&*line, "RESET", "ECHO the-end"]);
                 let mut client = server.raw();
                 client.send_if_possible(lines.map(command).collect::<String>().as_bytes());
@@ -63,7 +63,7 @@ fn no_command_ends_the_server_in_any_state_of_a_connection() {
                 let may_block = ["bl", "br", "bz"].iter().any(|prefix| name.starts_with(prefix));
                 let is_over = name == "quit" || state == ["QUIT"] || may_block && !is_answered;
                 let replies = replies.escape_ascii();
-                assert!(is_answered != is_over, "{line} behind {state:?}: {replies}");
+                assert!(is_answered != is_over, "{line} after {state:?}: {replies}");
             }
         }
     }

@@ -17,7 +17,7 @@ use crate::support::server::Server;
 use crate::support::{PATIENCE, deadline};
 
 #[test]
-fn a_storm_beyond_the_limit_is_told_so_and_passes() {
+fn a_connection_flood_is_rejected_and_the_server_recovers() {
     allow_many_files();
     const SERVED: usize = 50;
     const STORM: usize = 4000;
@@ -32,7 +32,7 @@ fn a_storm_beyond_the_limit_is_told_so_and_passes() {
             assert_eq!(old.ask("GET k"), "VALUE v");
         }
     }
-    // Those behind the first have said nothing, so nothing takes the reply away from them.
+    // The surplus clients have sent nothing, so no reset discards their reply.
     for refused in crowd.split_off(SERVED - 1) {
         let mut refused = refused;
         let line = refused.line().expect("a reason");
@@ -60,7 +60,7 @@ fn a_server_out_of_descriptors_neither_spins_nor_stops() {
     let pid = Pid::from_raw(i32::try_from(server.pid()).expect("it fits"));
     let mut old = server.text();
     assert_eq!(old.ask("SET k v"), "OK");
-    // Until the next segment of the log is made, that needs descriptors now and then.
+    // Allocating the next log segment briefly uses descriptors.
     while !server.data().join("segment-0000000000000002.log").exists() {
         assert_eq!(old.ask("GET k"), "VALUE v");
     }
@@ -88,16 +88,16 @@ fn a_server_out_of_descriptors_neither_spins_nor_stops() {
     assert_serves(&server);
 }
 
-/// CPU time of the server while `quiet`, which is owed nothing, hears nothing for a second.
+/// Checks the server's CPU time during one second in which `quiet` receives nothing.
 fn assert_idle(server: &Server, quiet: &mut Raw) {
     let before = cpu_time(server.pid());
-    assert!(!quiet.hears_within(Duration::from_secs(1)));
+    assert!(!quiet.is_readable_within(Duration::from_secs(1)));
     let used = cpu_time(server.pid()) - before;
     assert!(used <= Duration::from_millis(30), "{used:?} of a second");
 }
 
 #[test]
-fn nobody_who_does_nothing_costs_anything() {
+fn idle_clients_use_no_cpu() {
     allow_many_files();
     let server = Server::start(&[]);
     let mut quiet = server.raw();
@@ -115,7 +115,7 @@ fn nobody_who_does_nothing_costs_anything() {
         client.send(start);
         crowd.push(client);
     }
-    // Some have asked for more than they read, and some have gone half-way.
+    // Some clients have unread replies, and some have sent a partial request.
     assert_eq!(server.text().ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
     for _ in 0..5 {
         let mut client = server.raw();
@@ -131,7 +131,7 @@ fn nobody_who_does_nothing_costs_anything() {
     let deadline = deadline();
     loop {
         let before = cpu_time(server.pid());
-        assert!(!quiet.hears_within(Duration::from_millis(500)));
+        assert!(!quiet.is_readable_within(Duration::from_millis(500)));
         if cpu_time(server.pid()) - before <= Duration::from_millis(10) {
             break;
         }
@@ -141,7 +141,7 @@ fn nobody_who_does_nothing_costs_anything() {
 }
 
 #[test]
-fn a_flood_of_one_client_leaves_room_for_another() {
+fn a_flooding_client_does_not_starve_another() {
     const COMMANDS: usize = 1_000_000;
     let server = Server::start(&[]);
     let mut other = server.text();
@@ -173,13 +173,13 @@ fn a_flood_of_one_client_leaves_room_for_another() {
             asked += 1;
         }
     });
-    // It is served in each of the turns that the flood takes, of which there are many.
+    // The client is served in each of the flood's many turns.
     assert!(asked >= 20, "served {asked} times during the flood");
     assert!(resident_bytes_max(server.pid()) < before + 2 * SLACK_BYTES + 64 * MIB);
 }
 
 #[test]
-fn resets_in_the_middle_of_replies_leave_nothing_behind() {
+fn resets_during_replies_leak_nothing() {
     let server = Server::start(&[]);
     let mut good = server.text();
     assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");

@@ -22,7 +22,7 @@ use crate::support::server::Server;
 
 const MIB: usize = 1 << 20;
 
-/// What a process may grow by for reasons of its own: buffers that are kept, the allocator.
+/// The allowance for retained buffers and allocator overhead.
 const SLACK_BYTES: usize = 24 * MIB;
 
 /// A frame of the binary protocol.
@@ -40,8 +40,8 @@ fn set(id: u32, key: &str, value: &[u8]) -> Vec<u8> {
     frame(id, &Request::Write(Command::new(Op::Set { key: key.as_bytes(), value })))
 }
 
-/// What a binary client was told until the connection was closed, and with what farewell.
-fn farewell(connection: &mut Raw) -> (Vec<u32>, Option<ErrorCode>) {
+/// Returns the ids of a binary client's replies, and the error that closed its connection.
+fn read_until_closed(connection: &mut Raw) -> (Vec<u32>, Option<ErrorCode>) {
     let bytes = connection.rest();
     let mut rest = bytes.strip_prefix(&PREFACE[..]).expect("the server says what it speaks");
     let mut answered = Vec::new();
@@ -49,7 +49,7 @@ fn farewell(connection: &mut Raw) -> (Vec<u32>, Option<ErrorCode>) {
         rest = &rest[length..];
         match frame.response {
             Response::Error { code, .. } if frame.id == CONNECTION_ID => {
-                assert!(rest.is_empty(), "something comes behind the farewell");
+                assert!(rest.is_empty(), "data follows the closing error");
                 return (answered, Some(code));
             }
             _ => answered.push(frame.id),
@@ -63,30 +63,30 @@ fn assert_serves(server: &Server) {
     assert_eq!(server.text().ask("PING"), "PONG");
 }
 
-/// Waits until the server has given up all connections but so many, and the one that asks.
-fn wait_for_clients(server: &Server, wished: usize) {
+/// Waits until the server has the expected number of clients, besides the observer.
+fn wait_for_clients(server: &Server, expected: usize) {
     let mut observer = server.raw();
     let deadline = deadline();
     loop {
         observer.send_if_possible(b"*2\r\n$4\r\nINFO\r\n$7\r\nclients\r\n");
         let Some(info) = observer.resp_reply().ok().and_then(|reply| reply.bulk) else {
-            // There is no place for it yet.
+            // The server is still at its connection limit.
             assert!(Instant::now() < deadline, "the crowd does not go away");
             observer = server.raw();
             continue;
         };
         let info = String::from_utf8(info).unwrap();
         let found = info.lines().find_map(|line| line.strip_prefix("connected_clients:"));
-        let found = found.expect("INFO tells").parse::<usize>().expect("a number");
-        if found == wished + 1 {
+        let found = found.expect("INFO has the field").parse::<usize>().expect("a number");
+        if found == expected + 1 {
             return;
         }
-        assert!(Instant::now() < deadline, "{found} clients and not {wished} + 1");
+        assert!(Instant::now() < deadline, "{found} clients and not {expected} + 1");
         thread::yield_now();
     }
 }
 
-/// This process needs as many descriptors as the crowds it sends.
+/// Raises this process's descriptor limit, for connection floods.
 fn allow_many_files() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }).expect("up to the maximum");

@@ -8,14 +8,14 @@ use std::time::Instant;
 use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_request};
 use kvorum_protocol::{KeyList, Limits, LogIndex, Read, Request, Response};
 
-use super::{MIB, SLACK_BYTES, farewell, get, set};
+use super::{MIB, SLACK_BYTES, get, read_until_closed, set};
 use crate::support::client::Raw;
 use crate::support::resources::resident_bytes_max;
 use crate::support::server::Server;
 use crate::support::{PATIENCE, deadline};
 
 #[test]
-fn whoever_does_not_read_is_not_served_and_nobody_else_notices() {
+fn only_the_client_that_does_not_read_is_paused() {
     let server = Server::start(&[]);
     let mut good = server.text();
     assert_eq!(good.ask(&format!("SET big {}", "x".repeat(MIB))), "OK");
@@ -35,7 +35,7 @@ fn whoever_does_not_read_is_not_served_and_nobody_else_notices() {
         assert_eq!(good.ask(&format!("SET k{n} v")), "OK");
         assert_eq!(good.ask(&format!("GET k{n}")), "VALUE v");
     }
-    // What stops them is the soft limit on a connection's replies, not the hard one.
+    // The soft limit on unread replies pauses these clients before the hard limit applies.
     let grown = resident_bytes_max(server.pid()) - before;
     assert!(grown < CLIENTS * 4 * MIB + SLACK_BYTES, "grown by {} MiB", grown / MIB);
     for client in &mut slow {
@@ -43,9 +43,9 @@ fn whoever_does_not_read_is_not_served_and_nobody_else_notices() {
     }
 }
 
-/// Large values leave by a way of their own, as far as the client reads.
+/// Large values have a separate send path, which advances as the client reads.
 #[test]
-fn values_of_every_size_come_whole_and_in_order() {
+fn values_of_every_size_arrive_intact_and_in_order() {
     const ROUNDS: usize = 20;
     let server = Server::start(&[]);
     let sizes = [3, 5_000, 70_000, 3 * MIB, 0, 70_001, 5_001];
@@ -55,7 +55,7 @@ fn values_of_every_size_come_whole_and_in_order() {
     writer.send(&PREFACE);
     values.iter().for_each(|(id, value)| writer.send(&set(*id, &id.to_string(), value)));
     writer.finish();
-    assert_eq!(farewell(&mut writer).0.len(), values.len());
+    assert_eq!(read_until_closed(&mut writer).0.len(), values.len());
 
     let mut resp = server.raw();
     let (mut requests, mut expected) = (Vec::new(), Vec::new());
@@ -87,7 +87,7 @@ fn values_of_every_size_come_whole_and_in_order() {
     assert!(rest.is_empty());
 }
 
-/// Reads behind a write wait for it, and are answered all at once.
+/// Reads after a write wait for it, and then complete together.
 #[test]
 fn reads_that_wait_for_a_write_are_bounded_too() {
     const REPLIES: usize = 500;
@@ -100,7 +100,7 @@ fn reads_that_wait_for_a_write_are_bounded_too() {
     let mut binary = server.raw();
     greedy.send(&[b"SET k v\n".to_vec(), b"GET big\n".repeat(REPLIES)].concat());
     binary.send(&[PREFACE.to_vec(), set(1, "k", b"v"), get(2, "big").repeat(REPLIES)].concat());
-    // One that nobody can know the length of beforehand.
+    // The length of this value is unknown when the reads are admitted.
     let value = vec![b'y'; MIB];
     own.send(&[b"SET own ", &value[..], b"\n", &b"GET own\n".repeat(REPLIES)].concat());
     for n in 0..100 {
@@ -108,7 +108,7 @@ fn reads_that_wait_for_a_write_are_bounded_too() {
     }
     let grown = resident_bytes_max(server.pid()) - before;
     assert!(grown < 3 * 8 * MIB + SLACK_BYTES, "grown by {} MiB", grown / MIB);
-    // Who reads them gets them.
+    // The clients get all replies once they read.
     for client in [&mut greedy, &mut own] {
         assert_eq!(client.line().as_deref(), Some("OK"));
         for _ in 0..REPLIES {
@@ -116,10 +116,10 @@ fn reads_that_wait_for_a_write_are_bounded_too() {
         }
     }
     binary.finish();
-    assert_eq!(farewell(&mut binary).0.len(), 1 + REPLIES);
+    assert_eq!(read_until_closed(&mut binary).0.len(), 1 + REPLIES);
 }
 
-/// Reads can be made to wait for something that does not come.
+/// A read can wait for a version that never arrives.
 #[test]
 fn requests_that_wait_are_bounded() {
     let server = Server::start(&[]);
@@ -142,7 +142,7 @@ fn requests_that_wait_are_bounded() {
             greedy.send(&request);
         }
         greedy.finish();
-        farewell(&mut greedy).0.len()
+        read_until_closed(&mut greedy).0.len()
     });
     while !greedy.is_finished() {
         assert_eq!(good.ask("SET k v"), "OK");
@@ -153,7 +153,7 @@ fn requests_that_wait_are_bounded() {
     assert!(grown < 128 * MIB, "grown by {} MiB", grown / MIB);
 }
 
-/// Whoever reads at its own pace never lets the replies run out.
+/// The output buffer of a slow reader never becomes empty.
 #[test]
 fn a_steady_slow_reader_does_not_make_the_server_grow() {
     const REPLIES: usize = 300;
@@ -206,11 +206,11 @@ fn requests_may_come_byte_by_byte_in_every_protocol() {
         assert_eq!(pace.ask("PING"), "PONG");
     }
     slow.finish();
-    assert_eq!(farewell(&mut slow), (vec![1, 2], None));
+    assert_eq!(read_until_closed(&mut slow), (vec![1, 2], None));
 }
 
 #[test]
-fn whoever_has_said_all_still_gets_all_replies() {
+fn a_half_closed_client_gets_all_replies() {
     const REQUESTS: u32 = 2000;
     let server = Server::start(&[]);
     let mut text = server.raw();
@@ -231,14 +231,14 @@ fn whoever_has_said_all_still_gets_all_replies() {
         assert_eq!(resp.bytes(10), format!("$4\r\n{n:4}\r\n").as_bytes());
     }
     assert_eq!((text.line(), resp.line()), (None, None));
-    let (mut answered, farewell) = farewell(&mut binary);
+    let (mut answered, read_until_closed) = read_until_closed(&mut binary);
     answered.sort_unstable();
-    assert_eq!((answered, farewell), ((0..2 * REQUESTS).collect(), None));
+    assert_eq!((answered, read_until_closed), ((0..2 * REQUESTS).collect(), None));
 }
 
-/// The patience with a client that does not close its end is not for one that is owed replies.
+/// The linger timeout does not apply while replies are pending.
 #[test]
-fn whoever_reads_slowly_gets_all_replies_after_half_a_request_too() {
+fn a_slow_reader_gets_all_replies_after_a_partial_request() {
     let server = Server::start(&[]);
     let mut good = server.text();
     // Of these lengths, some fill the kernel's buffers and leave little of the reply behind.

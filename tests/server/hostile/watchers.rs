@@ -12,7 +12,7 @@ use crate::support::client::Text;
 use crate::support::resources::resident_bytes_max;
 use crate::support::server::Server;
 
-/// Sets a key to the numbers from `first` on, each with much behind it.
+/// Sets a key to padded numbers, starting at `first`.
 fn fill(server: &Server, first: usize, count: usize) {
     const AT_ONCE: usize = 100;
     let mut writer = server.raw();
@@ -26,7 +26,7 @@ fn fill(server: &Server, first: usize, count: usize) {
     }
 }
 
-/// The next value that a watcher is told; `None` when it is told that it is behind.
+/// Returns a watcher's next value, or `None` if it has fallen behind the history.
 fn value(watcher: &mut Text) -> Option<usize> {
     loop {
         let line = watcher.reply();
@@ -40,7 +40,7 @@ fn value(watcher: &mut Text) -> Option<usize> {
 }
 
 #[test]
-fn a_slow_watcher_costs_nothing_and_hears_everything_that_is_kept() {
+fn a_slow_watcher_costs_no_memory_and_receives_all_retained_changes() {
     let server = Server::start(&[]);
     // From now on the history and the log take no more memory.
     const FIRST: usize = 2500;
@@ -60,7 +60,7 @@ fn a_slow_watcher_costs_nothing_and_hears_everything_that_is_kept() {
             assert_eq!(value(&mut watcher), Some(n));
         }
     }
-    // Beyond what is kept the others are told so, behind what is true.
+    // Watchers that fall behind the history get an error after a correct prefix.
     const LAST: usize = KEPT + 5000;
     fill(&server, KEPT, LAST - KEPT);
     for mut watcher in watchers.drain(..5) {
@@ -75,7 +75,7 @@ fn a_slow_watcher_costs_nothing_and_hears_everything_that_is_kept() {
 }
 
 #[test]
-fn a_crowd_hears_a_change_and_holds_nobody_up() {
+fn many_watchers_receive_a_change_without_blocking_other_clients() {
     allow_many_files();
     let server = Server::start(&[]);
     let mut crowd: Vec<Text> = (0..3000).map(|_| server.text()).collect();
@@ -92,7 +92,7 @@ fn a_crowd_hears_a_change_and_holds_nobody_up() {
     for watcher in &mut crowd {
         (0..5).for_each(|n| assert_eq!(value(watcher), Some(n)));
     }
-    // All go at once, some of them in the middle of a change.
+    // All watchers disconnect at once, some in the middle of an event.
     writer.ask("SET k 5");
     drop(crowd);
     assert_eq!(writer.ask("SET k 6"), "OK");
@@ -100,7 +100,7 @@ fn a_crowd_hears_a_change_and_holds_nobody_up() {
 }
 
 #[test]
-fn whoever_wants_to_watch_too_much_is_refused() {
+fn watches_beyond_the_limits_are_refused() {
     let server = Server::start(&[]);
     let watch = |id, prefix: &[u8]| {
         let watch = Watch { database: 0, prefix, is_whole_key: false, from: None };
@@ -114,7 +114,7 @@ fn whoever_wants_to_watch_too_much_is_refused() {
     greedy.write_all(&requests).unwrap();
     let refusal = refusal(&mut greedy);
     assert!(refusal.starts_with("BadRequest this connection has"), "{refusal}");
-    // Long prefixes: there is a limit for all of them, too.
+    // The total length of the prefixes is limited too.
     let mut large = std::net::TcpStream::connect(server.address()).unwrap();
     large.write_all(&PREFACE).unwrap();
     for n in 0..600 {
@@ -124,7 +124,7 @@ fn whoever_wants_to_watch_too_much_is_refused() {
     }
     let refusal = self::refusal(&mut large);
     assert!(refusal.starts_with("Busy the watches on this node have reached"), "{refusal}");
-    // They cost those who write little, and give everything back.
+    // The watches barely slow writers, and release all their resources.
     let began = Instant::now();
     fill(&server, 0, 1000);
     println!("1000 SETs beside {WATCHES_PER_CONNECTION_MAX} watches took {:?}", began.elapsed());
@@ -135,7 +135,7 @@ fn whoever_wants_to_watch_too_much_is_refused() {
     });
 }
 
-/// The first error that a client is told.
+/// Returns the first error that a client receives.
 fn refusal(client: &mut std::net::TcpStream) -> String {
     let mut input = Vec::new();
     let mut at = PREFACE.len();

@@ -5,31 +5,31 @@ use crate::support::client::Raw;
 use crate::support::http::get;
 use crate::support::resources::resident_bytes;
 
-/// The node serves, and says so.
-fn goes_on(server: &crate::support::server::Server, http: &str) {
+/// Asserts that the node serves requests and reports itself healthy.
+fn assert_healthy(server: &crate::support::server::Server, http: &str) {
     assert_eq!(server.text().ask("SET key value"), "OK");
     assert_eq!(server.text().ask("GET key"), "VALUE value");
     assert_eq!([get(http, "/livez").status, get(http, "/readyz").status], [200, 200]);
 }
 
 #[test]
-fn a_crowd_that_never_finishes_keeps_nobody_out() {
+fn unfinished_requests_do_not_block_other_clients() {
     let (server, http) = start(&[]);
     let mut crowd: Vec<Raw> = (0..500).map(|_| Raw::connect(&http)).collect();
     for (at, client) in crowd.iter_mut().enumerate() {
-        // Those that were here first may have had to go.
+        // The oldest connections may have been evicted.
         client.send_if_possible(&b"GET / HTTP/1.1\r\nHost: a\r\n"[..at % 25]);
     }
-    goes_on(&server, &http);
+    assert_healthy(&server, &http);
     // A byte more from each, and again.
     for client in &mut crowd {
         client.send_if_possible(b"x");
     }
-    goes_on(&server, &http);
+    assert_healthy(&server, &http);
 }
 
 #[test]
-fn who_does_not_read_takes_no_memory() {
+fn a_client_that_does_not_read_costs_no_memory() {
     let (server, http) = start(&[]);
     let before = resident_bytes(server.pid());
     let ask = "GET / HTTP/1.1\r\nHost: a\r\n\r\n".repeat(100);
@@ -37,13 +37,13 @@ fn who_does_not_read_takes_no_memory() {
     for client in &mut deaf {
         client.send_if_possible(ask.as_bytes());
     }
-    goes_on(&server, &http);
+    assert_healthy(&server, &http);
     let grown = resident_bytes(server.pid()).saturating_sub(before);
     assert!(grown < 64 << 20, "{grown} bytes");
 }
 
 #[test]
-fn what_is_no_request_gets_one_answer_and_an_end() {
+fn a_malformed_request_gets_one_response_and_is_closed() {
     let (server, http) = start(&[]);
     let long = format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}\r\n\r\n", "a".repeat(100_000));
     let lines = format!("GET / HTTP/1.1\r\n{}\r\n", "A: b\r\n".repeat(1000));
@@ -66,11 +66,11 @@ fn what_is_no_request_gets_one_answer_and_an_end() {
         assert!(answer.starts_with(&format!("HTTP/1.1 {status} ")), "{start:?}: {answer}");
         assert_eq!(answer.matches("\r\nDate: ").count(), 1, "{start:?}: {answer}");
     }
-    goes_on(&server, &http);
+    assert_healthy(&server, &http);
 }
 
 #[test]
-fn requests_may_come_in_a_row_and_in_pieces() {
+fn requests_can_be_pipelined_and_fragmented() {
     let (_server, http) = start(&[]);
     let mut client = Raw::connect(&http);
     client.send(b"GET /livez HTTP/1.1\r\nHost: a\r\n\r\nHEAD /livez HTTP/1.1\r\nHo");

@@ -13,23 +13,23 @@ use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::{deadline, until};
 
-/// Runs promtool, which judges what it reads.
+/// Runs promtool, which must accept the input.
 fn promtool(arguments: &[&str], input: &str) {
     let output = Command::new("promtool").args(arguments).run_with_input(input);
-    let said = [output.stdout, output.stderr].concat();
-    let said = String::from_utf8_lossy(&said);
-    assert!(output.status.success() && said.is_empty(), "promtool {arguments:?}: {said}");
+    let printed = [output.stdout, output.stderr].concat();
+    let printed = String::from_utf8_lossy(&printed);
+    assert!(output.status.success() && printed.is_empty(), "promtool {arguments:?}: {printed}");
 }
 
 #[test]
-fn prometheus_has_nothing_to_say_against_them() {
+fn promtool_accepts_the_metrics() {
     let (server, http) = start(&["--memory-max", "1gb"]);
     assert_eq!(server.text().ask("SET a b"), "OK");
     promtool(&["check", "metrics"], &get(&http, "/metrics").body);
 }
 
 #[test]
-fn requests_are_counted_by_what_they_do() {
+fn requests_are_counted_by_kind() {
     let (server, http) = start(&[]);
     let mut resp = redis::Client::open(format!("redis://{}", server.address()))
         .and_then(|client| client.get_connection())
@@ -65,16 +65,16 @@ fn requests_are_counted_by_what_they_do() {
 }
 
 #[test]
-fn what_is_refused_is_counted_by_its_reason() {
+fn refusals_are_counted_by_reason() {
     let (server, http) = start(&["--memory-max", "1kb"]);
     assert!(server.text().ask(&format!("SET key {}", "v".repeat(2000))).contains("MEMORY_LIMIT"));
     let name = "kvorum_requests_refused_total{reason=\"memory_limit\"}";
     assert_eq!(metric(&http, name), Some(1.0));
 }
 
-/// Also what never becomes a request, in each protocol.
+/// This includes input that fails to parse.
 #[test]
-fn what_is_wrong_or_forbidden_is_counted_in_each_protocol() {
+fn invalid_and_forbidden_requests_are_counted_in_each_protocol() {
     let (server, http) = start(&[]);
     let refused = |reason: &str| {
         metric(&http, &format!("kvorum_requests_refused_total{{reason=\"{reason}\"}}")).unwrap()
@@ -103,9 +103,9 @@ fn what_is_wrong_or_forbidden_is_counted_in_each_protocol() {
     admin.ask(&["AUTH", "root", "secret"]);
     admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
     assert_eq!(admin.next(), "+OK ");
-    let mut stranger = Resp::connect(server.address());
-    stranger.send(&["GET", "a"]);
-    assert!(stranger.next().starts_with("-NOAUTH "));
+    let mut anonymous = Resp::connect(server.address());
+    anonymous.send(&["GET", "a"]);
+    assert!(anonymous.next().starts_with("-NOAUTH "));
     let mut binary = server.binary();
     let read = Request::Read(Read::Get(b"a"));
     binary.call(RequestHead::default(), &read, deadline()).expect("an answer");
@@ -113,7 +113,7 @@ fn what_is_wrong_or_forbidden_is_counted_in_each_protocol() {
 }
 
 #[test]
-fn the_end_of_the_certificate_is_told() {
+fn the_certificate_expiry_time_is_exported() {
     let certificates = Certificates::new();
     let flags = certificates.flags("node");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -126,7 +126,7 @@ fn the_end_of_the_certificate_is_told() {
 }
 
 #[test]
-fn a_certificate_whose_time_is_over_is_called_so() {
+fn an_expired_certificate_is_reported() {
     let certificates = Certificates::new();
     certificates.expire_node();
     let flags = certificates.flags("node");
@@ -139,7 +139,7 @@ fn a_certificate_whose_time_is_over_is_called_so() {
 }
 
 #[test]
-fn relaxed_promises_are_named() {
+fn relaxed_guarantees_are_reported() {
     let (_server, http) = start(&["--fsync", "never"]);
     assert_eq!(metric(&http, "kvorum_relaxed{promise=\"fsync\"}"), Some(1.0));
     assert_eq!(metric(&http, "kvorum_relaxed{promise=\"w\"}"), Some(0.0));

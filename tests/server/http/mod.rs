@@ -68,9 +68,9 @@ fn no_path_exposes_keys_values_or_clients() {
     for path in ["/", "/metrics", "/status.json", "/history.json", "/readyz?verbose", "/secretkey"]
     {
         let answer = get(&http, path);
-        let said = format!("{}{}", answer.head, answer.body);
-        assert!(!said.contains("secret"), "{path}: {said}");
-        assert!(!said.contains(&format!(":{own}")), "{path}: {said}");
+        let printed = format!("{}{}", answer.head, answer.body);
+        assert!(!printed.contains("secret"), "{path}: {printed}");
+        assert!(!printed.contains(&format!(":{own}")), "{path}: {printed}");
         assert!(answer.head.contains("Cache-Control: no-store"), "{path}: {}", answer.head);
     }
 }
@@ -92,9 +92,9 @@ fn the_page_loads_no_external_resources() {
 #[test]
 fn a_node_that_waits_to_join_is_live_but_not_ready() {
     let http = Place::free().client;
-    let nobody = Place::free().client;
+    let unreachable = Place::free().client;
     let data = tempfile::tempdir().expect("a temporary directory can be made");
-    let arguments = ["--id", "2", "--join", &nobody, "--http-listen", &http];
+    let arguments = ["--id", "2", "--join", &unreachable, "--http-listen", &http];
     let look = || {
         let live = try_get(&http, "/livez")?;
         let ready = get(&http, "/readyz");
@@ -103,7 +103,7 @@ fn a_node_that_waits_to_join_is_live_but_not_ready() {
         Some((live.status, ready.status, ready.body))
     };
     let mut seen = None;
-    Server::start_at_home_and_kill(data.path(), &arguments, || {
+    Server::start_without_listen_and_kill(data.path(), &arguments, || {
         seen = look();
         seen.is_some()
     });

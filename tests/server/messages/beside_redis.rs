@@ -8,10 +8,10 @@ use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
 
-/// The connections to one of the two.
+/// The connections to one of the two servers.
 struct Side {
     connections: Vec<Resp>,
-    /// Their numbers, as the server has them.
+    /// Their client ids.
     ids: Vec<String>,
 }
 
@@ -26,36 +26,36 @@ impl Side {
         Side { connections, ids }
     }
 
-    /// Carries out a step, `2 GET key` for the third connection, and tells what each hears of it.
-    /// `$1` stands for the number of the second. A transaction is one step, with `|` between its
-    /// commands.
+    /// Executes a step, such as `2 GET key` on the third connection, and returns the messages of
+    /// each connection. `$1` is the client id of the second. A transaction is one step, with `|`
+    /// between its commands.
     fn take(&mut self, step: &str) -> Vec<Vec<String>> {
-        let (who, command) = step.split_once(' ').expect("a number and a command");
-        let who: usize = who.parse().expect("a number");
-        let mut heard = vec![Vec::new(); self.connections.len()];
+        let (sender, command) = step.split_once(' ').expect("a number and a command");
+        let sender: usize = sender.parse().expect("a number");
+        let mut received = vec![Vec::new(); self.connections.len()];
         for command in command.split(" | ") {
             let words = command.split(' ').map(|word| {
                 let at = word.strip_prefix('$').and_then(|at| at.parse::<usize>().ok());
                 at.map_or(word, |at| self.ids[at].as_str())
             });
-            self.connections[who].send(&words.collect::<Vec<_>>());
+            self.connections[sender].send(&words.collect::<Vec<_>>());
         }
-        // The others have heard of it when it is answered.
-        heard[who] = self.connections[who].heard();
-        for (heard, connection) in heard.iter_mut().zip(&mut self.connections) {
-            heard.extend(connection.heard());
-            // It tells the version.
-            heard.retain(|text| !text.starts_with("%7 $6 server "));
+        // The pushes to other connections are queued before the reply.
+        received[sender] = self.connections[sender].received();
+        for (received, connection) in received.iter_mut().zip(&mut self.connections) {
+            received.extend(connection.received());
+            // The reply to HELLO contains the server's version.
+            received.retain(|text| !text.starts_with("%7 $6 server "));
         }
         if command.starts_with("CLIENT") {
             let ids = self.ids.iter().enumerate();
             for (at, id) in ids {
-                for text in heard.iter_mut().flatten() {
+                for text in received.iter_mut().flatten() {
                     *text = text.replace(&format!("redirect :{id} "), &format!("redirect ${at} "));
                 }
             }
         }
-        heard
+        received
     }
 }
 
@@ -75,7 +75,7 @@ fn compare(steps: &str) {
 }
 
 #[test]
-fn messages_reach_those_who_listen() {
+fn messages_reach_their_subscribers() {
     compare(
         "0 SUBSCRIBE a b a
         0 GET k
@@ -128,7 +128,7 @@ fn messages_reach_those_who_listen() {
 }
 
 #[test]
-fn clients_are_told_what_is_out_of_date() {
+fn tracking_clients_receive_invalidations() {
     compare(
         "0 CLIENT TRACKINGINFO
         0 CLIENT GETREDIR
@@ -228,7 +228,7 @@ fn clients_are_told_what_is_out_of_date() {
 }
 
 #[test]
-fn transactions_keep_what_they_watch_and_select() {
+fn transactions_honour_watch_and_select() {
     compare(
         "0 WATCH a
         0 EXEC
@@ -253,7 +253,7 @@ fn transactions_keep_what_they_watch_and_select() {
 }
 
 #[test]
-fn questions_about_the_node_are_read_alike() {
+fn introspection_commands_are_parsed_as_in_redis() {
     compare(
         "0 SLOWLOG GET x
         0 SLOWLOG GET -2
@@ -263,7 +263,7 @@ fn questions_about_the_node_are_read_alike() {
     );
 }
 
-/// What writes, and in which words Redis tells of it.
+/// Write commands whose keyspace events are compared.
 const WRITES: &str = "
     SET a 1; SET a 2 EX 100; SET a 2 KEEPTTL; SET a 3 NX; SET a 3 XX GET; SET f 1 EX 100;
     SETNX a 1; SETNX b 1; SETEX a 100 x; PSETEX a 100000 x; GETSET a 1; GETDEL a; GETDEL a;
@@ -304,7 +304,7 @@ const WRITES: &str = "
     FUNCTION RESTORE x; SELECT 3; SET other 1";
 
 #[test]
-fn who_asks_for_other_messages_keeps_its_copies() {
+fn changing_tracking_options_keeps_the_tracked_keys() {
     compare(
         "0 HELLO 3
         2 HELLO 3
@@ -318,9 +318,9 @@ fn who_asks_for_other_messages_keeps_its_copies() {
     );
 }
 
-/// The copies of who hears nothing of its own changes are of the values that it has written.
+/// A NOLOOP client caches the values that it has written.
 #[test]
-fn who_skips_its_own_changes_is_told_of_all_others() {
+fn noloop_skips_only_the_writes_of_its_own_client() {
     compare(
         "0 HELLO 3
         0 CLIENT TRACKING ON NOLOOP
@@ -342,7 +342,7 @@ fn who_skips_its_own_changes_is_told_of_all_others() {
 }
 
 #[test]
-fn who_hears_no_replies_hears_messages() {
+fn pushes_are_delivered_while_replies_are_off() {
     compare(
         "0 HELLO 3
         0 CLIENT REPLY OFF | SUBSCRIBE a b | GET k | UNSUBSCRIBE b | CLIENT REPLY ON
@@ -352,7 +352,7 @@ fn who_hears_no_replies_hears_messages() {
 }
 
 #[test]
-fn what_happens_to_keys_is_published_in_the_words_of_redis() {
+fn keyspace_events_match_those_of_redis() {
     let (redis, server) = (Redis::start(&[]), Server::start(&["--notify-keyspace-events", "Exg"]));
     let mut theirs = Side::new(&redis.address().to_string(), 2);
     let mut ours = Side::new(server.address(), 2);
@@ -403,7 +403,7 @@ fn arrays_emit_the_events_of_redis_8() {
 }
 
 #[test]
-fn the_end_of_a_key_is_published_once() {
+fn an_expiry_is_published_once() {
     let server = Server::start(&["--notify-keyspace-events", "KEx"]);
     let mut client = Resp::connect(server.address());
     let mut listener = Resp::connect(server.address());
@@ -418,12 +418,12 @@ fn the_end_of_a_key_is_published_once() {
         let by_event = "*4 $8 pmessage $6 __key* $22 __keyevent@0__:expired $1 k ";
         assert_eq!([listener.next(), listener.next()], [by_key, by_event]);
     }
-    assert_eq!(listener.heard(), Vec::<String>::new());
+    assert_eq!(listener.received(), Vec::<String>::new());
 }
 
-/// For commands that Redis does not have, in words that it has.
+/// Commands that Redis lacks use Redis's event names.
 #[test]
-fn who_gets_a_lock_is_published() {
+fn acquiring_a_lock_publishes_an_event() {
     let server = Server::start(&["--notify-keyspace-events", "EAn"]);
     let mut client = Resp::connect(server.address());
     let mut listener = Resp::connect(server.address());
@@ -432,9 +432,9 @@ fn who_gets_a_lock_is_published() {
     let lease = answer[0].split_whitespace().nth(1).unwrap().trim_start_matches(':');
     client.ask(&["LOCK", "job", "60000", "second"]);
     client.ask(&["LEASE", "REVOKE", lease]);
-    let heard = listener.heard().into_iter().map(|text| {
+    let received = listener.received().into_iter().map(|text| {
         let channel = text.split_whitespace().nth(6).unwrap();
         channel.strip_prefix("__keyevent@0__:").unwrap().to_owned()
     });
-    assert_eq!(heard.collect::<Vec<_>>(), ["new", "set", "del", "new", "set"]);
+    assert_eq!(received.collect::<Vec<_>>(), ["new", "set", "del", "new", "set"]);
 }

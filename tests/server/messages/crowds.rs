@@ -6,12 +6,12 @@ use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
 
-/// More than one who listens may leave unread.
+/// Enough messages to exceed a subscriber's output limit.
 const MESSAGES: usize = 1200;
 const MESSAGE_BYTES: usize = 50_000;
 
 #[test]
-fn one_who_does_not_read_is_closed_and_harms_nobody() {
+fn only_the_subscriber_that_does_not_read_is_closed() {
     let server = Server::start(&[]);
     let (mut deaf, mut listener) =
         (Resp::connect(server.address()), Resp::connect(server.address()));
@@ -31,16 +31,16 @@ fn one_who_does_not_read_is_closed_and_harms_nobody() {
     until("it is gone", || {
         (publisher.ask(&["PUBSUB", "NUMSUB", "news"]) == ["*2 $4 news :0 "]).then_some(())
     });
-    let mut heard = 0;
+    let mut received = 0;
     while deaf.try_next().is_some() {
-        heard += 1;
+        received += 1;
     }
-    assert!(heard < MESSAGES, "{heard} messages");
+    assert!(received < MESSAGES, "{received} messages");
 }
 
-/// However short the history is that watches read.
+/// Delivery does not depend on the size of the watch history.
 #[test]
-fn nothing_is_missed_of_many_messages_at_once() {
+fn a_burst_of_messages_is_delivered_completely() {
     const MANY: usize = 20_000;
     let server = Server::start(&["--history-bytes", "1"]);
     let mut listener = Resp::connect(server.address());
@@ -58,9 +58,9 @@ fn nothing_is_missed_of_many_messages_at_once() {
     publishers.into_iter().for_each(|publisher| publisher.join().unwrap());
 }
 
-/// However late its client closes the connection.
+/// The client may close its connection much later.
 #[test]
-fn who_has_quit_is_told_nothing() {
+fn no_message_is_delivered_after_quit() {
     let server = Server::start(&[]);
     let connect = || Resp::connect(server.address());
     let (mut gone, mut reader, mut writer) = (connect(), connect(), connect());
@@ -74,12 +74,12 @@ fn who_has_quit_is_told_nothing() {
     assert_eq!(writer.ask(&["PUBLISH", "news", "x"]), [":0 "]);
     assert_eq!(writer.ask(&["PUBSUB", "NUMSUB", "news"]), ["*2 $4 news :0 "]);
     writer.ask(&["SET", "k", "v"]);
-    assert_eq!(reader.heard(), [format!(">2 $21 tracking-redir-broken :{id} ")]);
+    assert_eq!(reader.received(), [format!(">2 $21 tracking-redir-broken :{id} ")]);
     assert!(reader.ask(&["CLIENT", "TRACKINGINFO"])[0].contains(" broken_redirect "));
 }
 
 #[test]
-fn everybody_hears_a_message() {
+fn every_subscriber_receives_a_message() {
     let server = Server::start(&[]);
     let mut listeners: Vec<Resp> = (0..500)
         .map(|number| {
@@ -94,6 +94,6 @@ fn everybody_hears_a_message() {
     for (number, listener) in listeners.iter_mut().enumerate() {
         assert_eq!(listener.next(), "*3 $7 message $3 all $2 hi ");
         let own = if number == 77 { vec!["*3 $7 message $5 own77 $3 you "] } else { Vec::new() };
-        assert_eq!(listener.heard(), own);
+        assert_eq!(listener.received(), own);
     }
 }

@@ -15,8 +15,8 @@ use crate::support::server::Server;
 use crate::support::{SetOnDrop, until};
 use crate::tls::Client;
 
-/// Commands, each with what it was about and its outcome.
-fn told(file: &Path) -> Vec<String> {
+/// Returns each audited command with its subject and its outcome.
+fn audited(file: &Path) -> Vec<String> {
     let text = fs::read_to_string(file).unwrap_or_default();
     let lines = text.lines().map(|line| {
         let line: Value = serde_json::from_str(line).unwrap_or_else(|_| panic!("no JSON: {line}"));
@@ -41,7 +41,7 @@ fn start(directory: &Path, arguments: &[&str]) -> Server {
 }
 
 #[test]
-fn changes_logins_and_refusals_are_written_and_no_values() {
+fn changes_logins_and_refusals_are_logged_without_values() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = start(directory.path(), &[]);
     let mut client = Resp::connect(server.address());
@@ -61,7 +61,7 @@ fn changes_logins_and_refusals_are_written_and_no_values() {
     server.terminate();
     let file = directory.path().join("audit.log");
     assert_eq!(
-        told(&file),
+        audited(&file),
         [
             "resp set a\\nb accepted",
             "resp mset c,d accepted",
@@ -77,9 +77,9 @@ fn changes_logins_and_refusals_are_written_and_no_values() {
     assert_eq!(fs::metadata(&file).unwrap().permissions().mode() & 0o777, 0o600);
 }
 
-/// Who has logged in, and what it had no right to, in each protocol.
+/// Covers authentication and denied permissions in each protocol.
 #[test]
-fn users_are_named_with_what_they_were_refused() {
+fn denied_requests_are_logged_with_their_user() {
     let directory = tempfile::tempdir().unwrap();
     let mut server = start(directory.path(), &[]);
     let mut client = Resp::connect(server.address());
@@ -93,7 +93,7 @@ fn users_are_named_with_what_they_were_refused() {
     server.terminate();
     let file = directory.path().join("audit.log");
     assert_eq!(
-        told(&file),
+        audited(&file),
         [
             "resp acl|setuser joe accepted",
             "resp auth joe WRONGPASS",
@@ -106,9 +106,9 @@ fn users_are_named_with_what_they_were_refused() {
     assert!(!fs::read_to_string(&file).unwrap().contains("secret"));
 }
 
-/// A certificate logs in without a command.
+/// A certificate authenticates without a command.
 #[test]
-fn a_login_by_certificate_is_written() {
+fn certificate_authentication_is_logged() {
     let certificates = Certificates::new();
     let flags = certificates.flags("node");
     let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
@@ -124,7 +124,7 @@ fn a_login_by_certificate_is_written() {
     assert!(refused.starts_with("ERROR BUSY too many connections of this user"), "{refused}");
     server.terminate();
     assert_eq!(
-        told(&directory.path().join("audit.log")),
+        audited(&directory.path().join("audit.log")),
         [
             "resp acl|setuser ada accepted",
             "ada: tls auth ada done",
@@ -135,18 +135,18 @@ fn a_login_by_certificate_is_written() {
 }
 
 #[test]
-fn a_rotated_file_is_left_and_reads_are_written_where_that_is_asked_for() {
+fn the_file_can_be_rotated_and_reads_are_logged_on_request() {
     let directory = tempfile::tempdir().unwrap();
     let server = start(directory.path(), &["--audit-reads"]);
     let (file, old) = (directory.path().join("audit.log"), directory.path().join("audit.log.1"));
     server.text().ask("GET before");
-    until("it is written", || (told(&file).len() == 1).then_some(()));
+    until("it is written", || (audited(&file).len() == 1).then_some(()));
     fs::rename(&file, &old).unwrap();
     kill_process(Pid::from_raw(server.pid().cast_signed()).unwrap(), Signal::HUP).unwrap();
     until("there is a new one", || file.exists().then_some(()));
     server.text().ask("GET behind");
-    until("it is written", || (told(&file) == ["text get behind done"]).then_some(()));
-    assert_eq!(told(&old), ["text get before done"]);
+    until("it is written", || (audited(&file) == ["text get behind done"]).then_some(()));
+    assert_eq!(audited(&old), ["text get before done"]);
 }
 
 #[test]
@@ -177,7 +177,7 @@ fn a_server_does_not_start_without_its_audit_log() {
     let file = directory.path().join("missing/audit.log");
     let arguments = ["--audit-log-file", file.to_str().unwrap()];
     let Err(exit) = Server::try_start(&data, &arguments) else { panic!("it has started") };
-    assert!(exit.code == Some(1) && exit.last_words().contains("missing/audit.log"), "{exit:?}");
+    assert!(exit.code == Some(1) && exit.error_line().contains("missing/audit.log"), "{exit:?}");
     let Err(exit) = Server::try_start(&data, &["--audit-reads"]) else { panic!("it has started") };
-    assert!(exit.code == Some(2) && exit.last_words().contains("set --audit-log-file"), "{exit:?}");
+    assert!(exit.code == Some(2) && exit.error_line().contains("set --audit-log-file"), "{exit:?}");
 }

@@ -5,7 +5,7 @@ use crate::support::redis::Redis;
 use crate::support::resp::Resp;
 use crate::support::server::Server;
 
-/// What others see of a connection after each of these commands.
+/// Returns the reported state of a connection after each command.
 fn states(address: &str, steps: &[&[&str]]) -> Vec<String> {
     let (mut client, mut other) = (Resp::connect(address), Resp::connect(address));
     let id = client.ask(&["CLIENT", "ID"]).remove(0);
@@ -47,18 +47,18 @@ fn connections_look_as_they_do_in_redis() {
     assert_eq!(states(server.address(), steps), states(&redis.address().to_string(), steps));
 }
 
-/// All that a client hears of these commands.
-fn heard(address: &str, steps: &[&str]) -> Vec<String> {
+/// Returns all replies to these commands.
+fn received(address: &str, steps: &[&str]) -> Vec<String> {
     let mut client = Resp::connect(address);
     for step in steps {
         client.send(&step.split(' ').collect::<Vec<_>>());
     }
     client.send(&["CLIENT", "REPLY", "ON"]);
-    client.heard()
+    client.received()
 }
 
 #[test]
-fn replies_are_left_out_as_in_redis() {
+fn replies_are_suppressed_as_in_redis() {
     let (redis, server) = (Redis::start(&[]), Server::start(&[]));
     for steps in [
         &["CLIENT REPLY SKIP", "PING", "ECHO a"][..],
@@ -70,11 +70,11 @@ fn replies_are_left_out_as_in_redis() {
         &["HELLO 3 SETNAME a", "CLIENT REPLY OFF", "SUBSCRIBE a b", "UNSUBSCRIBE a", "ECHO a"],
         &["CLIENT REPLY SKIP", "SUBSCRIBE a", "RESET", "ECHO a"],
     ] {
-        let [theirs, ours] =
-            [&redis.address().to_string(), server.address()].map(|address| heard(address, steps));
-        let same = |heard: Vec<String>| {
-            // What HELLO tells of the server.
-            heard.into_iter().filter(|reply| !reply.starts_with('%')).collect::<Vec<_>>()
+        let [theirs, ours] = [&redis.address().to_string(), server.address()]
+            .map(|address| received(address, steps));
+        let same = |received: Vec<String>| {
+            // The reply to HELLO differs between the servers.
+            received.into_iter().filter(|reply| !reply.starts_with('%')).collect::<Vec<_>>()
         };
         assert_eq!(same(ours), same(theirs), "{steps:?}");
     }

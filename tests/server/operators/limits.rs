@@ -8,7 +8,7 @@ use crate::support::resp::Resp;
 use crate::support::server::Server;
 use crate::support::until;
 
-/// Anybody may do anything, and there are two users.
+/// Starts a server with two users and no restrictions on permissions.
 fn start(arguments: &[&str]) -> Server {
     let server = Server::start(arguments);
     let mut admin = Resp::connect(server.address());
@@ -19,7 +19,7 @@ fn start(arguments: &[&str]) -> Server {
     server
 }
 
-/// A client that has logged in, if it may.
+/// Returns an authenticated client, unless it is rejected.
 fn log_in(server: &Server, user: &str) -> Result<Resp, String> {
     let mut client = Resp::connect(server.address());
     client.send(&["AUTH", user, "secret"]);
@@ -39,7 +39,7 @@ fn send_much(clients: &mut [Resp; 2]) {
 }
 
 #[test]
-fn one_address_has_so_many_connections() {
+fn connections_are_limited_per_address() {
     let server = Server::start(&["--connections-per-address-max", "2"]);
     let (mut one, other) = (server.text(), server.text());
     assert_eq!(one.ask("PING"), "PONG");
@@ -57,19 +57,20 @@ fn one_address_has_so_many_connections() {
 }
 
 #[test]
-fn one_user_has_so_many_connections() {
+fn connections_are_limited_per_user() {
     let server = start(&["--connections-per-user-max", "2"]);
     let mut one = log_in(&server, "ada").unwrap();
     let mut other = log_in(&server, "ada").unwrap();
     assert_eq!(one.ask(&["AUTH", "ada", "secret"]), ["+OK "], "it is there already");
-    let is_full = || log_in(&server, "ada").is_err_and(|said| said.contains("max number of clien"));
+    let is_full =
+        || log_in(&server, "ada").is_err_and(|error| error.contains("max number of clien"));
     assert!(is_full());
     let mut text = server.text();
     let refused = text.ask("AUTH ada secret");
     assert!(refused.starts_with("ERROR BUSY too many connections of this user"), "{refused}");
     assert_eq!(text.ask("PING"), "PONG", "it is whose it was, and those are not counted");
     assert_eq!(text.ask("AUTH bob secret"), "OK");
-    // With other rights they are the same connections.
+    // The connections still count after a change of permissions.
     assert_eq!(one.ask(&["ACL", "SETUSER", "ada", "-flushall"]), ["+OK "]);
     assert!(is_full());
     assert!(one.ask(&["INFO", "stats"])[0].contains("rejected_connections:3\r\n"));
@@ -80,18 +81,18 @@ fn one_user_has_so_many_connections() {
     until("there is a place again", || log_in(&server, "ada").ok());
 }
 
-/// Nobody is refused: what is too much comes later.
+/// Excess requests are delayed, and not refused.
 #[test]
-fn one_address_has_so_many_requests_a_second() {
+fn the_request_rate_is_limited_per_address() {
     let server = Server::start(&["--requests-per-second-max", "2000"]);
     let begin = Instant::now();
     send_much(&mut [(); 2].map(|()| Resp::connect(server.address())));
-    // What comes first may come at once: a second's worth. The last round has to wait for the rest.
+    // The initial burst is one second's quota, and the last round must wait.
     assert!(begin.elapsed() > Duration::from_millis(750), "{:?}", begin.elapsed());
 }
 
 #[test]
-fn one_user_has_so_many_requests_a_second() {
+fn the_request_rate_is_limited_per_user() {
     let http = Place::free().client;
     let server = start(&["--requests-per-second-per-user-max", "2000", "--http-listen", &http]);
     let slowed = || metric(&http, "kvorum_connections_slowed_total").unwrap();
@@ -104,7 +105,7 @@ fn one_user_has_so_many_requests_a_second() {
 }
 
 #[test]
-fn one_address_has_so_much_memory() {
+fn memory_is_limited_per_address() {
     let server = Server::start(&["--memory-per-address-max", "1mb"]);
     let mut greedy = server.raw();
     greedy.send(b"*3\r\n$3\r\nSET\r\n$1\r\nk\r\n$4000000\r\n");
@@ -112,7 +113,7 @@ fn one_address_has_so_much_memory() {
     until("it is closed", || (!greedy.send_if_possible(&part)).then_some(()));
     let mut other = Resp::connect(server.address());
     assert_eq!(other.ask(&["SET", "k", &"x".repeat(100_000)]), ["+OK "]);
-    // Who does not read gets no more than that, and the others go on.
+    // A client that does not read stays within the quota, and other clients continue.
     let mut lazy = server.raw();
     lazy.send(&b"*2\r\n$3\r\nGET\r\n$1\r\nk\r\n".repeat(1000));
     assert_eq!(other.ask(&["STRLEN", "k"]), [":100000 "]);
@@ -121,7 +122,7 @@ fn one_address_has_so_much_memory() {
 }
 
 #[test]
-fn one_user_has_so_much_memory() {
+fn memory_is_limited_per_user() {
     let server = start(&["--memory-per-user-max", "1mb"]);
     let large = ["SET", "k", &"x".repeat(4_000_000)];
     assert_eq!(Resp::connect(server.address()).ask(&large), ["+OK "], "it is no user");

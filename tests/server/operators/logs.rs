@@ -26,7 +26,7 @@ fn a_log_in_json_has_an_object_for_each_event() {
     let Err(exit) = Server::try_start(data.path(), &["--log-format", "json"]) else {
         panic!("two nodes share a directory");
     };
-    let last = self::events(&exit).pop().expect("it says why");
+    let last = self::events(&exit).pop().expect("it reports the reason");
     assert_eq!((exit.code, last.0.as_str()), (Some(1), "ERROR"), "{last:?}");
 }
 
@@ -40,7 +40,7 @@ fn an_election_is_one_line_with_its_term_and_reason() {
 }
 
 #[test]
-fn what_is_logged_can_be_changed_while_the_node_runs() {
+fn the_log_level_can_be_changed_at_runtime() {
     let mut server = Server::start(&["--log-level", "warn"]);
     let mut client = Resp::connect(server.address());
     let level = |client: &mut Resp| client.ask(&["CONFIG", "GET", "loglevel"]).remove(0);
@@ -50,9 +50,9 @@ fn what_is_logged_can_be_changed_while_the_node_runs() {
     assert!(level(&mut client).ends_with("notice "));
     assert_eq!(client.ask(&["CONFIG", "SET", "loglevel", "warning"]), ["+OK "]);
     let exit = server.terminate();
-    let told: Vec<&str> = exit.stderr.lines().collect();
+    let logged: Vec<&str> = exit.stderr.lines().collect();
     assert!(
-        matches!(told[..], [line] if line.contains("CONFIG SET loglevel notice: in effect")),
-        "{told:?}"
+        matches!(logged[..], [line] if line.contains("CONFIG SET loglevel notice: in effect")),
+        "{logged:?}"
     );
 }

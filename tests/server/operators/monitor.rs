@@ -11,11 +11,11 @@ use crate::support::until;
 fn shown(line: &str) -> String {
     let (time, rest) = line.split_once(' ').expect("a time");
     assert!(time.starts_with('+') && time.len() == "+1797602914.453268".len(), "{line}");
-    let Some((before, behind)) = rest.split_once("127.0.0.1:") else { return rest.to_owned() };
-    format!("{before}CLIENT{}", &behind[behind.find(']').expect("an address")..])
+    let Some((before, after)) = rest.split_once("127.0.0.1:") else { return rest.to_owned() };
+    format!("{before}CLIENT{}", &after[after.find(']').expect("an address")..])
 }
 
-/// What a monitor sees of these commands, which another client sends.
+/// Returns the MONITOR output for commands that another client sends.
 fn monitored(address: &str, version: &str, steps: &[&[&str]]) -> Vec<String> {
     let (mut monitor, mut client) = (Resp::connect(address), Resp::connect(address));
     monitor.send(&["HELLO", version]);
@@ -37,7 +37,7 @@ fn monitored(address: &str, version: &str, steps: &[&[&str]]) -> Vec<String> {
 }
 
 #[test]
-fn monitors_see_what_a_redis_shows() {
+fn monitor_output_matches_that_of_redis() {
     let steps: &[&[&str]] = &[
         &["SET", "k", "v\r\n\t\"\\x\u{7}\u{1b}ÿ"],
         &["get", "k"],
@@ -88,10 +88,10 @@ fn requests_of_all_protocols_are_shown_until_a_reset() {
     monitor.send(&["RESET"]);
     until("it is reset", || (monitor.next() == "+RESET ").then_some(()));
     assert_eq!(server.text().ask("GET k"), "VALUE two words");
-    assert_eq!(monitor.heard(), [""; 0]);
+    assert_eq!(monitor.received(), [""; 0]);
 }
 
-/// It misses lines, is told how many, and the node's memory stays what it was.
+/// The monitor receives the number of dropped lines, and the node's memory does not grow.
 #[test]
 fn a_monitor_that_does_not_read_misses_lines() {
     let server = Server::start(&["--fsync", "never"]);
@@ -105,11 +105,11 @@ fn a_monitor_that_does_not_read_misses_lines() {
         client.send(batch.as_bytes());
         client.bytes(1000 * (900 + "$900\r\n\r\n".len()));
     }
-    // Its socket holds some megabytes, and it is told of the rest when it has read them.
-    let lost = until("it is told", || {
+    // The notice follows the megabytes that the socket has buffered.
+    let lost = until("the notice arrives", || {
         server.text().ask("GET k");
-        let heard = monitor.heard().into_iter();
-        let mut lost = heard.filter(|line| line.contains("monitor] \"LOST\" "));
+        let received = monitor.received().into_iter();
+        let mut lost = received.filter(|line| line.contains("monitor] \"LOST\" "));
         lost.next().map(|line| line.split('"').nth(3).unwrap().to_owned())
     });
     assert!(lost.parse::<u32>().unwrap() > 1000, "{lost}");
@@ -149,7 +149,7 @@ fn commands_are_counted_as_redis_does() {
     assert_eq!(counted(server.address()), counted(&redis.address().to_string()));
 }
 
-/// What `INFO commandstats` says of one command: its calls, and the microseconds for all of them.
+/// Returns a command's calls and total microseconds from `INFO commandstats`.
 fn usage(client: &mut Resp, command: &str) -> Option<(u32, u128)> {
     let info = client.ask(&["INFO", "commandstats"]).remove(0);
     let lines = info.split(['\r', '\n', ' ']);
@@ -162,7 +162,7 @@ fn usage(client: &mut Resp, command: &str) -> Option<(u32, u128)> {
 }
 
 #[test]
-fn commands_are_told_with_the_time_that_the_server_worked_on_them() {
+fn command_statistics_include_the_execution_time() {
     let server = Server::start(&[]);
     let mut client = Resp::connect(server.address());
     // Longer than a microsecond on any machine.
@@ -189,7 +189,7 @@ fn commands_are_told_with_the_time_that_the_server_worked_on_them() {
 }
 
 #[test]
-fn keys_that_are_used_much_are_found() {
+fn hot_keys_are_detected() {
     let server = Server::start(&[]);
     let mut client = Resp::connect(server.address());
     for round in 0..20 {
@@ -197,7 +197,7 @@ fn keys_that_are_used_much_are_found() {
             client.send(&["GET", "hot"]);
             client.send(&["GET", &format!("cold:{round}:{n}")]);
         }
-        client.heard();
+        client.received();
     }
     let hot = client.ask(&["HOTKEYS", "1"]).remove(0);
     assert!(hot.starts_with("*1 *3 $3 hot :0 :"), "{hot}");

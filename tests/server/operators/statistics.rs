@@ -82,7 +82,7 @@ fn a_script_tracks_only_the_keys_that_it_reads() {
     for eval in ["EVAL", "EVAL_RO"] {
         ask(&mut cache, &format!("{eval} return(redis.call('GET','read')) 1 declared"));
         ask(&mut writer, "MSET declared 1 read 1");
-        assert_eq!(cache.heard(), [">2 $10 invalidate *1 $4 read "], "{eval}");
+        assert_eq!(cache.received(), [">2 $10 invalidate *1 $4 read "], "{eval}");
     }
     // The reads of this script are too many to record.
     let script = "local key = string.rep('k', 60000) for _ = 1, 100 do redis.call('GET', key) end";
@@ -112,7 +112,10 @@ fn a_broadcast_has_all_changed_keys_of_a_prefix() {
     ask(&mut cache, "HELLO 3");
     ask(&mut cache, "CLIENT TRACKING ON BCAST PREFIX a PREFIX b");
     ask(&mut writer, "MSET a2 v b1 v c1 v a1 v a2 w");
-    assert_eq!(cache.heard(), [">2 $10 invalidate *2 $2 a1 $2 a2 ", ">2 $10 invalidate *1 $2 b1 "]);
+    assert_eq!(
+        cache.received(),
+        [">2 $10 invalidate *2 $2 a1 $2 a2 ", ">2 $10 invalidate *1 $2 b1 "]
+    );
 }
 
 #[test]

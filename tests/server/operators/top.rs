@@ -6,7 +6,7 @@ use crate::support::server::{Server, kvorum};
 use crate::support::terminal::Terminal;
 
 #[test]
-fn one_frame_for_scripts_shows_members_and_commands() {
+fn a_single_frame_shows_members_and_commands() {
     let server = Server::start(&[]);
     let output = kvorum().args(["top", "--once", "--servers", server.address()]).run();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -18,9 +18,9 @@ fn one_frame_for_scripts_shows_members_and_commands() {
     assert!(!text.contains('\u{1b}'), "{text}");
 }
 
-/// Whoever may see how busy the nodes are need not have the right to see names of keys.
+/// The permission to read statistics does not include key names.
 #[test]
-fn who_may_not_see_hot_keys_sees_the_rest() {
+fn a_user_without_access_to_hot_keys_sees_the_rest() {
     let server = Server::start(&[]);
     let rules = ["on", "nopass", "+info"];
     let mut admin = Resp::connect(server.address());
@@ -28,13 +28,13 @@ fn who_may_not_see_hot_keys_sees_the_rest() {
     let mut top = kvorum();
     top.args(["top", "--once", "--user", "ada", "--servers", server.address()]);
     let output = top.env("KVORUM_PASSWORD", "any").run();
-    let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert!(output.status.success() && said.contains(" leader "), "{said}");
-    assert!(said.contains("NEEDS THE +hotkeys PERMISSION"), "{said}");
+    let printed = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+    assert!(output.status.success() && printed.contains(" leader "), "{printed}");
+    assert!(printed.contains("NEEDS THE +hotkeys PERMISSION"), "{printed}");
 }
 
 #[test]
-fn the_terminal_is_as_it_was_when_top_ends() {
+fn the_terminal_is_restored_on_exit() {
     let mut server = Server::start(&[]);
     for key in ["\u{3}", "q"] {
         let mut top = Terminal::start(kvorum().args(["top", "--servers", server.address()]));

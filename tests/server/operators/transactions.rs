@@ -9,11 +9,11 @@ use crate::support::server::Server;
 /// Sends the commands as one pipeline, and returns all replies and pushes.
 fn pipeline(client: &mut Resp, commands: &str) -> Vec<String> {
     commands.split(", ").for_each(|command| client.send(&command.split(' ').collect::<Vec<_>>()));
-    client.heard()
+    client.received()
 }
 
 #[test]
-fn their_replies_are_merged_as_in_redis() {
+fn replies_of_local_commands_are_merged_as_in_redis() {
     let (redis, server) = (Redis::start(&[]), Server::start(&[]));
     let [mut ours, mut theirs] =
         [server.address(), &redis.address().to_string()].map(Resp::connect);
@@ -41,7 +41,7 @@ fn their_replies_are_merged_as_in_redis() {
 }
 
 #[test]
-fn they_see_the_transaction_and_precede_its_invalidations() {
+fn local_commands_see_the_transaction_and_precede_its_invalidations() {
     let server = Server::start(&[]);
     let client = &mut Resp::connect(server.address());
     pipeline(client, "HELLO 3, CLIENT TRACKING ON");
@@ -55,7 +55,7 @@ fn they_see_the_transaction_and_precede_its_invalidations() {
 }
 
 #[test]
-fn they_run_at_the_node_of_the_client_unless_the_transaction_is_refused() {
+fn local_commands_run_at_the_node_of_the_client_unless_the_transaction_is_refused() {
     let cluster = Cluster::start_with(1, 1, &["--follower-writes", "redirect"]);
     cluster.wait_until_applied(&[1, 2]);
     let client = &mut Resp::connect(cluster.address(2));

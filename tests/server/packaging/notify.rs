@@ -15,7 +15,7 @@ use crate::support::PATIENCE;
 use crate::support::certificates::Certificates;
 use crate::support::ports::free_address;
 use crate::support::process::Process;
-use crate::support::resp::{Resp, spell};
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::{Server, kvorum};
 
 const WATCHDOG: &str = "WATCHDOG=1\n";
@@ -126,7 +126,7 @@ fn the_watchdog_is_fed_while_idle_and_during_a_long_command() {
     let mut admin = Resp::connect(server.address());
     assert_eq!(admin.ask(&["CONFIG", "SET", "script-steps-max", "2000000000"]), ["+OK "]);
     let mut client = TcpStream::connect(server.address()).unwrap();
-    client.write_all(spell(&["EVAL", "while true do end", "0"]).as_bytes()).unwrap();
+    client.write_all(encode_text(&["EVAL", "while true do end", "0"]).as_bytes()).unwrap();
     manager.messages.try_iter().for_each(drop);
     (0..30).for_each(|_| assert_eq!(manager.next(), WATCHDOG));
     client.set_nonblocking(true).unwrap();

@@ -9,7 +9,7 @@ use crate::support::client::Raw;
 use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 
-/// The first bytes of a client of TLS.
+/// Returns a ClientHello.
 fn hello(certificates: &Certificates) -> Vec<u8> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap().to_string();
@@ -23,7 +23,7 @@ fn hello(certificates: &Certificates) -> Vec<u8> {
 }
 
 #[test]
-fn two_hundred_handshakes_at_once_keep_nobody_waiting() {
+fn two_hundred_concurrent_handshakes_do_not_block_other_clients() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let address = server.address();
@@ -46,14 +46,14 @@ fn two_hundred_handshakes_at_once_keep_nobody_waiting() {
 }
 
 #[test]
-fn a_certificate_logs_its_user_in() {
+fn a_certificate_authenticates_its_user() {
     let certificates = Certificates::new();
     certificates.renew("nobody");
     let server = start(&certificates, &[]);
     let mut admin = Resp::connect(server.address());
     let rules = ["on", ">another way", "~*", "&*", "+@all"];
     assert_eq!(admin.ask(&[&["ACL", "SETUSER", "ada"], &rules[..]].concat()), ["+OK "]);
-    // It ends this connection: nothing is asked behind it.
+    // This closes the connection, so no request follows it.
     admin.send(&["ACL", "SETUSER", "default", "resetpass"]);
     assert_eq!(admin.next(), "+OK ");
     for (user, answer) in [
@@ -77,7 +77,7 @@ fn a_handshake_may_come_byte_by_byte() {
 }
 
 #[test]
-fn a_handshake_that_never_ends_is_ended() {
+fn an_unfinished_handshake_times_out() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let hello = hello(&certificates);
@@ -91,7 +91,7 @@ fn a_handshake_that_never_ends_is_ended() {
 }
 
 #[test]
-fn what_is_no_handshake_after_all_is_answered_by_an_alert() {
+fn a_malformed_handshake_gets_an_alert() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let mut raw = Raw::connect(server.address());
@@ -102,7 +102,7 @@ fn what_is_no_handshake_after_all_is_answered_by_an_alert() {
 }
 
 #[test]
-fn who_needs_a_certificate_and_has_none_hears_it() {
+fn a_missing_client_certificate_is_reported_to_the_client() {
     let certificates = Certificates::new();
     let server = start(&certificates, &["--tls-require-client-cert"]);
     let address = server.address();
@@ -116,7 +116,7 @@ fn who_needs_a_certificate_and_has_none_hears_it() {
 }
 
 #[test]
-fn one_client_too_many_hears_that_in_tls_too() {
+fn a_client_beyond_the_limit_gets_its_error_over_tls() {
     let certificates = Certificates::new();
     let server = start(&certificates, &["--connections-max", "1"]);
     let mut first = Client::connect(&certificates, server.address());
@@ -126,7 +126,7 @@ fn one_client_too_many_hears_that_in_tls_too() {
     let mut third = Client::connect(&certificates, server.address());
     assert_eq!(third.ask("*1\r\n$4\r\nPING\r"), "-ERR max number of clients reached");
     let mut silent = Client::connect(&certificates, server.address());
-    assert!(silent.try_line().unwrap().starts_with("ERROR BUSY"), "it has said nothing");
+    assert!(silent.try_line().unwrap().starts_with("ERROR BUSY"), "it has sent nothing");
     assert_eq!(first.ask("PING"), "PONG");
 }
 
@@ -138,7 +138,7 @@ fn a_session_is_resumed() {
     let file = certificates.word("session");
     let openssl = |how: &str, version: &str| {
         let arguments = ["s_client", "-connect", server.address(), "-CAfile", &authority, version];
-        // Else it would take QUIT for a command of its own.
+        // Otherwise OpenSSL would interpret QUIT itself.
         let arguments = [&arguments[..], &["-ign_eof"]].concat();
         // The session ticket arrives after the handshake and before the reply.
         let output = std::process::Command::new("openssl")
@@ -156,7 +156,7 @@ fn a_session_is_resumed() {
 }
 
 #[test]
-fn what_only_begins_like_tls_is_served() {
+fn plaintext_that_starts_like_tls_is_served() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let mut raw = Raw::connect(server.address());

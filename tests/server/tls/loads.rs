@@ -6,7 +6,7 @@ use super::{Client, start};
 use crate::support::certificates::Certificates;
 use crate::support::server::Server;
 
-/// A client that is through with its handshake: before, it may not say much.
+/// Connects and completes the handshake, before which input is limited.
 fn connect(certificates: &Certificates, server: &Server) -> Client {
     let mut client = Client::connect(certificates, server.address());
     assert_eq!(client.ask("PING"), "PONG");
@@ -26,14 +26,14 @@ fn large_values_pass_both_ways() {
 }
 
 #[test]
-fn requests_without_end_are_answered_in_order() {
+fn a_long_pipeline_is_answered_in_order() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let mut client = connect(&certificates, &server);
     let requests: String =
         (0..50_000).map(|n| format!("SET k{} {n}\nGET k{}\n", n % 100, n % 100)).collect();
     let (mut sent, mut received) = (0, 0);
-    // One thread for both: what is not taken now is taken when some answers were read.
+    // One thread alternates between writing requests and reading replies.
     let requests = requests.as_bytes();
     while received < 100_000 {
         while sent < requests.len() && sent < (received + 10_000) * 12 {
@@ -50,7 +50,7 @@ fn requests_without_end_are_answered_in_order() {
 }
 
 #[test]
-fn who_does_not_read_gets_everything_later_and_who_goes_hurts_nobody() {
+fn a_late_reader_gets_all_replies_and_a_disconnect_is_harmless() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let value = "x".repeat(1_000_000);
@@ -71,14 +71,14 @@ fn who_does_not_read_gets_everything_later_and_who_goes_hurts_nobody() {
 }
 
 #[test]
-fn the_last_replies_come_before_the_end_of_both_sides() {
+fn a_half_closed_client_gets_its_last_replies() {
     let certificates = Certificates::new();
     let server = start(&certificates, &[]);
     let mut client = connect(&certificates, &server);
     let value = "x".repeat(500_000);
     assert_eq!(client.ask(&format!("SET k {value}")), "OK");
     client.stream().write_all("GET k\n".repeat(10).as_bytes()).unwrap();
-    // Nothing more will be sent; answers are still wanted.
+    // Half-closes the connection.
     client.stream().close();
     client.stream().flush().unwrap();
     let mut rest = Vec::new();

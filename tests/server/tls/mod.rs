@@ -23,7 +23,7 @@ fn start(certificates: &Certificates, flags: &[&str]) -> Server {
     Server::start(&[&own, flags].concat())
 }
 
-/// A socket that sends so few bytes at once.
+/// A socket that limits the size of each write.
 struct Pieces(TcpStream, usize);
 
 impl Read for Pieces {
@@ -50,7 +50,7 @@ impl Client {
         Client::connect_as(certificates, address, None, usize::MAX)
     }
 
-    /// With the certificate of a user, and in pieces.
+    /// Connects with a user's certificate and fragmented writes.
     pub fn connect_as(
         certificates: &Certificates,
         address: &str,

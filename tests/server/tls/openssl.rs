@@ -187,7 +187,7 @@ fn supported_keys_work_and_others_are_named() {
         files.make("localhost", "localhost", &format!("{key} {BY_CA} {LEAF} {HOST}"));
         if let Some(name) = unsupported {
             let exit = files.try_serve("localhost", "ca", &[]).err().expect("it is refused");
-            files.follow(exit.last_words(), name, "localhost", "");
+            files.follow(exit.error_line(), name, "localhost", "");
         }
         let server = files.try_serve("localhost", "ca", &[]).unwrap();
         files.set(&server, "localhost", "localhost", "ca").unwrap();
@@ -208,7 +208,7 @@ fn other_encodings_are_converted_by_the_suggested_command() {
     ] {
         files.shell(&format!("openssl {command} -in node.{file} -out new && mv new node.{file}"));
         let exit = files.try_serve("node", "ca", &[]).err().expect("it is refused");
-        files.follow(exit.last_words(), expected, "", more);
+        files.follow(exit.error_line(), expected, "", more);
         files.shell(&format!("mv node.{file}.pem node.{file}"));
         files.try_serve("node", "ca", &[]).unwrap();
     }

@@ -15,11 +15,11 @@ fn port(address: &str) -> &str {
     address.rsplit_once(':').expect("host:port").1
 }
 
-/// What a program prints that is told `input`, and whether it has ended well.
+/// Runs a program with `input`, and returns its output and whether it has succeeded.
 fn run(program: &str, arguments: &[&str], input: &str) -> (String, bool) {
     let output = Command::new(program).args(arguments).run_with_input(input);
-    let said = [&output.stdout[..], &output.stderr].concat();
-    (String::from_utf8_lossy(&said).into_owned(), output.status.success())
+    let printed = [&output.stdout[..], &output.stderr].concat();
+    (String::from_utf8_lossy(&printed).into_owned(), output.status.success())
 }
 
 #[test]
@@ -36,7 +36,7 @@ fn all_protocols_are_served_with_and_without_tls_on_one_port() {
     let mut preface = [0; PREFACE.len()];
     binary.0.read_exact(&mut preface).unwrap();
     assert_eq!(preface, PREFACE);
-    // `PING` is a word of both: what follows tells.
+    // `PING` is valid in both protocols, so the next request selects one.
     let mut probe = Client::connect(&certificates, server.address());
     assert_eq!(probe.ask("PING\r"), "+PONG");
     let info = text.ask("*3\r\n$6\r\nCONFIG\r\n$3\r\nGET\r\n$11\r\nresp-listen\r");
@@ -44,7 +44,7 @@ fn all_protocols_are_served_with_and_without_tls_on_one_port() {
 }
 
 #[test]
-fn a_node_that_requires_tls_says_so_in_words_of_each_protocol() {
+fn a_node_that_requires_tls_returns_an_error_in_each_protocol() {
     let certificates = Certificates::new();
     let server = start(&certificates, &["--tls", "required"]);
     for (first, words) in [
@@ -63,7 +63,7 @@ fn a_node_that_requires_tls_says_so_in_words_of_each_protocol() {
 }
 
 #[test]
-fn a_node_without_a_certificate_tells_a_client_of_tls_so() {
+fn a_node_without_a_certificate_rejects_tls_clients() {
     let server = Server::start(&[]);
     let mut raw = server.raw();
     raw.send(b"\x16");
@@ -86,13 +86,13 @@ fn openssl_speaks_both_versions() {
         let verified = ["-verify_return_error", "-verify_hostname", "localhost", "-quiet", version];
         // It ends when the server closes the connection.
         let input = format!("SET k {version}\nGET k\nQUIT\n");
-        let (said, is_good) = run("openssl", &[&arguments[..], &verified].concat(), &input);
-        assert!(is_good && said.contains(&format!("OK\nVALUE {version}\n")), "{said}");
+        let (printed, is_good) = run("openssl", &[&arguments[..], &verified].concat(), &input);
+        assert!(is_good && printed.contains(&format!("OK\nVALUE {version}\n")), "{printed}");
     }
 }
 
 #[test]
-fn redis_cli_speaks_tls_and_shows_a_certificate() {
+fn redis_cli_connects_over_tls_with_a_client_certificate() {
     let certificates = Certificates::new();
     let flags = ["--tls-require-client-cert", "--resp-listen", "127.0.0.1:0"];
     let server = start(&certificates, &flags);
@@ -103,8 +103,8 @@ fn redis_cli_speaks_tls_and_shows_a_certificate() {
     let known = [&tls[..], &["--cert", &certificate, "--key", &key]].concat();
     assert_eq!(run("redis-cli", &[&known[..], &["SET", "k", "v"]].concat(), "").0, "OK\n");
     assert_eq!(run("redis-cli", &[&plain[..], &["GET", "k"]].concat(), "").0, "v\n");
-    let (said, _) = run("redis-cli", &[&tls[..], &["GET", "k"]].concat(), "");
-    assert!(!said.contains('v') || said.contains("rror"), "{said}");
+    let (printed, _) = run("redis-cli", &[&tls[..], &["GET", "k"]].concat(), "");
+    assert!(!printed.contains('v') || printed.contains("rror"), "{printed}");
     let own_port = run("redis-cli", &[&plain[..], &["CONFIG", "GET", "port"]].concat(), "").0;
     assert!(own_port.starts_with("port\n"), "{own_port}");
 }
@@ -115,35 +115,35 @@ fn redis_py_speaks_tls() {
     let server = start(&certificates, &["--tls", "required"]);
     let script = format!("{}/tests/server/redis_py.py", env!("CARGO_MANIFEST_DIR"));
     let arguments = [&script, port(server.address()), &certificates.word("ca.crt")];
-    let (said, is_good) = run("python3", &arguments, "");
-    assert!(is_good, "{said}");
+    let (printed, is_good) = run("python3", &arguments, "");
+    assert!(is_good, "{printed}");
 }
 
 #[test]
-fn certificates_are_made_for_those_who_have_none() {
+fn generated_certificates_work() {
     let temp = tempfile::tempdir().unwrap();
     let make = |arguments: &[&str]| {
         let mut command = kvorum();
         command.current_dir(temp.path()).args(["certificates", "new"]).args(arguments);
         let output = command.run();
-        let said = [&output.stdout[..], &output.stderr].concat();
-        (String::from_utf8(said).unwrap(), output.status.code())
+        let printed = [&output.stdout[..], &output.stderr].concat();
+        (String::from_utf8(printed).unwrap(), output.status.code())
     };
-    let (said, code) = make(&["--host", "db1.example", "--user", "ada"]);
-    assert_eq!(code, Some(0), "{said}");
-    let (said, code) = make(&["--host", "db1.example"]);
-    assert!(code == Some(1) && said.contains("nothing is overwritten"), "{said}");
-    let (said, code) = make(&["--host", "db2.example", "--days", "10"]);
-    assert_eq!(code, Some(0), "{said}");
+    let (printed, code) = make(&["--host", "db1.example", "--user", "ada"]);
+    assert_eq!(code, Some(0), "{printed}");
+    let (printed, code) = make(&["--host", "db1.example"]);
+    assert!(code == Some(1) && printed.contains("nothing is overwritten"), "{printed}");
+    let (printed, code) = make(&["--host", "db2.example", "--days", "10"]);
+    assert_eq!(code, Some(0), "{printed}");
     // The command that it prints, on the node's own machine.
     let serve =
-        said.lines().find_map(|line| line.strip_prefix("kvorum serve ")).expect("a command");
+        printed.lines().find_map(|line| line.strip_prefix("kvorum serve ")).expect("a command");
     let directory = temp.path().display();
     let serve = serve.replace("certificates/", &format!("{directory}/certificates/"));
     let server = Server::start(&serve.split(' ').collect::<Vec<_>>());
     let file = |name: &str| format!("{directory}/certificates/{name}");
     let [authority, certificate, key] = ["ca.crt", "ada.crt", "ada.key"].map(file);
-    let (said, _) = run(
+    let (printed, _) = run(
         "redis-cli",
         &[
             "-p",
@@ -159,7 +159,7 @@ fn certificates_are_made_for_those_who_have_none() {
         ],
         "",
     );
-    assert_eq!(said, "PONG\n");
+    assert_eq!(printed, "PONG\n");
     for entry in std::fs::read_dir(temp.path().join("certificates")).unwrap() {
         use std::os::unix::fs::PermissionsExt as _;
         let entry = entry.unwrap();
@@ -173,18 +173,18 @@ fn certificates_are_made_for_those_who_have_none() {
         ("--host", "db 3", "give a name or an address, without a port"),
         ("--host", "", "give a name or an address, without a port"),
     ] {
-        let (said, code) = make(&["--host", "db3.example", flag, name]);
-        assert!(code == Some(1) && said.contains(words), "{name}: {said}");
+        let (printed, code) = make(&["--host", "db3.example", flag, name]);
+        assert!(code == Some(1) && printed.contains(words), "{name}: {printed}");
         assert!(!temp.path().join("certificates/db3.example.crt").exists(), "all or nothing");
     }
     for host in ["*.db.example", "[fe80::1]", "db_4"] {
-        let (said, code) = make(&["--host", host]);
-        assert_eq!(code, Some(0), "{said}");
+        let (printed, code) = make(&["--host", host]);
+        assert_eq!(code, Some(0), "{printed}");
     }
 }
 
 #[test]
-fn a_certificate_that_cannot_be_used_is_named_at_the_start() {
+fn an_unusable_certificate_is_reported_at_startup() {
     let certificates = Certificates::new();
     let data = certificates.path("data");
     let [certificate, key] = ["node.crt", "ada.key"].map(|name| certificates.word(name));
@@ -195,6 +195,6 @@ fn a_certificate_that_cannot_be_used_is_named_at_the_start() {
         (&["--tls", "required"], "--tls: TLS needs both --tls-cert-file and --tls-key-file"),
     ] {
         let Err(exit) = Server::try_start(&data, flags) else { panic!("it started: {flags:?}") };
-        assert!(exit.last_words().contains(words), "{}", exit.last_words());
+        assert!(exit.error_line().contains(words), "{}", exit.error_line());
     }
 }

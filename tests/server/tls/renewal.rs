@@ -17,7 +17,7 @@ fn hang_up(server: &Server) {
 }
 
 #[test]
-fn new_connections_see_the_new_certificate_and_old_ones_go_on() {
+fn new_connections_see_the_new_certificate_and_old_ones_stay_open() {
     let certificates = Certificates::new();
     let mut server = start(&certificates, &[]);
     let mut old = Client::connect(&certificates, server.address());
@@ -35,7 +35,7 @@ fn new_connections_see_the_new_certificate_and_old_ones_go_on() {
             });
         }
         let _end = SetOnDrop(&is_over);
-        // Another authority signs now: whoever trusts only the new one gets in when it is used.
+        // A client that trusts only the new CA can connect once the certificate is reloaded.
         let others = Certificates::new();
         for name in ["node.crt", "node.key"] {
             fs::copy(others.path(name), certificates.path(name)).unwrap();

@@ -5,7 +5,7 @@ use kvorum_protocol::{Command, Op, Request, Response, Watch};
 
 use crate::support::client::{Raw, Text};
 use crate::support::deadline;
-use crate::support::resp::spell;
+use crate::support::resp::encode_text;
 use crate::support::server::Server;
 
 /// The version in a line such as `WATCHING from=5`.
@@ -14,7 +14,7 @@ fn number(line: &str, words: &str) -> u64 {
     number.parse().expect("a version")
 }
 
-/// The next line that is no progress mark.
+/// Returns the next line other than a progress mark.
 fn change(watcher: &mut Text) -> String {
     loop {
         let line = watcher.reply();
@@ -30,7 +30,7 @@ fn mark(watcher: &mut Text, version: u64) {
 }
 
 #[test]
-fn a_watch_tells_what_happens_to_its_keys() {
+fn a_watch_reports_changes_to_its_keys() {
     let server = Server::start(&[]);
     let (mut watcher, mut writer) = (server.text(), server.text());
     writer.ask("SET a:0 before");
@@ -43,7 +43,7 @@ fn a_watch_tells_what_happens_to_its_keys() {
     assert_eq!(change(&mut watcher), format!("DELETE {} a:1", version(3)));
     assert_eq!(change(&mut watcher), format!("SET {} a:2 2", version(5)));
     mark(&mut watcher, version(5));
-    // The same from its beginning, by somebody who comes later.
+    // A later watcher gets the same changes from the history.
     let mut late = server.text();
     assert_eq!(late.ask(&format!("WATCH a: from={from}")), format!("WATCHING from={from}"));
     assert_eq!(change(&mut late), format!("SET {} a:1 one  word ", version(1)));
@@ -92,12 +92,12 @@ fn every_change_is_one_line() {
     let line = change(&mut watcher);
     let version = line.strip_suffix(" k").expect("the key");
     assert!(number(version, "EXPIRED ") > from, "{line}");
-    // The same words name the keys to watch.
+    // WATCH accepts the same escapes in its prefix.
     let mut second = server.text();
     let line = second.ask(&format!("WATCH a\\x20 from={from}"));
     assert_eq!(number(&line, "WATCHING from="), from);
     assert!(change(&mut second).starts_with("SET_ESCAPED "));
-    // It is a connection like any other, but for a second watch.
+    // The connection accepts any request except a second watch.
     assert!(watcher.ask("WATCH x").starts_with("ERROR BAD_REQUEST "));
     assert_eq!(watcher.ask("PING"), "PONG");
     watcher.send("QUIT");
@@ -105,7 +105,7 @@ fn every_change_is_one_line() {
 }
 
 #[test]
-fn a_watch_ends_where_changes_can_not_be_told() {
+fn a_watch_ends_when_changes_cannot_be_reported() {
     let server = Server::start(&["--history-bytes", "1kb"]);
     let (mut watcher, mut writer) = (server.text(), server.text());
     watcher.ask("WATCH a");
@@ -130,7 +130,7 @@ fn a_watch_ends_where_changes_can_not_be_told() {
 }
 
 #[test]
-fn a_watch_from_a_version_to_come_waits_for_it() {
+fn a_watch_from_a_future_version_waits_for_it() {
     let server = Server::start(&[]);
     let (mut watcher, mut writer) = (server.text(), server.text());
     let from = server.status_number("applied") + 2;
@@ -142,9 +142,9 @@ fn a_watch_from_a_version_to_come_waits_for_it() {
     assert_eq!(change(&mut watcher), format!("SET {} a 4", from + 2));
 }
 
-/// Who watches what does not change learns all the same how far the log is.
+/// A watcher of unchanged keys still receives the log position.
 #[test]
-fn marks_come_while_others_write() {
+fn progress_marks_arrive_while_other_keys_change() {
     let server = Server::start(&[]);
     let (mut watcher, mut writer) = (server.text(), server.text());
     watcher.ask("WATCH quiet");
@@ -155,7 +155,7 @@ fn marks_come_while_others_write() {
     }
 }
 
-/// A connection of the binary protocol, whose answers come in any number.
+/// A binary connection with streaming responses.
 struct Stream {
     raw: Raw,
     input: Vec<u8>,
@@ -180,7 +180,7 @@ impl Stream {
         assert!(self.next().starts_with(&format!("{id} Watching")));
     }
 
-    /// The next answer that is no progress mark, in words.
+    /// Describes the next response other than a progress mark.
     fn next(&mut self) -> String {
         loop {
             if let Some((frame, length)) = decode_response(&self.input).expect("a sound frame") {
@@ -213,17 +213,17 @@ fn several_watches_share_a_binary_connection() {
     watcher.watch(2, 0, b"a", true);
     watcher.watch(3, 1, b"", false);
     let mut ask = |words: &[&str]| {
-        resp.send(spell(words).as_bytes());
+        resp.send(encode_text(words).as_bytes());
         resp.line().expect("an answer")
     };
     ask(&["MSET", "a", "1", "b", "2", "ab", "3"]);
-    let mut heard: Vec<String> = (0..3).map(|_| watcher.next()).collect();
-    heard.sort_unstable();
-    assert_eq!(heard, ["1 Set a 1 ...", "1 Set ab 3", "2 Set a 1"]);
+    let mut received: Vec<String> = (0..3).map(|_| watcher.next()).collect();
+    received.sort_unstable();
+    assert_eq!(received, ["1 Set a 1 ...", "1 Set ab 3", "2 Set a 1"]);
     ask(&["INCRBY", "a", "4"]);
-    let mut heard = [watcher.next(), watcher.next()];
-    heard.sort_unstable();
-    assert_eq!(heard, ["1 Set a 5", "2 Set a 5"]);
+    let mut received = [watcher.next(), watcher.next()];
+    received.sort_unstable();
+    assert_eq!(received, ["1 Set a 5", "2 Set a 5"]);
     watcher.send(9, &Request::Unwatch(1));
     assert_eq!(watcher.next(), "9 Ok");
     ask(&["DEL", "a", "ab"]);
@@ -231,7 +231,7 @@ fn several_watches_share_a_binary_connection() {
     ask(&["SELECT", "1"]);
     ask(&["SET", "a", "other"]);
     assert_eq!(watcher.next(), "3 Set a other");
-    // The end of one watch is not that of the connection.
+    // The connection stays open when one watch ends.
     ask(&["FLUSHDB"]);
     assert!(watcher.next().starts_with("3 Behind"));
     ask(&["SELECT", "0"]);

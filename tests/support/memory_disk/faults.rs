@@ -2,7 +2,7 @@
 
 use std::io;
 
-/// As Linux numbers it; the fuzz targets, which use this disk too, have no crate that knows it.
+/// Linux's value. The fuzz targets use this disk too, and have no crate that defines it.
 const EMFILE: i32 = 24;
 
 /// How an operation fails.
@@ -22,7 +22,7 @@ pub enum Failure {
 pub enum Plan {
     #[default]
     Run,
-    /// The power goes at this operation, which may still be done in part.
+    /// The power fails during this operation, which may complete partially.
     Crash {
         at: u64,
     },
@@ -32,22 +32,22 @@ pub enum Plan {
     },
 }
 
-/// What can be made to fail by itself.
+/// The kinds of operation that can fail individually.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation {
     Write,
-    /// Of a file.
+    /// Syncing a file.
     Sync,
     /// Renaming or removing a file.
     Name,
     SyncDirectory,
 }
 
-/// The next operation of some kind fails, or one after that.
+/// A scheduled failure for one kind of operation.
 #[derive(Clone, Copy, Debug)]
 struct Trap {
     operation: Operation,
-    /// So many go well before.
+    /// The number of operations that succeed first.
     after: u64,
     how: Failure,
 }
@@ -62,15 +62,15 @@ impl Failure {
     }
 }
 
-/// What becomes of an operation.
+/// The outcome of an operation.
 pub enum Outcome {
     Good,
     Fails(Failure),
-    /// It is under way when the power goes.
+    /// The power fails during the operation.
     PowerCut,
 }
 
-/// What is planned, and how far the process is.
+/// The scheduled faults, and the operation count.
 #[derive(Default)]
 pub struct Faults {
     plan: Plan,
@@ -88,7 +88,7 @@ impl Faults {
         self.traps.push(Trap { operation, after, how });
     }
 
-    /// Nothing is planned any more.
+    /// Cancels all scheduled faults.
     pub fn heal(&mut self) {
         self.plan = Plan::Run;
         self.traps.clear();
@@ -98,7 +98,7 @@ impl Faults {
         self.operations
     }
 
-    /// The next operation is of this kind.
+    /// Counts an operation, and returns its outcome.
     pub fn next(&mut self, operation: Operation) -> Outcome {
         self.operations += 1;
         let trapped = self.spring(operation);

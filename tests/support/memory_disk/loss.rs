@@ -3,19 +3,19 @@
 use rand::RngExt;
 use rand::rngs::StdRng;
 
-/// What a power cut does to everything that was not synced.
+/// The effect of a power cut on unsynced data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// All of it is gone.
+    /// All unsynced data is lost.
     All,
-    /// All of it is there.
+    /// All unsynced data survives.
     Nothing,
-    /// Each write and each directory operation is there or not.
+    /// Each write and each directory operation survives independently.
     Some,
-    /// Each sector of each write, and each directory operation, is there or not.
+    /// Each written sector and each directory operation survives independently.
     Torn,
-    /// The first writes to a file are there, one is torn, and all behind it is gone, as with a
-    /// device that keeps the order. So with the directory operations.
+    /// A prefix of each file's writes survives, with the last one torn, as on a device that
+    /// preserves order. A prefix of the directory operations survives too.
     Tail,
 }
 

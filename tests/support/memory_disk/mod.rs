@@ -60,7 +60,7 @@ struct State {
     /// Writes that did not fit.
     full_writes: u64,
     unreadable: Option<String>,
-    /// What was read through [`ReadFile`].
+    /// The number of bytes read through [`ReadFile`].
     read_bytes: u64,
 }
 
@@ -92,7 +92,8 @@ impl File {
         self.pending.push(Write { at, offset, bytes: bytes.to_vec() });
     }
 
-    /// Only what is pending: after a failed sync, `live` holds bytes that no later sync will write.
+    /// Persists only pending writes. After a failed sync, `live` has bytes that no later sync
+    /// writes.
     fn sync(&mut self, began: Option<Moment>) {
         for write in self.take_covered(began) {
             put(&mut self.durable, write.offset, &write.bytes);
@@ -108,7 +109,7 @@ impl File {
         covered
     }
 
-    /// What is left of it after a power cut.
+    /// Returns the contents that survive a power cut.
     fn after_power_cut(&self, loss: Loss, rng: &mut StdRng) -> Vec<u8> {
         let mut left = self.durable.clone();
         let keep = Keep::new(loss, self.pending.len(), rng);
@@ -158,12 +159,12 @@ impl MemoryDisk {
         MemoryDisk::default()
     }
 
-    /// As the log takes it.
+    /// Returns the disk as the trait object that the log uses.
     pub fn handle(&self) -> Arc<dyn Disk> {
         Arc::new(self.clone())
     }
 
-    /// The power goes at the operation with this number, counted from 1 and from now.
+    /// Schedules a power cut at the nth operation from now, counted from 1.
     pub fn crash_at(&self, at: u64) {
         self.state().faults.plan(Plan::Crash { at });
     }
@@ -173,25 +174,25 @@ impl MemoryDisk {
         self.state().faults.plan(Plan::Fail { at, how });
     }
 
-    /// Of the operations of this kind so many go well from now on, and the next one fails. May be
-    /// asked several times.
+    /// Schedules a failure after the given number of successful operations of this kind. Calls
+    /// accumulate.
     pub fn fail_next(&self, operation: Operation, after: u64, how: Failure) {
         self.state().faults.set_trap(operation, after, how);
     }
 
-    /// Nothing works any more, and nothing is under way.
+    /// Makes all further operations fail without effect.
     pub fn stop(&self) {
         self.state().crashed = true;
     }
 
-    /// Everything works again.
+    /// Removes all faults.
     pub fn heal(&self) {
         let mut state = self.state();
         state.faults.heal();
         state.crashed = false;
     }
 
-    /// Whether the power has gone, as planned.
+    /// Whether the scheduled power cut has occurred.
     pub fn has_crashed(&self) -> bool {
         self.state().crashed
     }
@@ -201,25 +202,24 @@ impl MemoryDisk {
         self.state().faults.operations()
     }
 
-    /// From now on every sync counts as begun now, and leaves later writes pending, until
-    /// [`end_syncs`](MemoryDisk::end_syncs). For who lets a sync take time: it is begun when the
-    /// slow thing begins, and the log's own sync is called when it is over.
+    /// Makes syncs cover only the writes up to now, until [`end_syncs`](MemoryDisk::end_syncs). To
+    /// simulate a slow sync, call this at its start, and the log's sync at its end.
     pub fn begin_syncs(&self) {
         let mut state = self.state();
         state.sync_began = Some(Moment(state.writes));
     }
 
-    /// Syncs cover what was written before they are called again.
+    /// Makes syncs cover all preceding writes again.
     pub fn end_syncs(&self) {
         self.state().sync_began = None;
     }
 
-    /// How much all files together may have.
+    /// Limits the total size of all files.
     pub fn set_space(&self, bytes: Option<usize>) {
         self.state().space_bytes = bytes;
     }
 
-    /// `set_space` is noticed only by who goes over it.
+    /// Hides the limit of `set_space` until a write exceeds it, like a quota.
     pub fn hide_limit(&self) {
         self.state().hides_its_limit = true;
     }
@@ -239,13 +239,13 @@ impl MemoryDisk {
         self.state().read_bytes
     }
 
-    /// What the process would read.
+    /// Returns the live contents of a file.
     pub fn contents(&self, name: &str) -> Vec<u8> {
         let state = self.state();
         state.files[state.live[name]].live.clone()
     }
 
-    /// Changes a file behind the process's back, durably. Creates it if it is missing.
+    /// Durably changes or creates a file, bypassing fault injection.
     pub fn tamper(&self, name: &str, bytes: Vec<u8>) {
         let mut state = self.state();
         let file = File { live: bytes.clone(), durable: bytes, pending: Vec::new() };
@@ -255,8 +255,8 @@ impl MemoryDisk {
         state.durable.insert(name.to_owned(), number);
     }
 
-    /// Fills the sector at `offset` of a file with other bytes, drawn from the seed: on the medium
-    /// and for who reads it, also through files that are open. A write makes it good again.
+    /// Fills the sector at `offset` with seeded random bytes, in both the durable and the live
+    /// contents. A later write repairs it.
     pub fn corrupt_sector(&self, name: &str, offset: usize, seed: u64) {
         let mut state = self.state();
         let number = state.live[name];
@@ -273,7 +273,7 @@ impl MemoryDisk {
         }
     }
 
-    /// Removes a file behind the process's back.
+    /// Durably removes a file, bypassing fault injection.
     pub fn lose(&self, name: &str) {
         let mut state = self.state();
         assert!(state.live.remove(name).is_some(), "{name} is there to be lost");
@@ -306,8 +306,7 @@ impl MemoryDisk {
 }
 
 impl State {
-    /// What becomes of the next operation: `Ok(None)` goes well, `Ok(Some(_))` fails so,
-    /// `Err` never even starts.
+    /// Starts an operation. Returns its injected failure, if any, or `Err` if it cannot start.
     fn begin(&mut self, operation: Operation) -> io::Result<Option<Failure>> {
         if self.crashed {
             return Err(io::Error::other("no power"));
@@ -455,7 +454,7 @@ impl Disk for MemoryDisk {
 
     fn free_bytes(&self) -> io::Result<u64> {
         let state = self.state();
-        // As with a quota, which the file system does not tell.
+        // A quota does not show in the file system's free space.
         Ok(if state.hides_its_limit { u64::MAX } else { state.free_bytes() })
     }
 
@@ -480,7 +479,7 @@ struct OpenFile {
 impl DiskFile for OpenFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let offset = usize::try_from(offset).unwrap();
-        // What direct I/O would refuse is refused here.
+        // Enforces the alignment that direct I/O requires.
         assert!(offset.is_multiple_of(BLOCK_BYTES) && bytes.len().is_multiple_of(BLOCK_BYTES));
         assert_eq!(bytes.as_ptr().align_offset(BLOCK_BYTES), 0, "unaligned buffer");
         self.disk.state().write(self.file, offset, bytes)
