@@ -1,6 +1,6 @@
 //! The files of the status page, which the console also uses for its cluster overview.
 
-use super::response::Response;
+use kvorum_http::Response;
 
 /// Embeds files of the calling module's `page/` directory, each with its name.
 macro_rules! page_files {

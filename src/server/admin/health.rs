@@ -4,11 +4,12 @@
 use std::fmt::Write as _;
 use std::time::Duration;
 
-use super::pages::View;
-use super::response::Response;
-use crate::reactor::ShutdownReason;
 use kvorum_core::Refusal;
 use kvorum_core::shards::RESTORED;
+use kvorum_http::Response;
+
+use super::pages::View;
+use crate::reactor::ShutdownReason;
 
 /// A reactor that has not responded for this long counts as stuck.
 const STUCK: Duration = Duration::from_secs(5);

@@ -7,27 +7,20 @@
 //!
 //! The port has no authentication, so it never exposes keys, values or client addresses.
 //!
-//! The [console](super::console) shares the [`http`] server and the page's [`files`].
+//! The [console](super::console) shares the page's [`files`].
 
-mod connection;
 mod disk_monitor;
 pub mod files;
 mod health;
 mod history;
-mod http;
 mod metrics;
 mod pages;
 mod query;
-mod request;
-mod response;
 mod server;
 mod shards;
 mod status;
 mod warnings;
 
-pub use http::{CONNECTIONS_MAX, Exchange, HttpServer, Policy};
 pub use metrics::{Kind, Samples};
 pub use query::{READ_MAX, StatusResponder};
-pub use request::{Refused, Request};
-pub use response::Response;
 pub use server::{MonitorHandle, open};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use kvorum_core::Refusal;
+use kvorum_http::{Request, Response};
+
 use super::history::{History, Reading};
 use super::query::{ReactorStatus, Topic};
-use super::request::Request;
-use super::response::Response;
 use super::{files, health, metrics, status};
-use kvorum_core::Refusal;
 
 /// The node's current state, as the HTTP thread sees it.
 pub struct View {

@@ -8,19 +8,17 @@ use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::thread;
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
+use kvorum_core::Refusal;
+use kvorum_http::{CONNECTIONS_MAX, Exchange, HttpServer, Policy, Refused, Request, Response};
 use mio::Waker;
 
 use super::disk_monitor::DiskMonitor;
 use super::history::{History, Reading, STEP};
-use super::http::{CONNECTIONS_MAX, Exchange, HttpServer, Policy};
 use super::pages::{self, View};
 use super::query::{Querier, StatusResponder, Topic, query_channel};
-use super::request::{Refused, Request};
-use super::response::Response;
 use crate::config::Config;
 use crate::listener::Listener;
 use crate::workers::wal::SyncTimes;
-use kvorum_core::Refusal;
 
 /// Delay before retrying a sample that could not be taken.
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
@@ -80,7 +78,7 @@ pub fn open(
     config: &Config,
     certificate_expiry_s: Option<Arc<AtomicU64>>,
 ) -> io::Result<(StatusResponder, MonitorHandle)> {
-    let http = HttpServer::new(listener, ReadOnly)?;
+    let http = HttpServer::new(listener, Arc::new(ReadOnly))?;
     let (responder, querier) = query_channel(http.waker());
     let (requests, forwarded) = sync_channel(CONNECTIONS_MAX);
     let handle = MonitorHandle { requests, waker: http.waker() };

@@ -4,7 +4,7 @@ use std::io;
 
 use serde_json::json;
 
-use crate::admin::Response;
+use kvorum_http::Response;
 
 /// Why a request has failed.
 #[derive(Debug, PartialEq, Eq)]

@@ -10,10 +10,11 @@
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::error::Error;
-use crate::admin::Request;
-use crate::config::{Config, TlsMode};
+use kvorum_http::Request;
 use kvorum_tls::ServerConfig;
+
+use super::error::Error;
+use crate::config::{Config, TlsMode};
 
 /// The node's current certificate, which the thread that reloads it shares with the console.
 #[derive(Clone, Default)]

@@ -34,4 +34,4 @@ pub use server::open;
 
 /// The descriptors that the console needs: its HTTP connections, and its end of two connections per
 /// session.
-pub const DESCRIPTORS: usize = super::admin::CONNECTIONS_MAX + 2 * sessions::THREADS_MAX;
+pub const DESCRIPTORS: usize = kvorum_http::CONNECTIONS_MAX + 2 * sessions::THREADS_MAX;

@@ -4,6 +4,8 @@ use std::io;
 use std::sync::Arc;
 use std::thread;
 
+use kvorum_http::{Exchange, HttpServer, Policy, Refused, Request, Response};
+use kvorum_tls::ServerConfig;
 use serde_json::json;
 
 use super::api::permits;
@@ -11,11 +13,10 @@ use super::error::Error;
 use super::guard::{Guard, check_origin};
 use super::session::{self, Context};
 use super::sessions::Sessions;
+use crate::admin::MonitorHandle;
 use crate::admin::files::{self, page_files};
-use crate::admin::{Exchange, HttpServer, MonitorHandle, Policy, Refused, Request, Response};
 use crate::auth::PublishedUsers;
 use crate::listener::Listener;
-use kvorum_tls::ServerConfig;
 
 /// The longest body of a request without a session. It fits any user name and password.
 const LOGIN_BYTES_MAX: usize = 32 << 10;
@@ -78,7 +79,7 @@ pub fn open(
     Ok((clients, users))
 }
 
-impl Policy for Arc<Context> {
+impl Policy for Context {
     fn admit(&self, head: &Request) -> Result<(), Response> {
         let refuse = |status, cause: &str| Response::text(status, format!("{cause}\n"));
         self.guard.check(head).map_err(|cause| refuse("403 Forbidden", cause))?;

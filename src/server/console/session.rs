@@ -7,6 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_commands::acl::DEFAULT;
+use kvorum_http::{Exchange, Response};
 use serde::Deserialize;
 use serde_json::json;
 
@@ -16,7 +17,6 @@ use super::guard::Guard;
 use super::node::Node;
 use super::sessions::{Handle, Sessions};
 use super::watch::Watches;
-use crate::admin::{Exchange, Response};
 use crate::auth::PublishedUsers;
 use crate::listener::LocalConnector;
 

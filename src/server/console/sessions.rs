@@ -6,8 +6,9 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use kvorum_http::{Exchange, Request};
+
 use super::error::{Error, SESSION_ENDED};
-use crate::admin::{Exchange, Request};
 use crate::auth::{Profile, PublishedUsers};
 
 const SESSIONS_MAX: usize = 64;

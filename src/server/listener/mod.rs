@@ -219,6 +219,22 @@ impl Listener {
     }
 }
 
+impl kvorum_http::Listen for Listener {
+    fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
+        Listener::register(self, registry, token)
+    }
+
+    fn accept(&mut self) -> io::Result<Option<(TcpStream, SocketAddr)>> {
+        match Listener::accept(self)? {
+            Accepted::Connection(socket, peer) => return Ok(Some((socket, peer))),
+            Accepted::OutOfDescriptors(socket) => drop(socket),
+            Accepted::Empty => return Err(io::ErrorKind::WouldBlock.into()),
+        }
+        self.restore_spare();
+        Ok(None)
+    }
+}
+
 /// Returns the remote and the local address of a connection, as `CLIENT LIST` shows them.
 pub fn addresses_of(socket: &TcpStream, peer: SocketAddr) -> [String; 2] {
     let local = SockRef::from(socket).local_addr().ok();

@@ -4,7 +4,7 @@ use rustix::process::{Resource, getrlimit, setrlimit};
 
 use crate::config::Config;
 use crate::reactor::SURPLUS_MAX;
-use crate::{admin, console, peer};
+use crate::{console, peer};
 
 /// Descriptors for everything but connections: log, listeners, poll and spares.
 const RESERVED: u64 = 64;
@@ -16,7 +16,7 @@ const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED);
 /// client connections the limit allows.
 pub fn raise_limit(config: &Config, others: usize) -> usize {
     let connections_max = config.connections_max;
-    let http = config.http_listen.as_ref().map_or(0, |_| admin::CONNECTIONS_MAX as u64);
+    let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
     let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
     let reserved = RESERVED + peer::descriptors(others) + http + console;
     let wanted = connections_max as u64 + reserved;

@@ -12,6 +12,7 @@ mod value;
 use std::sync::Arc;
 
 use kvorum_commands::acl::User;
+use kvorum_http::Request;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{Map, Message as _, parse_moved};
@@ -23,7 +24,6 @@ use super::error::Error;
 use super::node::{Node, SHARD_AWARE};
 use super::reply::Reply;
 use super::watch::{Subscription, Watches};
-use crate::admin::Request;
 use crate::auth::Profile;
 use bytes::{Bytes, Key, encode};
 

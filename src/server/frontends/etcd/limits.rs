@@ -2,9 +2,6 @@
 
 use std::time::Duration;
 
-/// The longest HTTP/2 header list or HTTP/1.1 request head.
-pub const HEAD_BYTES_MAX: u16 = 16 << 10;
-
 /// The most concurrent streams of an HTTP/2 connection.
 pub const STREAMS_MAX: u16 = 4096;
 

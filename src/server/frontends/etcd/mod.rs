@@ -34,12 +34,14 @@ use mio::net::TcpStream;
 
 pub use service::{EtcdReport, Service};
 
+use kvorum_http::HEAD_BYTES_MAX;
+use kvorum_state::store::Item;
+
 use super::Protocol;
 use crate::connection::Replies;
 use crate::request::{ClientState, Pause, Served, Turn};
 use crate::{clock, listener};
-use kvorum_state::store::Item;
-use limits::{HEAD_BYTES_MAX, SERVE_MAX};
+use limits::SERVE_MAX;
 use session::{Endpoint, Session};
 use task::Shared;
 use wire::{Buffers, Wire};

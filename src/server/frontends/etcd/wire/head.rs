@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use http::{StatusCode, Uri};
+use http::StatusCode;
 
 use super::Encoding;
 use crate::frontends::etcd::methods::{Method, unimplemented};
@@ -43,11 +43,11 @@ pub struct Probe {
 }
 
 impl Probe {
-    fn of(target: &Uri) -> Option<Probe> {
-        let pairs = || target.query().unwrap_or_default().split('&');
+    fn of(path: &str, query: &str) -> Option<Probe> {
+        let pairs = || query.split('&');
         let lacks = |pair| !pairs().any(|it| it == pair);
         let is_verbose = pairs().any(|pair| pair.split('=').next() == Some("verbose"));
-        let reads = match target.path() {
+        let reads = match path {
             "/health" => {
                 let (reads, needs_space) = (lacks("serializable=true"), lacks("exclude=NOSPACE"));
                 return Some(Probe { is_json: true, reads, needs_space, is_verbose });
@@ -79,7 +79,7 @@ impl Head {
     /// `may_be_grpc` is decoded as gRPC.
     pub(super) fn new<'a>(
         verb: &str,
-        target: &Uri,
+        (path, query): (&str, &str),
         headers: impl Iterator<Item = (&'a str, &'a [u8])>,
         may_be_grpc: bool,
     ) -> Head {
@@ -97,7 +97,6 @@ impl Head {
                 _ => {}
             }
         }
-        let path = target.path();
         let route = match encoding {
             // A browser adds `Origin` to every POST, also to one that DNS rebinding has made
             // same-origin. So no web page can act with its visitor's address or certificate.
@@ -107,7 +106,7 @@ impl Head {
             Encoding::Grpc if verb != "POST" => NOT_ALLOWED,
             Encoding::Grpc => Method::of_grpc(path)
                 .map_or_else(|| Route::Unimplemented(unimplemented(path)), Route::Call),
-            Encoding::Json => gateway_route(verb, target),
+            Encoding::Json => gateway_route(verb, path, query),
         };
         Head { route, encoding, token, requires_leader, timeout }
     }
@@ -119,8 +118,7 @@ fn is_grpc(content_type: &[u8]) -> bool {
     matches!(content_type.strip_prefix(b"application/grpc"), Some([] | [b'+' | b';', ..]))
 }
 
-fn gateway_route(verb: &str, target: &Uri) -> Route {
-    let path = target.path();
+fn gateway_route(verb: &str, path: &str, query: &str) -> Route {
     let call = API_VERSIONS.iter().find_map(|version| path.strip_prefix(version));
     let (route, expected) = match (path, call.and_then(Method::of_json)) {
         (_, Some(method)) => (Route::Call(method), "POST"),
@@ -129,7 +127,7 @@ fn gateway_route(verb: &str, target: &Uri) -> Route {
         _ if call.is_some_and(|call| SERVICES.iter().any(|it| call.starts_with(it))) => {
             return Route::Unimplemented(unimplemented(path));
         }
-        _ => match Probe::of(target) {
+        _ => match Probe::of(path, query) {
             Some(probe) => (Route::Probe(probe), "GET"),
             None => return Route::Refused(StatusCode::NOT_FOUND, "Not Found\n"),
         },

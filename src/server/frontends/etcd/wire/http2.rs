@@ -13,12 +13,13 @@ use h2::server::{Builder, Connection, Handshake, SendResponse};
 use h2::{Reason, RecvStream, SendStream};
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Response, StatusCode};
+use kvorum_http::HEAD_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::authority::AuthorityMask;
 use super::flow::Chunk;
 use super::{Head, Polled, Received, Version};
-use crate::frontends::etcd::limits::{HEAD_BYTES_MAX, STREAMS_MAX};
+use crate::frontends::etcd::limits::STREAMS_MAX;
 
 /// The input of one poll, which bounds its time: about two hundred short requests.
 const STEP_BYTES: usize = 16 << 10;
@@ -159,7 +160,8 @@ impl Http2 {
 
 fn open(request: Request<RecvStream>, responder: SendResponse<Chunk>) -> (Head, super::Stream) {
     let headers = request.headers().iter().map(|(name, value)| (name.as_str(), value.as_bytes()));
-    let head = Head::new(request.method().as_str(), request.uri(), headers, true);
+    let target = (request.uri().path(), request.uri().query().unwrap_or_default());
+    let head = Head::new(request.method().as_str(), target, headers, true);
     let stream = Stream { body: request.into_body(), responder, sender: None };
     (head, super::Stream(Version::Http2(stream)))
 }

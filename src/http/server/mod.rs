@@ -4,6 +4,8 @@
 //! yields each complete request as an [`Exchange`], which any thread may answer later. A connection
 //! has one exchange at a time.
 
+mod connection;
+
 use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::io;
@@ -12,15 +14,14 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
+use kvorum_tls::ServerConfig;
 use mio::net::TcpStream;
-use mio::{Events, Interest, Poll, Token, Waker};
+use mio::{Events, Interest, Poll, Registry, Token, Waker};
 use slab::Slab;
 
-use super::connection::Connection;
-use super::request::Request;
-use super::response::Response;
-use crate::listener::{Accepted, Listener};
-use kvorum_tls::ServerConfig;
+use crate::request::Request;
+use crate::response::Response;
+use connection::Connection;
 
 /// The connection limit of a port. Beyond it, the address with the most connections loses its
 /// longest-waiting one, since a real client sends its request at once.
@@ -34,6 +35,21 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(100);
 
 const WAKER: Token = Token(usize::MAX);
 const LISTENER: Token = Token(usize::MAX - 1);
+
+/// A listening socket.
+pub trait Listen: Send + 'static {
+    /// Registers it for readiness events.
+    ///
+    /// # Errors
+    /// A system call fails.
+    fn register(&self, registry: &Registry, token: Token) -> io::Result<()>;
+
+    /// Accepts a connection. Returns `None` if it had to close that at once.
+    ///
+    /// # Errors
+    /// `WouldBlock` if no connection is pending.
+    fn accept(&mut self) -> io::Result<Option<(TcpStream, SocketAddr)>>;
+}
 
 /// Decides which connections and requests a port accepts.
 pub trait Policy {
@@ -87,11 +103,11 @@ impl Drop for Exchange {
 
 /// The connections of one port.
 pub struct HttpServer<P> {
-    policy: P,
+    policy: Arc<P>,
     poll: Poll,
     events: Events,
     waker: Arc<Waker>,
-    listener: Option<Listener>,
+    listener: Option<Box<dyn Listen>>,
     /// When to accept next; `None` while no connection is known to be pending.
     accept_at: Option<Instant>,
     connections: Slab<Connection>,
@@ -105,7 +121,7 @@ impl<P: Policy> HttpServer<P> {
     ///
     /// # Errors
     /// A system call fails.
-    pub fn new(listener: Option<Listener>, policy: P) -> io::Result<HttpServer<P>> {
+    pub fn new(listener: Option<impl Listen>, policy: Arc<P>) -> io::Result<HttpServer<P>> {
         let poll = Poll::new()?;
         listener.iter().try_for_each(|listener| listener.register(poll.registry(), LISTENER))?;
         Ok(HttpServer {
@@ -113,7 +129,7 @@ impl<P: Policy> HttpServer<P> {
             waker: Arc::new(Waker::new(poll.registry(), WAKER)?),
             poll,
             events: Events::with_capacity(2 * CONNECTIONS_MAX),
-            listener,
+            listener: listener.map(|listener| Box::new(listener) as _),
             accept_at: None,
             connections: Slab::new(),
             accepted: 0,
@@ -163,7 +179,7 @@ impl<P: Policy> HttpServer<P> {
     /// Lets a connection read and send, and returns its next request.
     fn advance(&mut self, slot: usize, now: Instant) -> Option<Exchange> {
         let connection = self.connections.get_mut(slot)?;
-        let Ok(request) = connection.advance(&self.policy, now) else {
+        let Ok(request) = connection.advance(&*self.policy, now) else {
             self.connections.remove(slot);
             return None;
         };
@@ -182,12 +198,9 @@ impl<P: Policy> HttpServer<P> {
             let is_due = self.accept_at.is_some_and(|at| at <= now);
             let Some(listener) = self.listener.as_mut().filter(|_| is_due) else { return };
             match listener.accept() {
-                Ok(Accepted::Connection(socket, peer)) => self.add(socket, peer, now),
-                Ok(Accepted::OutOfDescriptors(socket)) => {
-                    drop(socket);
-                    listener.restore_spare();
-                }
-                Ok(Accepted::Empty) => self.accept_at = None,
+                Ok(Some((socket, peer))) => self.add(socket, peer, now),
+                Ok(None) => {}
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.accept_at = None,
                 Err(error) => {
                     log::warn!("HTTP endpoint: cannot accept a connection: {error}");
                     self.accept_at = Some(now + ACCEPT_RETRY);

@@ -4,12 +4,12 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr};
 use std::time::{Duration, Instant};
 
+use kvorum_tls::{Session, Stream};
 use mio::net::TcpStream;
 
-use super::http::Policy;
-use super::request::{Request, parse};
-use super::response::Response;
-use kvorum_tls::{Session, Stream};
+use super::Policy;
+use crate::request::Request;
+use crate::response::Response;
 
 /// The timeout for receiving a request, and for sending its response.
 const EXCHANGE_MAX: Duration = Duration::from_secs(10);
@@ -144,8 +144,9 @@ impl Connection {
 
     /// Admits or refuses the next request by its head. Returns false if the head is incomplete.
     fn take_head(&mut self, policy: &impl Policy, now: Instant) -> bool {
-        let Some(parsed) = parse(&self.inbox).transpose() else { return false };
+        let Some(parsed) = Request::parse(&self.inbox).transpose() else { return false };
         let admitted = parsed.map_err(Response::refusal).and_then(|(mut head, length)| {
+            head.check_host_and_length().map_err(Response::refusal)?;
             head.is_secure = self.stream.session().is_some();
             self.inbox.drain(..length);
             policy.admit(&head).map(|()| head)

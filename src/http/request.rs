@@ -3,9 +3,11 @@
 use httparse::{EMPTY_HEADER, Status};
 
 /// The longest head. A browser sends the cookies of all ports of a host.
-pub const HEAD_BYTES_MAX: usize = 16 << 10;
+pub const HEAD_BYTES_MAX: u16 = 16 << 10;
 
 const HEADERS_MAX: usize = 100;
+
+pub const MALFORMED: Refused = Refused::BadRequest("malformed HTTP request");
 
 /// A parsed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -17,11 +19,15 @@ pub struct Request {
     /// The target after the `?`.
     pub query: String,
     /// The headers, with lowercase names.
-    headers: Vec<(String, String)>,
+    pub headers: Vec<(String, String)>,
+    /// Whether the client speaks HTTP/1.0, which has no chunks.
+    pub is_http_1_0: bool,
     /// Another request may follow on the same connection.
     pub keeps_alive: bool,
     /// The `Content-Length`.
     pub body_bytes: usize,
+    /// Whether the body consists of chunks instead.
+    pub is_chunked: bool,
     /// The body, once it has arrived.
     pub body: Vec<u8>,
     /// Whether the connection uses TLS.
@@ -29,6 +35,55 @@ pub struct Request {
 }
 
 impl Request {
+    /// Parses the head at the front of `input`, and returns it with its length. `None` if it is
+    /// incomplete.
+    ///
+    /// # Errors
+    /// The request is malformed, or the length of its body is ambiguous.
+    pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
+        let mut headers = [EMPTY_HEADER; HEADERS_MAX];
+        let mut head = httparse::Request::new(&mut headers);
+        let length = match head.parse(input) {
+            Ok(Status::Complete(length)) if length <= usize::from(HEAD_BYTES_MAX) => length,
+            Ok(Status::Partial) if input.len() < usize::from(HEAD_BYTES_MAX) => return Ok(None),
+            Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Refused::TooLarge),
+            Err(_) => return Err(MALFORMED),
+        };
+        let target = path_of(head.path.unwrap_or_default());
+        let (path, query) = target.split_once('?').unwrap_or((target, ""));
+        let headers = head.headers.iter().map(|header| {
+            (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into_owned())
+        });
+        let mut request = Request {
+            method: head.method.unwrap_or_default().to_owned(),
+            path: path.to_owned(),
+            query: query.to_owned(),
+            headers: headers.collect(),
+            is_http_1_0: head.version == Some(0),
+            ..Request::default()
+        };
+        request.keeps_alive = !request.lists("connection", "close")
+            && (!request.is_http_1_0 || request.lists("connection", "keep-alive"));
+        request.is_chunked = request.header("transfer-encoding").is_some();
+        request.body_bytes = body_bytes(&request)?;
+        Ok(Some((request, length)))
+    }
+
+    /// Checks the further requirements of the threaded server.
+    pub(crate) fn check_host_and_length(&self) -> Result<(), Refused> {
+        let hosts = self.all("host").count();
+        if hosts > 1 || !self.is_http_1_0 && hosts == 0 {
+            return Err(Refused::BadRequest("HTTP/1.1 requires exactly one Host header"));
+        }
+        if self.is_chunked { Err(Refused::Body) } else { Ok(()) }
+    }
+
+    /// Whether the comma-separated values of a header include `option`.
+    pub fn lists(&self, name: &str, option: &str) -> bool {
+        let mut options = self.all(name).flat_map(|value| value.split(','));
+        options.any(|word| word.trim().eq_ignore_ascii_case(option))
+    }
+
     /// Returns the first header with this lowercase name.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.all(name).next()
@@ -57,49 +112,14 @@ pub enum Refused {
     TooLarge,
 }
 
-/// Parses the head at the front of `input`, and returns it with its length. `None` if it is
-/// incomplete.
-///
-/// # Errors
-/// The request is malformed, or its body has no `Content-Length`.
-pub fn parse(input: &[u8]) -> Result<Option<(Request, usize)>, Refused> {
-    let mut headers = [EMPTY_HEADER; HEADERS_MAX];
-    let mut head = httparse::Request::new(&mut headers);
-    let length = match head.parse(input) {
-        Ok(Status::Complete(length)) if length <= HEAD_BYTES_MAX => length,
-        Ok(Status::Partial) if input.len() <= HEAD_BYTES_MAX => return Ok(None),
-        Ok(_) | Err(httparse::Error::TooManyHeaders) => return Err(Refused::TooLarge),
-        Err(_) => return Err(Refused::BadRequest("malformed HTTP request")),
-    };
-    let target = path_of(head.path.unwrap_or_default());
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    let headers = head.headers.iter().map(|header| {
-        (header.name.to_ascii_lowercase(), String::from_utf8_lossy(header.value).into_owned())
-    });
-    let mut request = Request {
-        method: head.method.unwrap_or_default().to_owned(),
-        path: path.to_owned(),
-        query: query.to_owned(),
-        headers: headers.collect(),
-        ..Request::default()
-    };
-    let (is_http_1_1, hosts) = (head.version == Some(1), request.all("host").count());
-    if hosts > 1 || is_http_1_1 && hosts == 0 {
-        return Err(Refused::BadRequest("HTTP/1.1 requires exactly one Host header"));
-    }
-    let asks_for = |option: &str| {
-        let mut options = request.all("connection").flat_map(|value| value.split(','));
-        options.any(|word| word.trim().eq_ignore_ascii_case(option))
-    };
-    request.keeps_alive = !asks_for("close") && (is_http_1_1 || asks_for("keep-alive"));
-    request.body_bytes = body_bytes(&request)?;
-    Ok(Some((request, length)))
-}
-
 /// Returns the length of the body. An ambiguous length would allow request smuggling.
 fn body_bytes(request: &Request) -> Result<usize, Refused> {
-    if request.header("transfer-encoding").is_some() {
-        return Err(Refused::Body);
+    match request.all("transfer-encoding").collect::<Vec<_>>()[..] {
+        [] => {}
+        [only]
+            if only.eq_ignore_ascii_case("chunked")
+                && request.header("content-length").is_none() => {}
+        _ => return Err(Refused::Body),
     }
     match request.all("content-length").collect::<Vec<_>>()[..] {
         [] => Ok(0),
@@ -123,7 +143,8 @@ mod tests {
     use super::*;
 
     fn parsed(text: &str) -> Result<Option<(Request, usize)>, Refused> {
-        parse(text.as_bytes())
+        let parsed = Request::parse(text.as_bytes())?;
+        parsed.iter().try_for_each(|(head, _)| head.check_host_and_length()).map(|()| parsed)
     }
 
     #[test]
@@ -159,7 +180,8 @@ mod tests {
         }
         assert!(matches!(refused("GET / HTTP/1.1\r\n\r\n"), Refused::BadRequest(_)));
         assert!(matches!(refused("\x16\x03\x01\x02"), Refused::BadRequest(_)));
-        let long = format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}", "a".repeat(HEAD_BYTES_MAX));
+        let long =
+            format!("GET / HTTP/1.1\r\nHost: a\r\nCookie: {}", "a".repeat(HEAD_BYTES_MAX.into()));
         assert_eq!(refused(&long), Refused::TooLarge);
         let many = "A: b\r\n".repeat(HEADERS_MAX + 1);
         assert_eq!(refused(&format!("GET / HTTP/1.0\r\n{many}\r\n")), Refused::TooLarge);

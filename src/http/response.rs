@@ -1,10 +1,11 @@
 //! HTTP responses and their common headers.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 
 use jiff::Timestamp;
 
-use super::request::{Refused, Request};
+use crate::body::Framing;
+use crate::request::{Refused, Request};
 
 /// Allows only a page's own files, forbids framing, and disables the DOM functions that parse HTML.
 const PAGE_HEADERS: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; \
@@ -74,20 +75,16 @@ impl Response {
     ///
     /// The headers forbid caching, since the data is soon stale, and cross-origin use.
     pub fn print(&self, request: Option<&Request>, out: &mut Vec<u8>) {
-        let mut head = format!(
-            "HTTP/1.1 {}\r\nDate: {}\r\nContent-Type: {}\r\nContent-Length: {}\r\n\
-             Cache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
-             Cross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: no-referrer\r\n",
-            self.status,
-            date(Timestamp::now()),
-            self.content_type,
-            self.body.len(),
-        );
-        head.push_str(&self.extra_headers);
         let keeps_alive = request.is_some_and(|request| request.keeps_alive);
-        let connection = if keeps_alive { "keep-alive" } else { "close" };
-        write!(head, "Connection: {connection}\r\n\r\n").expect("writing to a String cannot fail");
-        out.extend_from_slice(head.as_bytes());
+        let headers = format!(
+            "Date: {}\r\nCache-Control: no-store\r\nX-Content-Type-Options: nosniff\r\n\
+             Cross-Origin-Resource-Policy: same-origin\r\nReferrer-Policy: no-referrer\r\n\
+             {}Connection: {}\r\n",
+            date(Timestamp::now()),
+            self.extra_headers,
+            if keeps_alive { "keep-alive" } else { "close" }
+        );
+        Framing::Length(self.body.len()).put_head(self.status, self.content_type, headers, out);
         if request.is_none_or(|request| request.method != "HEAD") {
             out.extend_from_slice(self.body.as_bytes());
         }
@@ -100,7 +97,6 @@ fn date(at: Timestamp) -> impl fmt::Display {
 
 #[cfg(test)]
 mod tests {
-    use super::super::request::parse;
     use super::*;
 
     #[test]
@@ -115,7 +111,7 @@ mod tests {
 
     #[test]
     fn a_head_response_has_the_length_of_the_body() {
-        let (request, _) = parse(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap().unwrap();
+        let (request, _) = Request::parse(b"HEAD / HTTP/1.1\r\nHost: a\r\n\r\n").unwrap().unwrap();
         let mut out = Vec::new();
         Response::text("200 OK", "ok\n").print(Some(&request), &mut out);
         let text = String::from_utf8(out).unwrap();
