@@ -1,31 +1,35 @@
 //! Internal crate, no stable API. The server: sockets, the event loop, and its background threads.
 //!
-//! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. The other
-//! modules are:
+//! Read `reactor` first: one iteration of its single-threaded event loop is a *turn*. Each module
+//! uses only those that follow it here:
 //!
-//! - `connection`: the table of client connections, their buffers, TLS and limits;
-//! - `frontends`: the binary, text and RESP protocols, and their detection;
-//! - `request`: the only path from a frontend to the core;
-//! - `auth`: authentication and permissions;
-//! - `pubsub`: watchers, subscribers and client-side cache tracking;
-//! - `presence`: the subscribers and blocked clients of the other members;
-//! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
-//! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
-//! - `shards`: links to the other groups of a sharded store, and redirects to them;
-//! - `peer`: connections to the other cluster members;
-//! - `admin`: metrics, health checks and a status page, on their own thread and port;
+//! - `startup`: turns a configuration into a running node, or into an error message;
+//! - `reactor`: the event loop;
 //! - `console`: the data browser, whose sessions are clients of this node;
+//! - `admin`: metrics, health checks and a status page, on their own thread and port;
+//! - `connection`: the table of client connections, with their sockets and backpressure;
+//! - `frontends`: the binary, text, RESP and etcd protocols;
+//! - `service`: the interface for a protocol with a port of its own;
+//! - `request`: the only path from a frontend to the core;
+//! - `pubsub`: subscribers and client-side cache tracking;
+//! - `presence`: the subscribers and blocked clients of the other members;
+//! - `shards`: links to the other groups of a sharded store, and redirects to them;
+//! - `discovery`: the leader and the members, for Sentinel clients and cluster clients;
+//! - `auth`: users, passwords and tokens;
+//! - `admission` and `output`: the limits and the output buffers of connections;
+//! - `signals` and `service_manager`: the process's contact with its supervisor;
 //! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
+//! - `peer`: connections to the other cluster members;
+//! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
-//! - `logging`: the server log and the audit log;
-//! - `service_manager`: reports readiness and progress to systemd;
-//! - `startup`: turns a configuration into a running node, or into an error message.
+//! - `logging`, `listener`, `clock`, `config` and `allocator`.
 //!
 //! A SET arrives on a `connection`, a frontend decodes it, and `request` submits it to the core.
 //! The writes admitted in one turn go to the log thread and to `peer` as one batch. When these
 //! report it durable, the core produces the reply, and the frontend encodes it.
 
 mod admin;
+mod admission;
 pub mod allocator;
 mod auth;
 mod busy_poll;
@@ -37,13 +41,16 @@ mod discovery;
 mod frontends;
 mod listener;
 mod logging;
+mod output;
 mod peer;
 mod presence;
 mod pubsub;
 mod reactor;
 mod request;
+mod service;
 mod service_manager;
 mod shards;
+mod signals;
 mod startup;
 mod stats;
 mod workers;

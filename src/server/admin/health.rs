@@ -9,7 +9,7 @@ use kvorum_core::shards::RESTORED;
 use kvorum_http::Response;
 
 use super::pages::View;
-use crate::reactor::ShutdownReason;
+use super::query::ShutdownReason;
 
 /// A reactor that has not responded for this long counts as stuck.
 const STUCK: Duration = Duration::from_secs(5);

@@ -16,11 +16,12 @@ mod history;
 mod metrics;
 mod pages;
 mod query;
+mod report;
 mod server;
 mod shards;
 mod status;
 mod warnings;
 
-pub use metrics::{Kind, Samples};
-pub use query::{READ_MAX, StatusResponder};
+pub use query::{READ_MAX, ShutdownReason, StatusResponder};
+pub use report::Report;
 pub use server::{MonitorHandle, open};

@@ -9,15 +9,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
+use kvorum_core::{ClusterEvent, Refusal};
 use kvorum_protocol::NodeId;
+use kvorum_storage::SnapshotCounts;
 use mio::Waker;
 
-use crate::reactor::ShutdownReason;
-use crate::stats::report::Report;
+use crate::admin::report::Report;
 use crate::workers::wal::SyncTimes;
 use crate::workers::watchdog::Activity;
-use kvorum_core::{ClusterEvent, Refusal};
-use kvorum_storage::SnapshotCounts;
 
 /// How long an answer is cached.
 const CACHE_TTL: Duration = Duration::from_millis(100);
@@ -47,6 +46,15 @@ enum QueryAnswer {
     Report(Box<ReactorStatus>),
     /// The result of the read.
     Read(Result<(), Refusal>),
+}
+
+/// The reason why a node no longer serves clients.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ShutdownReason {
+    /// The node has received a stop signal.
+    Stopping,
+    /// The node was removed from the cluster.
+    Removed,
 }
 
 /// The node's status, as the reactor reports it.

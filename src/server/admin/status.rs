@@ -8,7 +8,7 @@ use super::pages::View;
 use super::query::ReactorStatus;
 use super::shards::shards;
 use super::warnings::warnings;
-use crate::stats::report::MemberReport;
+use crate::admin::report::MemberReport;
 
 /// Returns the current status, without the history.
 pub fn status(view: &View, history: &History) -> Value {

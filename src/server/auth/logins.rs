@@ -16,9 +16,10 @@ use std::collections::{BinaryHeap, HashMap, HashSet, VecDeque};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::hashes::{Done, Job};
-use crate::connection::network;
 use kvorum_core::Instant;
+
+use super::hashes::{Done, Job};
+use crate::admission::network;
 
 /// The delay after the first wrong password and of every repeat, and the longest delay.
 const DELAY_MIN: Duration = Duration::from_millis(100);

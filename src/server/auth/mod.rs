@@ -1,12 +1,10 @@
 //! This node's parsed copy of the replicated users, rebuilt when their fingerprint in the state
 //! changes. `logins` checks and throttles passwords, `hashes` is the hashing thread, and
-//! `confirmations` checks that a password is not outdated. `permissions` authenticates and
-//! authorizes a connection. `tokens` are for etcd clients.
+//! `confirmations` checks that a password is not outdated. `tokens` are for etcd clients.
 
 mod confirmations;
 mod hashes;
 mod logins;
-mod permissions;
 mod published;
 mod tokens;
 
@@ -16,20 +14,19 @@ use std::rc::Rc;
 
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use kvorum_commands::acl::{DEFAULT, Denial, Denials, EtcdGrants, EtcdUse, User};
+use kvorum_core::{Authentication, Node, Principal};
 use kvorum_protocol::limits::{PASSWORD_BYTES_MAX, USERS};
 use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{LogIndex, Request};
+use kvorum_replica::blocking::Credentials;
 use sha2::Sha256;
 
-use crate::connection::QuotaHandle;
-use kvorum_core::{Authentication, Node, Principal};
-use kvorum_replica::blocking::Credentials;
+use crate::admission::QuotaHandle;
 
 use confirmations::Confirmations;
-pub use hashes::{HashThread, is_same_secret, sha256};
-pub use logins::Answer;
-use logins::{Digest, Logins};
-pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};
+pub use hashes::{HashThread, Job, check_modifier, is_same_secret, sha256};
+use logins::Logins;
+pub use logins::{Answer, Digest, Ticket, Verdict};
 pub use published::{Profile, PublishedUsers};
 
 /// The start of a [delegation](Access::delegation).
@@ -93,7 +90,7 @@ pub struct Access {
     account: Option<Rc<Account>>,
     has_logged_in: bool,
     /// The barrier that confirms a [provisional](confirmations) login.
-    unconfirmed_until: Option<u64>,
+    pub unconfirmed_until: Option<u64>,
     /// Whether its commands need authorization. False for an unrestricted user.
     pub is_restricted: bool,
     /// Whether its next request takes the slow path, on which it is checked. Always true for a
@@ -130,7 +127,7 @@ impl Access {
     }
 
     /// Returns the access of another group, which does not depend on the users.
-    fn of_group(secret_version: u64) -> Access {
+    pub fn of_group(secret_version: u64) -> Access {
         let account = Account::implicit(GROUP_USER, 0);
         Access { is_group: true, secret_version, ..Access::new(Some(Rc::new(account)), true) }
     }
@@ -138,6 +135,12 @@ impl Access {
     /// Returns the name of its user; `default` before authentication.
     pub fn user(&self) -> &str {
         self.account.as_ref().map_or(DEFAULT, |account| &account.name)
+    }
+
+    /// Returns the rules of its user; `None` if the client must authenticate first.
+    #[inline]
+    pub fn rules(&self) -> Option<&User> {
+        self.account.as_ref().map(|account| &account.user)
     }
 
     /// Returns a copy that does not count toward the user's quota.
@@ -424,7 +427,7 @@ impl Users {
 
     /// Returns the access of a group that relays a request of a user, unless that group has
     /// authorized it against other rules. Any later change of the user refuses the request too.
-    fn delegate(&self, group: &Access, delegation: &[u8]) -> Option<Access> {
+    pub fn delegate(&self, group: &Access, delegation: &[u8]) -> Option<Access> {
         let name = delegation.splitn(3, |byte| *byte == b' ').nth(2)?;
         let account = self.account(name).filter(|it| it.delegation().as_bytes() == delegation)?;
         let (account, unconfirmed_until) = (Some(Rc::clone(account)), Some(u64::MAX));
@@ -433,7 +436,7 @@ impl Users {
 
     /// Returns the hashes to check a password against: none for an unknown user. `None` if any
     /// password is accepted.
-    fn hashes(&self, name: &[u8], password: &[u8]) -> Option<Vec<Box<str>>> {
+    pub fn hashes(&self, name: &[u8], password: &[u8]) -> Option<Vec<Box<str>>> {
         let account = self.account(name).filter(|account| account.user.is_on());
         let Some(account) = account.filter(|_| password.len() <= PASSWORD_BYTES_MAX) else {
             return Some(Vec::new());
@@ -446,7 +449,7 @@ impl Users {
     }
 
     /// Returns a keyed hash of `words`.
-    fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
+    pub fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
         keyed_hash(&self.secret, words)
     }
 }

@@ -1,14 +1,15 @@
 //! The connection's side of authentication.
 
+use kvorum_core::Node;
 use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{Limits, Request};
 
-use super::{Connection, OutboxPool};
-use crate::auth::{Answer, PasswordCheck, Users, is_group_login};
+use super::Connection;
+use crate::auth::{Answer, Users};
 use crate::frontends::Protocol as _;
-use crate::request::Pause;
-use kvorum_core::Node;
+use crate::output::OutboxPool;
+use crate::request::{PasswordCheck, Pause, is_group_login};
 
 impl Connection {
     /// Closes an unauthenticated connection whose request exceeds `BYTES_BEFORE_LOGIN_MAX`.
@@ -43,8 +44,8 @@ impl Connection {
         let modes = self.frontend.modes();
         let listens = watches || modes.is_subscribed || modes.is_tracking;
         let renewed = users.renew(&self.client.access, listens);
-        // Each etcd call has its own user, and checks it again.
-        let stays_open = renewed.is_some() || self.frontend.is_etcd();
+        // A service checks the users of its requests itself.
+        let stays_open = renewed.is_some() || self.frontend.service().is_some();
         self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
         stays_open
     }

@@ -7,14 +7,15 @@
 
 use std::io::Read as _;
 
+use kvorum_core::Instant;
 use kvorum_protocol::{ErrorCode, Response};
 
 use super::handshake::TlsState;
 use super::input_queue::InputQueue;
-use super::{CloseState, Connection, Next, OutboxPool};
+use super::{CloseState, Connection, Next};
 use crate::frontends::{Frontend, Protocol as _};
-use crate::request::{OUTBOX_BYTES_SOFT, Pause, ServerContext, Turn};
-use kvorum_core::Instant;
+use crate::output::{OUTBOX_BYTES_SOFT, OutboxPool};
+use crate::request::{Pause, ServerContext, Turn};
 
 /// A client counts as stalled after this many checks without progress.
 const STALL_CHECKS_MAX: u8 = 2;
@@ -50,7 +51,7 @@ impl Connection {
 
     /// Whether it has output for which the client has not opened its HTTP/2 window.
     pub fn is_flow_controlled(&self) -> bool {
-        matches!(&self.frontend, Frontend::Etcd(etcd) if etcd.held_bytes().1 > 0)
+        self.frontend.service().is_some_and(|it| it.borrow().held_bytes(self.id()).1 > 0)
     }
 
     /// Whether the connection is abandoned, and its unread replies are dropped.
@@ -78,13 +79,14 @@ impl Connection {
     /// limit, every client must read all of its replies.
     pub(super) fn must_read_first(&self, server: &ServerContext) -> bool {
         self.unsent_bytes() > self.outbox_bytes_max()
-            || self.unsent_bytes() > 0 && server.buffers.has_no_capacity_for(&self.client)
+            || self.unsent_bytes() > 0
+                && server.buffers.has_no_capacity_for(self.client.memory_left())
     }
 
     /// Buffers the input of a stalled client, which may be blocked on sending a long pipeline. Its
     /// requests are served while the replies take less memory than the buffered input.
     pub(super) fn buffer_input(&mut self, turn: &Turn<'_>, read_buffer: &mut [u8]) -> Next {
-        if turn.server.buffers.has_no_capacity_for(&self.client) {
+        if turn.server.buffers.has_no_capacity_for(self.client.memory_left()) {
             self.awaits_capacity = true;
             return Next::AwaitClient;
         }
@@ -138,8 +140,8 @@ impl Connection {
             self.pending_input.push(&first);
             return Next::Again;
         }
-        let awaits_format =
-            first.is_empty() && (self.frontend.is_undetected() || self.frontend.is_etcd());
+        let awaits_format = first.is_empty()
+            && (self.frontend.is_undetected() || self.frontend.service().is_some());
         if awaits_format && !self.input_ended && self.stall_checks < STALL_CHECKS_MAX {
             return self.idle_step();
         }

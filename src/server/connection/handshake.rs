@@ -3,15 +3,16 @@
 
 use std::io::{ErrorKind, Read as _};
 
-use kvorum_protocol::ErrorCode;
-
-use super::{CloseState, Connection, Next, OutboxPool, TOO_MANY_OF_USER};
-use crate::auth::Login;
-use crate::frontends::{Frontend, Port};
-use crate::request::{Pause, Served, Turn};
-use crate::stats::observers::DONE;
 use kvorum_core::Instant;
+use kvorum_protocol::ErrorCode;
 use kvorum_tls::Session;
+
+use super::{CloseState, Connection, Next};
+use crate::admission::TOO_MANY_OF_USER;
+use crate::frontends::{Frontend, Port};
+use crate::output::OutboxPool;
+use crate::request::{Login, Pause, Served, Turn};
+use crate::stats::observers::DONE;
 
 /// How TLS begins: with a handshake record of major version 3 (RFC 8446, section 5.1).
 const TLS_HANDSHAKE: [u8; 2] = [0x16, 0x03];
@@ -44,8 +45,9 @@ impl Connection {
             return Some(Served { consumed: 0, pause });
         };
         self.tls_state = TlsState::Settled;
+        let uses_http = self.frontend.service().is_some_and(|it| it.borrow().uses_http());
         let pause = match &turn.server.tls {
-            Some(tls) if begins_tls => match tls.accept(first, self.frontend.is_etcd()) {
+            Some(tls) if begins_tls => match tls.accept(first, uses_http) {
                 Ok(session) => {
                     self.stream.secure(session);
                     self.tls_state = TlsState::Handshake;
@@ -111,9 +113,9 @@ impl Connection {
         }
         self.tls_state = TlsState::Settled;
         self.unfinished_since = None;
-        if let Frontend::Etcd(etcd) = &mut self.frontend {
-            etcd.is_secure = true;
-            etcd.certified = self.stream.session().and_then(Session::user);
+        if let Frontend::Service(it) = &mut self.frontend {
+            it.endpoint.is_secure = true;
+            it.endpoint.certified = self.stream.session().and_then(Session::user);
         }
         if self.rejection.is_none() {
             self.log_in_by_certificate(turn);
@@ -132,7 +134,12 @@ impl Connection {
             self.rejection = Some(TOO_MANY_OF_USER);
             ErrorCode::Busy.word()
         };
-        turn.server.observers.note_certificate(turn.now, &self.client, &name, outcome);
+        turn.server.observers.note_certificate(
+            turn.now,
+            (self.client.user(), self.client.peer),
+            &name,
+            outcome,
+        );
     }
 
     /// Closes after a failed handshake, leaving the client time to read the alert.

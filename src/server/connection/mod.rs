@@ -10,43 +10,32 @@ mod backpressure;
 mod handshake;
 mod input_queue;
 mod limits;
-mod long_reply;
-mod outbox;
-mod pipe;
 mod push;
-mod quotas;
+mod push_sender;
 mod receiving;
-mod replies;
-mod reply_queue;
 mod sending;
 mod table;
-mod tls;
 
 use std::time::Duration;
 
-use kvorum_protocol::{ErrorCode, LogIndex, Response};
-use mio::net::TcpStream;
-
-use crate::frontends::{Frontend, Port, Protocol as _};
-use crate::request::{ClientState, Pause, Served, Turn};
 use kvorum_core::Instant;
+use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_state::store::Item;
 use kvorum_tls::{SESSION_BYTES, Stream};
+use mio::net::TcpStream;
 
-pub use limits::{Admission, BufferTotals, TOO_MANY_OF_USER};
-pub use outbox::OutboxPool;
-pub use quotas::{QuotaHandle, network};
-pub use replies::Replies;
-pub use reply_queue::ReplyQueue;
+use crate::admission::HANDSHAKE_MAX;
+use crate::frontends::{Frontend, Port, Protocol as _};
+use crate::output::{Outbox, OutboxPool};
+use crate::request::{ClientState, Pause, Served, Turn};
+
+pub use push_sender::PushSender;
 pub use table::Connections;
-pub use tls::ClientTls;
 
 use handshake::TlsState;
 use input_queue::InputQueue;
 use limits::Usage;
-use outbox::Outbox;
 use receiving::Filled;
-use tls::HANDSHAKE_MAX;
 
 /// Capacity that an inbox may keep beyond twice its length.
 const INBOX_SLACK_BYTES: usize = 16 << 10;
@@ -145,11 +134,15 @@ impl Connection {
         mut client: ClientState,
         rejection: Option<&'static str>,
     ) -> Connection {
-        let frontend = Frontend::new(port, client.peer, &stream);
+        let frontend = Frontend::new(port.clone(), client.peer, &stream);
         client.routing = frontend.routing();
         Connection {
             stream: Stream::new(stream, None),
-            tls_state: if port == Port::Local { TlsState::Settled } else { TlsState::Unknown },
+            tls_state: if matches!(port, Port::Local) {
+                TlsState::Settled
+            } else {
+                TlsState::Unknown
+            },
             frontend,
             client,
             inbox: Vec::new(),
@@ -269,14 +262,15 @@ impl Connection {
             return self.buffer_input(turn, read_buffer);
         }
         let inbox_bytes_max =
-            turn.server.buffers.inbox_bytes_max(&self.client, self.inbox.capacity());
+            turn.server.buffers.inbox_bytes_max(self.client.memory_left(), self.inbox.capacity());
         let filled = match ahead {
             [] => self.fill(read_buffer, inbox_bytes_max),
             input => Ok(Filled::Shared(input)),
         };
         match filled {
             Err(_) => return Next::Drop,
-            Ok(Filled::Nothing) if !self.frontend.is_etcd() && !self.frontend.is_collecting() => {}
+            Ok(Filled::Nothing)
+                if self.frontend.service().is_none() && !self.frontend.is_collecting() => {}
             Ok(Filled::Shared(input)) => {
                 let served = self.dispatch(turn, input, pool);
                 self.note_progress(served.consumed);

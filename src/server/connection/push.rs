@@ -3,9 +3,9 @@
 use kvorum_commands::Push;
 use kvorum_protocol::{KeyChange, Quorum, Response};
 
-use super::{Connection, OutboxPool};
+use super::Connection;
 use crate::frontends::Protocol as _;
-use crate::pubsub::Fanout;
+use crate::output::{Fanout, OutboxPool};
 
 /// The unsent bytes above which watch events and monitor lines pause: enough to keep a socket busy,
 /// and affordable for ten thousand stalled clients.

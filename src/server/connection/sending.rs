@@ -3,15 +3,37 @@
 use std::io::{ErrorKind, Read as _, Write as _};
 use std::net::Shutdown;
 
-use super::{CloseState, Connection, Next};
-use crate::connection::outbox::{OutboxPool, Sent};
-use crate::frontends::{Frontend, Protocol as _};
 use kvorum_core::Instant;
+use kvorum_protocol::resp::SharedLongReply;
+use kvorum_protocol::{LogIndex, Response};
+
+use super::{CloseState, Connection, Next};
+use crate::frontends::{Frontend, Protocol as _};
+use crate::output::{OutboxPool, Sent, UnsentReply};
 
 /// Bytes that one connection may send per turn.
 const SEND_BUDGET_BYTES: usize = 1 << 20;
 
 impl Connection {
+    /// Completes the read that waits under `tag` with a long reply, which was read at `version`.
+    #[cold]
+    pub fn complete_long(
+        &mut self,
+        tag: u32,
+        reply: &SharedLongReply,
+        version: LogIndex,
+        pool: &mut OutboxPool,
+    ) {
+        let mut whole = Vec::new();
+        match self.frontend.accepts_parts(tag) {
+            Some(version) => {
+                self.outbox.push_long(UnsentReply::new(reply.clone(), version));
+            }
+            None => reply.write_whole(&mut whole),
+        }
+        self.complete(tag, &Response::Reply { version, reply: &whole }, None, version, pool);
+    }
+
     /// Sends as much as the socket accepts. Returns the next step if the send budget is spent or
     /// the socket has failed.
     pub(super) fn send(&mut self, pool: &mut OutboxPool) -> Option<Next> {

@@ -7,6 +7,7 @@ use mio::{Interest, Registry, Token};
 use slab::Slab;
 
 use super::Connection;
+use crate::request::{ClientList, ClientView};
 
 /// All client connections by id. An id is a generation and a slot, and is also the poll token.
 pub struct Connections {
@@ -160,6 +161,16 @@ impl Connections {
         let connection = self.slots[slot_of(id)].as_deref_mut()?;
         connection.is_dirty = false;
         Some(connection)
+    }
+}
+
+impl ClientList for Connections {
+    fn count(&self) -> usize {
+        self.len()
+    }
+
+    fn others(&self) -> Box<dyn Iterator<Item = ClientView<'_>> + '_> {
+        Box::new(self.iter().map(Connection::view))
     }
 }
 

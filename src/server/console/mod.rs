@@ -29,7 +29,6 @@ mod sessions;
 mod watch;
 
 pub use guard::{ConsoleTls, Guard};
-pub use node::CLIENT_NAME;
 pub use server::open;
 
 /// The descriptors that the console needs: its HTTP connections, and its end of two connections per

@@ -15,9 +15,6 @@ use crate::listener::LocalConnector;
 /// A node that does not respond for this long ends the session.
 const RESPONSE_MAX: Duration = Duration::from_secs(75);
 
-/// The name in `CLIENT LIST` and in the slow log.
-pub const CLIENT_NAME: &str = "console";
-
 /// The command after which a connection may list and watch the keys of one group.
 pub const SHARD_AWARE: [&[u8]; 2] = [b"SHARD", b"AWARE"];
 
@@ -45,7 +42,8 @@ impl Node {
 
     /// Names the connection, and authenticates it if there is a user with a password.
     pub fn hello(&mut self, credentials: Option<(&[u8], &[u8])>) -> Result<(), Error> {
-        let mut hello: Vec<&[u8]> = vec![b"HELLO", b"2", b"SETNAME", CLIENT_NAME.as_bytes()];
+        let mut hello: Vec<&[u8]> =
+            vec![b"HELLO", b"2", b"SETNAME", crate::request::CONSOLE_NAME.as_bytes()];
         if let Some((user, password)) = credentials {
             hello.splice(2..2, [b"AUTH", user, password]);
         }

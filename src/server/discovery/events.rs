@@ -4,9 +4,8 @@ use kvorum_commands::sentinel::{NEW_REPLICA, REPLICA_DOWN, REPLICA_UP, SWITCH_MA
 use kvorum_commands::{Mode, host_and_port};
 use kvorum_protocol::NodeId;
 
-use super::topology;
-use crate::request::Turn;
-use crate::stats::client_address;
+use super::{Recorder, topology};
+use crate::discovery::client_address;
 
 /// A pub/sub message of Sentinel.
 #[derive(Debug)]
@@ -18,18 +17,18 @@ pub struct Event {
 }
 
 /// Returns the events since the last call, when `previous` was the last known leader.
-pub(super) fn collect(turn: &mut Turn<'_>, previous: Option<NodeId>) -> Vec<Event> {
-    let topology = topology(turn, Mode::Standalone);
+pub(super) fn collect(recorder: &mut Recorder<'_>, previous: Option<NodeId>) -> Vec<Event> {
+    let topology = topology(recorder.directory(), Mode::Standalone);
     let (name, master) = (&topology.name, fields(&topology.master.address));
-    let has_switched = previous != turn.node.leader();
+    let has_switched = previous != recorder.node.leader();
     let mut events = Vec::new();
     if has_switched {
         // A node that has just started knows no earlier leader, but its subscribers may.
-        let old = previous.and_then(|previous| client_address(turn, previous));
+        let old = previous.and_then(|previous| client_address(recorder.directory(), previous));
         let old = old.map_or_else(|| master.clone(), fields);
         events.push(Event { channel: SWITCH_MASTER, message: format!("{name} {old} {master}") });
     }
-    let unreachable = &mut turn.server.discovery.unreachable;
+    let unreachable = &mut recorder.discovery.unreachable;
     for replica in &topology.replicas {
         let mut announce = |channel| {
             let (address, own) = (&replica.address, fields(&replica.address));

@@ -6,54 +6,56 @@
 //! and a refusal in a second record.
 
 use kvorum_commands::Record;
+use kvorum_core::{ChangeRefusal, Refusal};
 use kvorum_protocol::{Change, Command, LogIndex};
 
 use super::records::{RECORDS, read, with_command, write};
-use crate::request::Turn;
-use kvorum_core::{ChangeRefusal, Refusal};
+use super::{Directory, Recorder};
 
 /// The text of the refusal to promote a learner that lags or does not respond.
 pub const NOT_IN_SYNC: &str = "the learner is not in sync";
 
 /// Calls `submit` with the write of a request.
 pub fn request<R>(
-    turn: &mut Turn<'_>,
+    recorder: &mut Recorder<'_>,
     id: u64,
     change: &Change,
-    submit: impl FnOnce(&mut Turn<'_>, &Command<'_>) -> R,
+    submit: impl FnOnce(&mut Recorder<'_>, &Command<'_>) -> R,
 ) -> R {
-    let text = format!("{id} {} {} {change}", turn.node.status().term, turn.node.members_index());
-    with_command(turn, Record::MemberChange, &text, submit)
+    let text =
+        format!("{id} {} {} {change}", recorder.node.status().term, recorder.node.members_index());
+    with_command(recorder, Record::MemberChange, &text, submit)
 }
 
 /// Returns the reason why the leader has refused a request, if it has.
-pub fn refusal<'t>(turn: &'t Turn<'_>, id: u64) -> Option<&'t str> {
-    read(turn, Record::MemberRefusal)?.1.strip_prefix(&format!("{id} "))
+pub fn refusal<'t>(directory: Directory<'t>, id: u64) -> Option<&'t str> {
+    read(directory, Record::MemberRefusal)?.1.strip_prefix(&format!("{id} "))
 }
 
 /// Executes the last request, if it is new and of this leader's term.
-pub(super) fn execute(turn: &mut Turn<'_>) {
-    let Some((version, text)) = read(turn, Record::MemberChange) else { return };
-    if version <= turn.server.discovery.executed_change || !turn.node.leads() {
+pub(super) fn execute(recorder: &mut Recorder<'_>) {
+    let Some((version, text)) = read(recorder.directory(), Record::MemberChange) else { return };
+    if version <= recorder.discovery.executed_change || !recorder.node.leads() {
         return;
     }
-    if let Some((id, base, change)) = parse(text, turn.node.status().term.0) {
+    if let Some((id, base, change)) = parse(text, recorder.node.status().term.0) {
         let refuse = |reason: String| Some(format!("{id} {reason}"));
-        let refusal = match turn.node.change_members(turn.now, RECORDS, &change, Some(base), None) {
-            Ok(index) => {
-                log::info!("proposed a membership change at index {index}: {change}");
-                None
-            }
-            // The next check tries again.
-            Err(ChangeRefusal::Refused(Refusal::Busy) | ChangeRefusal::TooEarly) => return,
-            Err(ChangeRefusal::Silent(_) | ChangeRefusal::Behind { .. }) => {
-                refuse(NOT_IN_SYNC.into())
-            }
-            Err(refusal) => refuse(refusal.to_string()),
-        };
-        refusal.inspect(|text| _ = write(turn, Record::MemberRefusal, text, None));
+        let refusal =
+            match recorder.node.change_members(recorder.now, RECORDS, &change, Some(base), None) {
+                Ok(index) => {
+                    log::info!("proposed a membership change at index {index}: {change}");
+                    None
+                }
+                // The next check tries again.
+                Err(ChangeRefusal::Refused(Refusal::Busy) | ChangeRefusal::TooEarly) => return,
+                Err(ChangeRefusal::Silent(_) | ChangeRefusal::Behind { .. }) => {
+                    refuse(NOT_IN_SYNC.into())
+                }
+                Err(refusal) => refuse(refusal.to_string()),
+            };
+        refusal.inspect(|text| _ = write(recorder, Record::MemberRefusal, text, None));
     }
-    turn.server.discovery.executed_change = version;
+    recorder.discovery.executed_change = version;
 }
 
 /// Returns the ID, the base and the change of a request of `term`.

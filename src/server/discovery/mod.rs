@@ -12,17 +12,18 @@ mod topology;
 
 use std::time::Duration;
 
-use kvorum_protocol::{LogIndex, NodeId};
+use kvorum_core::{Instant, Node, Now};
+use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
-use crate::request::Turn;
-use kvorum_core::{Instant, Node};
+use crate::config::Config;
+use crate::peer::Peers;
 
 pub use events::Event;
 pub use records::{
     Addresses, etcd_address, full_members, has_stalled, request_transfer, store_token_key,
     token_key,
 };
-pub use topology::{cluster_address, cluster_master, on_host_of, topology};
+pub use topology::{client_address, cluster_address, cluster_master, on_host_of, topology};
 
 /// The interval at which a node checks the records and the reachability of the other members.
 /// Heartbeats wake the event loop, so this needs no timer.
@@ -82,18 +83,49 @@ impl Discovery {
     }
 }
 
+/// Read access to the addresses and the records of the members.
+#[derive(Clone, Copy)]
+pub struct Directory<'a> {
+    pub node: &'a Node,
+    pub discovery: &'a Discovery,
+    pub cluster: ClusterId,
+    /// This node's client address.
+    pub address: &'a str,
+    pub config: &'a Config,
+    /// `None` for a single node.
+    pub peers: Option<&'a Peers>,
+}
+
+/// A [`Directory`] that can also write this node's records.
+pub struct Recorder<'a> {
+    pub now: &'a Now,
+    pub node: &'a mut Node,
+    pub discovery: &'a mut Discovery,
+    pub cluster: ClusterId,
+    pub address: &'a str,
+    pub config: &'a Config,
+    pub peers: Option<&'a Peers>,
+}
+
+impl Recorder<'_> {
+    pub fn directory(&self) -> Directory<'_> {
+        let Recorder { cluster, address, config, peers, .. } = *self;
+        Directory { node: self.node, discovery: self.discovery, cluster, address, config, peers }
+    }
+}
+
 /// Follows the changes of the cluster, and returns the events for Sentinel clients.
-pub fn check(turn: &mut Turn<'_>) -> Vec<Event> {
-    let (now, discovery) = (turn.now.monotonic, &mut turn.server.discovery);
+pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
+    let (now, discovery) = (recorder.now.monotonic, &mut recorder.discovery);
     discovery.next_check = now.after(CHECK_INTERVAL);
-    let Some(leader) = turn.node.leader() else {
+    let Some(leader) = recorder.node.leader() else {
         discovery.leaderless_since.get_or_insert(now);
         return Vec::new();
     };
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
-    records::advertise(turn);
-    records::execute_transfer(turn);
-    member_changes::execute(turn);
-    events::collect(turn, previous)
+    records::advertise(recorder);
+    records::execute_transfer(recorder);
+    member_changes::execute(recorder);
+    events::collect(recorder, previous)
 }

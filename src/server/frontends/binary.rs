@@ -2,21 +2,20 @@
 
 use std::time::Duration;
 
-use kvorum_commands::CommandNumber;
+use kvorum_commands::{CommandNumber, command_of};
 use kvorum_protocol::binary::{
     CONNECTION_ID, FrameError, RequestFrame, RequestHead, decode_request, encode_collection_change,
     encode_response, encode_response_at, encode_value_head,
 };
 use kvorum_protocol::{ErrorCode, KeyChange, Limits, LogIndex, Read, Request, Response};
+use kvorum_state::store::{Item, KeyHash};
 
 use super::Protocol;
-use crate::connection::Replies;
+use crate::output::Replies;
 use crate::request::{
     ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn, WAITING_MAX,
-    is_node_command,
+    is_node_command, observe_request,
 };
-use crate::stats::observers::{command_of, observe_request};
-use kvorum_state::store::{Item, KeyHash};
 
 /// How many frames are decoded ahead, so that the cache misses of their keys overlap.
 const LOOKAHEAD: usize = 16;

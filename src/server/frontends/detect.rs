@@ -72,7 +72,7 @@ impl Frontend {
                 Detected::Text => {
                     let bytes_max = match client.access.needs_login() {
                         true => BYTES_BEFORE_LOGIN_MAX / 2,
-                        false => turn.server.buffers.inbox_bytes_max(client, 0),
+                        false => turn.server.buffers.inbox_bytes_max(client.memory_left(), 0),
                     };
                     let lines = lines.get_or_insert_with(|| Box::new(Lines::new(now)));
                     *self = match lines.judge(now, rest, (bytes_max, has_ended), &limits) {

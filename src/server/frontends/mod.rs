@@ -1,36 +1,37 @@
 //! The client protocols. A frontend only decodes requests and encodes replies: `request` executes
 //! them. [`binary`] replies in completion order, [`text`] and [`resp`] in request order. [`etcd`]
-//! serves a keyspace of its own, and so has its own path to the core.
-//!
-//! To add a protocol, implement [`Protocol`] in a new module here, add its variant to [`Frontend`]
-//! and `dispatch!`, and select it in [`detect`] or by a [`Port`].
+//! is a [service](crate::service), which is the interface for further protocols.
 
 mod binary;
 mod detect;
 pub mod etcd;
 mod piped;
+mod reply_queue;
 mod resp;
+mod service;
 mod text;
 
+use std::cell::RefCell;
 use std::net::SocketAddr;
 
 use kvorum_commands::{Mode, Push};
-use kvorum_protocol::resp::{Args, Version};
+use kvorum_protocol::resp::Version;
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Response};
+use kvorum_state::store::Item;
 use mio::net::TcpStream;
 
-use crate::connection::Replies;
-use crate::pubsub::{Fanout, Frames};
+use crate::listener::addresses_of;
+use crate::output::{Fanout, Frames, Replies};
 use crate::request::{ClientState, Served, ServerContext, Turn};
+use crate::service::{Endpoint, Service, ServiceHandle};
 use crate::shards::Routing;
-use kvorum_state::store::Item;
 
 use binary::BinaryFrontend;
-use etcd::EtcdFrontend;
-use resp::{Lookahead, RespFrontend};
+use resp::RespFrontend;
+use service::ServiceFrontend;
 use text::TextFrontend;
 
-/// Capacity that [`Scratch::lists`] retains.
+/// Capacity that the shared buffer for key lists retains.
 const KEPT_LIST_BYTES: usize = 1 << 20;
 
 /// The protocol of a connection, with its state.
@@ -46,7 +47,7 @@ pub enum Frontend {
     Binary(BinaryFrontend),
     Text(TextFrontend),
     Resp(Box<RespFrontend>),
-    Etcd(Box<EtcdFrontend>),
+    Service(Box<ServiceFrontend>),
     /// The connection is abandoned, and gets no more replies.
     Abandoned,
 }
@@ -59,7 +60,7 @@ macro_rules! dispatch {
             Frontend::Binary($it) => $call,
             Frontend::Text($it) => $call,
             Frontend::Resp($it) => $call,
-            Frontend::Etcd($it) => $call,
+            Frontend::Service($it) => $call,
             Frontend::Undetected { .. } | Frontend::Abandoned => $otherwise,
         }
     };
@@ -243,7 +244,11 @@ impl Frontend {
     /// Returns the frontend of a new connection on `port`.
     pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
         match port {
-            Port::Etcd => Frontend::Etcd(Box::new(EtcdFrontend::new(peer, socket))),
+            Port::Service(handle) => {
+                let addresses = addresses_of(socket, peer);
+                let endpoint = Endpoint { addresses, is_secure: false, certified: None };
+                Frontend::Service(Box::new(ServiceFrontend { handle, endpoint, has_begun: false }))
+            }
             Port::Main | Port::Local => {
                 Frontend::Undetected { pinged: false, mode: Mode::Standalone, lines: None }
             }
@@ -279,17 +284,17 @@ impl Frontend {
     /// Formats the error for a connection that is rejected before its first request, whose `first`
     /// bytes may have arrived.
     pub fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
-        if self.is_etcd() {
-            return EtcdFrontend::rejection(first, code, reason);
+        if let Some(service) = self.service() {
+            return service.borrow().rejection(first, code, reason);
         }
         let is_resp = self.resp().is_some() || detect::looks_like_resp(first);
         detect::rejection(is_resp, code, reason).into()
     }
 
-    /// Whether the connection is on the etcd port. Its calls also advance without input.
+    /// Returns the service of the connection's port, whose requests also advance without input.
     #[inline]
-    pub fn is_etcd(&self) -> bool {
-        matches!(self, Frontend::Etcd(_))
+    pub fn service(&self) -> Option<&RefCell<dyn Service>> {
+        if let Frontend::Service(it) = self { Some(&it.handle.service) } else { None }
     }
 
     /// Takes the pushes that were held back until the end of this round of replies.
@@ -308,7 +313,7 @@ impl Frontend {
 }
 
 /// The kind of a client port.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug)]
 pub enum Port {
     /// `--listen`, where the first bytes select the protocol.
     Main,
@@ -318,31 +323,18 @@ pub enum Port {
     Resp(Mode),
     /// `--unix-socket` and the console. Like `Main`, but never with TLS.
     Local,
-    /// `--etcd-listen`.
-    Etcd,
+    /// The port of a service, such as `--etcd-listen`.
+    Service(ServiceHandle),
 }
 
 impl Port {
     /// Like [`Frontend::rejection`], for a socket that does not become a connection.
     pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
-        if self == Port::Etcd {
-            return EtcdFrontend::rejection(first, code, reason);
+        if let Port::Service(handle) = self {
+            return handle.service.borrow().rejection(first, code, reason);
         }
         let is_resp =
             matches!(self, Port::Resp(_)) && first.is_empty() || detect::looks_like_resp(first);
         detect::rejection(is_resp, code, reason).into()
     }
-}
-
-/// Buffers that all connections share. Their contents do not last between calls.
-#[derive(Debug, Default)]
-pub struct Scratch {
-    /// The arguments of a RESP command.
-    args: Args,
-    /// RESP commands that are decoded ahead.
-    lookahead: Lookahead,
-    /// The key lists and encoded calls of commands.
-    lists: Vec<u8>,
-    /// The reply of a RESP command.
-    reply: Vec<u8>,
 }

@@ -1,15 +1,17 @@
 //! Serves the text protocol: one reply line for each request line, in order.
 
 use kvorum_commands::acl::Refusal;
+use kvorum_commands::command_of;
 use kvorum_protocol::text::{self, Call, Line, Shape, StreamError};
 use kvorum_protocol::{ErrorCode, KeyChange, LogIndex, Request, Response};
+use kvorum_state::store::Item;
 
 use super::{KEPT_LIST_BYTES, Protocol};
-use crate::auth::refusal_response;
-use crate::connection::{Replies, ReplyQueue};
-use crate::request::{ClientState, Pause, RequestOptions, Served, Turn};
-use crate::stats::observers::{command_of, observe_request};
-use kvorum_state::store::Item;
+use crate::frontends::reply_queue::ReplyQueue;
+use crate::output::Replies;
+use crate::request::{
+    ClientState, Pause, RequestOptions, Served, Turn, observe_request, refusal_response,
+};
 
 /// The reply to an HTTP request, from a browser or a misconfigured load balancer.
 const HTTP_ANSWER: &[u8] = b"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\n\

@@ -7,22 +7,36 @@
 //! notified earlier, before the replies to the applied entries. So by the time a write is answered,
 //! its invalidations are queued for all clients of the same node.
 
-mod frames;
-mod sender;
 mod subscribers;
 mod trackers;
 mod tracking_table;
 
+use kvorum_commands::{ConnectionState, Push};
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::shards::{Handover, Message as _, SlotSet};
+use kvorum_state::history::{Notification, Position, Step};
 
-#[cfg(test)]
-pub use self::frames::OpenBuffers;
-pub use self::frames::{Fanout, Frames};
-pub use self::sender::PushSender;
 use self::subscribers::Subscribers;
 use self::trackers::Trackers;
-use kvorum_core::{Instant, Node};
-use kvorum_state::history::{Notification, Position, Step};
+use crate::output::Fanout;
+
+/// The connections that receive pub/sub messages and invalidations.
+pub trait Recipients {
+    /// Sends a push that a RESP client must not miss. Closes the client if its buffer is full.
+    fn push(&mut self, id: u64, push: &Push<'_>);
+
+    /// Like [`push`](Recipients::push), for a message that several subscribers share.
+    fn push_shared(&mut self, id: u64, push: &Push<'_>, fanout: &mut Fanout<'_>);
+
+    /// Whether a connection exists and is not closing.
+    fn is_open(&mut self, id: u64) -> bool;
+
+    /// Returns the state of a RESP connection, unless it is gone.
+    fn state(&mut self, id: u64) -> Option<&ConnectionState>;
+
+    /// Schedules a connection to be closed.
+    fn disconnect(&mut self, id: u64, reason: &'static str);
+}
 
 /// Returns the slots of an encoded handover, if this group is its source.
 fn given_slots(handover: &[u8], node: &Node) -> Option<SlotSet> {
@@ -61,7 +75,7 @@ impl PubSub {
         &mut self,
         node: &mut Node,
         tracked_keys_max: usize,
-        sender: &mut PushSender<'_>,
+        sender: &mut impl Recipients,
     ) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
         let Some(mut position) = self.position.take().filter(|_| is_needed) else {

@@ -7,26 +7,26 @@ use kvorum_commands::{Mode, Push, SubscriptionKind, matches};
 use kvorum_protocol::limits::SUBSCRIPTION_BYTES_MAX;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{Class, Event, Notices, What};
-
-use super::PushSender;
-use super::frames::{Fanout, OpenBuffers};
-use crate::discovery;
-use crate::presence::Presence;
 use kvorum_state::history::Notification;
 
+use super::Recipients;
+use crate::discovery;
+use crate::output::{Fanout, OpenBuffers};
+use crate::presence::Presence;
+
 /// The subscribers by channel name or pattern.
-type Listeners = HashMap<Arc<[u8]>, Recipients>;
+type Listeners = HashMap<Arc<[u8]>, Audience>;
 
 /// The subscribers of one channel or pattern.
 #[derive(Default)]
-struct Recipients {
+struct Audience {
     /// Their connections; never empty.
     ids: Vec<u64>,
     buffers: OpenBuffers,
 }
 
-impl Recipients {
-    fn send(&self, push: &Push<'_>, sender: &mut PushSender<'_>) {
+impl Audience {
+    fn send(&self, push: &Push<'_>, sender: &mut impl Recipients) {
         let mut fanout = Fanout::new(&self.buffers);
         self.ids.iter().for_each(|id| sender.push_shared(*id, push, &mut fanout));
     }
@@ -139,7 +139,12 @@ impl Subscribers {
 
     /// Delivers a published message or a keyspace notification from the history.
     #[inline]
-    pub fn on_event(&self, item: &Notification<'_>, notices: Notices, sender: &mut PushSender<'_>) {
+    pub fn on_event(
+        &self,
+        item: &Notification<'_>,
+        notices: Notices,
+        sender: &mut impl Recipients,
+    ) {
         match *item {
             Notification::Published { channel, message, is_sharded: false } => {
                 self.publish(channel, message, sender);
@@ -167,7 +172,7 @@ impl Subscribers {
         }
     }
 
-    fn publish(&self, channel: &[u8], message: &[u8], sender: &mut PushSender<'_>) {
+    fn publish(&self, channel: &[u8], message: &[u8], sender: &mut impl Recipients) {
         if let Some(recipients) = self.channels.get(channel) {
             recipients.send(&Push::Message { channel, message }, sender);
         }
@@ -180,9 +185,9 @@ impl Subscribers {
     /// Delivers one of Sentinel's events. On a client port, the pattern `*` does not match it,
     /// because that subscriber expects the messages of its application. Lettuce is the exception:
     /// it follows a failover only through that pattern.
-    pub fn announce(&self, event: &discovery::Event, sender: &mut PushSender<'_>) {
+    pub fn announce(&self, event: &discovery::Event, sender: &mut impl Recipients) {
         let (channel, message) = (event.channel.as_bytes(), event.message.as_bytes());
-        let mut send = |recipients: &Recipients, push: Push<'_>| {
+        let mut send = |recipients: &Audience, push: Push<'_>| {
             let matches_all = matches!(push, Push::PatternMessage { pattern: b"*", .. });
             for id in &recipients.ids {
                 let receives = sender.state(*id).is_some_and(|state| match state.mode() {
@@ -211,7 +216,7 @@ impl Subscribers {
         key: &[u8],
         name: &[u8],
         notices: Notices,
-        sender: &mut PushSender<'_>,
+        sender: &mut impl Recipients,
     ) {
         let channel =
             |way: &str, of: &[u8]| [format!("__{way}@{database}__:").as_bytes(), of].concat();
@@ -224,7 +229,7 @@ impl Subscribers {
     }
 
     /// Ends the subscriptions to the shard channels of slots that have gone to another group.
-    pub fn on_moved(&mut self, slots: &SlotSet, sender: &mut PushSender<'_>) {
+    pub fn on_moved(&mut self, slots: &SlotSet, sender: &mut impl Recipients) {
         let moved = self.shard_channels.iter().filter(|(name, _)| slots.contains(hash_slot(name)));
         let moved: Vec<_> = moved.map(|(name, all)| (Arc::clone(name), all.ids.clone())).collect();
         for (channel, ids) in moved {
@@ -236,7 +241,7 @@ impl Subscribers {
     }
 
     /// Closes all subscribers after messages were lost, so that they notice the gap.
-    pub fn on_gap(&self, sender: &mut PushSender<'_>) {
+    pub fn on_gap(&self, sender: &mut impl Recipients) {
         self.connections.keys().for_each(|id| {
             sender.disconnect(*id, "this node has missed pub/sub messages for this subscriber");
         });

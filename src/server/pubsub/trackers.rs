@@ -8,12 +8,12 @@ use std::collections::{HashMap, HashSet, VecDeque};
 use std::ops::Bound;
 
 use kvorum_commands::{Push, ScriptCalls, Tracking, TrackingMode, each_read_key};
-use kvorum_protocol::{Event, LogIndex, Read, Request, Term, What};
-
-use super::PushSender;
-use super::tracking_table::{Reader, TrackingTable};
 use kvorum_core::Node;
+use kvorum_protocol::{Event, LogIndex, Read, Request, Term, What};
 use kvorum_replica::watch::{Index, Target};
+
+use super::Recipients;
+use super::tracking_table::{Reader, TrackingTable};
 
 /// Broadcast invalidations are sent early when their keys have this many bytes.
 const BROADCAST_BYTES_SOFT: usize = 256 << 10;
@@ -172,7 +172,7 @@ impl Trackers {
     }
 
     /// Sends the invalidations for an event.
-    pub fn on_event(&mut self, event: &Event<'_>, node: &Node, sender: &mut PushSender<'_>) {
+    pub fn on_event(&mut self, event: &Event<'_>, node: &Node, sender: &mut impl Recipients) {
         if self.is_empty() {
             return;
         }
@@ -214,7 +214,7 @@ impl Trackers {
     }
 
     /// Sends the changed keys to the `BCAST` connections, in one message for each prefix.
-    pub fn send_broadcasts(&mut self, sender: &mut PushSender<'_>) {
+    pub fn send_broadcasts(&mut self, sender: &mut impl Recipients) {
         let mut changed = std::mem::take(&mut self.broadcasts);
         self.broadcast_bytes = 0;
         changed.sort_unstable();
@@ -227,14 +227,14 @@ impl Trackers {
     }
 
     /// Invalidates all keys.
-    pub fn on_gap(&mut self, sender: &mut PushSender<'_>) {
+    pub fn on_gap(&mut self, sender: &mut impl Recipients) {
         self.send_broadcasts(sender);
         self.table = TrackingTable::default();
         self.trackers.keys().for_each(|id| self.invalidate(*id, None, sender));
     }
 
     /// Invalidates the keys that exceed the table's limits, or that could not be added to it.
-    pub fn evict(&mut self, keys_max: usize, sender: &mut PushSender<'_>) {
+    pub fn evict(&mut self, keys_max: usize, sender: &mut impl Recipients) {
         while let Some((key, readers)) = self.table.pop_excess(keys_max) {
             readers.iter().for_each(|reader| self.invalidate(reader.id, Some(&[&key]), sender));
         }
@@ -243,7 +243,7 @@ impl Trackers {
         }
     }
 
-    fn invalidate(&self, id: u64, keys: Option<&[&[u8]]>, sender: &mut PushSender<'_>) {
+    fn invalidate(&self, id: u64, keys: Option<&[&[u8]]>, sender: &mut impl Recipients) {
         let Some(Tracker { tracking, redirect, .. }) = self.trackers.get(&id) else { return };
         match (tracking.redirect, *redirect) {
             (Some(_), Some(other)) if sender.is_open(other) => {

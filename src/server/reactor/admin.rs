@@ -1,25 +1,16 @@
 //! Logs cluster events, and answers status queries from the [HTTP thread](crate::admin).
 
-use super::clients::Clients;
-use super::group::RaftGroup;
-use crate::admin::{READ_MAX, StatusResponder};
-use crate::logging::log_cluster_event;
-use crate::request::ServerContext;
-use crate::stats::report::Report;
 use kvorum_core::{Answer, EventReason, Node, Now, Reply, ReplyTo};
 use kvorum_replica::Origin;
 
+use super::clients::Clients;
+use super::group::RaftGroup;
+use crate::admin::{READ_MAX, Report, ShutdownReason, StatusResponder};
+use crate::logging::log_cluster_event;
+use crate::request::ServerContext;
+
 /// The reply address of the health check's read.
 const HEALTH_CHECK: ReplyTo = Origin::HealthCheck.reply_to(0);
-
-/// The reason why a node no longer serves clients.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ShutdownReason {
-    /// The node has received a stop signal.
-    Stopping,
-    /// The node was removed from the cluster.
-    Removed,
-}
 
 /// The reactor's side of the monitoring endpoints.
 pub struct Admin {
@@ -69,7 +60,8 @@ impl Admin {
             responder.send_read(result);
         }
         if wants_report {
-            let report = Report::new(&clients.turn(now, group));
+            let services = clients.report_services(&group.replica.node);
+            let report = Report::new(&clients.turn(now, group), services);
             let ending = match group.removal.is_removed() {
                 true => Some(ShutdownReason::Removed),
                 false => self.is_stopping.then_some(ShutdownReason::Stopping),

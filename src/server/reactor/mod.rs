@@ -19,7 +19,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::{Instant, Now};
 use kvorum_protocol::{LogIndex, Member};
+use kvorum_replica::{Host, LogJob};
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
@@ -28,14 +30,11 @@ use crate::auth::{Access, sha256};
 use crate::frontends::Port;
 use crate::listener::Listener;
 use crate::request::ServerContext;
-use crate::startup::signals::{Control, ControlReceiver};
+use crate::signals::{Control, ControlReceiver};
 use crate::stats::latencies::Group;
 use crate::{busy_poll, clock, peer};
-use kvorum_core::{Instant, Now};
-use kvorum_replica::{Host, LogJob};
 
-pub use admin::ShutdownReason;
-pub use clients::{READ_BUFFER_BYTES, SURPLUS_MAX};
+pub use clients::SURPLUS_MAX;
 pub use fatal::Fatal;
 pub use group::GroupParts;
 
@@ -97,7 +96,7 @@ impl Reactor {
         let window_max = busy_poll::window_max(server.config.busy_poll_us);
         let stored_version = StoredVersion::new(Arc::clone(&group.disk));
         let group = RaftGroup::start(group, &poller, window_max, signals.activity())?;
-        server.etcd.iter_mut().for_each(|etcd| etcd.set_sync_times(group.log.times()));
+        server.sync_times = group.log.times();
         let clients = Clients::new(listeners, server, &poller)?;
         if let Some(responder) = &responder {
             responder.begin(Arc::clone(waker), group.log.times(), signals.activity());
@@ -327,11 +326,11 @@ impl Host for Reactor {
         }
         clients.accept(now);
         admin.answer_queries(now, clients, group);
-        clients.advance_etcd(now, group);
+        clients.advance_services(now, group);
         group.run_commands(|group| clients.serve(now, group, writes_max));
         group.skip_long_command(now);
         clients.check_passwords(now, group);
-        clients.advance_etcd(now, group);
+        clients.advance_services(now, group);
         Ok(())
     }
 
@@ -360,7 +359,7 @@ impl Host for Reactor {
         clients.follow_cluster(now, group);
         clients.maintain_store(now, group);
         clients.notify_watchers(now, &mut group.replica);
-        clients.server.etcd.iter_mut().for_each(|etcd| etcd.dispatch(&group.replica.node));
+        clients.services().for_each(|mut service| service.on_applied(&group.replica.node));
         clients.notify_observers(now, &mut group.replica);
         group.request_snapshots(now);
         Ok(())

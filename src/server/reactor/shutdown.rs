@@ -8,10 +8,11 @@
 
 use std::time::Duration;
 
+use kvorum_core::Instant;
+
 use super::{Fatal, Reactor};
 use crate::clock;
-use crate::startup::signals::FINISH_MAX;
-use kvorum_core::Instant;
+use crate::signals::FINISH_MAX;
 
 /// The time limits of steps 1 and 2, from the start. The log gets the rest of [`FINISH_MAX`].
 const TRANSFER_MAX: Duration = Duration::from_millis(700);

@@ -7,17 +7,17 @@
 use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_commands::reach::{Target, each_target};
 use kvorum_commands::{may_need_all_keys, runs_keyless_script};
+use kvorum_core::{Refusal, ReplyTo};
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Request, Response};
+use kvorum_state::store::Item;
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
-use crate::auth::refusal_response;
+use crate::request::refusal_response;
 use crate::shards::{self, Routing};
-use kvorum_core::{Refusal, ReplyTo};
-use kvorum_state::store::Item;
 
 /// The error for a request on the whole keyspace, once the store is split.
 const NOT_ALL_KEYS: &str = "SHARDED this request needs all keys, which are divided among several \

@@ -3,16 +3,19 @@
 use std::time::Duration;
 
 use kvorum_commands::CommandNumber;
+use kvorum_core::shards::encode_extended;
+use kvorum_core::{ChangeRefusal, Refusal, TransferError};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
 use super::execute::ClientState;
 use super::turn::Turn;
+use super::unaware;
+use crate::auth::Access;
+use crate::request::status;
 use crate::shards::{self, Routing};
 use crate::stats::latencies::Group;
-use crate::stats::status;
-use kvorum_core::{ChangeRefusal, Refusal, TransferError};
 
 const SHARD_STATUS: CommandNumber = CommandNumber::of_subcommand("shard|status");
 const SHARD_AWARE: CommandNumber = CommandNumber::of_subcommand("shard|aware");
@@ -34,7 +37,7 @@ impl ClientState {
     ) -> Response<'t> {
         let mut reply = Vec::new();
         match command {
-            SHARD_STATUS => encode_bulk(&mut reply, &shards::status(turn, &self.access)),
+            SHARD_STATUS => encode_bulk(&mut reply, &shard_status(turn, &self.access)),
             SHARD_AWARE => {
                 self.routing = Routing::Aware;
                 reply.extend_from_slice(b"+OK\r\n");
@@ -116,4 +119,16 @@ pub(super) fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal
             Response::Error { code, message: status::in_scratch(turn, &message) }
         }
     }
+}
+
+/// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extension.
+pub fn shard_status(turn: &mut Turn<'_>, access: &Access) -> Vec<u8> {
+    let (recorder, shards) = turn.recorder();
+    let mut status = shards::status(shards, recorder.directory());
+    status.has_password = turn.server.config.password_file.is_some();
+    status.unaware_clients = unaware::list(turn);
+    let mut extension = turn.node.shard_status_extension();
+    let is_administrator = access.has_logged_in() && !access.is_restricted && !access.is_group;
+    extension.join_token = turn.server.users.join_token().filter(|_| is_administrator);
+    encode_extended(&status, &extension)
 }

@@ -2,17 +2,22 @@
 //! [`GroupContext`] for one Raft group.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
+use kvorum_core::Instant;
 use kvorum_protocol::facts::SnapshotFacts;
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
+use kvorum_storage::wal::Identity;
 
 use super::control::Control;
+use super::lookahead::Lookahead;
+use super::unaware::ClosedClients;
+use crate::admission::{Admission, BufferTotals, ClientTls};
 use crate::auth::Users;
 use crate::config::{Config, RedisSettings};
-use crate::connection::{Admission, BufferTotals, ClientTls};
 use crate::discovery::Discovery;
-use crate::frontends::{Scratch, etcd};
 use crate::logging::AuditLog;
 use crate::shards::Shards;
 use crate::stats::Counters;
@@ -20,8 +25,7 @@ use crate::stats::latencies::Latencies;
 use crate::stats::observers::Observers;
 use crate::workers::archive::ArchiveStatus;
 use crate::workers::snapshots::SnapshotRequest;
-use kvorum_core::Instant;
-use kvorum_storage::wal::Identity;
+use crate::workers::wal::SyncTimes;
 
 /// The process-wide state that all connections share.
 #[derive(Debug)]
@@ -44,8 +48,10 @@ pub struct ServerContext {
     pub discovery: Discovery,
     /// The state about the other groups of a sharded store.
     pub shards: Shards,
-    /// The state of the etcd port; `None` without that port, and while it is being served.
-    pub etcd: Option<Box<etcd::Service>>,
+    /// The latencies of the log.
+    pub sync_times: Arc<SyncTimes>,
+    /// The unaware clients that have disconnected.
+    pub closed_clients: ClosedClients,
     /// TLS for clients; `None` without a certificate.
     pub tls: Option<ClientTls>,
     /// The connection limit and the quotas.
@@ -87,7 +93,8 @@ impl ServerContext {
             is_reachable: false,
             resp_port: None,
             discovery: Discovery::default(),
-            etcd: config.etcd_port.as_ref().map(|_| Box::new(etcd::Service::new())),
+            sync_times: Arc::default(),
+            closed_clients: ClosedClients::default(),
             tls: None,
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
@@ -146,6 +153,19 @@ impl ServerContext {
     pub fn limits(&self) -> Limits {
         self.config.limits
     }
+}
+
+/// Buffers that all connections share. Their contents do not last between calls.
+#[derive(Debug, Default)]
+pub struct Scratch {
+    /// The arguments of a RESP command.
+    pub args: Args,
+    /// RESP commands that are decoded ahead.
+    pub lookahead: Lookahead,
+    /// The key lists and encoded calls of commands.
+    pub lists: Vec<u8>,
+    /// The reply of a RESP command.
+    pub reply: Vec<u8>,
 }
 
 /// The state of one Raft group that is outside its core.

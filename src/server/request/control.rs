@@ -6,18 +6,16 @@ use std::time::Duration;
 use kvorum_commands::{
     EvictionPolicy, LocalSettings, LogLevel, Mode, ServerEffect, Setting, SlowLog,
 };
+use kvorum_core::{Evict, Instant, Node, Now};
+use kvorum_replica::blocking::End;
 use log::LevelFilter;
 use signal_hook::consts::SIGTERM;
 
 use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
-use crate::config;
-use crate::connection::Connection;
-use crate::logging;
 use crate::pubsub::PubSub;
-use kvorum_core::{Evict, Instant, Node, Now};
-use kvorum_replica::blocking::End;
+use crate::{config, logging};
 
 /// An active `CLIENT PAUSE`.
 #[derive(Clone, Copy, Debug)]
@@ -103,17 +101,17 @@ pub fn apply_effect(
         matches!(effect, ServerEffect::Subscribe(..) | ServerEffect::Unsubscribe(..));
     match effect {
         ServerEffect::Kill(numbers) => {
-            let others = turn.clients.iter();
-            let killed = others.filter(|other| numbers.contains(&other.client().number));
-            turn.server.control.killed.extend(killed.map(|other| other.id()));
+            let others = turn.clients.others();
+            let killed = others.filter(|other| numbers.contains(&other.client.number));
+            turn.server.control.killed.extend(killed.map(|other| other.client.id));
             if numbers.contains(&client.number) {
                 return Err(Pause::Close);
             }
         }
         ServerEffect::Unblock { id, with_error } => {
-            if let Some(other) = turn.clients.iter().find(|other| other.client().number == id) {
+            if let Some(other) = turn.clients.others().find(|other| other.client.number == id) {
                 let end = if with_error { End::Unblocked } else { End::Timeout };
-                turn.waiters.end(other.id(), &end);
+                turn.waiters.end(other.client.id, &end);
             }
         }
         ServerEffect::Pause { for_ms, writes_only } => {
@@ -171,8 +169,8 @@ pub fn apply_effect(
         }
         ServerEffect::Track(Some(tracking)) => {
             turn.pubsub.hold_history(turn.node);
-            let others = turn.clients.iter();
-            let clients = others.map(Connection::client).chain([&*client]);
+            let others = turn.clients.others();
+            let clients = others.map(|other| other.client).chain([&*client]);
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);

@@ -7,22 +7,23 @@ use std::time::Duration;
 
 use kvorum_commands::acl::{DEFAULT, uses_leases};
 use kvorum_commands::{CommandNumber, ExportCommand};
-use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
-
-use super::backups::{SnapshotForm, version_of_old_client};
-use super::cluster::{change_refused, cluster_version_error, transfer};
-use super::turn::{OUTBOX_BYTES_SOFT, Pause, Turn, WAITING_MAX};
-use crate::auth::{Access, Login, PasswordCheck};
-use crate::connection::{QuotaHandle, TOO_MANY_OF_USER};
-use crate::shards::{self, Routing};
-use crate::stats::latencies::{Group, reason_of};
-use crate::stats::status;
 use kvorum_core::{
     Instant, Options, ReadContext, ReadOutcome, Refusal, ReplyTo, Wait, WriteOutcome,
 };
+use kvorum_protocol::{Change, Command, ErrorCode, LogIndex, Op, Quorum, Read, Request, Response};
 use kvorum_replica::blocking::may_wait;
 use kvorum_replica::slots::is_fenced;
 use kvorum_state::store::{Item, KeyHash};
+
+use super::backups::{SnapshotForm, version_of_old_client};
+use super::cluster::{change_refused, cluster_version_error, transfer};
+use super::turn::{Pause, Turn, WAITING_MAX};
+use crate::admission::{QuotaHandle, TOO_MANY_OF_USER};
+use crate::auth::Access;
+use crate::output::OUTBOX_BYTES_SOFT;
+use crate::request::{Login, PasswordCheck, status};
+use crate::shards::{self, Routing};
+use crate::stats::latencies::{Group, reason_of};
 
 /// The error for a failed login. It omits the cause, to hide which users exist.
 const LOGIN_FAILED: &str = "invalid user name or password, or the user is disabled";
@@ -288,7 +289,8 @@ impl ClientState {
             Request::Auth { user, password } => match self.log_in(turn, user, password.0) {
                 Some(Login::Done) => Response::Ok,
                 Some(Login::Denied) => {
-                    let answer = crate::shards::note_denied(turn, user, password.0);
+                    let (mut recorder, shards) = turn.recorder();
+                    let answer = shards::note_denied(shards, &mut recorder, user, password.0);
                     let message = answer.unwrap_or(LOGIN_FAILED);
                     Response::Error { code: ErrorCode::Denied, message }
                 }

@@ -1,16 +1,17 @@
 //! The context in which a frontend serves a connection, and the reasons for which it pauses.
 
-use super::context::{GroupContext, ServerContext};
-use crate::auth::Access;
-use crate::connection::Connections;
-use crate::peer::Peers;
-use crate::pubsub::PubSub;
+use kvorum_commands::{ConnectionState, SocketFacts};
 use kvorum_core::{Node, Now};
 use kvorum_replica::blocking::Waiters;
 use kvorum_replica::watch::Watchers;
 
-/// A connection whose unsent replies hold more than this is not served until it reads.
-pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;
+use super::context::{GroupContext, ServerContext};
+use super::execute::ClientState;
+use crate::auth::Access;
+use crate::discovery::{Directory, Recorder};
+use crate::peer::Peers;
+use crate::pubsub::PubSub;
+use crate::shards::Shards;
 
 /// A connection pauses while this many of its requests wait for their replies.
 pub const WAITING_MAX: usize = 16_384;
@@ -48,6 +49,27 @@ pub struct Served {
     pub pause: Pause,
 }
 
+/// A connection, as the requests of other clients see it.
+pub struct ClientView<'a> {
+    pub client: &'a ClientState,
+    /// Whether it takes requests.
+    pub is_open: bool,
+    /// Its state, if it uses RESP.
+    pub resp: Option<&'a ConnectionState>,
+    /// Its remote and its local address, if `CLIENT LIST` shows it.
+    pub addresses: Option<[&'a str; 2]>,
+    pub socket: SocketFacts,
+}
+
+/// The connections of a node.
+pub trait ClientList {
+    /// Returns their number, including the one being served.
+    fn count(&self) -> usize;
+
+    /// Yields all but the one being served.
+    fn others(&self) -> Box<dyn Iterator<Item = ClientView<'_>> + '_>;
+}
+
 /// The node and server state that a connection borrows while it is served.
 pub struct Turn<'a> {
     /// The clocks of this turn.
@@ -61,7 +83,7 @@ pub struct Turn<'a> {
     /// The peer connections; `None` for a single node.
     pub peers: Option<&'a Peers>,
     /// The other connections.
-    pub clients: &'a Connections,
+    pub clients: &'a dyn ClientList,
     /// The outbox length beyond which the connection pauses until its client reads.
     pub outbox_end: usize,
     /// The script step count at which this turn stops serving.
@@ -74,4 +96,34 @@ pub struct Turn<'a> {
     pub pubsub: &'a mut PubSub,
     /// Scratch buffer for building replies; its contents do not last between calls.
     pub scratch: &'a mut Vec<u8>,
+}
+
+impl Turn<'_> {
+    pub fn reborrow(&mut self) -> Turn<'_> {
+        Turn {
+            node: self.node,
+            group: self.group,
+            server: self.server,
+            waiters: self.waiters,
+            watchers: self.watchers,
+            pubsub: self.pubsub,
+            scratch: self.scratch,
+            ..*self
+        }
+    }
+
+    /// Returns the addresses and the records of the members.
+    #[inline]
+    pub fn directory(&self) -> Directory<'_> {
+        let ServerContext { discovery, address, config, .. } = &*self.server;
+        let (cluster, peers) = (self.group.cluster_id, self.peers);
+        Directory { node: self.node, discovery, cluster, address, config, peers }
+    }
+
+    /// Returns write access to those records, and the state of sharding, which depends on them.
+    pub fn recorder(&mut self) -> (Recorder<'_>, &mut Shards) {
+        let ServerContext { discovery, address, config, shards, .. } = &mut *self.server;
+        let (now, cluster, peers) = (self.now, self.group.cluster_id, self.peers);
+        (Recorder { now, node: self.node, discovery, cluster, address, config, peers }, shards)
+    }
 }

@@ -1,14 +1,14 @@
 //! Submits the `ACL` commands that write.
 
+use kvorum_core::{Node, Refusal};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Command, ErrorCode, Op, Response};
 
 use super::execute::{ClientState, Outcome, RequestOptions, waits};
 use super::turn::Turn;
-use crate::auth::Unhashed;
+use crate::request::Unhashed;
 use crate::shards::refuse_if_superseded;
 use crate::stats::latencies::Group;
-use kvorum_core::{Node, Refusal};
 
 impl ClientState {
     /// Like [`write`](ClientState::write), but first replaces passwords with their hashes. In a

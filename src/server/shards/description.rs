@@ -6,17 +6,13 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::shards::{Group, GroupMember, ROOT};
+use kvorum_core::Instant;
+use kvorum_protocol::shards::{Group, GroupMember, ROOT, Status};
 use kvorum_protocol::{NodeId, Role};
 
-use super::unaware;
-use crate::auth::Access;
+use super::Shards;
 use crate::config::is_wildcard;
-use crate::discovery::{cluster_address, on_host_of};
-use crate::request::Turn;
-use crate::stats::client_address;
-use kvorum_core::Instant;
-use kvorum_core::shards::encode_extended;
+use crate::discovery::{Directory, Recorder, client_address, cluster_address, on_host_of};
 
 /// The interval at which the members and their reachability are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
@@ -43,36 +39,36 @@ impl Description {
 }
 
 /// Passes the members to the core, which announces them if they have changed.
-pub(super) fn update(turn: &mut Turn<'_>) {
-    let (now, description) = (turn.now.monotonic, &mut turn.server.shards.description);
+pub(super) fn update(shards: &mut Shards, recorder: &mut Recorder<'_>) {
+    let (now, description) = (recorder.now.monotonic, &mut shards.description);
     if now < description.next_check {
         return;
     }
     description.next_check = now.after(CHECK_INTERVAL);
-    if let Some(own) = lasting_address(turn) {
-        let members = members(turn, &own);
-        turn.node.describe_group(turn.group.cluster_id, members);
+    if let Some(own) = lasting_address(recorder.directory(), description) {
+        let members = members(recorder.directory(), &own);
+        recorder.node.describe_group(recorder.cluster, members);
     }
 }
 
 /// Returns a client address of this node that does not depend on the connection being served.
-fn lasting_address(turn: &Turn<'_>) -> Option<String> {
-    let Description { listen, reached_at, .. } = &turn.server.shards.description;
-    if !turn.server.advertises_local_address {
+fn lasting_address(directory: Directory<'_>, description: &Description) -> Option<String> {
+    let Description { listen, reached_at, .. } = description;
+    if !is_wildcard(listen) {
         return Some(listen.clone());
     }
-    let map = &turn.node.store().record()?.map;
+    let map = &directory.node.store().record()?.map;
     let in_map = map.group(map.own).and_then(|group| group.members.first());
     let in_map = in_map.map(|member| &member.client).filter(|client| !is_wildcard(client));
     Some(on_host_of(listen, in_map.or(reached_at.as_ref())?))
 }
 
 /// Returns the members. `own` is this node's client address.
-fn members(turn: &Turn<'_>, own: &str) -> Vec<GroupMember> {
+fn members(directory: Directory<'_>, own: &str) -> Vec<GroupMember> {
     let describe = |id: NodeId, role| {
-        let is_own = id == turn.node.config().id;
-        let client = if is_own { own } else { client_address(turn, id)? };
-        let cluster = cluster_address(turn, id).map(|cluster| match is_wildcard(cluster) {
+        let is_own = id == directory.node.config().id;
+        let client = if is_own { own } else { client_address(directory, id)? };
+        let cluster = cluster_address(directory, id).map(|cluster| match is_wildcard(cluster) {
             true => on_host_of(cluster, client),
             false => cluster.to_owned(),
         });
@@ -81,34 +77,29 @@ fn members(turn: &Turn<'_>, own: &str) -> Vec<GroupMember> {
             client: client.to_owned(),
             cluster,
             is_voter: role == Role::Voter,
-            is_reachable: is_own || turn.peers.is_some_and(|peers| peers.is_connected(id)),
+            is_reachable: is_own || directory.peers.is_some_and(|peers| peers.is_connected(id)),
         })
     };
-    turn.node.members().members().iter().filter_map(|it| describe(it.id, it.role)).collect()
+    directory.node.members().members().iter().filter_map(|it| describe(it.id, it.role)).collect()
 }
 
-/// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extension.
-pub fn status(turn: &mut Turn<'_>, access: &Access) -> Vec<u8> {
-    let description = &mut turn.server.shards.description;
-    let own = on_host_of(&description.listen, &turn.server.address);
+/// Returns this node's status in its store, for the connection being served.
+pub fn status(shards: &mut Shards, directory: Directory<'_>) -> Status {
+    let description = &mut shards.description;
+    let own = on_host_of(&description.listen, directory.address);
     if !is_wildcard(&own) {
         description.reached_at = Some(own.clone());
         description.invalidate();
     }
-    let mut status = turn.node.shard_status();
+    let mut status = directory.node.shard_status();
     let number = status.map.as_ref().map_or(ROOT, |map| map.own);
     status.group = Group {
         number,
-        cluster: turn.group.cluster_id.0,
-        term: turn.node.status().term.0,
+        cluster: directory.cluster.0,
+        term: directory.node.status().term.0,
         revision: 0,
-        leader: turn.node.leader().map_or(0, |leader| leader.0.into()),
-        members: members(turn, &own),
+        leader: directory.node.leader().map_or(0, |leader| leader.0.into()),
+        members: members(directory, &own),
     };
-    status.has_password = turn.server.config.password_file.is_some();
-    status.unaware_clients = unaware::list(turn);
-    let mut extension = turn.node.shard_status_extension();
-    let is_administrator = access.has_logged_in() && !access.is_restricted && !access.is_group;
-    extension.join_token = turn.server.users.join_token().filter(|_| is_administrator);
-    encode_extended(&status, &extension)
+    status
 }

@@ -9,12 +9,11 @@ use std::collections::HashMap;
 use std::time::Duration;
 
 use kvorum_commands::host_and_port;
+use kvorum_core::Instant;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::shards::{Group, GroupMember, Map};
 
-use crate::discovery::has_stalled;
-use crate::request::Turn;
-use kvorum_core::Instant;
+use crate::discovery::{Directory, Recorder, has_stalled};
 
 /// How long the record must be unchanged before a transfer.
 const STABLE_MIN: Duration = Duration::from_secs(3);
@@ -45,33 +44,32 @@ impl Spreading {
 }
 
 /// Starts a leadership transfer if it is this group's turn.
-pub(super) fn spread(turn: &mut Turn<'_>) {
-    let (now, spreading) = (turn.now.monotonic, &mut turn.server.shards.spreading);
-    if now < spreading.next_check || !turn.server.config.spread_leaders || !turn.node.is_ready() {
+pub(super) fn spread(spreading: &mut Spreading, recorder: &mut Recorder<'_>) {
+    let now = recorder.now.monotonic;
+    if now < spreading.next_check || !recorder.config.spread_leaders || !recorder.node.is_ready() {
         return;
     }
     spreading.next_check = now.after(CHECK_INTERVAL);
-    let Some(to) = successor(turn) else { return };
-    let spreading = &mut turn.server.shards.spreading;
+    let Some(to) = successor(recorder.directory(), recorder.now.wall_ms) else { return };
     spreading.backoff = (2 * spreading.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
     spreading.next_check = now.after(spreading.backoff);
-    if turn.node.transfer(turn.now, Some(to)).is_ok() {
+    if recorder.node.transfer(recorder.now, Some(to)).is_ok() {
         log::info!("transferring leadership to node {to}, whose host has fewer leaders");
     }
 }
 
-fn successor(turn: &Turn<'_>) -> Option<NodeId> {
-    let record = turn.node.store().record()?;
+fn successor(directory: Directory<'_>, wall_ms: u64) -> Option<NodeId> {
+    let record = directory.node.store().record()?;
     let is_moving = record.departure.is_some() || record.arrival.is_some();
-    if is_moving || turn.node.is_transferring() || turn.now.wall_ms % ROUND_MS >= ROUND_MS / 2 {
+    if is_moving || directory.node.is_transferring() || wall_ms % ROUND_MS >= ROUND_MS / 2 {
         return None;
     }
-    let (group, voters) = pick(&record.map, turn.now.wall_ms / ROUND_MS)?;
-    if group.number != record.map.own || group.leader != u32::from(turn.node.config().id.0) {
+    let (group, voters) = pick(&record.map, wall_ms / ROUND_MS)?;
+    if group.number != record.map.own || group.leader != u32::from(directory.node.config().id.0) {
         return None;
     }
     let mut voters = voters.into_iter().filter_map(|id| id.try_into().ok().map(NodeId));
-    voters.find(|id| !has_stalled(turn, *id))
+    voters.find(|id| !has_stalled(directory, *id))
 }
 
 /// Returns the group that may transfer leadership in a round, and its reachable voters whose hosts

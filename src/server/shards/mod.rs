@@ -8,7 +8,6 @@
 //! - `description`: this group's members and addresses, for the map;
 //! - `users`: user changes, which only the root applies;
 //! - `leaders`: spreads the leaders over the hosts;
-//! - `unaware`: the clients that a split would break;
 //! - `journal`: logs the moves.
 
 mod delivery;
@@ -18,21 +17,20 @@ mod leaders;
 mod links;
 mod routing;
 mod secret;
-mod unaware;
 mod users;
 mod verifier;
 
 use std::collections::HashSet;
 
+use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
 use kvorum_protocol::limits::SETTINGS;
 
-use crate::request::Turn;
-use kvorum_core::{Answer, Instant, Node, Output, Refusal, ReplyTo};
+use crate::discovery::Recorder;
 
 pub use delivery::tls_of;
 pub use description::status;
 pub use links::Links;
-pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded, trusted_map};
+pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
 pub use verifier::Verifier;
 
@@ -40,7 +38,6 @@ use description::Description;
 use journal::Journal;
 use leaders::Spreading;
 use secret::GroupLogins;
-use unaware::ClosedClients;
 use users::UserChanges;
 
 const OVERTAKEN: &str = "SHARDED the keys are divided among several groups, and this request has \
@@ -59,8 +56,6 @@ pub struct Shards {
     keyspace_requests: HashSet<(u64, u32)>,
     /// The user changes that are not answered yet.
     pub users: UserChanges,
-    /// The unaware clients that have disconnected.
-    pub closed_clients: ClosedClients,
     /// The logins of other groups.
     pub logins: GroupLogins,
     description: Description,
@@ -151,13 +146,13 @@ fn fingerprint(node: &Node) -> (u64, u64) {
 
 /// Keeps the group's description current, supplies a new secret, and transfers leadership if its
 /// host has too many leaders. Heartbeats wake the event loop, so this needs no timer.
-pub fn maintain(turn: &mut Turn<'_>) {
-    if turn.node.wants_secret() {
-        turn.node.propose_secret(new_secret());
+pub fn maintain(shards: &mut Shards, recorder: &mut Recorder<'_>) {
+    if recorder.node.wants_secret() {
+        recorder.node.propose_secret(new_secret());
     }
-    turn.server.shards.journal.note_suspension(turn.node);
-    description::update(turn);
-    leaders::spread(turn);
+    shards.journal.note_suspension(recorder.node);
+    description::update(shards, recorder);
+    leaders::spread(&mut shards.spreading, recorder);
 }
 
 /// Returns a random secret for the groups of a store.

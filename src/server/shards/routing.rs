@@ -1,7 +1,6 @@
 //! Sends clients to the group that owns a slot.
 
 use kvorum_commands::{SLOT_NOT_SERVED, host_and_port};
-use kvorum_protocol::shards::{Group, Map};
 use kvorum_protocol::{ErrorCode, Response};
 
 use kvorum_core::shards::Trust;
@@ -67,15 +66,6 @@ pub fn owner_address(node: &Node, slot: u16, routing: Routing) -> Result<&str, &
         Some((Trust::Foreign, ..)) => Err(OWNER_REPLACED),
         None => Err(node.suspension().unwrap_or(SLOT_NOT_SERVED)),
     }
-}
-
-/// Returns the map without the members that do not respond at their addresses.
-pub fn trusted_map(node: &Node) -> Option<Map> {
-    let mut map = node.store().record()?.map.clone();
-    for Group { number, members, .. } in &mut map.groups {
-        members.retain(|member| node.trust(*number, &member.client) == Trust::Member);
-    }
-    Some(map)
 }
 
 /// Returns the response to a refusal of the core. `buffer` holds its text.

@@ -6,13 +6,14 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::shards::{GROUP_USER, ROOT};
-
-use super::verifier::RETRY_INTERVAL;
-use crate::auth::{DELEGATION, is_same_secret};
-use crate::request::Turn;
 use kvorum_core::shards::{LOST, Rejection, without_code};
 use kvorum_core::{Instant, Node};
+use kvorum_protocol::shards::{GROUP_USER, ROOT};
+
+use super::Shards;
+use super::verifier::RETRY_INTERVAL;
+use crate::auth::{DELEGATION, Users, is_same_secret};
+use crate::discovery::{Directory, Recorder};
 
 /// The longest time for which the previous secret stays valid, while the groups get the new one.
 const GRACE: Duration = Duration::from_secs(1);
@@ -73,10 +74,14 @@ fn parse_query(password: &[u8]) -> Option<[u64; 4]> {
     words.collect::<Option<Vec<u64>>>()?.try_into().ok()
 }
 
-fn answer(turn: &Turn<'_>, [store, cluster, group, version]: [u64; 4]) -> Option<&'static str> {
-    let (map, extension) = (&turn.node.store().record()?.map, turn.node.store().extension());
+fn answer(
+    directory: Directory<'_>,
+    [store, cluster, group, version]: [u64; 4],
+) -> Option<&'static str> {
+    let (map, extension) =
+        (&directory.node.store().record()?.map, directory.node.store().extension());
     let group = group.try_into().ok()?;
-    if (store, cluster) != (map.store, turn.group.cluster_id.0) {
+    if (store, cluster) != (map.store, directory.cluster.0) {
         return None;
     }
     // The root has each secret first.
@@ -152,13 +157,19 @@ impl GroupLogins {
 }
 
 /// Checks the password of a group. Returns the version of the secret if it is correct.
-pub fn check_login(turn: &Turn<'_>, password: &[u8]) -> Option<u64> {
-    let Some(record) = turn.node.store().record() else {
-        let token = turn.server.users.join_token().filter(|_| turn.node.is_blank())?;
+pub fn check_login(
+    shards: &Shards,
+    users: &Users,
+    node: &Node,
+    now: Instant,
+    password: &[u8],
+) -> Option<u64> {
+    let Some(record) = node.store().record() else {
+        let token = users.join_token().filter(|_| node.is_blank())?;
         return is_same_secret(token.as_bytes(), password).then_some(0);
     };
-    let version = turn.node.store().extension().secret_version;
-    let previous = turn.server.shards.logins.previous.iter().filter(|it| turn.now.monotonic < it.1);
+    let version = node.store().extension().secret_version;
+    let previous = shards.logins.previous.iter().filter(|it| now < it.1);
     let previous = previous.map(|(secret, _)| (secret, version.saturating_sub(1)));
     let mut secrets = std::iter::once((&record.secret, version)).chain(previous);
     secrets.find(|(secret, _)| is_same_secret(secret.as_bytes(), password)).map(|it| it.1)
@@ -166,21 +177,26 @@ pub fn check_login(turn: &Turn<'_>, password: &[u8]) -> Option<u64> {
 
 /// Notes a denied login. Returns the answer if it is the query of a group.
 #[cold]
-pub fn note_denied(turn: &mut Turn<'_>, user: &[u8], password: &[u8]) -> Option<&'static str> {
+pub fn note_denied(
+    shards: &mut Shards,
+    recorder: &mut Recorder<'_>,
+    user: &[u8],
+    password: &[u8],
+) -> Option<&'static str> {
     if user != GROUP_USER.as_bytes() {
         return None;
     }
     if password.starts_with(DELEGATION.as_bytes()) {
         return Some(USER_CHANGED);
     }
-    let (query, now) = (parse_query(password)?, turn.now.monotonic);
-    let logins = &mut turn.server.shards.logins;
+    let (query, now) = (parse_query(password)?, recorder.now.monotonic);
+    let logins = &mut shards.logins;
     let was_blank = logins.lost_until.is_some() || now < logins.blank_until;
-    if turn.node.is_blank() || was_blank && !turn.node.store().is_sharded() {
+    if recorder.node.is_blank() || was_blank && !recorder.node.store().is_sharded() {
         if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() {
             log::error!("{}", without_code(LOST));
         }
-        turn.node.set_lost(true);
+        recorder.node.set_lost(true);
     }
-    answer(turn, query)
+    answer(recorder.directory(), query)
 }

@@ -1,10 +1,17 @@
 //! Builds the reactor from the results of the earlier startup stages.
 
+use std::cell::RefCell;
+use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use kvorum_commands::Mode;
+use kvorum_core::{Evict, Node, NodeConfig};
+use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::SnapshotInfo;
+use kvorum_storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
 use super::addresses::Addresses;
 use super::credentials::Credentials;
@@ -12,22 +19,19 @@ use super::data::Opened;
 use super::data::first_members::{self, Start};
 use super::error::ServeError;
 use super::ports::Ports;
+use crate::admission::ClientTls;
 use crate::auth::Users;
 use crate::clock;
 use crate::config::{self, Config, Settings, TlsMode};
-use crate::connection::ClientTls;
 use crate::frontends::Port;
+use crate::frontends::etcd::Etcd;
 use crate::logging::{AuditFile, AuditLog};
 use crate::peer::{PeersConfig, load_known};
 use crate::reactor::{GroupParts, Parts, Reactor};
 use crate::request::ServerContext;
+use crate::service::{Service, ServiceHandle};
 use crate::service_manager::Reload;
-use crate::startup::signals::{ControlReceiver, ControlSender};
-use kvorum_core::{Evict, Node, NodeConfig};
-use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
-use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::SnapshotInfo;
-use kvorum_storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
+use crate::signals::{ControlReceiver, ControlSender};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,7 +102,6 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
-        server.etcd.iter_mut().for_each(|service| service.set_limits(etcd.limits()));
         server.users.published = ports.http.as_ref().and_then(|http| http.users.clone());
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
@@ -115,7 +118,13 @@ impl Prepared {
         }
         listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
         listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
-        listeners.extend(ports.etcd.map(|listener| (Port::Etcd, listener)));
+        let mut services: Vec<(Rc<RefCell<dyn Service>>, _)> = Vec::new();
+        if let Some(listener) = ports.etcd {
+            services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener));
+        }
+        for (number, (service, listener)) in (0..).zip(services) {
+            listeners.push((Port::Service(ServiceHandle { number, service }), listener));
+        }
         listeners.extend(ports.local.into_iter().map(|listener| (Port::Local, listener)));
         let group =
             GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, archive };

@@ -7,26 +7,16 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError};
 use std::thread;
 use std::time::{Duration, SystemTime};
 
+use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity, stamps};
+
 use crate::config::{Config, TlsMode};
 use crate::console::ConsoleTls;
 use crate::peer;
 use crate::service_manager::Reload;
-use crate::startup::signals::{Control, ControlSender};
-use kvorum_tls::{
-    Concern, FileError, FileStamp, Identity, ServerConfig, ServerFiles, Validity, stamps,
-};
+use crate::signals::{Control, ControlSender, Loaded};
 
 /// The interval between checks for changed files.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The TLS configurations for new connections.
-#[derive(Default)]
-pub struct Loaded {
-    /// For clients; `None` if client TLS is off.
-    pub clients: Option<Arc<ServerConfig>>,
-    /// For peers; `None` if peer TLS is off.
-    pub peers: Option<peer::Security>,
-}
 
 /// The certificate files, and their state when last loaded.
 pub struct Certificates {

@@ -3,11 +3,12 @@
 
 use kvorum_protocol::peer::Secret;
 
-use super::certificates::{Certificates, Loaded};
+use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::auth::sha256;
 use crate::config::Config;
 use crate::peer::{read_password, read_secret};
+use crate::signals::Loaded;
 
 /// The contents of the configured credential files.
 pub struct Credentials {

@@ -15,7 +15,6 @@ mod error;
 mod http;
 mod ports;
 mod serve;
-pub mod signals;
 
 pub use data::join::AskMembers;
 pub use data::repair::{Repaired, repair};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use std::{panic, thread};
 
 use kvorum_protocol::{Member, NodeId};
+use kvorum_storage::disk::Disk;
 
 use super::addresses::Addresses;
 use super::assembly::{Prepared, Shared};
@@ -22,8 +23,7 @@ use crate::config::{Config, LogFormat, Relaxed, Settings};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor};
 use crate::service_manager::ServiceManager;
-use crate::startup::signals;
-use kvorum_storage::disk::Disk;
+use crate::signals;
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;

@@ -4,9 +4,8 @@
 use super::shards::SHARDS;
 use super::{Kind, Metric, Samples, Source, seconds};
 use crate::admin::query::ReactorStatus;
-use crate::frontends::etcd::EtcdReport;
+use crate::admin::report::Report;
 use crate::stats::latencies::{Group, reason};
-use crate::stats::report::Report;
 use crate::workers::archive::ArchiveStatus;
 
 pub const fn gauge(
@@ -44,14 +43,20 @@ impl Source<'_> {
         self.status().map(|status| &status.report)
     }
 
-    /// Yields the numbers of the etcd port, if the node has one.
-    fn etcd(&self) -> impl Iterator<Item = &EtcdReport> {
-        self.report().flat_map(|report| &report.etcd)
-    }
-
     /// Yields the archive's status, on a node that has one.
     fn archive(&self) -> impl Iterator<Item = ArchiveStatus> {
         self.report().filter_map(|report| report.archive)
+    }
+}
+
+/// Prints the samples that a service has reported under the metric's name.
+fn of_service(source: &Source<'_>, out: &mut Samples<'_>) {
+    for (name, labels, value) in source.report().flat_map(|report| &report.services.samples) {
+        match labels.is_empty() {
+            _ if *name != out.name => {}
+            true => out.one(value),
+            false => out.with_labels(labels, value),
+        }
     }
 }
 
@@ -63,30 +68,14 @@ const ETCD: [Metric; 7] = [
     counter(
         "kvorum_etcd_requests_total",
         "Finished etcd calls, by method and gRPC code.",
-        |source, out| {
-            for (method, code, count) in source.etcd().flat_map(|etcd| &etcd.calls) {
-                out.with_labels(format_args!("method=\"{method}\",code=\"{code}\""), count);
-            }
-        },
+        of_service,
     ),
-    gauge("kvorum_etcd_watches", "Watches of etcd clients on this node.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.watches));
-    }),
-    gauge("kvorum_etcd_revision", "Current revision of the etcd keyspace.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.revision));
-    }),
-    gauge("kvorum_etcd_compacted_revision", "Revision of the last compaction.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.compacted));
-    }),
-    gauge("kvorum_etcd_keys", "Keys in the etcd keyspace.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.sizes.keys));
-    }),
-    gauge("kvorum_etcd_leases", "Leases in the etcd keyspace.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.sizes.leases));
-    }),
-    gauge("kvorum_etcd_bytes", "Memory of the etcd keyspace, with its history.", |source, out| {
-        source.etcd().for_each(|etcd| out.one(etcd.sizes.bytes));
-    }),
+    gauge("kvorum_etcd_watches", "Watches of etcd clients on this node.", of_service),
+    gauge("kvorum_etcd_revision", "Current revision of the etcd keyspace.", of_service),
+    gauge("kvorum_etcd_compacted_revision", "Revision of the last compaction.", of_service),
+    gauge("kvorum_etcd_keys", "Keys in the etcd keyspace.", of_service),
+    gauge("kvorum_etcd_leases", "Leases in the etcd keyspace.", of_service),
+    gauge("kvorum_etcd_bytes", "Memory of the etcd keyspace, with its history.", of_service),
 ];
 
 const CLUSTER: [Metric; 20] = [
@@ -218,7 +207,7 @@ const CLUSTER: [Metric; 20] = [
 /// Yields each replica's progress, on the leader.
 fn replicas<'a>(
     source: &'a Source<'_>,
-) -> impl Iterator<Item = (kvorum_protocol::NodeId, crate::stats::report::CopyReport)> + 'a {
+) -> impl Iterator<Item = (kvorum_protocol::NodeId, crate::admin::report::CopyReport)> + 'a {
     let members = source.report().flat_map(|report| &report.members);
     members.filter_map(|member| Some((member.id, member.copy?)))
 }

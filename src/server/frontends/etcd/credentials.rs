@@ -13,10 +13,7 @@ use kvorum_protocol::{ErrorCode, Request};
 
 use super::status::Status;
 use super::task::Context;
-use crate::auth::{Access, EtcdNeed, Login, is_same_secret};
-use crate::discovery::token_key;
-use crate::request::{ClientState, Turn};
-use crate::stats::observers::ACCEPTED;
+use crate::service::{ACCEPTED, Access, Client, EtcdNeed, Host, Login, is_same_secret};
 
 /// The credentials that a connection has presented.
 pub struct Credentials {
@@ -35,10 +32,10 @@ impl Credentials {
     fn identify(
         &mut self,
         token: Option<&[u8]>,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        client: &mut Client<'_>,
+        host: &mut Host<'_>,
     ) -> Result<Rc<Access>, Error> {
-        let (users, generation) = (&turn.server.users, turn.server.users.generation());
+        let (users, generation) = (host.users(), host.users().generation());
         let Some(token) = token else {
             let Some(access) = self.certified.as_ref().and_then(|name| users.admit(name)) else {
                 let anonymous = Some(users.anonymous_access()).filter(|it| !it.needs_login());
@@ -50,10 +47,10 @@ impl Credentials {
                 return anonymous.map(Rc::new).ok_or(error);
             };
             // The user has been created or enabled since the handshake.
-            if !client.access.has_logged_in() {
-                count_connection(&access, client, turn)?;
+            if !client.access().has_logged_in() {
+                count_connection(&access, client, host)?;
             }
-            return Ok(Rc::new(turn.server.users.for_etcd(access)));
+            return Ok(Rc::new(host.users().for_etcd(access)));
         };
         if let Some((known, checked, access)) = &self.verified
             && *checked == generation
@@ -61,10 +58,10 @@ impl Credentials {
         {
             return Ok(Rc::clone(access));
         }
-        let access = users.verify_token(token, |member| token_key(turn, member));
+        let access = users.verify_token(token, |member| host.token_key(member));
         let access = access.ok_or(Error::InvalidAuthToken)?;
-        count_connection(&access, client, turn)?;
-        let access = turn.server.users.for_etcd(access);
+        count_connection(&access, client, host)?;
+        let access = host.users().for_etcd(access);
         Ok(Rc::clone(&self.verified.insert((token.into(), generation, Rc::new(access))).2))
     }
 }
@@ -72,10 +69,10 @@ impl Credentials {
 /// Applies the quotas of a user to the connection, and makes CLIENT LIST show that user.
 fn count_connection(
     access: &Access,
-    client: &mut ClientState,
-    turn: &mut Turn<'_>,
+    client: &mut Client<'_>,
+    host: &mut Host<'_>,
 ) -> Result<(), Error> {
-    match client.switch_user(turn.server, access.clone(), turn.now.monotonic) {
+    match client.switch_user(host, access.clone()) {
         Login::Done => Ok(()),
         _ => Err(Error::TooManyRequests),
     }
@@ -101,13 +98,13 @@ impl Caller {
     pub fn update(
         &mut self,
         credentials: &mut Credentials,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        client: &mut Client<'_>,
+        host: &mut Host<'_>,
     ) -> bool {
-        let generation = turn.server.users.generation();
+        let generation = host.users().generation();
         let before = self.generation.replace(generation);
         if before != Some(generation) || self.has_unknown_user() {
-            self.access = credentials.identify(self.token.as_deref(), client, turn);
+            self.access = credentials.identify(self.token.as_deref(), client, host);
         }
         let is_new = before.is_some_and(|before| before != generation);
         self.has_changed |= is_new;
@@ -141,7 +138,7 @@ impl Context<'_, '_> {
         &mut self,
         needs: impl IntoIterator<Item = EtcdNeed<'k>>,
     ) -> Result<(), Status> {
-        let is_permitted = self.client.authorize_etcd(self.turn, self.caller.access()?, needs);
+        let is_permitted = self.client.authorize_etcd(self.host, self.caller.access()?, needs);
         if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
     }
 
@@ -161,7 +158,7 @@ impl Context<'_, '_> {
 
     /// Checks that the caller may make a request of kvorum's own protocol.
     pub fn check_request(&mut self, request: &Request<'_>) -> Result<(), Status> {
-        let is_permitted = self.client.authorize_as(self.turn, self.caller.access()?, request);
+        let is_permitted = self.client.authorize(self.host, self.caller.access()?, request);
         if is_permitted { Ok(()) } else { Err(Error::PermissionDenied.into()) }
     }
 
@@ -182,7 +179,7 @@ impl Context<'_, '_> {
         needs: &[EtcdNeed<'_>],
         result: Result<(), Status>,
     ) -> Result<(), Status> {
-        if self.turn.server.observers.has_audit_log() {
+        if self.host.has_audit_log() {
             let outcome = match result {
                 Ok(()) => ACCEPTED,
                 Err(_) if self.caller.access().is_ok() => ErrorCode::Denied.word(),
@@ -202,7 +199,6 @@ impl Context<'_, '_> {
         let Some(method) = self.method else { return };
         let class = if only_reads { AuditClass::Read } else { method.class() };
         let user = self.caller.access().map_or("", Access::user);
-        let (now, observers) = (self.turn.now, &mut self.turn.server.observers);
-        observers.note_etcd(now, (user, self.client.peer), (method.name(), class), names, outcome);
+        self.client.audit(self.host, user, ("etcd", method.name(), class), names, outcome);
     }
 }

@@ -1,7 +1,6 @@
 //! `/metrics`: the series of etcd's alert rules and dashboard for which kvorum has an equivalent.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_etcd::{Code, View};
@@ -10,11 +9,7 @@ use kvorum_protocol::NodeId;
 use super::calls::VERSION;
 use super::methods::Method;
 use super::task::Shared;
-use crate::admin::{Kind, Samples};
-use crate::stats::histogram::{Histogram, micros};
-use crate::stats::process::ProcessUse;
-use crate::workers::wal::SyncTimes;
-use kvorum_core::Node;
+use crate::service::{Histogram, Host, Kind, ProcessUse, Samples, micros};
 
 /// The content type of the page.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -29,7 +24,6 @@ pub struct Counts {
     sent_bytes: u64,
     /// The last leader, and the number of leaders so far.
     leaders: (Option<NodeId>, u64),
-    pub sync_times: Arc<SyncTimes>,
 }
 
 impl Counts {
@@ -63,10 +57,10 @@ impl Counts {
 }
 
 /// Formats the page.
-pub fn print(node: &Node, shared: &Shared) -> String {
+pub fn print(host: &Host<'_>, shared: &Shared) -> String {
     let mut out = String::with_capacity(32 << 10);
-    print_server(node, shared, &mut out);
-    node.etcd().into_iter().for_each(|view| print_keyspace(view, shared, &mut out));
+    print_server(host, shared, &mut out);
+    host.node().etcd().into_iter().for_each(|view| print_keyspace(view, shared, &mut out));
     print_calls(&shared.counts, &mut out);
     let (process, out) = (ProcessUse::read(), &mut out);
     gauge(out, "process_resident_memory_bytes", "Resident memory.").one(process.resident_bytes);
@@ -83,7 +77,8 @@ fn counter<'a>(out: &'a mut String, name: &'static str, help: &str) -> Samples<'
     Samples::begin(out, name, Kind::Counter, help)
 }
 
-fn print_server(node: &Node, shared: &Shared, out: &mut String) {
+fn print_server(host: &Host<'_>, shared: &Shared, out: &mut String) {
+    let node = host.node();
     let (id, status, counts) = (node.config().id, node.status(), &shared.counts);
     gauge(out, "etcd_server_id", "Always 1. The label is the member ID.").labeled(
         "server_id",
@@ -118,7 +113,7 @@ fn print_server(node: &Node, shared: &Shared, out: &mut String) {
     }
     let name = "etcd_disk_wal_fsync_duration_seconds";
     Samples::begin(out, name, Kind::Histogram, "Latency of writing and syncing the log.")
-        .histogram("", &counts.sync_times.histogram());
+        .histogram("", &host.sync_times());
 }
 
 fn print_keyspace(view: View<'_>, shared: &Shared, out: &mut String) {

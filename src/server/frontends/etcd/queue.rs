@@ -1,35 +1,25 @@
 //! The requests of the etcd port that wait in the core.
 //!
-//! The core sees two clients, whatever the number of connections: one sends all writes, and one all
-//! read barriers, so that a read never waits for an unrelated write. All linearizable reads of a
-//! turn share one barrier, and consecutive lease renewals of a user share entries.
+//! All linearizable reads of a turn share one barrier, and consecutive lease renewals of a user
+//! share entries.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_core::{Instant, ReadOutcome, Refusal};
 use kvorum_etcd::limits::RENEWALS_MAX;
 use kvorum_etcd::messages::{
     LeaseKeepAliveRequest, LeaseKeepAliveResponse, RenewRequest, RenewResponse, TxnResponse,
 };
 use kvorum_etcd::{Code, Error, Write, decode_reply};
-use kvorum_protocol::{Command, LogIndex, Response, SnapshotRead};
+use kvorum_protocol::{LogIndex, Response, SnapshotRead};
 use slab::Slab;
 
 use super::status::Status;
 use super::task::CallId;
-use crate::auth::Access;
-use crate::request::Turn;
-use crate::workers::snapshots::SnapshotRequest;
-use kvorum_core::{
-    Answer, Instant, Node, Options, Output, Principal, ReadOutcome, Refusal, ReplyTo, WriteOutcome,
-};
-use kvorum_replica::Origin;
-
-/// The connection ids in the core. No real connection has them.
-const WRITES: u64 = Origin::Service(0).id();
-const BARRIERS: u64 = Origin::Service(1).id();
+use crate::service::{Access, Host};
 
 /// The interval at which a shared request is retried while the core has no capacity.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
@@ -84,31 +74,29 @@ pub struct Queue {
 }
 
 impl Queue {
-    /// Returns the reply address of the next request.
-    fn next_address(&self, connection: u64) -> ReplyTo {
-        let tag = u32::try_from(self.waiting.vacant_key()).expect("the core limits its requests");
-        ReplyTo { forwards: true, ..ReplyTo::new(connection, tag) }
+    /// Returns the tag of the next request.
+    fn next_tag(&self) -> u32 {
+        u32::try_from(self.waiting.vacant_key()).expect("the core limits its requests")
     }
 
-    /// Submits a command that is permitted for `principal`. Returns false if it must be retried
-    /// later.
+    /// Lets a call wait for the write that `submit` passes to the host, under the given tag.
+    /// Returns false if it must be retried later.
     ///
     /// # Errors
-    /// The command is refused, and not applied.
+    /// The write is refused, and not applied.
     pub fn command(
         &mut self,
-        turn: &mut Turn<'_>,
+        host: &mut Host<'_>,
         call: CallId,
-        command: &Command<'_>,
-        principal: Option<Principal<'_>>,
+        submit: impl FnOnce(&mut Host<'_>, u32) -> Result<bool, Refusal>,
     ) -> Result<bool, Refusal> {
-        self.submit_own(turn, Waiting::Write(call, Reply::Applied), command, principal)
+        self.submit_own(host, Waiting::Write(call, Reply::Applied), submit)
     }
 
     /// Like [`command`](Queue::command), for a write to the etcd keyspace.
     pub fn write(
         &mut self,
-        turn: &mut Turn<'_>,
+        host: &mut Host<'_>,
         call: CallId,
         write: &Write,
         access: &Access,
@@ -116,22 +104,21 @@ impl Queue {
         let mut scratch = std::mem::take(&mut self.scratch);
         let reply: fn(Bytes) -> Reply =
             if matches!(write, Write::Enter(_)) { Reply::Entered } else { Reply::Applied };
-        let (waiting, command) = (Waiting::Write(call, reply), write.command(&mut scratch));
-        let result = self.submit_own(turn, waiting, &command, access.principal());
+        let result = self.submit_own(host, Waiting::Write(call, reply), |host, tag| {
+            host.write(tag, &write.command(&mut scratch), access.principal())
+        });
         self.scratch = scratch;
         result
     }
 
     fn submit_own(
         &mut self,
-        turn: &mut Turn<'_>,
+        host: &mut Host<'_>,
         waiting: Waiting,
-        command: &Command<'_>,
-        principal: Option<Principal<'_>>,
+        submit: impl FnOnce(&mut Host<'_>, u32) -> Result<bool, Refusal>,
     ) -> Result<bool, Refusal> {
         // The cleanup of a canceled Lock precedes the repetition of that call.
-        let is_admitted = self.submit_cleanups(turn, false)
-            && admit(turn, self.next_address(WRITES), command, principal)?;
+        let is_admitted = self.submit_cleanups(host, false) && submit(host, self.next_tag())?;
         if is_admitted {
             self.waiting.insert(waiting);
         }
@@ -139,11 +126,9 @@ impl Queue {
     }
 
     /// Lets a call wait for a part of a snapshot, or for a new snapshot.
-    pub fn snapshot(&mut self, turn: &mut Turn<'_>, call: CallId, read: Option<SnapshotRead>) {
-        let to = self.next_address(BARRIERS);
+    pub fn snapshot(&mut self, host: &mut Host<'_>, call: CallId, read: Option<SnapshotRead>) {
+        host.snapshot(self.next_tag(), read);
         self.waiting.insert(Waiting::Snapshot(call));
-        let request = read.map_or(SnapshotRequest::Take(to), |it| SnapshotRequest::Read(to, it));
-        turn.group.request_snapshot(request);
     }
 
     /// Lets a call wait until this node has applied all writes that have completed by now.
@@ -179,23 +164,23 @@ impl Queue {
     }
 
     /// Submits the shared requests. They fail if the core has no capacity for a quorum timeout.
-    pub fn submit(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
-        if !self.refused.is_empty() && turn.node.leader().is_some() {
+    pub fn submit(&mut self, host: &mut Host<'_>) {
+        let now = host.now();
+        if !self.refused.is_empty() && host.node().leader().is_some() {
             self.cleanups.extend(self.refused.drain(..));
         }
         let since = self.blocked.map_or(now, |(since, _)| since);
-        let is_late = now.since(since) > turn.node.config().quorum_timeout;
-        let is_done = self.submit_barrier(turn, is_late)
-            & (self.submit_renewals(turn, is_late) && self.submit_cleanups(turn, is_late));
+        let is_late = now.since(since) > host.node().config().quorum_timeout;
+        let is_done = self.submit_barrier(host, is_late)
+            & (self.submit_renewals(host, is_late) && self.submit_cleanups(host, is_late));
         self.blocked = (!is_done).then_some((since, now.after(RETRY_INTERVAL)));
     }
 
-    fn submit_barrier(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+    fn submit_barrier(&mut self, host: &mut Host<'_>, is_late: bool) -> bool {
         if self.readers.is_empty() {
             return true;
         }
-        let result = match turn.node.etcd_barrier(turn.now, self.next_address(BARRIERS)) {
+        let result = match host.barrier(self.next_tag()) {
             Ok(ReadOutcome::Later) if !is_late => return false,
             Ok(ReadOutcome::Later) => Some(Err(Refusal::Busy)),
             Ok(ReadOutcome::Waiting { .. }) => None,
@@ -210,7 +195,7 @@ impl Queue {
         true
     }
 
-    fn submit_renewals(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+    fn submit_renewals(&mut self, host: &mut Host<'_>, is_late: bool) -> bool {
         while let Some(access) = self.renewals.front().map(|(_, access, _)| Rc::clone(access)) {
             let (mut leases, mut calls) = (Vec::new(), Vec::new());
             for (call, user, own) in &self.renewals {
@@ -222,7 +207,7 @@ impl Queue {
                 calls.push((*call, own.len()));
             }
             let (write, count) = (Write::Renew(RenewRequest { leases }), calls.len());
-            if !self.submit_shared(turn, &write, Some(&access), Waiting::Renewals(calls), is_late) {
+            if !self.submit_shared(host, &write, Some(&access), Waiting::Renewals(calls), is_late) {
                 return false;
             }
             self.renewals.drain(..count);
@@ -230,9 +215,9 @@ impl Queue {
         true
     }
 
-    fn submit_cleanups(&mut self, turn: &mut Turn<'_>, is_late: bool) -> bool {
+    fn submit_cleanups(&mut self, host: &mut Host<'_>, is_late: bool) -> bool {
         while let Some(cleanup) = self.cleanups.pop_front() {
-            if !self.submit_shared(turn, &cleanup, None, Waiting::Cleanup(cleanup.clone()), is_late)
+            if !self.submit_shared(host, &cleanup, None, Waiting::Cleanup(cleanup.clone()), is_late)
             {
                 self.cleanups.push_front(cleanup);
                 return false;
@@ -244,14 +229,14 @@ impl Queue {
     /// Returns false if the write must be retried later.
     fn submit_shared(
         &mut self,
-        turn: &mut Turn<'_>,
+        host: &mut Host<'_>,
         write: &Write,
         access: Option<&Access>,
         waiting: Waiting,
         is_late: bool,
     ) -> bool {
-        let to = self.next_address(WRITES);
-        match admit(turn, to, &write.command(&mut self.scratch), access.and_then(Access::principal))
+        let tag = self.next_tag();
+        match host.write(tag, &write.command(&mut self.scratch), access.and_then(Access::principal))
         {
             Ok(true) => _ = self.waiting.insert(waiting),
             Ok(false) if !is_late => return false,
@@ -262,22 +247,11 @@ impl Queue {
     }
 
     /// Takes a reply of the core.
-    pub fn on_reply(&mut self, reply: &kvorum_core::Reply, out: &Output, node: &Node) {
-        match reply.answer {
-            Answer::Refused(refusal) => {
-                let waiting = self.waiting.remove(reply.to.tag as usize);
-                self.answer(waiting, Err(refusal));
-            }
-            _ => self.on_response(reply.to, &out.response(&reply.answer, node.members())),
-        }
-    }
-
-    /// Takes the response to a request that is not refused.
-    pub fn on_response(&mut self, to: ReplyTo, response: &Response<'_>) {
-        match (self.waiting.remove(to.tag as usize), response) {
-            (Waiting::Snapshot(call), _) => self.replies.push((call, snapshot_reply(response))),
-            (waiting, Response::Reply { reply, .. }) => self.answer(waiting, Ok(reply)),
-            (waiting, _) => self.answer(waiting, Ok(&[])),
+    pub fn on_reply(&mut self, tag: u32, result: Result<&Response<'_>, Refusal>) {
+        match (self.waiting.remove(tag as usize), result) {
+            (Waiting::Snapshot(call), Ok(part)) => self.replies.push((call, snapshot_reply(part))),
+            (waiting, Ok(Response::Reply { reply, .. })) => self.answer(waiting, Ok(reply)),
+            (waiting, result) => self.answer(waiting, result.map(|_| &[][..])),
         }
     }
 
@@ -338,18 +312,4 @@ fn snapshot_reply(response: &Response<'_>) -> Reply {
 
 fn snapshot_failure(cause: &str) -> Reply {
     Reply::Failed(Status::new(Code::Internal, format!("kvorum: the snapshot has failed: {cause}")))
-}
-
-/// Passes a write to the core. Returns false if it must be retried later.
-fn admit(
-    turn: &mut Turn<'_>,
-    to: ReplyTo,
-    command: &Command<'_>,
-    principal: Option<Principal<'_>>,
-) -> Result<bool, Refusal> {
-    match turn.node.write_as(turn.now, to, command, &Options::default(), principal) {
-        WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
-        WriteOutcome::Later => Ok(false),
-        WriteOutcome::Refused(refusal) => Err(refusal),
-    }
 }

@@ -1,21 +1,18 @@
 //! The state that all connections of the etcd port share, and its steps in the reactor's turn.
 
-use std::fmt;
-use std::rc::{Rc, Weak};
-use std::sync::Arc;
+use std::rc::Weak;
 use std::time::Duration;
 
 use foldhash::HashMap;
-use kvorum_etcd::Stats;
+use http::StatusCode;
+use kvorum_core::{Instant, Node, Refusal};
 use kvorum_etcd::limits::Limits;
-use kvorum_protocol::Response;
+use kvorum_protocol::{ErrorCode, Response};
 
-use super::session::{Endpoint, Session};
+use super::session::Session;
 use super::task::Shared;
-use super::wire::Buffers;
-use crate::request::Turn;
-use crate::workers::wal::SyncTimes;
-use kvorum_core::{Instant, Node, Output, Reply, ReplyTo};
+use super::wire;
+use crate::service::{Client, Host, Served, Service, ServiceReport};
 
 /// The shortest interval between two scans for expired timers.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(20);
@@ -35,7 +32,7 @@ const RETENTION_INTERVAL: Duration = Duration::from_millis(100);
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The etcd port of a node.
-pub struct Service {
+pub struct Etcd {
     /// The sessions by connection id.
     sessions: HashMap<u64, Session>,
     shared: Shared,
@@ -56,29 +53,12 @@ pub struct Service {
     retention_check: (Instant, bool),
 }
 
-/// The numbers for the metrics.
-#[derive(Clone, Debug)]
-pub struct EtcdReport {
-    /// The finished calls, each count with its method and gRPC code.
-    pub calls: Vec<(&'static str, u8, u64)>,
-    pub watches: usize,
-    pub revision: i64,
-    pub compacted: i64,
-    pub sizes: Stats,
-}
-
-impl fmt::Debug for Service {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Service({} sessions)", self.sessions.len())
-    }
-}
-
-impl Service {
+impl Etcd {
     /// Creates the service without connections.
-    pub fn new() -> Service {
-        Service {
+    pub fn new(limits: Limits) -> Etcd {
+        Etcd {
             sessions: HashMap::default(),
-            shared: Shared::default(),
+            shared: Shared { limits, ..Shared::default() },
             woken: Vec::new(),
             timer: Instant::NEVER,
             scanned_at: Instant::default(),
@@ -88,82 +68,6 @@ impl Service {
             has_work: false,
             retention_check: Default::default(),
         }
-    }
-
-    /// Sets the limits of requests.
-    pub fn set_limits(&mut self, limits: Limits) {
-        self.shared.limits = limits;
-    }
-
-    /// Sets the source of the disk latencies in the metrics.
-    pub fn set_sync_times(&mut self, times: Arc<SyncTimes>) {
-        self.shared.counts.sync_times = times;
-    }
-
-    /// Calls `action` with the service of a node that has the port, and with the rest of the turn.
-    pub fn with<R>(
-        turn: &mut Turn<'_>,
-        action: impl FnOnce(&mut Service, &mut Turn<'_>) -> R,
-    ) -> R {
-        let mut service = turn.server.etcd.take().expect("the node has an etcd port");
-        let result = action(&mut service, turn);
-        turn.server.etcd = Some(service);
-        result
-    }
-
-    /// Returns the session of a connection, which is created when it is first served.
-    pub(super) fn session(
-        &mut self,
-        connection: u64,
-        buffers: &Rc<Buffers>,
-        endpoint: impl FnOnce() -> Endpoint,
-    ) -> (&mut Session, &mut Shared) {
-        let create = || Session::new(connection, Rc::clone(buffers), endpoint());
-        (self.sessions.entry(connection).or_insert_with(create), &mut self.shared)
-    }
-
-    /// Records when a connection that was just served must be served again.
-    pub(super) fn reschedule(&mut self, connection: u64, node: &Node) {
-        let Some(session) = self.sessions.get_mut(&connection) else { return };
-        self.timer = self.timer.min(session.timer);
-        if session.has_work(node) {
-            self.woken.push(connection);
-        }
-    }
-
-    /// Cancels the calls of a connection that is closing.
-    pub fn remove(&mut self, connection: u64) {
-        if let Some(session) = self.sessions.remove(&connection) {
-            session.close(&mut self.shared);
-        }
-    }
-
-    /// Returns the connections to serve. They may repeat.
-    pub fn take_woken(&mut self) -> impl Iterator<Item = u64> {
-        self.woken.drain(..)
-    }
-
-    /// Returns when [`advance`](Service::advance) has work without an event.
-    pub fn deadline(&self) -> Instant {
-        if self.has_work || !self.woken.is_empty() {
-            return Instant::default();
-        }
-        let timer = self.timer.max(self.scanned_at.after(TIMER_RESOLUTION));
-        let (check_at, may_release) = self.retention_check;
-        let check_at = if may_release { check_at } else { Instant::NEVER };
-        timer.min(check_at).min(self.shared.queue.deadline())
-    }
-
-    /// Passes a reply of the core to the calls that wait for it.
-    pub fn on_reply(&mut self, reply: &Reply, out: &Output, node: &Node) {
-        self.shared.queue.on_reply(reply, out, node);
-        self.deliver();
-    }
-
-    /// Passes the result of reading a snapshot to its call.
-    pub fn on_snapshot_part(&mut self, to: ReplyTo, response: &Response<'_>) {
-        self.shared.queue.on_response(to, response);
-        self.deliver();
     }
 
     fn deliver(&mut self) {
@@ -181,52 +85,10 @@ impl Service {
         unclaimed.into_iter().for_each(|reply| self.shared.queue.discard(reply));
     }
 
-    /// Submits the requests that calls share, and wakes the calls that changes or timers concern.
-    pub fn advance(&mut self, turn: &mut Turn<'_>) {
-        let now = turn.now.monotonic;
-        self.shared.queue.submit(turn);
-        self.deliver();
-        self.follow_leader(now, turn.node);
-        if turn.node.is_out_of_memory() && now >= self.next_warning {
-            self.next_warning = now.after(WARNING_INTERVAL);
-            log::warn!(
-                "alarm NOSPACE: the node is at its memory limit; delete keys, compact the etcd \
-                 history, or raise --memory-max"
-            );
-        }
-        self.dispatch(turn.node);
-        self.retain_history(now, turn.node);
-        if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
-            (self.timer, self.scanned_at) = (Instant::NEVER, now);
-            for (connection, session) in &mut self.sessions {
-                if session.timer <= now {
-                    session.wake_expired(now);
-                    self.woken.push(*connection);
-                }
-                self.timer = self.timer.min(session.timer);
-            }
-        }
-    }
-
-    /// Wakes the calls that the applied entries concern.
-    pub fn dispatch(&mut self, node: &Node) {
-        let view = node.etcd();
-        if std::mem::replace(&mut self.was_loading, view.is_none()) && view.is_some() {
-            self.wake_all();
-        }
-        self.has_work = view.is_some_and(|view| {
-            self.shared.watches.dispatch(view, |call| {
-                if let Some(session) = self.sessions.get_mut(&call.connection) {
-                    session.wake(call.number);
-                    self.woken.push(call.connection);
-                }
-            })
-        });
-    }
-
     /// Keeps the compacted history that watchers and long reads still need, and releases the rest.
-    fn retain_history(&mut self, now: Instant, node: &mut Node) {
-        let Some(view) = node.etcd() else { return self.retention_check.1 = false };
+    fn retain_history(&mut self, host: &mut Host<'_>) {
+        let now = host.now();
+        let Some(view) = host.node().etcd() else { return self.retention_check.1 = false };
         let Shared { watches, reads, retained_from, .. } = &mut self.shared;
         if *retained_from < view.compacted() && now >= self.retention_check.0 {
             let reads = reads.iter().filter_map(Weak::upgrade).map(|revision| *revision);
@@ -235,7 +97,7 @@ impl Service {
             self.retention_check.0 = now.after(RETENTION_INTERVAL);
         }
         self.retention_check.1 = *retained_from < view.compacted() && view.retained_bytes() > 0;
-        self.has_work |= node.retain_etcd_history(*retained_from);
+        self.has_work |= host.retain_etcd_history(*retained_from);
     }
 
     /// The election timer wakes the reactor while there is no leader.
@@ -259,41 +121,140 @@ impl Service {
     }
 
     /// Makes each call check its permissions and the state of the node.
-    pub fn wake_all(&mut self) {
+    fn wake_all(&mut self) {
         for (connection, session) in &mut self.sessions {
             session.wake_all();
             self.woken.push(*connection);
         }
     }
+}
 
-    /// Begins the shutdown: each connection ends its streams, and closes after its other calls.
-    pub fn drain(&mut self) {
+impl Service for Etcd {
+    fn uses_http(&self) -> bool {
+        true
+    }
+
+    fn serve(
+        &mut self,
+        host: &mut Host<'_>,
+        client: &mut Client<'_>,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Served {
+        let session = self.sessions.entry(client.id()).or_insert_with(|| Session::new(client));
+        let served = session.serve(&mut self.shared, client, host, input, out);
+        self.timer = self.timer.min(session.timer);
+        if session.has_work(host.node()) {
+            self.woken.push(client.id());
+        }
+        served
+    }
+
+    fn rejection(&self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
+        let is_busy = code == ErrorCode::Busy;
+        let status =
+            if is_busy { StatusCode::SERVICE_UNAVAILABLE } else { StatusCode::BAD_REQUEST };
+        wire::rejection(first, status, reason)
+    }
+
+    fn held_bytes(&self, connection: u64) -> (usize, usize) {
+        let buffers = self.sessions.get(&connection).map(|session| &session.buffers);
+        buffers.map_or((0, 0), |buffers| (buffers.input.get(), buffers.output.get()))
+    }
+
+    fn close(&mut self, connection: u64) {
+        if let Some(session) = self.sessions.remove(&connection) {
+            session.close(&mut self.shared);
+        }
+    }
+
+    fn on_reply(&mut self, tag: u32, result: Result<&Response<'_>, Refusal>) {
+        self.shared.queue.on_reply(tag, result);
+        self.deliver();
+    }
+
+    fn on_applied(&mut self, node: &Node) {
+        let view = node.etcd();
+        if std::mem::replace(&mut self.was_loading, view.is_none()) && view.is_some() {
+            self.wake_all();
+        }
+        self.has_work = view.is_some_and(|view| {
+            self.shared.watches.dispatch(view, |call| {
+                if let Some(session) = self.sessions.get_mut(&call.connection) {
+                    session.wake(call.number);
+                    self.woken.push(call.connection);
+                }
+            })
+        });
+    }
+
+    fn on_users_changed(&mut self) {
+        self.wake_all();
+    }
+
+    fn advance(&mut self, host: &mut Host<'_>) {
+        let now = host.now();
+        self.shared.queue.submit(host);
+        self.deliver();
+        self.follow_leader(now, host.node());
+        if host.node().is_out_of_memory() && now >= self.next_warning {
+            self.next_warning = now.after(WARNING_INTERVAL);
+            log::warn!(
+                "alarm NOSPACE: the node is at its memory limit; delete keys, compact the etcd \
+                 history, or raise --memory-max"
+            );
+        }
+        self.on_applied(host.node());
+        self.retain_history(host);
+        if now >= self.timer.max(self.scanned_at.after(TIMER_RESOLUTION)) {
+            (self.timer, self.scanned_at) = (Instant::NEVER, now);
+            for (connection, session) in &mut self.sessions {
+                if session.timer <= now {
+                    session.wake_expired(now);
+                    self.woken.push(*connection);
+                }
+                self.timer = self.timer.min(session.timer);
+            }
+        }
+    }
+
+    fn take_woken(&mut self) -> std::vec::Drain<'_, u64> {
+        self.woken.drain(..)
+    }
+
+    fn deadline(&self) -> Instant {
+        if self.has_work || !self.woken.is_empty() {
+            return Instant::default();
+        }
+        let timer = self.timer.max(self.scanned_at.after(TIMER_RESOLUTION));
+        let (check_at, may_release) = self.retention_check;
+        let check_at = if may_release { check_at } else { Instant::NEVER };
+        timer.min(check_at).min(self.shared.queue.deadline())
+    }
+
+    fn drain(&mut self) {
         if !std::mem::replace(&mut self.shared.is_draining, true) {
             self.wake_all();
         }
     }
 
-    /// Whether a connection has a session, and so closes itself after [`drain`](Service::drain).
-    pub fn has(&self, connection: u64) -> bool {
-        self.sessions.contains_key(&connection)
-    }
-
-    /// Returns the memory of all watches, with the compacted history that they still need.
-    pub fn watch_bytes(&self, node: &Node) -> usize {
-        self.shared.watches.bytes() + node.etcd().map_or(0, |view| view.retained_bytes())
-    }
-
-    /// Returns the numbers for the metrics; `None` while a snapshot is loading.
-    pub fn report(&self, node: &Node) -> Option<EtcdReport> {
-        let (calls, view) = (self.shared.counts.finished.iter(), node.etcd()?);
-        Some(EtcdReport {
-            calls: calls
-                .map(|((method, code), count)| (method.name(), *code as u8, *count))
-                .collect(),
-            watches: self.shared.watches.len(),
-            revision: view.revision(),
-            compacted: view.compacted(),
-            sizes: view.stats(),
-        })
+    fn report(&self, node: &Node, report: &mut ServiceReport) {
+        report.watch_bytes += self.shared.watches.bytes();
+        let Some(view) = node.etcd() else { return };
+        report.watch_bytes += view.retained_bytes();
+        for ((method, code), count) in &self.shared.counts.finished {
+            let labels = format!("method=\"{}\",code=\"{}\"", method.name(), *code as u8);
+            report.samples.push(("kvorum_etcd_requests_total", labels, (*count).into()));
+        }
+        let sizes = view.stats();
+        let gauges = [
+            ("kvorum_etcd_watches", self.shared.watches.len() as i128),
+            ("kvorum_etcd_revision", view.revision().into()),
+            ("kvorum_etcd_compacted_revision", view.compacted().into()),
+            ("kvorum_etcd_keys", sizes.keys.into()),
+            ("kvorum_etcd_leases", sizes.leases.into()),
+            ("kvorum_etcd_bytes", sizes.bytes.into()),
+        ];
+        report.samples.extend(gauges.map(|(name, value)| (name, String::new(), value)));
     }
 }

@@ -4,31 +4,19 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 
 use foldhash::HashMap;
+use kvorum_core::{Instant, Node};
 use kvorum_etcd::{Code, Error};
+use kvorum_http::HEAD_BYTES_MAX;
 
 use super::calls;
 use super::credentials::{Caller, Credentials};
-use super::limits::{CALLS_MAX, CONNECTION_OUTPUT_BYTES_SOFT};
+use super::limits::{CALLS_MAX, CONNECTION_OUTPUT_BYTES_SOFT, SERVE_MAX};
 use super::methods::Method;
 use super::queue::Reply;
 use super::status::Status;
 use super::task::{CallId, Context, Shared, Step, Task};
-use super::wire::{Buffers, Channel, Head, Route, Stream};
-use crate::clock;
-use crate::request::{ClientState, Turn};
-use crate::stats::latencies::Group;
-use kvorum_core::{Instant, Node};
-
-/// The node's end of a connection.
-#[derive(Debug)]
-pub struct Endpoint {
-    /// The address to which the client has connected.
-    pub local: String,
-    /// Whether the connection uses TLS.
-    pub is_secure: bool,
-    /// The user that the client's certificate names.
-    pub certified: Option<String>,
-}
+use super::wire::{Buffers, Channel, Head, Route, Stream, Wire};
+use crate::service::{Client, Host, Pause, Served, monotonic};
 
 struct Call {
     /// `None` for a health check.
@@ -80,15 +68,15 @@ pub struct Session {
     /// No call has an earlier timer or deadline.
     pub timer: Instant,
     credentials: Credentials,
-    endpoint: Endpoint,
-    buffers: Rc<Buffers>,
+    wire: Wire,
+    pub buffers: Rc<Buffers>,
 }
 
 impl Session {
     /// Creates the session of a connection that has sent no request yet.
-    pub fn new(connection: u64, buffers: Rc<Buffers>, mut endpoint: Endpoint) -> Session {
+    pub fn new(client: &Client<'_>) -> Session {
         Session {
-            connection,
+            connection: client.id(),
             calls: HashMap::default(),
             last_number: 0,
             unstarted: None,
@@ -96,16 +84,62 @@ impl Session {
             backlog: Vec::new(),
             logins: VecDeque::new(),
             timer: Instant::NEVER,
-            credentials: Credentials::new(endpoint.certified.take()),
-            endpoint,
-            buffers,
+            credentials: Credentials::new(client.endpoint.certified.clone()),
+            wire: Wire::default(),
+            buffers: Rc::default(),
+        }
+    }
+
+    /// Alternates between the wire and the calls, until both are idle or the time is up.
+    pub fn serve(
+        &mut self,
+        shared: &mut Shared,
+        client: &mut Client<'_>,
+        host: &mut Host<'_>,
+        input: &[u8],
+        out: &mut Vec<u8>,
+    ) -> Served {
+        self.buffers.input_max.set(client.input_bytes_max(host, self.buffers.input.get()));
+        let end = monotonic().after(SERVE_MAX);
+        let (mut consumed, mut requests, mut is_over) = (0, Vec::new(), false);
+        // While the core has no capacity for a call, the connection takes no further requests.
+        let mut takes_input = !self.resume();
+        loop {
+            takes_input &= !self.has_unstarted(host.node());
+            let offered = if takes_input && !is_over { &input[consumed..] } else { &[] };
+            let polled = self.wire.poll(offered, shared.is_draining, &mut requests, out);
+            consumed += polled.consumed;
+            if polled.is_closed {
+                return Served { consumed: input.len(), pause: Pause::Close };
+            }
+            // A request that is answered at once needs another poll for its response.
+            let has_opened = !requests.is_empty();
+            for (head, stream) in requests.drain(..) {
+                self.open(head, stream, host, shared);
+            }
+            let left = input.len() - consumed;
+            let is_idle = !self.has_work(host.node())
+                && (left == 0 || self.is_backlogged() || takes_input && polled.consumed == 0);
+            if !has_opened && (is_over || is_idle) {
+                let pause = match left {
+                    _ if self.is_backlogged() => Pause::Backlog,
+                    1.. if is_over => Pause::Output,
+                    // HTTP/1.1 requests that follow an unanswered one.
+                    _ if left >= HEAD_BYTES_MAX.into() => Pause::Replies,
+                    _ => Pause::NeedMore { at_least: left + 1 },
+                };
+                return Served { consumed, pause };
+            }
+            self.advance(client, host, shared, end);
+            takes_input = !self.is_backlogged();
+            is_over = monotonic() > end || out.len() > client.output_end(host);
         }
     }
 
     /// Begins the call of a request, or answers it at once.
-    pub fn open(&mut self, head: Head, stream: Stream, turn: &mut Turn<'_>, shared: &mut Shared) {
-        let now = turn.now.monotonic;
-        turn.server.counters.requests += 1;
+    fn open(&mut self, head: Head, stream: Stream, host: &mut Host<'_>, shared: &mut Shared) {
+        let now = host.now();
+        host.count_request();
         self.last_number += 1;
         let method = if let Route::Call(method) = head.route { Some(method) } else { None };
         let streams = method.is_some_and(Method::streams);
@@ -121,12 +155,9 @@ impl Session {
             shared.counts.finish(method, Code::ResourceExhausted);
             return channel.finish(&Err(Error::TooManyRequests.into()));
         }
-        let Some(task) = calls::begin(head.route, &mut channel, turn, shared) else { return };
+        let Some(task) = calls::begin(head.route, &mut channel, host, shared) else { return };
         let is_long = method.is_some_and(Method::is_long);
-        let stamp = method.filter(|_| !is_long).map(|method| {
-            turn.server.latencies.wait();
-            turn.server.latencies.stamp(Group::of_class(method.class()))
-        });
+        let stamp = method.filter(|_| !is_long).map(|method| host.start_timing(method.class()));
         let call = Call {
             method,
             channel,
@@ -182,7 +213,7 @@ impl Session {
 
     /// Wakes the calls that retry whenever the connection is served. Returns whether one of them
     /// waits for capacity in the core.
-    pub fn resume(&mut self) -> bool {
+    fn resume(&mut self) -> bool {
         let backlog = std::mem::take(&mut self.backlog);
         for number in backlog.iter().copied().chain(self.logins.front().copied()) {
             self.wake(number);
@@ -191,7 +222,7 @@ impl Session {
     }
 
     /// Whether a call waits for capacity in the core.
-    pub fn is_backlogged(&self) -> bool {
+    fn is_backlogged(&self) -> bool {
         !self.backlog.is_empty()
     }
 
@@ -203,7 +234,7 @@ impl Session {
     }
 
     /// Whether the calls that have arrived must start before further input is taken.
-    pub fn has_unstarted(&mut self, node: &Node) -> bool {
+    fn has_unstarted(&mut self, node: &Node) -> bool {
         self.unstarted.is_some() && self.has_work(node)
     }
 
@@ -212,14 +243,14 @@ impl Session {
     }
 
     /// Advances each ready call once, until the time is after `end`.
-    pub fn advance(
+    fn advance(
         &mut self,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        client: &mut Client<'_>,
+        host: &mut Host<'_>,
         shared: &mut Shared,
         end: Instant,
     ) {
-        if !self.has_work(turn.node) {
+        if !self.has_work(host.node()) {
             return;
         }
         for _ in 0..self.ready.len() {
@@ -227,14 +258,14 @@ impl Session {
             let Some(mut call) = self.calls.remove(&number) else { continue };
             call.is_ready = false;
             self.unstarted.take_if(|newest| *newest == number);
-            let advanced = self.advance_call(number, &mut call, client, turn, shared);
-            let now = clock::monotonic();
+            let advanced = self.advance_call(number, &mut call, client, host, shared);
+            let now = monotonic();
             shared.counts.add_traffic(call.channel.take_traffic());
             match advanced {
-                Ok(Step::Done) => self.finish((number, call), &Ok(()), now, turn, shared),
+                Ok(Step::Done) => self.finish((number, call), &Ok(()), now, host, shared),
                 Ok(Step::Responded) => {}
                 Ok(step) => self.suspend(number, call, &step),
-                Err(status) => self.finish((number, call), &Err(status), now, turn, shared),
+                Err(status) => self.finish((number, call), &Err(status), now, host, shared),
             }
             if self.is_full() || now > end {
                 break;
@@ -246,22 +277,22 @@ impl Session {
         &mut self,
         number: u64,
         call: &mut Call,
-        client: &mut ClientState,
-        turn: &mut Turn<'_>,
+        client: &mut Client<'_>,
+        host: &mut Host<'_>,
         shared: &mut Shared,
     ) -> Result<Step, Status> {
         call.channel.poll_input()?;
         if call.is_long && call.channel.is_canceled() {
             return Err(Status::CANCELED);
         }
-        if call.deadline <= turn.now.monotonic {
+        if call.deadline <= host.now() {
             return Err(Status::DEADLINE_EXCEEDED);
         }
         let is_open_ended = call.method.is_some_and(Method::is_long);
         if is_open_ended && shared.is_draining {
             return Err(Error::Stopped.into());
         }
-        if call.requires_leader && turn.node.leader().is_none() {
+        if call.requires_leader && host.node().leader().is_none() {
             if (shared.is_leaderless || shared.is_draining) && (is_open_ended || !call.has_begun) {
                 return Err(Error::NoLeader.into());
             }
@@ -277,19 +308,18 @@ impl Session {
         }
         call.has_begun = true;
         let had_user = call.caller.access().is_ok() && !call.method.is_some_and(Method::is_public);
-        let has_new_permissions = call.caller.update(&mut self.credentials, client, turn);
+        let has_new_permissions = call.caller.update(&mut self.credentials, client, host);
         if is_open_ended && had_user && call.caller.access().is_err() {
             return Err(Status::USER_CHANGED);
         }
         let mut context = Context {
             id: CallId { connection: self.connection, number },
             method: call.method,
-            turn,
-            client,
+            host,
+            client: client.reborrow(),
             shared,
             channel: &mut call.channel,
             caller: &call.caller,
-            endpoint: &self.endpoint,
             reply: &mut call.reply,
             has_new_permissions,
             is_backlogged: !self.backlog.is_empty(),
@@ -329,7 +359,7 @@ impl Session {
         (number, mut call): (u64, Box<Call>),
         result: &Result<(), Status>,
         now: Instant,
-        turn: &mut Turn<'_>,
+        host: &mut Host<'_>,
         shared: &mut Shared,
     ) {
         call.channel.finish(result);
@@ -338,7 +368,7 @@ impl Session {
         }
         shared.counts.finish(call.method, result.as_ref().map_or_else(|it| it.code, |()| Code::Ok));
         if let (Some(stamp), Some(method)) = (call.stamp, call.method) {
-            turn.server.latencies.complete(stamp);
+            host.end_timing(stamp);
             shared.counts.add_latency(method, now.since(call.opened_at));
         }
         if self.logins.contains(&number) {

@@ -4,6 +4,7 @@
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
+use kvorum_core::{Authentication, Instant, Principal, Refusal};
 use kvorum_etcd::limits::Limits;
 use kvorum_etcd::messages::ResponseHeader;
 use kvorum_etcd::{Error, View, Write, decode_reply};
@@ -15,13 +16,10 @@ use super::credentials::Caller;
 use super::methods::Method;
 use super::metrics::Counts;
 use super::queue::{Queue, Reply};
-use super::session::Endpoint;
 use super::status::Status;
 use super::watch::{EventCache, WatchIndex};
 use super::wire::{Channel, Message};
-use crate::auth::Access;
-use crate::request::{ClientState, Turn};
-use kvorum_core::{Authentication, Instant, Principal, Refusal};
+use crate::service::{Access, Client, Host};
 
 /// The interval at which a call checks a condition that wakes no call.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -97,12 +95,11 @@ pub fn task(closure: impl FnMut(&mut Context<'_, '_>) -> Advanced + 'static) -> 
 pub struct Context<'a, 't> {
     pub id: CallId,
     pub method: Option<Method>,
-    pub turn: &'a mut Turn<'t>,
-    pub client: &'a mut ClientState,
+    pub host: &'a mut Host<'t>,
+    pub client: Client<'a>,
     pub shared: &'a mut Shared,
     pub channel: &'a mut Channel,
     pub caller: &'a Caller,
-    pub endpoint: &'a Endpoint,
     pub reply: &'a mut Option<Reply>,
     /// Whether the users have changed since the call last advanced.
     pub has_new_permissions: bool,
@@ -115,17 +112,17 @@ pub struct Context<'a, 't> {
 }
 
 /// Returns the keyspace to a task.
-pub fn view<'a>(turn: &'a Turn<'_>) -> View<'a> {
-    turn.node.etcd().expect("no call advances while a snapshot is loading")
+pub fn view<'a>(host: &'a Host<'_>) -> View<'a> {
+    host.node().etcd().expect("no call advances while a snapshot is loading")
 }
 
 /// Returns the header of a response at `revision`.
-pub fn header(turn: &Turn<'_>, revision: i64) -> Option<ResponseHeader> {
+pub fn header(host: &Host<'_>, revision: i64) -> Option<ResponseHeader> {
     Some(ResponseHeader {
-        cluster_id: turn.group.cluster_id.0,
-        member_id: turn.node.config().id.0.into(),
+        cluster_id: host.cluster_id().0,
+        member_id: host.node().config().id.0.into(),
         revision,
-        raft_term: turn.node.status().term.0,
+        raft_term: host.node().status().term.0,
     })
 }
 
@@ -162,24 +159,24 @@ impl Context<'_, '_> {
     /// Takes the next request of a stream if it is complete, and counts it for the rate limits.
     pub fn receive<M: Message>(&mut self) -> Result<Option<M>, Status> {
         let Some(bytes) = self.channel.receive(self.request_bytes_max())? else { return Ok(None) };
-        self.turn.server.counters.requests += 1;
+        self.host.count_request();
         Ok(Some(self.channel.encoding.decode(bytes, self.shared.limits)?))
     }
 
     /// Whether all members can apply the entries of cluster version 9.
     pub fn has_version_9(&self) -> bool {
-        self.turn.node.state().metadata.version >= RELEASE_0_1_3
+        self.host.node().state().metadata.version >= RELEASE_0_1_3
     }
 
     /// Returns the limits of a write.
     pub fn limits(&self) -> Limits {
-        self.shared.limits.in_version(self.turn.node.state().metadata.version)
+        self.shared.limits.in_version(self.host.node().state().metadata.version)
     }
 
     /// Keeps the history from a revision on, for a watcher that has been added.
     pub fn retain_from(&mut self, revision: i64) {
         self.shared.retained_from = self.shared.retained_from.min(revision);
-        self.turn.node.retain_etcd_history(self.shared.retained_from);
+        self.host.retain_etcd_history(self.shared.retained_from);
     }
 
     /// Keeps a revision readable until the result is dropped.
@@ -193,15 +190,15 @@ impl Context<'_, '_> {
 
     /// Returns the end of a quorum timeout that begins now.
     pub fn deadline(&self) -> Instant {
-        self.turn.now.monotonic.after(self.turn.node.config().quorum_timeout)
+        self.host.now().after(self.host.node().config().quorum_timeout)
     }
 
     /// Advances the call again soon, or fails after `deadline`.
     pub fn poll_until(&mut self, deadline: Instant) -> Advanced {
-        if self.turn.now.monotonic >= deadline {
+        if self.host.now() >= deadline {
             return Err(Error::Timeout.into());
         }
-        self.timer = self.turn.now.monotonic.after(POLL_INTERVAL);
+        self.timer = self.host.now().after(POLL_INTERVAL);
         Ok(Step::Wait)
     }
 
@@ -210,7 +207,7 @@ impl Context<'_, '_> {
     pub fn send(&mut self, mut response: impl Response) {
         let revision = response.header().as_ref().map(|header| header.revision);
         *response.header() =
-            header(self.turn, revision.unwrap_or_else(|| view(self.turn).revision()));
+            header(self.host, revision.unwrap_or_else(|| view(self.host).revision()));
         self.channel.send(&response);
     }
 
@@ -251,12 +248,12 @@ impl Context<'_, '_> {
     pub fn admit(
         &mut self,
         deadline: &mut Option<Instant>,
-        submit: impl FnOnce(&mut Queue, &mut Turn<'_>, CallId) -> Result<bool, Refusal>,
+        submit: impl FnOnce(&mut Queue, &mut Host<'_>, CallId) -> Result<bool, Refusal>,
     ) -> Result<Option<Step>, Status> {
-        if !self.is_backlogged && submit(&mut self.shared.queue, self.turn, self.id)? {
+        if !self.is_backlogged && submit(&mut self.shared.queue, self.host, self.id)? {
             return Ok(None);
         }
-        match self.turn.now.monotonic < *deadline.get_or_insert(self.deadline()) {
+        match self.host.now() < *deadline.get_or_insert(self.deadline()) {
             true => Ok(Some(Step::Backlog)),
             false => Err(Error::TooManyRequests.into()),
         }
@@ -313,7 +310,7 @@ impl Submission {
             check_write(context, write)?;
         }
         let submit =
-            |queue: &mut Queue, turn: &mut Turn<'_>, id| queue.write(turn, id, write, &access);
+            |queue: &mut Queue, host: &mut Host<'_>, id| queue.write(host, id, write, &access);
         if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
             return Ok(Err(step));
         }

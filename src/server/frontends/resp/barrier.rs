@@ -5,21 +5,21 @@ use kvorum_commands::{
     After, Facts, Mode, Role, ServerEffect, Setting, SocketFacts, code_of_refusal, credentials,
     execute, is_subscription, replicate_call, reports_leader, role_of,
 };
+use kvorum_core::Refusal;
 use kvorum_protocol::resp::{Arguments, Shape, encode, encode_bulk};
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response, cluster_version};
 
 use super::RespFrontend;
-use crate::auth::Login;
-use crate::connection::TOO_MANY_OF_USER;
+use crate::admission::TOO_MANY_OF_USER;
 use crate::discovery::request_transfer;
 use crate::frontends::detect::rejection;
+use crate::request::facts::with_facts;
 use crate::request::{
-    ClientState, Outcome, Pause, RequestOptions, Step, Turn, apply_effect, collect_script_calls,
+    ClientState, Login, Outcome, Pause, RequestOptions, Step, Turn, apply_effect,
+    collect_script_calls, shard_status,
 };
 use crate::shards;
-use crate::stats::with_facts;
-use kvorum_core::Refusal;
 
 const NOT_CAUGHT_UP: &str =
     "this node has not caught up with a leader; subscribe again, or at another node";
@@ -135,14 +135,14 @@ impl RespFrontend {
                 Ok(())
             }
             After::RequestTransfer => {
-                if !request_transfer(turn, &client.access) {
+                if !request_transfer(&mut turn.recorder().0, &client.access) {
                     out.truncate(start);
                     out.extend_from_slice(OLD_MEMBERS);
                 }
                 Ok(())
             }
             After::ShardStatus => {
-                encode_bulk(out, &shards::status(turn, &client.access));
+                encode_bulk(out, &shard_status(turn, &client.access));
                 Ok(())
             }
             After::ShardAware => {

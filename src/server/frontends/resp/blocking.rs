@@ -5,7 +5,7 @@ use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 use kvorum_replica::blocking::may_wait;
 
 use super::RespFrontend;
-use crate::connection::Replies;
+use crate::output::Replies;
 use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
 

@@ -4,7 +4,6 @@
 mod barrier;
 mod blocking;
 mod errors;
-mod lookahead;
 mod modes;
 mod observation;
 mod receivers;
@@ -23,22 +22,20 @@ use kvorum_protocol::resp::{
     encode_bulk_head,
 };
 use kvorum_protocol::{ErrorCode, Limits, LogIndex, Quorum, Request, Response};
+use kvorum_state::store::{Item, KeyHash};
 use mio::net::TcpStream;
 
 use super::{KEPT_LIST_BYTES, Modes, Protocol};
 use crate::config::{FollowerWrites, Fsync};
-use crate::connection::{Replies, ReplyQueue};
-use crate::pubsub::{Fanout, Frames};
+use crate::frontends::reply_queue::ReplyQueue;
+use crate::output::{Fanout, Frames, Replies};
 use crate::request::{
-    CatchUp, ClientState, Outcome, Pause, RequestOptions, Served, ServerContext, Turn,
+    CatchUp, ClientState, DecodedCommand, Outcome, Pause, RequestOptions, Served, ServerContext,
+    Turn,
 };
 use crate::{clock, listener};
-use kvorum_state::store::{Item, KeyHash};
-
-pub use lookahead::Lookahead;
 
 use errors::{Errors, may_have_errors};
-use lookahead::DecodedCommand;
 use modes::error_in_mode;
 use receivers::Receivers;
 use transaction::{OpenExec, encode_reply};

@@ -3,12 +3,12 @@
 use kvorum_commands::{Destination, Mode, reject_by_mode};
 use kvorum_protocol::resp::{Arguments, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use kvorum_replica::slots::{Place, place};
 
 use super::RespFrontend;
 use crate::discovery::cluster_master;
 use crate::request::{ClientState, Turn};
 use crate::shards::{Routing, owner_address};
-use kvorum_replica::slots::{Place, place};
 
 const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };
@@ -38,7 +38,7 @@ impl RespFrontend {
             Place::Elsewhere => owner_address(turn.node, slot, Routing::Cluster)
                 .map_or_else(Destination::Nowhere, Destination::At),
             Place::Here | Place::Arriving => needs_master
-                .then(|| cluster_master(turn))
+                .then(|| cluster_master(turn.directory()))
                 .flatten()
                 .map_or(Destination::Here, Destination::At),
         };

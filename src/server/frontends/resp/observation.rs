@@ -2,6 +2,7 @@
 //! table.
 
 use kvorum_commands::{CommandNumber, Observed, SlowCommand, Work, each_read_key, is_rejection};
+use kvorum_core::Instant;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{LogIndex, Request};
 
@@ -9,7 +10,6 @@ use super::RespFrontend;
 use crate::clock;
 use crate::request::{ClientState, Turn};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
-use kvorum_core::Instant;
 
 impl RespFrontend {
     /// Counts and ends the current command. `encoded` is its reply, if already encoded.
@@ -57,7 +57,12 @@ impl RespFrontend {
         let database = self.state.database();
         let executed = Executed { command, database, protocol: "resp", is_refused, outcome };
         let server = &mut *turn.server;
-        server.observers.observe(turn.now, server.counters.requests, client, &executed);
+        server.observers.observe(
+            turn.now,
+            server.counters.requests,
+            (client.user(), client.peer),
+            &executed,
+        );
     }
 
     /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.

@@ -13,8 +13,7 @@ use kvorum_protocol::{LogIndex, Request, Response};
 use super::RespFrontend;
 use super::barrier::lists_clients;
 use super::errors::may_have_errors;
-use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn};
-use crate::stats::observers::observe_request;
+use crate::request::{ClientState, Outcome, Pause, RequestOptions, Turn, observe_request};
 
 /// A transaction gets one more quorum timeout for each of this many bytes.
 const BYTES_PER_TIMEOUT: usize = 16 << 20;
@@ -30,7 +29,10 @@ pub struct OpenExec {
 impl RespFrontend {
     /// Sets the limits for the next command of an open transaction.
     pub(super) fn limit_transaction(&mut self, client: &ClientState, turn: &Turn<'_>) {
-        let memory = turn.server.buffers.transaction_bytes_max(client, self.counted_queue_bytes);
+        let memory = turn
+            .server
+            .buffers
+            .transaction_bytes_max(client.memory_left(), self.counted_queue_bytes);
         self.state.limit_transaction(TransactionLimits {
             bytes_max: turn.server.redis.transaction_bytes_max,
             memory_bytes: memory.max(turn.server.limits().request_bytes_max()),

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use kvorum_commands::Mode;
+use kvorum_core::Instant;
 use kvorum_protocol::ErrorCode;
 use mio::Registry;
 use mio::net::TcpStream;
@@ -13,7 +14,6 @@ use crate::frontends::Port;
 use crate::listener::{Accepted, Listener};
 use crate::reactor::CLIENT_LISTENERS;
 use crate::stats::Counters;
-use kvorum_core::Instant;
 
 /// Accepts per turn, so that a connection storm does not starve existing clients.
 pub const ACCEPTS_PER_TURN: usize = 64;
@@ -53,7 +53,7 @@ impl Acceptor {
 
     /// Like [`delay_until`](Acceptor::delay_until), for the cluster port, if there is one.
     pub fn delay_cluster_port(&mut self, opens_at: Instant) {
-        if self.listeners.iter().any(|(port, _)| *port == Port::Resp(Mode::Cluster)) {
+        if self.listeners.iter().any(|(port, _)| matches!(port, Port::Resp(Mode::Cluster))) {
             self.cluster_port_opens_at = opens_at;
         }
     }
@@ -113,11 +113,13 @@ impl Acceptor {
 
     /// Accepts from the first port with a pending connection.
     fn accept_any(&mut self, now: Instant) -> io::Result<(Accepted, Port)> {
-        let is_open = |port| port != Port::Resp(Mode::Cluster) || self.cluster_port_opens_at <= now;
-        for (port, listener) in self.listeners.iter_mut().filter(|it| is_open(it.0)) {
+        let is_open = |port: &Port| {
+            !matches!(port, Port::Resp(Mode::Cluster)) || self.cluster_port_opens_at <= now
+        };
+        for (port, listener) in self.listeners.iter_mut().filter(|it| is_open(&it.0)) {
             match listener.accept()? {
                 Accepted::Empty => {}
-                accepted => return Ok((accepted, *port)),
+                accepted => return Ok((accepted, port.clone())),
             }
         }
         Ok((Accepted::Empty, Port::Main))

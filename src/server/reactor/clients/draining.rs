@@ -1,6 +1,7 @@
 //! Closes the client connections during shutdown.
 
 use super::Clients;
+use crate::frontends::Frontend;
 use crate::reactor::group::Replica;
 
 impl Clients {
@@ -10,12 +11,12 @@ impl Clients {
     }
 
     /// Closes each connection whose input is executed up to the end of a request. A blocked
-    /// connection closes too, because its later requests could wait forever. A connection of the
-    /// etcd port announces the shutdown to its client, and then closes itself.
+    /// connection closes too, because its later requests could wait forever. A connection of a
+    /// service announces the shutdown to its client, and then closes itself.
     pub fn close_drained(&mut self, replica: &Replica) {
-        self.server.etcd.iter_mut().for_each(|etcd| etcd.drain());
+        self.services().for_each(|mut service| service.drain());
         self.connections.enqueue_if(|connection| {
-            if self.server.etcd.as_ref().is_some_and(|etcd| etcd.has(connection.id())) {
+            if matches!(connection.frontend(), Frontend::Service(it) if it.has_begun) {
                 return false;
             }
             let is_drained = connection.socket_facts().input_bytes == 0;

@@ -3,11 +3,11 @@
 mod acceptor;
 mod blocked;
 mod draining;
-mod etcd;
 mod presence;
 mod read_ahead;
 mod retry_queue;
 mod sentinel;
+mod services;
 mod shards;
 mod users;
 
@@ -17,23 +17,26 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::Work;
+use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
 use kvorum_protocol::{LogIndex, Response};
+use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
 use mio::event::Event;
 use mio::net::TcpStream;
 
 use super::group::{RaftGroup, Replica};
 use super::poller::Poller;
+use crate::admission::READ_BUFFER_BYTES;
 use crate::auth::HashThread;
 use crate::clock;
-use crate::connection::{Connection, Connections, Next, OutboxPool};
+use crate::connection::{Connection, Connections, Next, PushSender};
 use crate::frontends::Port;
 use crate::listener::Listener;
-use crate::pubsub::{PubSub, PushSender};
+use crate::output::OutboxPool;
+use crate::pubsub::PubSub;
 use crate::request::{ClientState, ServerContext, Turn, collect_script_calls};
+use crate::service::ServiceHandle;
 use crate::shards::{Links, Verifier, refusal_response, tls_of};
 use crate::stats::latencies::reason_of;
-use kvorum_core::{Answer, Instant, Node, Now, Output, Reply, ReplyTo, TimedWrite};
-use kvorum_replica::{Origin, RETRIED_BYTES_MIN};
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
 use read_ahead::ReadAhead;
@@ -41,9 +44,6 @@ use retry_queue::RetryQueue;
 
 /// The most connections beyond `--connections-max` that stay open to read their error reply.
 pub const SURPLUS_MAX: usize = 32;
-
-/// The most that one turn reads from a connection, which also keeps turns fair.
-pub const READ_BUFFER_BYTES: usize = 128 << 10;
 
 /// A turn stops serving clients after this long, so that the log and the timers run.
 const TURN_MAX: Duration = Duration::from_millis(2);
@@ -81,6 +81,8 @@ pub struct Clients {
     /// Process-wide settings, counters and users.
     pub server: ServerContext,
     connections: Connections,
+    /// The services of the ports, by their numbers.
+    services: Vec<ServiceHandle>,
     /// Connections whose next request waits for capacity in the log or the core.
     backlog: RetryQueue,
     /// Connections that have exceeded a rate limit.
@@ -107,7 +109,12 @@ impl Clients {
         poller: &Poller,
     ) -> io::Result<Clients> {
         let registry = poller.registry();
+        let services = listeners.iter().filter_map(|(port, _)| match port {
+            Port::Service(handle) => Some(handle.clone()),
+            _ => None,
+        });
         Ok(Clients {
+            services: services.collect(),
             acceptor: Acceptor::new(listeners, registry)?,
             connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
             links: Links::new(tls_of(&server.config), Arc::clone(poller.waker())),
@@ -156,7 +163,7 @@ impl Clients {
             .min(self.acceptor.deadline())
             .min(self.pubsub.deadline())
             .min(self.server.users.logins.deadline())
-            .min(self.server.etcd.as_ref().map_or(Instant::NEVER, |etcd| etcd.deadline()))
+            .min(self.services().map(|service| service.deadline()).min().unwrap_or(Instant::NEVER))
             .min(self.store_deadline())
             .min(self.backlog.deadline())
             .min(self.rate_limited.deadline())
@@ -188,7 +195,7 @@ impl Clients {
         port: Port,
         now: Instant,
     ) -> io::Result<()> {
-        if port != Port::Local && stream.set_nodelay(true).is_err() {
+        if !matches!(port, Port::Local) && stream.set_nodelay(true).is_err() {
             // The client has already disconnected, as health probes do.
             return Ok(());
         }
@@ -330,7 +337,7 @@ impl Clients {
         connection.client().note_requests(requests, now.monotonic);
         // The larger of before and after: input that was just consumed took time too.
         let mut buffer_bytes = connection.counted_bytes().max(connection.buffer_bytes());
-        if connection.frontend().is_etcd() {
+        if connection.frontend().service().is_some() {
             // Its calls take time without filling a buffer.
             buffer_bytes = usize::MAX;
         }
@@ -343,7 +350,7 @@ impl Clients {
             // Unsubscribe now: the client may close the socket much later.
             group.replica.watchers.forget(id);
             self.pubsub.remove(id);
-            self.cancel_etcd_calls(id);
+            self.close_in_services(id);
         }
         self.connections.put_back(connection);
         self.unblock_if_closing(id, &mut group.replica);
@@ -383,9 +390,13 @@ impl Clients {
                     self.end_confirmation(reply.to.tag, has_succeeded, waiters);
                 }
                 Origin::Discovery => {}
-                Origin::Service(_) => {
-                    self.server.etcd.iter_mut().for_each(|etcd| etcd.on_reply(reply, out, node));
-                }
+                Origin::Service(_) => match reply.answer {
+                    Answer::Refused(refusal) => self.reply_to_service(reply.to, Err(refusal)),
+                    _ => self.reply_to_service(
+                        reply.to,
+                        Ok(&out.response(&reply.answer, node.members())),
+                    ),
+                },
             }
         }
     }
@@ -428,7 +439,7 @@ impl Clients {
     /// Encodes a reply that does not come from the core.
     pub fn queue_reply(&mut self, to: ReplyTo, response: &Response<'_>, applied: LogIndex) {
         let Some(connection) = self.connections.mark_dirty(to.connection) else {
-            return self.pass_to_etcd(to, response);
+            return self.reply_to_service(to, Ok(response));
         };
         connection.complete(to.tag, response, None, applied, &mut self.pool);
         self.server.latencies.complete(to.stamp);
@@ -531,10 +542,10 @@ impl Clients {
     fn remove(&mut self, id: u64, replica: &mut Replica) {
         let Some(connection) = self.connections.remove(id) else { return };
         connection.remove_from_totals(&mut self.server);
-        self.server.shards.closed_clients.note(&connection);
+        self.server.closed_clients.note(&connection.view());
         replica.watchers.forget(id);
         self.pubsub.remove(id);
-        self.cancel_etcd_calls(id);
+        self.close_in_services(id);
         self.server.observers.remove_monitor(id);
         self.server.control.remove(id);
         self.unblock_if_closing(id, replica);
@@ -597,7 +608,7 @@ impl Clients {
             if connection.unread_bytes() > EVICTED_BYTES_MAX {
                 self.remove(id, replica);
             }
-            self.cancel_etcd_calls(id);
+            self.close_in_services(id);
         }
         // Buffer space is available again for the remaining clients.
         for (_, id) in candidates {

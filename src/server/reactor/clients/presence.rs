@@ -1,12 +1,12 @@
 //! Connects [presence](crate::presence) to the peers, the waiters and the connections.
 
+use kvorum_core::Now;
 use kvorum_protocol::peer::{NamedClient, PRESENCE_BYTES_MAX};
 
 use super::Clients;
 use crate::presence::Topic;
 use crate::reactor::group::RaftGroup;
-use crate::stats::each_named_client;
-use kvorum_core::Now;
+use crate::request::facts::each_named_client;
 
 /// The lines of named clients fill half of a frame at most.
 const CLIENT_LINE_BYTES_MAX: usize = PRESENCE_BYTES_MAX / 2;

@@ -6,11 +6,12 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use super::READ_BUFFER_BYTES;
-use crate::connection::Connections;
-use crate::request::ServerContext;
 use kvorum_core::Now;
 use kvorum_state::store::{KeyHash, Store};
+
+use crate::admission::READ_BUFFER_BYTES;
+use crate::connection::Connections;
+use crate::request::ServerContext;
 
 /// Connections per group. The first waits for the reads of all.
 const CONNECTIONS_MAX: usize = 16;

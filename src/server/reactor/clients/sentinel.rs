@@ -1,12 +1,12 @@
 //! Passes the changes of the cluster on to Sentinel clients and cluster clients.
 
 use kvorum_commands::Mode;
+use kvorum_core::Now;
 
 use super::{Clients, RETRIED_BYTES_MIN};
+use crate::connection::PushSender;
 use crate::discovery;
-use crate::pubsub::PushSender;
 use crate::reactor::group::RaftGroup;
-use kvorum_core::Now;
 
 impl Clients {
     /// Runs the checks of [`discovery`] if they are due, and publishes their events.
@@ -22,7 +22,7 @@ impl Clients {
         let was_leaderless = self.server.discovery.is_leaderless();
         let was_leader =
             self.server.discovery.last_leader() == Some(group.replica.node.config().id);
-        let events = discovery::check(&mut self.turn(now, group));
+        let events = discovery::check(&mut self.turn(now, group).recorder().0);
         if !events.is_empty() || was_leaderless && group.replica.node.leader().is_some() {
             // Queries for the leader wait in the backlog, and so do writes during a transfer.
             self.retry_backlog(RETRIED_BYTES_MIN);

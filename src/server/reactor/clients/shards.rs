@@ -1,10 +1,11 @@
 //! Runs the server's part of [sharding](crate::shards) in the turn.
 
+use kvorum_core::{Instant, Now};
+use kvorum_replica::blocking::End;
+
 use super::{Clients, RETRIED_BYTES_MIN};
 use crate::reactor::group::{RaftGroup, Replica};
 use crate::shards;
-use kvorum_core::{Instant, Now};
-use kvorum_replica::blocking::End;
 
 impl Clients {
     /// Returns the next timer deadline of the links, the checks, the logins and the user changes.
@@ -90,7 +91,9 @@ impl Clients {
         if !self.server.shards.is_sharded() {
             return;
         }
-        shards::maintain(&mut self.turn(now, group));
+        let mut turn = self.turn(now, group);
+        let (mut recorder, shards) = turn.recorder();
+        shards::maintain(shards, &mut recorder);
         let node = &group.replica.node;
         for (to, outcome) in self.server.shards.users.advance(now.monotonic, node, &mut self.links)
         {

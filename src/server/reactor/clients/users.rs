@@ -1,14 +1,14 @@
 //! Applies changes of the users to the connections, and starts password checks.
 
 use foldhash::HashMap;
+use kvorum_core::{Now, ReplyTo};
 use kvorum_protocol::{Read, Request};
+use kvorum_replica::Origin;
+use kvorum_replica::blocking::{End, Waiters};
 
 use super::{Clients, RETRIED_BYTES_MIN};
 use crate::auth::{Access, Answer};
 use crate::reactor::group::{RaftGroup, Replica};
-use kvorum_core::{Now, ReplyTo};
-use kvorum_replica::Origin;
-use kvorum_replica::blocking::{End, Waiters};
 
 /// The number of election timeouts for which a correct password waits for its barrier.
 const CONFIRMATION_ELECTION_TIMEOUTS: u32 = 2;
@@ -32,7 +32,7 @@ impl Clients {
     #[cold]
     fn reload_users(&mut self, replica: &mut Replica) {
         self.server.users.reload(&replica.node);
-        self.server.etcd.iter_mut().for_each(|etcd| etcd.wake_all());
+        self.services().for_each(|mut service| service.on_users_changed());
         // The new access of each affected connection; `None` if it is closed.
         let mut changed = HashMap::default();
         self.connections.enqueue_if(|connection| {

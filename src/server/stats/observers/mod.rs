@@ -3,7 +3,6 @@
 
 mod monitors;
 mod timing;
-mod translate;
 
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -14,14 +13,12 @@ use kvorum_commands::{
 use kvorum_protocol::resp::Args;
 
 pub use monitors::Monitors;
-pub use translate::{command_of, observe_request};
 
-use timing::Timing;
+use kvorum_core::{Instant, Now};
 
 use crate::clock;
 use crate::logging::{AuditLog, Entry};
-use crate::request::ClientState;
-use kvorum_core::{Instant, Now};
+use timing::Timing;
 
 /// The most keys sampled from one command.
 const SAMPLED_KEYS_MAX: usize = 16;
@@ -128,7 +125,7 @@ impl Observers {
         &mut self,
         now: &Now,
         request: u64,
-        client: &ClientState,
+        (user, address): (&str, SocketAddr),
         executed: &Executed<'_>,
     ) {
         if request >= self.next_sample {
@@ -138,13 +135,13 @@ impl Observers {
             self.reschedule();
         }
         if !executed.is_refused || executed.command.deed() == AuditClass::Login {
-            self.monitors.observe(now.wall_ms, client.peer, executed);
+            self.monitors.observe(now.wall_ms, address, executed);
         }
         if let Some(audit) = &mut self.audit {
             audit.note(&Entry {
                 at_ms: now.wall_ms,
-                user: client.user(),
-                address: client.peer,
+                user,
+                address,
                 protocol: executed.protocol,
                 command: executed.command,
                 outcome: executed.outcome,
@@ -153,14 +150,20 @@ impl Observers {
     }
 
     /// Audits a login as `name` by client certificate, which has no command of its own.
-    pub fn note_certificate(&mut self, now: &Now, client: &ClientState, name: &str, outcome: &str) {
+    pub fn note_certificate(
+        &mut self,
+        now: &Now,
+        (user, address): (&str, SocketAddr),
+        name: &str,
+        outcome: &str,
+    ) {
         let Some(audit) = &mut self.audit else { return };
         let mut args = Args::new();
         [&b"AUTH"[..], name.as_bytes(), b""].iter().for_each(|word| args.add(word));
         audit.note(&Entry {
             at_ms: now.wall_ms,
-            user: client.user(),
-            address: client.peer,
+            user,
+            address,
             protocol: "tls",
             command: Observed::new(args.of(&[])),
             outcome,
@@ -172,13 +175,13 @@ impl Observers {
         self.audit.is_some()
     }
 
-    /// Audits a call of the etcd port. No other observer sees it, because reading their output
-    /// needs no permission in the etcd keyspace.
-    pub fn note_etcd(
+    /// Audits a call of a service. No other observer sees it, because reading their output
+    /// needs no permission in the service's keyspace.
+    pub fn note_call(
         &mut self,
         now: &Now,
         (user, address): (&str, SocketAddr),
-        (method, class): (&'static str, AuditClass),
+        (protocol, method, class): (&'static str, &'static str, AuditClass),
         names: &[&[u8]],
         outcome: &str,
     ) {
@@ -186,14 +189,7 @@ impl Observers {
         let mut args = Args::new();
         [method.as_bytes()].iter().chain(names).for_each(|word| args.add(word));
         let command = Observed::verb(method, class, args.of(&[]));
-        audit.note(&Entry {
-            at_ms: now.wall_ms,
-            user,
-            address,
-            protocol: "etcd",
-            command,
-            outcome,
-        });
+        audit.note(&Entry { at_ms: now.wall_ms, user, address, protocol, command, outcome });
     }
 
     /// Flushes this turn's audit entries.

@@ -1,31 +1,29 @@
 //! The Cluster service, and the transfer of leadership.
 
+use kvorum_core::{Instant, Node, TransferError};
 use kvorum_etcd::Error;
 use kvorum_etcd::messages::{
     EmptyResponse, Member, MemberListRequest, MemberListResponse, MemberRequest, MoveLeaderRequest,
 };
 use kvorum_protocol::{Change, ChangeError, NodeId, Role};
 
-use crate::config::is_wildcard;
-use crate::discovery::{etcd_address, member_changes};
 use crate::frontends::etcd::queue::Queue;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task, with_same_users};
-use crate::request::Turn;
-use kvorum_core::{Instant, Node, TransferError};
+use crate::service::{Host, NOT_IN_SYNC, is_wildcard};
 
 pub fn member_list(context: &mut Context<'_, '_>, request: &MemberListRequest) -> Advanced {
     context.read(!request.linearizable, task(respond_with_members))
 }
 
 fn respond_with_members(context: &mut Context<'_, '_>) -> Advanced {
-    let node = &context.turn.node;
+    let node = context.host.node();
     let members = node.members().members().iter();
     let members = members.filter(|member| member.id != node.config().id || !node.is_retired());
     let members = members.map(|member| Member {
         id: member.id.0.into(),
         // etcdctl shows a member without a name as unstarted.
-        name: match (member.role, etcd_address(context.turn, member.id)) {
+        name: match (member.role, context.host.etcd_address(member.id)) {
             (Role::Learner, None) => String::new(),
             _ => format!("node-{}", member.id),
         },
@@ -41,10 +39,14 @@ fn respond_with_members(context: &mut Context<'_, '_>) -> Advanced {
 
 /// Returns the URL of a member's etcd port, with the scheme that this client uses.
 fn client_url(context: &Context<'_, '_>, member: NodeId) -> Option<String> {
-    let address = etcd_address(context.turn, member)?;
+    let address = context.host.etcd_address(member)?;
     // Only a single node has a wildcard.
-    let address = if is_wildcard(address) { &context.endpoint.local } else { address };
-    Some(format!("{}://{address}", if context.endpoint.is_secure { "https" } else { "http" }))
+    let address =
+        if is_wildcard(address) { &context.client.endpoint.addresses[1] } else { address };
+    Some(format!(
+        "{}://{address}",
+        if context.client.endpoint.is_secure { "https" } else { "http" }
+    ))
 }
 
 pub fn remove(context: &mut Context<'_, '_>, request: &MemberRequest) -> Advanced {
@@ -81,7 +83,7 @@ struct Changing {
 impl Changing {
     fn submit(&mut self, context: &mut Context<'_, '_>) -> Result<Option<Step>, Status> {
         context.check_administrator()?;
-        context.turn.node.members().changed(&self.change).map_err(|error| match error {
+        context.host.node().members().changed(&self.change).map_err(|error| match error {
             ChangeError::Unknown(_) => Error::MemberNotFound.into(),
             ChangeError::IsVoter(_) => Error::MemberNotLearner.into(),
             other => Status::refused(other),
@@ -90,9 +92,9 @@ impl Changing {
             return Err(Status::refused("before cluster version 9, use `kvorum member`"));
         }
         let access = context.caller.share()?;
-        let submit = |queue: &mut Queue, turn: &mut Turn<'_>, call| {
-            member_changes::request(turn, self.id, &self.change, |turn, command| {
-                queue.command(turn, call, command, with_same_users(&access))
+        let submit = |queue: &mut Queue, host: &mut Host<'_>, call| {
+            queue.command(host, call, |host, tag| {
+                host.change_members(tag, (self.id, &self.change), with_same_users(&access))
             })
         };
         context.admit(&mut self.admission_deadline, submit)
@@ -116,12 +118,12 @@ impl Task for Changing {
             return Ok(step);
         }
         let deadline = *self.deadline.get_or_insert(context.deadline());
-        if self.is_committed(context.turn.node) {
+        if self.is_committed(context.host.node()) {
             return respond_with_members(context);
         }
         context.take_reply()?;
-        match member_changes::refusal(context.turn, self.id) {
-            Some(member_changes::NOT_IN_SYNC) => Err(Error::LearnerNotReady.into()),
+        match context.host.member_refusal(self.id) {
+            Some(NOT_IN_SYNC) => Err(Error::LearnerNotReady.into()),
             Some(reason) => Err(Status::refused(reason)),
             None => context.poll_until(deadline),
         }
@@ -133,7 +135,7 @@ impl Task for Changing {
 pub fn move_leader(context: &mut Context<'_, '_>, request: &MoveLeaderRequest) -> Advanced {
     context.authorize_administrator()?;
     let target = NodeId(request.target_id.try_into().map_err(|_| Error::BadLeaderTransferee)?);
-    let started = context.turn.node.transfer(context.turn.now, Some(target));
+    let started = context.host.transfer(target);
     started.map_err(|error| match error {
         TransferError::NotLeader(_) => Error::NotLeader.into(),
         TransferError::NotVoter(_) | TransferError::Alone => Error::BadLeaderTransferee.into(),
@@ -142,7 +144,7 @@ pub fn move_leader(context: &mut Context<'_, '_>, request: &MoveLeaderRequest) -
         )),
     })?;
     let deadline = context.deadline();
-    Ok(Step::Continue(task(move |context| match context.turn.node.leader() == Some(target) {
+    Ok(Step::Continue(task(move |context| match context.host.node().leader() == Some(target) {
         true => context.respond(EmptyResponse::default()),
         false => context.poll_until(deadline),
     })))

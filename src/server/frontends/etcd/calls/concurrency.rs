@@ -17,12 +17,12 @@ use kvorum_etcd::messages::{
 };
 use kvorum_etcd::{Code, Error, Scan, View, Write};
 
-use crate::auth::EtcdNeed;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{
     Advanced, Context, Shared, Step, Submission, Task, task, view, write,
 };
 use crate::frontends::etcd::watch::{Inbox, Watcher};
+use crate::service::EtcdNeed;
 
 /// The TTL of the lease of a candidate that names none, as in etcd.
 const LEASE_SECONDS: i64 = 60;
@@ -218,7 +218,7 @@ impl Candidate {
             State::Waiting(watcher) if !watcher.is_behind() => return Ok(Some(Step::Wait)),
             State::Waiting(watcher) => context.shared.watches.remove(watcher),
             State::Searching(None) => {
-                let view = view(context.turn);
+                let view = view(context.host);
                 self.check_key(view)?;
                 let previous = RangeRequest {
                     max_create_revision: self.own.rev - 1,
@@ -230,7 +230,7 @@ impl Candidate {
                 return Ok(None);
             }
             State::Searching(Some(lookup)) => {
-                let view = view(context.turn);
+                let view = view(context.host);
                 match (lookup.advance(view), lookup.found.take(), lookup.revision) {
                     (Ok(false), found, _) => {
                         lookup.found = found;
@@ -351,11 +351,11 @@ pub fn leader(context: &mut Context<'_, '_>, request: LeaderRequest) -> Advanced
     context.authorize(&[all.need(EtcdUse::Read)])?;
     context.after_barrier(task(move |context| {
         context.check_again([all.need(EtcdUse::Read)])?;
-        let current = view(context.turn);
+        let current = view(context.host);
         let mut lookup = Lookup::new(current, all.first(), current.revision())?;
         let mut retained = None;
         Ok(Step::Continue(task(move |context| {
-            if !lookup.advance(view(context.turn))? {
+            if !lookup.advance(view(context.host))? {
                 retained.get_or_insert_with(|| context.retain(lookup.revision));
                 return Ok(Step::Yield);
             }
@@ -370,7 +370,7 @@ pub fn observe(context: &mut Context<'_, '_>, request: LeaderRequest) -> Advance
     context.authorize(&[all.need(EtcdUse::Read)])?;
     context.after_barrier(task(move |context| {
         context.check([all.need(EtcdUse::Read)])?;
-        let (inbox, view) = (Inbox::new(context.id), view(context.turn));
+        let (inbox, view) = (Inbox::new(context.id), view(context.host));
         let watcher = Watcher::new(&inbox, 0, &all.start, &all.end);
         let watcher = context.shared.watches.add(watcher, view.revision(), view)?;
         Ok(Step::Continue(Box::new(Observer { all: all.clone(), watcher, lookup: None, sent: 0 })))
@@ -395,7 +395,7 @@ impl Task for Observer {
         if !self.watcher.is_behind() || context.channel.is_full() {
             return Ok(Step::Wait);
         }
-        let view = view(context.turn);
+        let view = view(context.host);
         let mut lookup = match self.lookup.take() {
             Some(lookup) if lookup.revision >= view.compacted() => lookup,
             _ => Lookup::new(view, self.all.first(), self.watcher.next().max(view.compacted()))?,

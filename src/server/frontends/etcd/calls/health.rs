@@ -6,11 +6,10 @@ use kvorum_etcd::Code;
 use kvorum_etcd::messages::{HealthCheckRequest, HealthCheckResponse};
 
 use super::{VERSION, has_old_members};
-use crate::discovery::full_members;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task};
 use crate::frontends::etcd::wire::{Channel, JSON, Probe, TEXT};
-use crate::request::Turn;
+use crate::service::Host;
 
 const NO_READ: &str = "a linearizable read is not possible";
 
@@ -19,10 +18,10 @@ const SERVING: u32 = 1;
 const SERVICE_UNKNOWN: u32 = 3;
 
 /// Returns the reason why a probe fails, apart from its read.
-fn fault(turn: &Turn<'_>, probe: Probe) -> Option<&'static str> {
-    let node = &*turn.node;
+fn fault(host: &Host<'_>, probe: Probe) -> Option<&'static str> {
+    let node = host.node();
     match node.etcd() {
-        _ if probe.needs_space && full_members(turn).next().is_some() => Some("ALARM NOSPACE"),
+        _ if probe.needs_space && host.full_members().next().is_some() => Some("ALARM NOSPACE"),
         _ if !probe.reads => None,
         Some(view) if view.require_complete().is_err() => Some("an import is unfinished"),
         Some(_) if node.leader().is_some() && !has_old_members(node) => None,
@@ -46,8 +45,8 @@ fn respond(channel: &mut Channel, probe: Probe, fault: Option<&str>) {
 }
 
 /// Answers a probe, or returns the task that tries a linearizable read for it.
-pub fn check(channel: &mut Channel, turn: &Turn<'_>, probe: Probe) -> Option<Box<dyn Task>> {
-    let known = fault(turn, probe);
+pub fn check(channel: &mut Channel, host: &Host<'_>, probe: Probe) -> Option<Box<dyn Task>> {
+    let known = fault(host, probe);
     if known.is_some() || !probe.reads {
         respond(channel, probe, known);
         return None;
@@ -58,7 +57,7 @@ pub fn check(channel: &mut Channel, turn: &Turn<'_>, probe: Probe) -> Option<Box
             context.shared.queue.barrier(context.id);
         }
         let Some(result) = context.take_reply().transpose() else { return Ok(Step::Wait) };
-        let fault = if result.is_ok() { fault(context.turn, probe) } else { Some(NO_READ) };
+        let fault = if result.is_ok() { fault(context.host, probe) } else { Some(NO_READ) };
         respond(context.channel, probe, fault);
         Ok(Step::Responded)
     }))

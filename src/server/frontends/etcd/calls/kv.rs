@@ -10,10 +10,10 @@ use kvorum_etcd::messages::{
 };
 
 use super::lease::denied_key;
-use crate::auth::EtcdNeed;
 use crate::frontends::etcd::methods::Method;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Response, task, view, write_and_respond};
+use crate::service::EtcdNeed;
 
 /// Appends the permissions for changing a range, and for reading it if the caller gets `prev_kv`.
 fn add_write<'a>(key: &'a [u8], range_end: &'a [u8], prev_kv: bool, needs: &mut Vec<EtcdNeed<'a>>) {
@@ -127,7 +127,7 @@ pub fn txn(context: &mut Context<'_, '_>, request: TxnRequest) -> Advanced {
             add_txn(&request, &mut needs);
             context.check(needs)?;
         }
-        context.respond(view(context.turn).txn(&request, context.shared.limits)?)
+        context.respond(view(context.host).txn(&request, context.shared.limits)?)
     });
     context.read(is_serializable, read)
 }

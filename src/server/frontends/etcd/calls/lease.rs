@@ -8,10 +8,10 @@ use kvorum_etcd::messages::{
     LeaseTimeToLiveRequest,
 };
 
-use crate::auth::EtcdNeed;
 use crate::frontends::etcd::queue::Reply;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, task, view, write_and_respond};
+use crate::service::EtcdNeed;
 
 const WRITER: EtcdNeed<'_> = EtcdNeed::Any(EtcdUse::Write);
 const READER: EtcdNeed<'_> = EtcdNeed::Any(EtcdUse::Read);
@@ -43,7 +43,7 @@ pub(super) fn denied_key(
     if access.permits_etcd(EtcdNeed::All(usage)) {
         return Ok(None);
     }
-    let view = view(context.turn);
+    let view = view(context.host);
     let mut keys = view.lease_keys(lease);
     Ok(keys.find(|key| !access.permits_etcd(EtcdNeed::Range(usage, key, &[]))).map(<[u8]>::to_vec))
 }
@@ -57,7 +57,7 @@ pub fn time_to_live(context: &mut Context<'_, '_>, request: LeaseTimeToLiveReque
         {
             context.authorize(&[EtcdNeed::Range(EtcdUse::Read, &key, &[])])?;
         }
-        context.respond(view(context.turn).time_to_live(&request))
+        context.respond(view(context.host).time_to_live(&request))
     }))
 }
 
@@ -65,7 +65,7 @@ pub fn leases(context: &mut Context<'_, '_>) -> Advanced {
     context.authorize(&[READER])?;
     context.after_barrier(task(|context| {
         context.check_again([READER])?;
-        context.respond(view(context.turn).leases())
+        context.respond(view(context.host).leases())
     }))
 }
 

@@ -1,18 +1,14 @@
 //! Authenticate, which exchanges a password for a [token](crate::auth::Users::issue_token).
 
+use kvorum_core::Instant;
 use kvorum_etcd::messages::{AuthenticateRequest, AuthenticateResponse};
 use kvorum_etcd::{Code, Error};
 use kvorum_protocol::ErrorCode;
 
-use crate::auth::Login;
-use crate::connection::TOO_MANY_OF_USER;
-use crate::discovery::{store_token_key, token_key};
 use crate::frontends::etcd::queue::Queue;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task};
-use crate::request::Turn;
-use crate::stats::observers::DONE;
-use kvorum_core::Instant;
+use crate::service::{DONE, Host, Login, TOO_MANY_OF_USER};
 
 pub fn authenticate(context: &mut Context<'_, '_>, request: AuthenticateRequest) -> Advanced {
     let login = Authenticating { request, is_storing_key: false, admission_deadline: None };
@@ -29,16 +25,16 @@ struct Authenticating {
 
 impl Task for Authenticating {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        let users = &context.turn.server.users;
+        let users = context.host.users();
         // Clients often get their credentials before the user exists. After this error, they
         // continue without a token.
         if !users.is_configured() || users.is_etcd_open() && users.get(&self.request.name).is_none()
         {
             return Err(Error::AuthNotEnabled.into());
         }
-        let member = context.turn.node.config().id;
+        let member = context.host.node().config().id;
         // The key comes first, so that no password changes between the check and the token.
-        let Some(key) = token_key(context.turn, member).map(str::to_owned) else {
+        let Some(key) = context.host.token_key(member).map(str::to_owned) else {
             return self.store_key(context);
         };
         if !context.may_log_in {
@@ -46,7 +42,7 @@ impl Task for Authenticating {
         }
         let AuthenticateRequest { name, password } = &self.request;
         let (outcome, result) =
-            match context.client.log_in(context.turn, name.as_bytes(), password.as_bytes()) {
+            match context.client.log_in(context.host, name.as_bytes(), password.as_bytes()) {
                 None => return Ok(Step::AwaitPassword),
                 Some(Login::Done) => (DONE, Ok(())),
                 Some(Login::Denied) => (ErrorCode::Denied.word(), Err(Error::AuthFailed.into())),
@@ -57,7 +53,7 @@ impl Task for Authenticating {
             };
         context.audit(&[name.as_bytes()], false, outcome);
         result?;
-        let token = context.turn.server.users.issue_token(name, member, &key);
+        let token = context.host.users().issue_token(name, member, &key);
         context.respond(AuthenticateResponse { header: None, token })
     }
 }
@@ -68,8 +64,8 @@ impl Authenticating {
             return Err(Status::fixed(Code::Internal, "kvorum: cannot store the key for tokens"));
         }
         if !self.is_storing_key {
-            let submit = |queue: &mut Queue, turn: &mut Turn<'_>, id| {
-                store_token_key(turn, |turn, command| queue.command(turn, id, command, None))
+            let submit = |queue: &mut Queue, host: &mut Host<'_>, id| {
+                queue.command(host, id, |host, tag| host.store_token_key(tag))
             };
             if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
                 return Ok(step);

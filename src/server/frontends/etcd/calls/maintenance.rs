@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use kvorum_commands::acl::EtcdUse;
+use kvorum_core::Instant;
 use kvorum_etcd::messages::{
     AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DefragmentResponse,
     HashKvRequest, HashKvResponse, RangeRequest, SnapshotResponse, StatusResponse,
@@ -12,12 +13,10 @@ use kvorum_protocol::{Request, SnapshotRead};
 use prost::Message as _;
 use sha2::{Digest as _, Sha256};
 
-use crate::auth::EtcdNeed;
-use crate::discovery::full_members;
 use crate::frontends::etcd::queue::Reply;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, task, view};
-use kvorum_core::Instant;
+use crate::service::EtcdNeed;
 
 /// The release of etcd whose API this is. Clients parse it as three numbers.
 pub const VERSION: &str = "3.6.0";
@@ -25,10 +24,10 @@ pub const VERSION: &str = "3.6.0";
 const READS_ALL: EtcdNeed<'_> = EtcdNeed::All(EtcdUse::Read);
 
 pub fn status(context: &mut Context<'_, '_>) -> Advanced {
-    let (node, stats) = (&context.turn.node, view(context.turn).stats());
+    let (node, stats) = (context.host.node(), view(context.host).stats());
     let (status, signed) = (node.status(), |bytes| i64::try_from(bytes).unwrap_or(i64::MAX));
     let no_leader = node.leader().is_none().then(|| Error::NoLeader.to_string());
-    let no_space = full_members(context.turn).map(|id| format!("memberID:{id} alarm:NOSPACE "));
+    let no_space = context.host.full_members().map(|id| format!("memberID:{id} alarm:NOSPACE "));
     let errors = no_leader.into_iter().chain(no_space).collect();
     context.respond(StatusResponse {
         header: None,
@@ -54,7 +53,7 @@ pub fn alarm(context: &mut Context<'_, '_>, request: &AlarmRequest) -> Advanced 
         return Err(Status::fixed(Code::Unimplemented, message));
     }
     let is_listed = request.action() == AlarmAction::Get && request.alarm() != AlarmType::Corrupt;
-    let (members, alarm) = (full_members(context.turn).filter(|_| is_listed), AlarmType::NoSpace);
+    let (members, alarm) = (context.host.full_members().filter(|_| is_listed), AlarmType::NoSpace);
     let alarms =
         members.map(|id| AlarmMember { member_id: id.0.into(), alarm: alarm.into() }).collect();
     context.respond(AlarmResponse { header: None, alarms })
@@ -63,7 +62,7 @@ pub fn alarm(context: &mut Context<'_, '_>, request: &AlarmRequest) -> Advanced 
 /// Responds once the memory of the last compaction is free, which needs no other work.
 pub fn defragment(context: &mut Context<'_, '_>) -> Advanced {
     let wait = task(|context| {
-        if view(context.turn).needs_purge() && context.turn.node.leader().is_some() {
+        if view(context.host).needs_purge() && context.host.node().leader().is_some() {
             return context.poll_until(Instant::NEVER);
         }
         context.respond(DefragmentResponse::default())
@@ -73,7 +72,7 @@ pub fn defragment(context: &mut Context<'_, '_>) -> Advanced {
 
 /// Continues after a barrier, or at once if there is no leader.
 fn catch_up(context: &mut Context<'_, '_>, next: Box<dyn Task>) -> Advanced {
-    context.read(context.turn.node.leader().is_none(), next)
+    context.read(context.host.node().leader().is_none(), next)
 }
 
 /// Hashes the keys at a revision with their values and metadata. Members agree on the result, but
@@ -81,7 +80,7 @@ fn catch_up(context: &mut Context<'_, '_>, next: Box<dyn Task>) -> Advanced {
 pub fn hash(context: &mut Context<'_, '_>, request: HashKvRequest) -> Advanced {
     context.authorize(&[READS_ALL])?;
     let begin = task(move |context| {
-        let (all, current) = (Bytes::from_static(b"\0"), view(context.turn));
+        let (all, current) = (Bytes::from_static(b"\0"), view(context.host));
         let (key, range_end, revision) = (all.clone(), all, request.revision);
         let range = RangeRequest { key, range_end, revision, ..RangeRequest::default() };
         let mut scan = Scan::new(current, range)?.again();
@@ -89,7 +88,7 @@ pub fn hash(context: &mut Context<'_, '_>, request: HashKvRequest) -> Advanced {
         let (retained, mut hasher) = (context.retain(scan.revision()), crc32fast::Hasher::new());
         Ok(Step::Continue(task(move |context| {
             context.check_again([READS_ALL])?;
-            let kvs = scan.next(view(context.turn))?.kvs;
+            let kvs = scan.next(view(context.host))?.kvs;
             kvs.iter().for_each(|kv| hasher.update(&kv.encode_length_delimited_to_vec()));
             if !scan.is_done() {
                 return Ok(Step::Yield);
@@ -104,7 +103,7 @@ pub fn hash(context: &mut Context<'_, '_>, request: HashKvRequest) -> Advanced {
 fn check_backup(context: &mut Context<'_, '_>) -> Result<(), Status> {
     context.check_request(&Request::Snapshot)?;
     context.check([READS_ALL])?;
-    match context.turn.server.shards.is_split() {
+    match context.host.is_split() {
         true => Err(Status::refused("a snapshot would lack the other groups; use `kvorum backup`")),
         false => Ok(()),
     }
@@ -121,7 +120,7 @@ pub fn snapshot(context: &mut Context<'_, '_>) -> Advanced {
         return Err(Status::refused(reason));
     }
     context.after_barrier(task(|context| {
-        context.shared.queue.snapshot(context.turn, context.id, None);
+        context.shared.queue.snapshot(context.host, context.id, None);
         Ok(Step::Continue(Box::new(Backup::default())))
     }))
 }
@@ -160,7 +159,7 @@ impl Task for Backup {
             }
         }
         if self.is_idle && !context.channel.is_full() {
-            context.shared.queue.snapshot(context.turn, context.id, self.next);
+            context.shared.queue.snapshot(context.host, context.id, self.next);
             self.is_idle = false;
         }
         Ok(Step::Wait)

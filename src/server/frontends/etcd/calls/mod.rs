@@ -13,6 +13,7 @@ mod range;
 
 use bytes::Bytes;
 use http::StatusCode;
+use kvorum_core::Node;
 use kvorum_etcd::Code;
 use kvorum_protocol::cluster_version::ETCD;
 use kvorum_protocol::shards::ROOT;
@@ -24,8 +25,7 @@ use super::status::Status;
 use super::task::{Advanced, Context, Shared, Step, Task, task};
 use super::watch::WatchStream;
 use super::wire::{Channel, Encoding, Route, TEXT};
-use crate::request::Turn;
-use kvorum_core::Node;
+use crate::service::Host;
 
 pub use kv::check_write;
 pub use maintenance::VERSION;
@@ -34,14 +34,14 @@ pub use maintenance::VERSION;
 pub fn begin(
     route: Route,
     channel: &mut Channel,
-    turn: &Turn<'_>,
+    host: &Host<'_>,
     shared: &Shared,
 ) -> Option<Box<dyn Task>> {
     match route {
         Route::Call(method) => return Some(task(move |context| authenticate(context, method))),
-        Route::Probe(probe) => return health::check(channel, turn, probe),
+        Route::Probe(probe) => return health::check(channel, host, probe),
         Route::Metrics => {
-            let page = metrics::print(turn.node, shared);
+            let page = metrics::print(host, shared);
             channel.respond(StatusCode::OK, metrics::CONTENT_TYPE, page.into());
         }
         Route::Version => health::version(channel),
@@ -58,11 +58,11 @@ fn has_old_members(node: &Node) -> bool {
 }
 
 fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
-    if !method.describes_member() && has_old_members(context.turn.node) {
+    if !method.describes_member() && has_old_members(context.host.node()) {
         return Err(Status::OLD_MEMBERS);
     }
     let is_probe = matches!(method, Method::HealthCheck | Method::HealthWatch);
-    if !is_probe && context.turn.node.store().record().is_some_and(|it| it.map.own != ROOT) {
+    if !is_probe && context.host.node().store().record().is_some_and(|it| it.map.own != ROOT) {
         return Err(Status::NOT_ROOT);
     }
     // The credentials may be those of a user that this node does not have yet.
@@ -83,7 +83,7 @@ fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
         Method::Import => kv::authorize_all(context)?,
         _ => {}
     }
-    let deadline = context.turn.now.monotonic.after(REQUEST_TIMEOUT);
+    let deadline = context.host.now().after(REQUEST_TIMEOUT);
     Ok(Step::Continue(task(move |context| {
         let request = match context.channel.receive(context.request_bytes_max())? {
             Some(request) => request,
@@ -91,7 +91,7 @@ fn open(context: &mut Context<'_, '_>, method: Method) -> Advanced {
                 Encoding::Json => Bytes::new(),
                 Encoding::Grpc => return Err(Status::fixed(Code::Internal, "grpc: no request")),
             },
-            None if context.turn.now.monotonic >= deadline => {
+            None if context.host.now() >= deadline => {
                 let message = "kvorum: the request has not arrived within 60 seconds";
                 return Err(Status::fixed(Code::DeadlineExceeded, message));
             }

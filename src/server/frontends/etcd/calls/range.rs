@@ -14,11 +14,11 @@ use kvorum_commands::acl::EtcdUse;
 use kvorum_etcd::messages::{KeyValue, RangeRequest, RangeResponse};
 use kvorum_etcd::{Code, Error, Scan};
 
-use crate::auth::EtcdNeed;
 use crate::frontends::etcd::limits::KEPT_RESPONSE_BYTES_MAX;
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, header, task, view};
 use crate::frontends::etcd::wire::{Encoding, List};
+use crate::service::EtcdNeed;
 
 const KVS: List = List { tag: 2, name: "kvs" };
 
@@ -63,7 +63,7 @@ fn check_again(context: &mut Context<'_, '_>, request: &RangeRequest) -> Result<
 impl Task for Measuring {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
         check_again(context, &self.request)?;
-        let view = view(context.turn);
+        let view = view(context.host);
         let scan = match &mut self.scan {
             Some(scan) => scan,
             None => self.scan.insert(Scan::new(view, self.request.clone())?),
@@ -75,7 +75,7 @@ impl Task for Measuring {
             response => response?,
         };
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
-        response.header = header(context.turn, revision);
+        response.header = header(context.host, revision);
         if scan.is_done() && self.bytes == 0 {
             context.channel.send(&response);
             return Ok(Step::Done);
@@ -122,7 +122,7 @@ fn send_scan(request: RangeRequest, mut scan: Scan, retained: Rc<i64>) -> Box<dy
         if context.channel.is_full() {
             return Ok(Step::Wait);
         }
-        let RangeResponse { kvs, .. } = scan.next(view(context.turn)).map_err(|_| OVERTAKEN)?;
+        let RangeResponse { kvs, .. } = scan.next(view(context.host)).map_err(|_| OVERTAKEN)?;
         context.channel.send_items(&encode(context.channel.encoding, &kvs));
         Ok(if scan.is_done() { Step::Done } else { Step::Yield })
     })

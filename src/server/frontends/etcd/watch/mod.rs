@@ -24,12 +24,13 @@ use kvorum_etcd::{Code, Error};
 pub use events::EventCache;
 pub use index::{Inbox, WatchIndex, Watcher};
 
+use kvorum_core::Instant;
+
 use super::limits::STREAM_WATCHES_MAX;
 use super::status::Status;
 use super::task::{Advanced, CallId, Context, Shared, Step, Task, header, view};
-use crate::auth::EtcdNeed;
+use crate::service::EtcdNeed;
 use events::{EVENTS, Position, Slice};
-use kvorum_core::Instant;
 
 /// The interval of `progress_notify`.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(5);
@@ -92,8 +93,8 @@ impl Task for WatchStream {
         if context.has_new_permissions {
             self.cancel_forbidden(context)?;
         }
-        if context.turn.now.monotonic >= self.notify_at {
-            self.end_interval(context.turn.now.monotonic);
+        if context.host.now() >= self.notify_at {
+            self.end_interval(context.host.now());
         }
         let step = self.work(context);
         context.timer = self.notify_at;
@@ -134,7 +135,7 @@ impl WatchStream {
                 Some(WatchAction::Create(request)) => self.create(context, &request),
                 Some(WatchAction::Cancel(request)) => self.cancel(context, request.watch_id, None),
                 Some(WatchAction::Progress(_)) => {
-                    self.progress_requested.get_or_insert(view(context.turn).revision());
+                    self.progress_requested.get_or_insert(view(context.host).revision());
                 }
                 None => {}
             }
@@ -156,7 +157,7 @@ impl WatchStream {
     }
 
     fn create(&mut self, context: &mut Context<'_, '_>, request: &WatchCreateRequest) {
-        let current = view(context.turn).revision();
+        let current = view(context.host).revision();
         let start = if request.start_revision > 0 { request.start_revision } else { current + 1 };
         let mut response = WatchResponse { created: true, ..WatchResponse::default() };
         match self.add(context, request, start) {
@@ -169,7 +170,7 @@ impl WatchStream {
         let id = Some(response.watch_id).filter(|_| !response.canceled);
         send(context, current.min(start - 1), response);
         match id {
-            Some(id) if start < view(context.turn).compacted() => {
+            Some(id) if start < view(context.host).compacted() => {
                 self.cancel(context, id, Some(&Error::Compacted.into()));
             }
             Some(_) => context.retain_from(start),
@@ -206,7 +207,7 @@ impl WatchStream {
         };
         let passes = |filter: FilterType| !request.filters.contains(&filter.into());
         entry.insert(Watch {
-            watcher: context.shared.watches.add(watcher, start, view(context.turn))?,
+            watcher: context.shared.watches.add(watcher, start, view(context.host))?,
             puts: passes(FilterType::NoPut),
             deletes: passes(FilterType::NoDelete),
             prev_kv: request.prev_kv,
@@ -216,8 +217,7 @@ impl WatchStream {
         });
         self.next_id += i64::from(request.watch_id == 0);
         if request.progress_notify {
-            self.notify_at =
-                self.notify_at.min(context.turn.now.monotonic.after(PROGRESS_INTERVAL));
+            self.notify_at = self.notify_at.min(context.host.now().after(PROGRESS_INTERVAL));
         }
         Ok(id)
     }
@@ -227,13 +227,13 @@ impl WatchStream {
         let Some(Watch { watcher, .. }) = self.watches.remove(&id) else { return };
         let revision = match watcher.is_behind() {
             true => watcher.next() - 1,
-            false => context.shared.watches.dispatched(view(context.turn)),
+            false => context.shared.watches.dispatched(view(context.host)),
         };
         context.shared.watches.remove(&watcher);
         let mut response = WatchResponse { watch_id: id, canceled: true, ..Default::default() };
         match error {
             Some(error) if *error == Error::Compacted.into() => {
-                response.compact_revision = view(context.turn).compacted();
+                response.compact_revision = view(context.host).compacted();
             }
             error => response.cancel_reason = error.map(reason).unwrap_or_default(),
         }
@@ -264,7 +264,7 @@ impl WatchStream {
             return false;
         };
         let (first, last) = (watch.watcher.next(), watch.watcher.last());
-        let (view, encoding) = (view(context.turn), context.channel.encoding);
+        let (view, encoding) = (view(context.host), context.channel.encoding);
         let slice = match watch.read(view, ((first, 0), last), encoding, &mut context.shared.events)
         {
             Ok(slice) => slice,
@@ -309,7 +309,7 @@ impl WatchStream {
         mut long: LongRevision,
     ) -> Result<(), Status> {
         let (watch, revision) = (&self.watches[&long.id], long.next.0);
-        let (view, encoding) = (view(context.turn), context.channel.encoding);
+        let (view, encoding) = (view(context.host), context.channel.encoding);
         let read = watch.read(view, (long.next, revision), encoding, &mut context.shared.events);
         let Slice { events, bytes, end, .. } = match read {
             Ok(slice) => slice,
@@ -360,7 +360,7 @@ impl WatchStream {
     /// watch that starts in the future gets no answer, which would move that watch back.
     fn answer_progress(&mut self, context: &mut Context<'_, '_>) {
         let Some(requested) = self.progress_requested else { return };
-        let view = view(context.turn);
+        let view = view(context.host);
         let revision = context.shared.watches.dispatched(view);
         if revision < requested || !self.inbox.is_empty() {
             return;
@@ -385,7 +385,7 @@ impl WatchStream {
 
     /// Sends the progress of a quiet watch, if it has caught up and has begun.
     fn notify(&self, context: &mut Context<'_, '_>, id: i64) {
-        let revision = context.shared.watches.dispatched(view(context.turn));
+        let revision = context.shared.watches.dispatched(view(context.host));
         let watcher = self.watches.get(&id).map(|watch| &watch.watcher);
         if watcher.is_some_and(|watcher| !watcher.is_behind() && watcher.next() <= revision + 1) {
             send(context, revision, WatchResponse { watch_id: id, ..WatchResponse::default() });
@@ -395,7 +395,7 @@ impl WatchStream {
 
 /// Sends a response without events. The first revision has no events, so it stands for any lower.
 fn send(context: &mut Context<'_, '_>, revision: i64, response: WatchResponse) {
-    let header = header(context.turn, revision.max(1));
+    let header = header(context.host, revision.max(1));
     context.channel.send(&WatchResponse { header, ..response });
 }
 
@@ -407,7 +407,7 @@ fn begin_events(
     bytes: usize,
     fragment: bool,
 ) {
-    let header = header(context.turn, revision);
+    let header = header(context.host, revision);
     let head = WatchResponse { header, watch_id: id, fragment, ..WatchResponse::default() };
     context.channel.begin_list(&head, EVENTS, bytes);
 }

@@ -1,16 +1,14 @@
 //! Executes a change of users or roles as an `ACL` command.
 
+use kvorum_core::Instant;
 use kvorum_etcd::messages::EmptyResponse;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 
-use crate::auth::Unhashed;
 use crate::frontends::etcd::queue::{Queue, Reply};
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Step, Task, with_same_users};
-use crate::request::Turn;
-use crate::stats::observers::ACCEPTED;
-use kvorum_core::Instant;
+use crate::service::{ACCEPTED, Host, Unhashed};
 
 /// The arguments of `ACL`; none if the users are already as requested.
 pub type Words = Vec<Vec<u8>>;
@@ -20,13 +18,13 @@ pub type Words = Vec<Vec<u8>>;
 pub fn change(
     context: &mut Context<'_, '_>,
     name: &str,
-    plan: impl Fn(&Turn<'_>) -> Result<Words, Status> + 'static,
+    plan: impl Fn(&Host<'_>) -> Result<Words, Status> + 'static,
 ) -> Advanced {
     if let Err(denied) = context.check_administrator() {
         context.audit_check(&[], Err(denied))?;
     }
     context.audit(&[name.as_bytes()], false, ACCEPTED);
-    if context.turn.server.shards.is_split() {
+    if context.host.is_split() {
         return Err(Status::refused("in a sharded store, change users with `kvorum user`"));
     }
     context.after_barrier(Box::new(Changing { plan, planned_for: None, admission_deadline: None }))
@@ -39,9 +37,9 @@ struct Changing<P> {
     admission_deadline: Option<Instant>,
 }
 
-impl<P: Fn(&Turn<'_>) -> Result<Words, Status>> Task for Changing<P> {
+impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        let users = context.turn.node.users_print();
+        let users = context.host.node().users_print();
         if let Some(planned_for) = self.planned_for {
             match context.take_reply() {
                 Ok(Some(Reply::Applied(reply))) => return respond(context, &reply),
@@ -55,7 +53,7 @@ impl<P: Fn(&Turn<'_>) -> Result<Words, Status>> Task for Changing<P> {
         if !context.has_version_9() {
             return Err(Status::refused("before cluster version 9, use `kvorum user`"));
         }
-        let words = (self.plan)(context.turn)?;
+        let words = (self.plan)(context.host)?;
         if words.is_empty() {
             return context.respond(EmptyResponse::default());
         }
@@ -67,19 +65,20 @@ impl<P: Fn(&Turn<'_>) -> Result<Words, Status>> Task for Changing<P> {
         let (mut plain, mut hashed) = (Vec::new(), Vec::new());
         Call::encode(0, words.into_iter(), &mut plain);
         let call = Call::written(&plain);
-        let call = match context.client.hash_passwords(context.turn, call, &mut hashed) {
+        let call = match context.client.hash_passwords(context.host, call, &mut hashed) {
             Ok(with_hashes) => with_hashes.unwrap_or(call),
             Err(Unhashed::Pending) => return Ok(Step::AwaitPassword),
             Err(Unhashed::Unusable(reason)) => return Err(Status::refused(reason)),
         };
         let (command, access) = (Command::new(Op::Call(call)), context.caller.share()?);
-        let submit = |queue: &mut Queue, turn: &mut Turn<'_>, id| {
-            queue.command(turn, id, &command, with_same_users(&access))
+        let submit = |queue: &mut Queue, host: &mut Host<'_>, id| {
+            queue.command(host, id, |host, tag| host.write(tag, &command, with_same_users(&access)))
         };
         if let Some(step) = context.admit(&mut self.admission_deadline, submit)? {
             return Ok(step);
         }
-        (self.planned_for, context.client.password_check) = (Some(users), None);
+        self.planned_for = Some(users);
+        context.client.forget_hashes();
         Ok(Step::Wait)
     }
 }

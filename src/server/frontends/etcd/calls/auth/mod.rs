@@ -13,10 +13,9 @@ use kvorum_etcd::messages::{
     RoleRequest, RolesResponse, UserRequest, UserRoleRequest, UsersResponse,
 };
 
-use crate::auth::{EtcdNeed, sha256};
 use crate::frontends::etcd::status::Status;
 use crate::frontends::etcd::task::{Advanced, Context, Response, task};
-use crate::request::Turn;
+use crate::service::{EtcdNeed, Host, sha256};
 use change::{Words, change};
 
 /// The user that etcd requires before it enables authentication.
@@ -31,20 +30,16 @@ fn set_user<R: AsRef<[u8]>>(name: &str, rules: impl IntoIterator<Item = R>) -> W
     [b"SETUSER".to_vec(), name.into()].into_iter().chain(rules).collect()
 }
 
-fn user<'t>(turn: &'t Turn<'_>, name: &str) -> Result<&'t User, Error> {
-    turn.server
-        .users
-        .get(name)
-        .filter(|_| !name.starts_with(ROLE_PREFIX))
-        .ok_or(Error::UserNotFound)
+fn user<'t>(host: &'t Host<'_>, name: &str) -> Result<&'t User, Error> {
+    host.users().get(name).filter(|_| !name.starts_with(ROLE_PREFIX)).ok_or(Error::UserNotFound)
 }
 
 fn role_user(role: &str) -> String {
     [ROLE_PREFIX, role].concat()
 }
 
-fn grants_of<'t>(turn: &'t Turn<'_>, role: &str) -> Result<&'t [Grant], Error> {
-    let stored = turn.server.users.get(&role_user(role));
+fn grants_of<'t>(host: &'t Host<'_>, role: &str) -> Result<&'t [Grant], Error> {
+    let stored = host.users().get(&role_user(role));
     stored.map(|it| it.etcd().grants()).ok_or(Error::RoleNotFound)
 }
 
@@ -53,8 +48,8 @@ fn has_role(user: &User, role: &str) -> bool {
 }
 
 /// Refuses a change that would take away `root` while authentication is enabled, if it `does`.
-fn protect_root(turn: &Turn<'_>, does: bool) -> Result<(), Error> {
-    let is_enabled = !turn.server.users.allows_anonymous();
+fn protect_root(host: &Host<'_>, does: bool) -> Result<(), Error> {
+    let is_enabled = !host.users().allows_anonymous();
     if does && is_enabled { Err(Error::InvalidAuthManagement) } else { Ok(()) }
 }
 
@@ -62,14 +57,14 @@ fn protect_root(turn: &Turn<'_>, does: bool) -> Result<(), Error> {
 /// unless it `is_own`: about the caller or one of its roles.
 fn read<R: Response>(
     context: &mut Context<'_, '_>,
-    is_own: impl Fn(&Turn<'_>, &str) -> bool + 'static,
-    read: impl Fn(&Turn<'_>) -> Result<R, Error> + 'static,
+    is_own: impl Fn(&Host<'_>, &str) -> bool + 'static,
+    read: impl Fn(&Host<'_>) -> Result<R, Error> + 'static,
 ) -> Advanced {
     context.after_barrier(task(move |context| {
-        if !is_own(context.turn, context.caller.access()?.user()) {
+        if !is_own(context.host, context.caller.access()?.user()) {
             context.authorize_administrator()?;
         }
-        context.respond(read(context.turn)?)
+        context.respond(read(context.host)?)
     }))
 }
 
@@ -83,23 +78,23 @@ fn sorted<'a>(names: impl Iterator<Item = &'a str>) -> Vec<String> {
 
 pub fn status(context: &mut Context<'_, '_>) -> Advanced {
     context.after_barrier(task(|context| {
-        let enabled = !context.turn.server.users.allows_anonymous();
+        let enabled = !context.host.users().allows_anonymous();
         // Clients store it as a signed number.
-        let auth_revision = context.turn.node.users_print() >> 1;
+        let auth_revision = context.host.node().users_print() >> 1;
         context.respond(AuthStatusResponse { header: None, enabled, auth_revision })
     }))
 }
 
 /// Disables the `default` user, who could otherwise grant itself the keyspace on the Redis port.
 pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
-    change(context, DEFAULT, |turn| {
-        if !turn.server.users.allows_anonymous() {
+    change(context, DEFAULT, |host| {
+        if !host.users().allows_anonymous() {
             return Ok(Words::new());
         }
-        if !has_role(user(turn, ROOT_USER).map_err(|_| Error::RootUserNotFound)?, ROOT_ROLE) {
+        if !has_role(user(host, ROOT_USER).map_err(|_| Error::RootUserNotFound)?, ROOT_ROLE) {
             return Err(Error::RootRoleNotFound.into());
         }
-        if turn.node.status().keys > 0 {
+        if host.node().status().keys > 0 {
             return Err(Status::refused(
                 "this would also lock out the Redis clients that do not authenticate; give them \
                  users, and then run `kvorum user set default off`",
@@ -110,8 +105,8 @@ pub fn enable(context: &mut Context<'_, '_>) -> Advanced {
 }
 
 pub fn disable(context: &mut Context<'_, '_>) -> Advanced {
-    change(context, DEFAULT, |turn| {
-        let users = &turn.server.users;
+    change(context, DEFAULT, |host| {
+        let users = host.users();
         if !users.is_default_open() {
             return Err(Status::refused(
                 "the default user needs a password; remove --password-file and --require-login, \
@@ -139,7 +134,7 @@ pub fn add_user(context: &mut Context<'_, '_>, request: UserRequest) -> Advanced
         true => format!("#{}", sha256(&rand::random::<[u8; 32]>())),
         false => password_rule(&password)?,
     };
-    change(context, &name.clone(), move |turn| match turn.server.users.get(&name) {
+    change(context, &name.clone(), move |host| match host.users().get(&name) {
         _ if name.is_empty() => Err(Error::UserEmpty.into()),
         _ if name.starts_with(ROLE_PREFIX) => {
             Err(Status::refused(format_args!("names that begin with {ROLE_PREFIX} are roles")))
@@ -154,8 +149,8 @@ pub fn get_user(context: &mut Context<'_, '_>, UserRequest { name, .. }: UserReq
     read(
         context,
         move |_, caller| caller == own,
-        move |turn| {
-            Ok(RolesResponse { header: None, roles: user(turn, &name)?.etcd().roles().to_vec() })
+        move |host| {
+            Ok(RolesResponse { header: None, roles: user(host, &name)?.etcd().roles().to_vec() })
         },
     )
 }
@@ -164,8 +159,8 @@ pub fn list_users(context: &mut Context<'_, '_>) -> Advanced {
     read(
         context,
         |_, _| false,
-        |turn| {
-            let names = turn.server.users.iter().map(|(name, _)| name);
+        |host| {
+            let names = host.users().iter().map(|(name, _)| name);
             let users =
                 sorted(names.filter(|name| *name != DEFAULT && !name.starts_with(ROLE_PREFIX)));
             Ok(UsersResponse { header: None, users })
@@ -177,25 +172,25 @@ pub fn delete_user(
     context: &mut Context<'_, '_>,
     UserRequest { name, .. }: UserRequest,
 ) -> Advanced {
-    change(context, &name.clone(), move |turn| {
-        user(turn, &name)?;
-        protect_root(turn, name == ROOT_USER)?;
+    change(context, &name.clone(), move |host| {
+        user(host, &name)?;
+        protect_root(host, name == ROOT_USER)?;
         Ok(vec![b"DELUSER".to_vec(), name.clone().into()])
     })
 }
 
 pub fn change_password(context: &mut Context<'_, '_>, request: UserRequest) -> Advanced {
     let (name, password) = (request.name, password_rule(&request.password)?);
-    change(context, &name.clone(), move |turn| {
-        user(turn, &name)?;
+    change(context, &name.clone(), move |host| {
+        user(host, &name)?;
         Ok(set_user(&name, ["resetpass", &password]))
     })
 }
 
 pub fn grant_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Advanced {
     let UserRoleRequest { user: name, role } = request;
-    change(context, &name.clone(), move |turn| {
-        let user = user(turn, &name)?;
+    change(context, &name.clone(), move |host| {
+        let user = user(host, &name)?;
         if role == ROOT_ROLE && user.has_redis_rules() && !user.is_unrestricted() {
             return Err(Status::refused(
                 "the role root would replace this user's Redis permissions; grant it to another \
@@ -205,7 +200,7 @@ pub fn grant_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Ad
         let further = if role == ROOT_ROLE {
             &ADMINISTRATOR[..]
         } else {
-            grants_of(turn, &role).map(|_| &[][..])?
+            grants_of(host, &role).map(|_| &[][..])?
         };
         Ok(set_user(&name, [&*format!("etcd+{role}")].iter().chain(further)))
     })
@@ -213,9 +208,9 @@ pub fn grant_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Ad
 
 pub fn revoke_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> Advanced {
     let UserRoleRequest { user: name, role } = request;
-    change(context, &name.clone(), move |turn| {
-        protect_root(turn, name == ROOT_USER && role == ROOT_ROLE)?;
-        if !has_role(user(turn, &name)?, &role) {
+    change(context, &name.clone(), move |host| {
+        protect_root(host, name == ROOT_USER && role == ROOT_ROLE)?;
+        if !has_role(user(host, &name)?, &role) {
             return Err(Error::RoleNotGranted.into());
         }
         let further = if role == ROOT_ROLE { &NO_ADMINISTRATOR[..] } else { &[] };
@@ -226,7 +221,7 @@ pub fn revoke_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> A
 // Roles
 
 pub fn add_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleRequest) -> Advanced {
-    change(context, &name.clone(), move |turn| match grants_of(turn, &name) {
+    change(context, &name.clone(), move |host| match grants_of(host, &name) {
         _ if name.is_empty() => Err(Error::RoleEmpty.into()),
         Ok(_) => Err(Error::RoleExists.into()),
         Err(_) => Ok(set_user(&role_user(&name), ["off"])),
@@ -236,13 +231,13 @@ pub fn add_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleReq
 pub fn get_role(context: &mut Context<'_, '_>, RoleRequest { name, .. }: RoleRequest) -> Advanced {
     let own = name.clone();
     let is_own =
-        move |turn: &Turn<'_>, caller: &str| user(turn, caller).is_ok_and(|it| has_role(it, &own));
-    read(context, is_own, move |turn| {
+        move |host: &Host<'_>, caller: &str| user(host, caller).is_ok_and(|it| has_role(it, &own));
+    read(context, is_own, move |host| {
         let mut perm = if name == ROOT_ROLE {
             let kind = PermissionType::ReadWrite.into();
             vec![Permission { kind, range_end: vec![0].into(), ..Permission::default() }]
         } else {
-            grants_of(turn, &name)?.iter().map(permission).collect()
+            grants_of(host, &name)?.iter().map(permission).collect()
         };
         perm.sort_by(|one, other| one.key.cmp(&other.key));
         Ok(PermissionsResponse { header: None, perm })
@@ -263,9 +258,8 @@ pub fn list_roles(context: &mut Context<'_, '_>) -> Advanced {
     read(
         context,
         |_, _| false,
-        |turn| {
-            let names =
-                turn.server.users.iter().filter_map(|(name, _)| name.strip_prefix(ROLE_PREFIX));
+        |host| {
+            let names = host.users().iter().filter_map(|(name, _)| name.strip_prefix(ROLE_PREFIX));
             Ok(RolesResponse { header: None, roles: sorted(names) })
         },
     )
@@ -275,10 +269,10 @@ pub fn delete_role(
     context: &mut Context<'_, '_>,
     RoleRequest { name, .. }: RoleRequest,
 ) -> Advanced {
-    change(context, &name.clone(), move |turn| {
-        protect_root(turn, name == ROOT_ROLE)?;
-        grants_of(turn, &name)?;
-        if name == ROOT_ROLE && turn.server.users.iter().any(|(_, it)| has_role(it, ROOT_ROLE)) {
+    change(context, &name.clone(), move |host| {
+        protect_root(host, name == ROOT_ROLE)?;
+        grants_of(host, &name)?;
+        if name == ROOT_ROLE && host.users().iter().any(|(_, it)| has_role(it, ROOT_ROLE)) {
             return Err(Status::refused("the role root has users; revoke it from them first"));
         }
         Ok(vec![b"DELUSER".to_vec(), role_user(&name).into()])
@@ -287,9 +281,9 @@ pub fn delete_role(
 
 pub fn grant_permission(context: &mut Context<'_, '_>, request: RoleRequest) -> Advanced {
     let RoleRequest { name, perm } = request;
-    change(context, &name.clone(), move |turn| {
+    change(context, &name.clone(), move |host| {
         let perm = perm.as_ref().ok_or(Error::PermissionNotGiven)?;
-        grants_of(turn, &name)?;
+        grants_of(host, &name)?;
         let (reads, writes) =
             (perm.kind() != PermissionType::Write, perm.kind() != PermissionType::Read);
         let grant = Grant::of_range(&perm.key, &perm.range_end, reads, writes).ok_or_else(|| {
@@ -307,9 +301,9 @@ pub fn revoke_permission(
     request: RevokePermissionRequest,
 ) -> Advanced {
     let RevokePermissionRequest { role, key, range_end } = request;
-    change(context, &role.clone(), move |turn| {
+    change(context, &role.clone(), move |host| {
         let range = (&key[..], range_end.to_vec());
-        let grant = grants_of(turn, &role)?.iter().find(|grant| grant.range() == range);
+        let grant = grants_of(host, &role)?.iter().find(|grant| grant.range() == range);
         Ok(set_user(&role_user(&role), [grant.ok_or(Error::PermissionNotGranted)?.removal()]))
     })
 }

@@ -13,11 +13,10 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::peer::NamedClient;
 use log::LevelFilter;
 
+use crate::admission::READ_BUFFER_BYTES;
 use crate::config::{self, Relaxed};
-use crate::discovery::{cluster_address, topology};
-use crate::frontends::Frontend;
+use crate::discovery::{client_address, cluster_address, topology};
 use crate::logging;
-use crate::reactor::READ_BUFFER_BYTES;
 use crate::request::{Baseline, ClientState, Turn};
 use crate::stats::process::ProcessUse;
 
@@ -33,17 +32,10 @@ pub fn with_facts<R>(
     visit: impl FnOnce(&Facts<'_>) -> R,
 ) -> R {
     let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
-        let others = turn.clients.iter();
-        for connection in others.filter(|other| other.is_open()) {
-            let (addresses, state) = match connection.frontend() {
-                Frontend::Resp(resp) => ([resp.peer_address(), resp.local_address()], resp.state()),
-                Frontend::Etcd(etcd) => {
-                    (etcd.addresses.each_ref().map(String::as_str), &ConnectionState::default())
-                }
-                _ => continue,
-            };
-            let socket = connection.socket_facts();
-            visit(client_facts(connection.client(), addresses, socket, turn), state);
+        for other in turn.clients.others().filter(|other| other.is_open) {
+            let Some(addresses) = other.addresses else { continue };
+            let facts = client_facts(other.client, addresses, other.socket, turn);
+            visit(facts, other.resp.unwrap_or(&ConnectionState::default()));
         }
     };
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };
@@ -75,7 +67,7 @@ pub fn with_facts<R>(
             cluster: *cluster,
             versions: &|| turn.node.version_facts(),
             mode,
-            topology: &|| topology(turn, mode),
+            topology: &|| topology(turn.directory(), mode),
             each_key: &|database, visit| state.of(database).each(visit),
             server: server_facts(turn, &data_dir),
             stats,
@@ -106,12 +98,10 @@ pub fn with_facts<R>(
 
 /// Calls `visit` for each RESP connection that has a name, except on Sentinel ports.
 pub fn each_named_client(turn: &Turn<'_>, mut visit: impl FnMut(NamedClient)) {
-    for connection in turn.clients.iter().filter(|connection| connection.is_open()) {
-        let Some(resp) = connection.frontend().resp() else { continue };
-        let (state, addresses) = (resp.state(), [resp.peer_address(), resp.local_address()]);
+    for connection in turn.clients.others().filter(|connection| connection.is_open) {
+        let Some((state, addresses)) = connection.resp.zip(connection.addresses) else { continue };
         if !state.name().is_empty() && state.mode() != Mode::Sentinel {
-            let facts =
-                client_facts(connection.client(), addresses, connection.socket_facts(), turn);
+            let facts = client_facts(connection.client, addresses, connection.socket, turn);
             let mut line = String::new();
             describe_client(&mut line, &facts, state);
             visit(NamedClient { id: facts.id, is_subscribed: state.is_subscribed(), line });
@@ -162,19 +152,10 @@ pub fn with_cluster<R>(
     })
 }
 
-/// Returns a member's client address.
-pub fn client_address<'t>(turn: &'t Turn<'_>, id: NodeId) -> Option<&'t str> {
-    // Use the actual port, which a single node's member list lacks.
-    if id == turn.node.config().id {
-        return Some(&turn.server.address);
-    }
-    turn.node.members().get(id).map(|member| member.client.as_str())
-}
-
 /// Returns a member's cluster port in cluster mode, if it has one, and otherwise its client port.
 fn data_address<'t>(turn: &'t Turn<'_>, mode: Mode, id: NodeId) -> Option<&'t str> {
-    let own_kind = (mode == Mode::Cluster).then(|| cluster_address(turn, id)).flatten();
-    own_kind.or_else(|| client_address(turn, id))
+    let own_kind = (mode == Mode::Cluster).then(|| cluster_address(turn.directory(), id)).flatten();
+    own_kind.or_else(|| client_address(turn.directory(), id))
 }
 
 /// Returns the guarantees that the configuration relaxes.
@@ -275,7 +256,7 @@ pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -
         input_bytes_total: server.counters.input_bytes - traffic_bytes[0],
         output_bytes_total: server.counters.output_bytes - traffic_bytes[1],
         resident_memory: process.resident_bytes,
-        connected_clients: turn.clients.len() as u64,
+        connected_clients: turn.clients.count() as u64,
         connections_total: turn.server.counters.connections - connections,
         connections_rejected: turn.server.counters.rejected_connections - rejected,
         commands_total: turn.server.counters.requests - requests,

@@ -11,9 +11,9 @@ use std::net::{IpAddr, Ipv6Addr};
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::config::ShareLimits;
-use crate::request::ClientState;
 use kvorum_core::Instant;
+
+use crate::config::ShareLimits;
 
 /// The burst allowance: the unused rate of the last second may be spent at once.
 const BURST: Duration = Duration::from_secs(1);
@@ -84,11 +84,11 @@ impl QuotaHandle {
     }
 
     /// Whether more requests were sent than the rate allows.
-    fn is_rate_limited(&self, now: Instant) -> bool {
+    pub fn is_rate_limited(&self, now: Instant) -> bool {
         self.usage.paid_until.get() > now.after(BURST)
     }
 
-    fn note_requests(&self, count: u64, now: Instant) {
+    pub fn note_requests(&self, count: u64, now: Instant) {
         if let Some(max) = self.usage.limits.requests_per_second_max.filter(|_| count > 0) {
             let cost = Duration::from_nanos(count.saturating_mul(1_000_000_000 / max));
             let paid_until = &self.usage.paid_until;
@@ -96,12 +96,12 @@ impl QuotaHandle {
         }
     }
 
-    fn memory_left(&self) -> Option<usize> {
+    pub fn memory_left(&self) -> Option<usize> {
         let max = self.usage.limits.memory_bytes_max?;
         Some(max.saturating_sub(self.usage.buffer_bytes.get()))
     }
 
-    fn count_buffers(&self, bytes: usize) {
+    pub fn count_buffers(&self, bytes: usize) {
         let all = &self.usage.buffer_bytes;
         all.set(all.get() + bytes - self.buffer_bytes.replace(bytes));
     }
@@ -118,37 +118,6 @@ impl Clone for QuotaHandle {
 impl Drop for QuotaHandle {
     fn drop(&mut self) {
         self.count_buffers(0);
-    }
-}
-
-impl ClientState {
-    #[inline]
-    fn quotas(&self) -> impl Iterator<Item = &QuotaHandle> {
-        [&self.address_quota, &self.access.quota].into_iter().flatten()
-    }
-
-    /// Whether the client's address or user is over its rate limit.
-    #[inline]
-    pub fn is_rate_limited(&self, now: Instant) -> bool {
-        self.quotas().any(|quota| quota.is_rate_limited(now))
-    }
-
-    /// Charges `count` requests to the rate limits.
-    #[inline]
-    pub fn note_requests(&self, count: u64, now: Instant) {
-        self.quotas().for_each(|quota| quota.note_requests(count, now));
-    }
-
-    /// Returns the remaining memory quota; `None` if unlimited.
-    #[inline]
-    pub fn memory_left(&self) -> Option<usize> {
-        self.quotas().filter_map(QuotaHandle::memory_left).min()
-    }
-
-    /// Records the current size of the connection's buffers.
-    #[inline]
-    pub fn count_buffers(&self, bytes: usize) {
-        self.quotas().for_each(|quota| quota.count_buffers(bytes));
     }
 }
 

@@ -3,9 +3,9 @@
 
 use kvorum_commands::likely_read;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
+use kvorum_state::store::{KeyHash, Store};
 
 use crate::request::Turn;
-use kvorum_state::store::{KeyHash, Store};
 
 /// The most commands decoded ahead.
 const COMMANDS_MAX: usize = 16;

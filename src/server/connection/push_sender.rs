@@ -2,13 +2,14 @@
 //! output.
 
 use kvorum_commands::{ConnectionState, Push};
-use kvorum_protocol::{KeyChange, Response};
-
-use super::Fanout;
-use crate::connection::{Connection, Connections, OutboxPool};
-use crate::shards::refusal_response;
 use kvorum_core::{Node, Refusal};
+use kvorum_protocol::{KeyChange, Response};
 use kvorum_replica::watch::{Backpressure, Listeners};
+
+use crate::connection::{Connection, Connections};
+use crate::output::{Fanout, OutboxPool};
+use crate::pubsub::Recipients;
+use crate::shards::refusal_response;
 
 /// The push budget per turn, so that pushes do not starve the log, peers and requests. A connection
 /// with no other output costs an extra [`WRITE_BYTES`] for its write call. So one turn reaches
@@ -106,16 +107,6 @@ impl<'a> PushSender<'a> {
         self.connections.mark_dirty(id);
     }
 
-    /// Sends a push that a RESP client must not miss. Closes the client if its buffer is full.
-    pub(super) fn push(&mut self, id: u64, push: &Push<'_>) {
-        self.push_with(id, |connection, pool| connection.push(pool, push));
-    }
-
-    /// Like [`push`](PushSender::push), for a message that several subscribers share.
-    pub(super) fn push_shared(&mut self, id: u64, push: &Push<'_>, fanout: &mut Fanout<'_>) {
-        self.push_with(id, |connection, pool| connection.push_shared(pool, push, fanout));
-    }
-
     fn push_with(&mut self, id: u64, push: impl FnOnce(&mut Connection, &mut OutboxPool)) {
         let mut is_full = false;
         self.send(id, |connection, pool| {
@@ -128,19 +119,26 @@ impl<'a> PushSender<'a> {
             self.disconnect(id, "the client is not reading its pub/sub messages or invalidations");
         }
     }
+}
 
-    /// Whether a connection exists and is not closing.
-    pub(super) fn is_open(&mut self, id: u64) -> bool {
+impl Recipients for PushSender<'_> {
+    fn push(&mut self, id: u64, push: &Push<'_>) {
+        self.push_with(id, |connection, pool| connection.push(pool, push));
+    }
+
+    fn push_shared(&mut self, id: u64, push: &Push<'_>, fanout: &mut Fanout<'_>) {
+        self.push_with(id, |connection, pool| connection.push_shared(pool, push, fanout));
+    }
+
+    fn is_open(&mut self, id: u64) -> bool {
         self.connections.get_mut(id).is_some_and(|connection| connection.is_open())
     }
 
-    /// Returns the state of a RESP connection, unless it is gone.
-    pub(super) fn state(&mut self, id: u64) -> Option<&ConnectionState> {
+    fn state(&mut self, id: u64) -> Option<&ConnectionState> {
         Some(self.connections.get_mut(id)?.frontend().resp()?.state())
     }
 
-    /// Schedules a connection to be closed.
-    pub(super) fn disconnect(&mut self, id: u64, reason: &'static str) {
+    fn disconnect(&mut self, id: u64, reason: &'static str) {
         self.disconnected.push((id, reason));
     }
 }

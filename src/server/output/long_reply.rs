@@ -5,10 +5,6 @@ use std::sync::mpsc::{self, Sender};
 use std::thread;
 
 use kvorum_protocol::resp::{SharedLongReply, Version};
-use kvorum_protocol::{LogIndex, Response};
-
-use super::{Connection, OutboxPool};
-use crate::frontends::Protocol as _;
 
 /// The size of a part, which stays in the CPU cache until it is sent.
 const PART_BYTES: usize = 128 << 10;
@@ -24,7 +20,7 @@ static FINISHED: LazyLock<Sender<SharedLongReply>> = LazyLock::new(|| {
 
 /// The unsent rest of a long reply.
 #[derive(Debug)]
-pub(super) struct UnsentReply {
+pub struct UnsentReply {
     reply: Option<SharedLongReply>,
     version: Version,
     /// The number of the next element.
@@ -32,6 +28,11 @@ pub(super) struct UnsentReply {
 }
 
 impl UnsentReply {
+    /// Starts at the first element.
+    pub fn new(reply: SharedLongReply, version: Version) -> UnsentReply {
+        UnsentReply { reply: Some(reply), version, next: 0 }
+    }
+
     /// Encodes the next part. Returns it, and whether it is the last one.
     pub(super) fn next_part(&mut self) -> (Vec<u8>, bool) {
         let reply = self.reply.as_ref().expect("only `drop` takes it");
@@ -45,26 +46,5 @@ impl UnsentReply {
 impl Drop for UnsentReply {
     fn drop(&mut self) {
         self.reply.take().into_iter().for_each(|reply| _ = FINISHED.send(reply));
-    }
-}
-
-impl Connection {
-    /// Completes the read that waits under `tag` with a long reply, which was read at `version`.
-    #[cold]
-    pub fn complete_long(
-        &mut self,
-        tag: u32,
-        reply: &SharedLongReply,
-        version: LogIndex,
-        pool: &mut OutboxPool,
-    ) {
-        let mut whole = Vec::new();
-        match self.frontend.accepts_parts(tag) {
-            Some(version) => {
-                self.outbox.push_long(UnsentReply { reply: Some(reply.clone()), version, next: 0 });
-            }
-            None => reply.write_whole(&mut whole),
-        }
-        self.complete(tag, &Response::Reply { version, reply: &whole }, None, version, pool);
     }
 }

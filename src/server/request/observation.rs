@@ -4,10 +4,8 @@ use kvorum_commands::{AuditClass, Observed, Spelled};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ErrorCode, Request};
 
-use super::{ACCEPTED, DONE, Executed};
 use crate::request::{ClientState, Turn};
-
-pub use kvorum_commands::command_of;
+use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
 /// Reports an executed request to the observers.
 #[cold]
@@ -23,7 +21,12 @@ pub fn observe_request(
     each_command(request, &mut |command, database| {
         let executed = Executed { command, database, protocol, is_refused: false, outcome };
         let server = &mut *turn.server;
-        server.observers.observe(turn.now, server.counters.requests, client, &executed);
+        server.observers.observe(
+            turn.now,
+            server.counters.requests,
+            (client.user(), client.peer),
+            &executed,
+        );
     });
 }
 

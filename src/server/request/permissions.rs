@@ -2,19 +2,20 @@
 //! restricted user is checked; unrestricted users skip the check.
 
 use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal};
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::shards::GROUP_USER;
 use kvorum_protocol::{Command, ErrorCode, Op, Request, Response};
 
-use super::hashes::{Job, check_modifier, is_same_secret};
-use super::logins::{Answer, Digest, Ticket, Verdict};
-use super::{Access, DELEGATION, EtcdNeed};
-use crate::connection::QuotaHandle;
+use crate::admission::QuotaHandle;
+use crate::auth::{
+    Access, Answer, DELEGATION, Digest, EtcdNeed, Job, Ticket, Verdict, check_modifier,
+    is_same_secret,
+};
 use crate::request::{ClientState, ServerContext, Turn};
 use crate::shards::{self, Routing};
-use kvorum_core::{Instant, Node};
 
 /// A connection's request to the password hash thread.
 #[derive(Debug)]
@@ -46,6 +47,35 @@ pub enum Unhashed {
 }
 
 impl ClientState {
+    #[inline]
+    fn quotas(&self) -> impl Iterator<Item = &QuotaHandle> {
+        [&self.address_quota, &self.access.quota].into_iter().flatten()
+    }
+
+    /// Whether the client's address or user is over its rate limit.
+    #[inline]
+    pub fn is_rate_limited(&self, now: Instant) -> bool {
+        self.quotas().any(|quota| quota.is_rate_limited(now))
+    }
+
+    /// Charges `count` requests to the rate limits.
+    #[inline]
+    pub fn note_requests(&self, count: u64, now: Instant) {
+        self.quotas().for_each(|quota| quota.note_requests(count, now));
+    }
+
+    /// Returns the remaining memory quota; `None` if unlimited.
+    #[inline]
+    pub fn memory_left(&self) -> Option<usize> {
+        self.quotas().filter_map(QuotaHandle::memory_left).min()
+    }
+
+    /// Records the current size of the connection's buffers.
+    #[inline]
+    pub fn count_buffers(&self, bytes: usize) {
+        self.quotas().for_each(|quota| quota.count_buffers(bytes));
+    }
+
     /// Returns the name of the authenticated user, or `default`.
     pub fn user(&self) -> &str {
         self.access.user()
@@ -62,7 +92,7 @@ impl ClientState {
         if !self.access.is_restricted {
             return None;
         }
-        let user = self.access.account.as_ref().map(|account| &account.user);
+        let user = self.access.rules();
         let refusal = acl::authorize(user, args);
         if let Some(Refusal::Denied(denial)) = &refusal {
             let context = if is_queued { Context::Multi } else { Context::TopLevel };
@@ -74,17 +104,17 @@ impl ClientState {
     /// Whether a command is a subscription that the user may make on a Sentinel port.
     #[cold]
     pub fn may_follow_sentinel(&self, args: Arguments<'_>) -> bool {
-        self.access.account.as_ref().is_some_and(|it| it.user.permits_sentinel_subscription(args))
+        self.access.rules().is_some_and(|it| it.permits_sentinel_subscription(args))
     }
 
     /// Authorizes a request of any protocol. Returns the refusal, if any.
     pub fn authorize_request(&self, turn: &mut Turn<'_>, request: &Request<'_>) -> Option<Refusal> {
-        let account = match &self.access.account {
+        let user = match self.access.rules() {
             _ if matches!(request, Request::Auth { .. }) => return None,
-            Some(account) => account,
+            Some(user) => user,
             None => return Some(Refusal::LoginRequired),
         };
-        let denial = account.user.permits_request(request).err()?;
+        let denial = user.permits_request(request).err()?;
         self.note_denial(turn, self.user(), &denial, Context::TopLevel);
         Some(Refusal::Denied(denial))
     }
@@ -204,7 +234,13 @@ impl ClientState {
             let access = turn.server.users.delegate(&self.access, password);
             return access.map(|it| self.access = it).map_or(Login::Denied, |()| Login::Done);
         }
-        let Some(secret_version) = shards::check_login(turn, password) else {
+        let Some(secret_version) = shards::check_login(
+            &turn.server.shards,
+            &turn.server.users,
+            turn.node,
+            turn.now.monotonic,
+            password,
+        ) else {
             turn.server.users.denials.note_login(GROUP_USER, &self.describe(), turn.now.wall_ms);
             return Login::Denied;
         };
@@ -223,7 +259,7 @@ impl ClientState {
         access: Access,
         now: Instant,
     ) -> Login {
-        let is_already = self.access.has_logged_in && self.access.user() == access.user();
+        let is_already = self.access.has_logged_in() && self.access.user() == access.user();
         let quota = if is_already {
             self.access.quota.take()
         } else {
@@ -234,7 +270,8 @@ impl ClientState {
             }
             quota
         };
-        self.access = Access { quota, ..access };
+        self.access = access;
+        self.access.quota = quota;
         kvorum_crash::set_user(self.id, self.user());
         Login::Done
     }
@@ -278,8 +315,8 @@ impl ClientState {
             Some(PasswordCheck::Asked(asked)) if asked == digest => {}
             _ => {
                 let ticket = Ticket { connection: self.id, digest };
-                let account = users.account(words[2]);
-                let hashes = account.iter().flat_map(|account| account.user.passwords());
+                let user = str::from_utf8(words[2]).ok().and_then(|name| users.get(name));
+                let hashes = user.iter().flat_map(|user| user.passwords());
                 let hashes = hashes.map(Into::into).collect();
                 let modifiers = modifiers.iter().map(|word| word.to_vec()).collect();
                 users.logins.prepare(Job::Prepare { ticket, modifiers, hashes });

@@ -1,5 +1,5 @@
 //! A point-in-time copy of everything that the monitoring endpoints show: the client-visible
-//! [status](super::facts) and further details, owned so that another thread can keep it.
+//! [status](crate::request::facts) and further details, owned so that another thread can keep it.
 
 use std::time::Duration;
 
@@ -7,10 +7,11 @@ use kvorum_commands::{Mode, VersionFacts};
 use kvorum_protocol::facts::{NodeRole, StatsFacts};
 use kvorum_protocol::{NodeId, Role, shards};
 
-use super::facts::{client_address, stats_facts, with_cluster};
-use super::latencies::Latencies;
-use crate::frontends::etcd::EtcdReport;
+use crate::discovery::client_address;
+use crate::request::facts::{stats_facts, with_cluster};
 use crate::request::{Baseline, Turn};
+use crate::service::ServiceReport;
+use crate::stats::latencies::Latencies;
 use crate::stats::process::ProcessUse;
 use crate::workers::archive::ArchiveStatus;
 
@@ -59,8 +60,8 @@ pub struct Report {
     pub slowed_total: u64,
     /// How long writes have waited for lagging voters.
     pub throttled_time: Duration,
-    /// The numbers of the etcd port, if the node has one.
-    pub etcd: Option<EtcdReport>,
+    /// The numbers of the services.
+    pub services: ServiceReport,
     /// The archive's status; `None` without `--archive-dir`.
     pub archive: Option<ArchiveStatus>,
     /// The groups and moves; `None` if the cluster is not sharded.
@@ -101,19 +102,18 @@ pub struct CopyReport {
 
 impl Report {
     /// Captures the current status.
-    pub fn new(turn: &Turn<'_>) -> Report {
+    pub fn new(turn: &Turn<'_>, services: ServiceReport) -> Report {
         let (node, server) = (&turn.node, &turn.server);
         let state = node.state();
         let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
         let relaxed = server.config.relaxed(node.voters().len());
-        let etcd_watch_bytes = server.etcd.as_ref().map_or(0, |etcd| etcd.watch_bytes(node));
         let bytes = [
             ("keys", state.store.bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),
             ("history", state.history.bytes()),
             ("buffers", server.buffers.bytes()),
             ("log", node.log_memory_bytes()),
-            ("watches", turn.watchers.bytes() + etcd_watch_bytes),
+            ("watches", turn.watchers.bytes() + services.watch_bytes),
         ];
         with_cluster(turn, Mode::Standalone, |cluster| Report {
             id: cluster.node_id,
@@ -137,7 +137,7 @@ impl Report {
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
             throttled_time: turn.node.throttled_time(),
-            etcd: server.etcd.as_ref().and_then(|etcd| etcd.report(node)),
+            services,
             archive: turn.group.archive,
             shards: state.store.record().map(|_| node.shard_status()),
             suspension: node.suspension(),
@@ -154,7 +154,7 @@ fn members(turn: &Turn<'_>) -> Vec<MemberReport> {
         MemberReport {
             id: member.id,
             is_voter: member.role == Role::Voter,
-            address: client_address(turn, member.id).unwrap_or_default().to_owned(),
+            address: client_address(turn.directory(), member.id).unwrap_or_default().to_owned(),
             is_reachable: node.is_reachable(member.id),
             http_port: turn.peers.and_then(|peers| peers.http_port(member.id)),
             copy: progress.map(|progress| {

@@ -5,12 +5,12 @@
 use std::io::IoSlice;
 use std::ops::{Deref, DerefMut};
 
+use kvorum_state::store::Item;
+use kvorum_state::zero_copy::Lent;
 use mio::net::TcpStream;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
 use super::pipe::Pipe;
-use kvorum_state::store::Item;
-use kvorum_state::zero_copy::Lent;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const DIRECT_BYTES_MIN: usize = 64 << 10;

@@ -7,11 +7,13 @@ use std::collections::{BTreeSet, HashMap};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use super::Routing;
-use crate::connection::Connection;
-use crate::console;
-use crate::request::Turn;
 use kvorum_core::Instant;
+
+use crate::request::{ClientView, Turn};
+use crate::shards::Routing;
+
+/// The name of the console's connections, which a split does not break.
+pub const CONSOLE_NAME: &str = "console";
 
 /// How long a client is listed after its last request.
 const LISTED_FOR: Duration = Duration::from_secs(5 * 60);
@@ -28,10 +30,10 @@ struct Client {
 }
 
 impl Client {
-    fn of(connection: &Connection) -> Option<Client> {
-        let client = connection.client();
-        let name = connection.frontend().resp().map_or("", |resp| resp.state().name());
-        let would_break = !client.routing.is_aware() && name != console::CLIENT_NAME;
+    fn of(connection: &ClientView<'_>) -> Option<Client> {
+        let client = connection.client;
+        let name = connection.resp.map_or("", |state| state.name());
+        let would_break = !client.routing.is_aware() && name != CONSOLE_NAME;
         (client.has_used_data && would_break).then(|| Client {
             address: client.peer.ip().to_canonical(),
             name: name.to_owned(),
@@ -55,10 +57,10 @@ pub struct ClosedClients(HashMap<Client, Instant>);
 
 impl ClosedClients {
     /// Records a closed connection. In a full table, it replaces the oldest client.
-    pub fn note(&mut self, connection: &Connection) {
+    pub fn note(&mut self, connection: &ClientView<'_>) {
         let Some(client) = Client::of(connection) else { return };
         let last = self.0.entry(client).or_default();
-        *last = connection.client().served_at.max(*last);
+        *last = connection.client.served_at.max(*last);
         if self.0.len() > CLIENTS_MAX
             && let Some((oldest, _)) = self.0.iter().min_by_key(|(_, last)| **last)
         {
@@ -70,12 +72,13 @@ impl ClosedClients {
 /// Returns one line for each client: `addr=10.0.0.7 name=shop kind=resp`.
 pub(super) fn list(turn: &Turn<'_>) -> Vec<String> {
     let is_recent = |last: Instant| turn.now.monotonic.since(last) < LISTED_FOR;
-    let open = turn.clients.iter().filter(|connection| {
-        is_recent(connection.client().served_at)
-            || turn.watchers.has(connection.id())
-            || turn.waiters.has(connection.id())
+    let open = turn.clients.others().filter(|connection| {
+        is_recent(connection.client.served_at)
+            || turn.watchers.has(connection.client.id)
+            || turn.waiters.has(connection.client.id)
     });
-    let closed = turn.server.shards.closed_clients.0.iter().filter(|(_, last)| is_recent(**last));
-    let clients = open.filter_map(Client::of).chain(closed.map(|(client, _)| client.clone()));
+    let closed = turn.server.closed_clients.0.iter().filter(|(_, last)| is_recent(**last));
+    let clients =
+        open.filter_map(|it| Client::of(&it)).chain(closed.map(|(client, _)| client.clone()));
     clients.collect::<BTreeSet<_>>().iter().take(CLIENTS_MAX).map(Client::describe).collect()
 }

@@ -6,14 +6,15 @@ use kvorum_commands::{CommandNumber, Mode, describe_node};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ClusterMark, MemberList, MembersLine, NodeId, Response, shards};
 
-use super::facts::{client_address, with_cluster, with_facts};
+use super::facts::{with_cluster, with_facts};
+use crate::discovery::client_address;
 use crate::peer::Peers;
 use crate::request::{ClientState, Turn};
 
 /// Answers WHO_IS_LEADER with the leader's client address, if known.
 pub fn leader<'t>(turn: &'t Turn<'_>) -> Response<'t> {
     let leader = turn.node.status().leader;
-    Response::Leader(leader.and_then(|leader| client_address(turn, leader)))
+    Response::Leader(leader.and_then(|leader| client_address(turn.directory(), leader)))
 }
 
 /// Answers STATUS, using the turn's scratch buffer.
@@ -26,7 +27,7 @@ pub fn status<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
 pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
     let mut members = turn.node.members().members().to_vec();
     for member in &mut members {
-        if let Some(address) = client_address(turn, member.id) {
+        if let Some(address) = client_address(turn.directory(), member.id) {
             address.clone_into(&mut member.client);
         }
     }

@@ -18,12 +18,12 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::peer::Secret;
+use kvorum_tls::ServerConfig;
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
-use super::certificates::Loaded;
 use crate::logging::{AuditFile, Tone, finish, say_event};
-use crate::peer::{SecretError, read_password, read_secret};
+use crate::peer::{SecretError, Security, read_password, read_secret};
 use crate::service_manager::{Reload, ServiceManager};
 use crate::workers::watchdog::Activity;
 
@@ -49,6 +49,15 @@ pub enum Control {
     UsePassword(Vec<u8>),
     /// The certificates and CAs for new TLS connections.
     UseCertificates(Loaded),
+}
+
+/// The TLS configurations for new connections.
+#[derive(Default)]
+pub struct Loaded {
+    /// For clients; `None` if client TLS is off.
+    pub clients: Option<Arc<ServerConfig>>,
+    /// For peers; `None` if peer TLS is off.
+    pub peers: Option<Security>,
 }
 
 /// The progress of a shutdown.

@@ -8,8 +8,7 @@ use mio::net::TcpStream;
 use super::long_reply::UnsentReply;
 use super::pipe::Pipe;
 use super::replies::Replies;
-use crate::pubsub::Frames;
-use crate::request::OUTBOX_BYTES_SOFT;
+use crate::output::{Frames, OUTBOX_BYTES_SOFT};
 
 /// An outbox larger than this is freed when it is empty.
 const KEPT_BYTES: usize = 256 << 10;
@@ -134,7 +133,7 @@ impl Outbox {
     }
 
     /// Appends a reply that is encoded while it is sent.
-    pub(super) fn push_long(&mut self, reply: UnsentReply) {
+    pub fn push_long(&mut self, reply: UnsentReply) {
         if !self.bytes.is_empty() {
             self.seal_buffer();
         }
@@ -361,7 +360,7 @@ mod tests {
     fn shared_messages_and_replies_are_sent_in_order() {
         use kvorum_protocol::resp::Version;
 
-        use crate::pubsub::{Fanout, OpenBuffers};
+        use crate::output::frames::{Fanout, OpenBuffers};
 
         let (mut pool, mut outbox) = (OutboxPool::default(), Outbox::default());
         let channels = [OpenBuffers::default(), OpenBuffers::default()];

@@ -1,0 +1,158 @@
+//! The limits that all connections share: their number, the memory of their buffers, the `quotas`
+//! of addresses and users, and the budget for `tls` handshakes.
+
+mod quotas;
+mod tls;
+
+use std::net::IpAddr;
+
+use kvorum_core::Instant;
+
+use crate::config::Config;
+use quotas::Quotas;
+
+pub use quotas::{QuotaHandle, network};
+pub use tls::{ClientTls, HANDSHAKE_MAX};
+
+/// The most that one turn reads from a connection, which also keeps turns fair.
+pub const READ_BUFFER_BYTES: usize = 128 << 10;
+
+/// The error for a connection beyond the node's limit.
+const TOO_MANY_CONNECTIONS: &str = "too many connections (--connections-max); try again later";
+
+/// The error for a connection beyond the per-address limit.
+const TOO_MANY_FROM_ADDRESS: &str =
+    "too many connections from this address (--connections-per-address-max); try again later";
+
+/// The error for a connection beyond the per-user limit.
+pub const TOO_MANY_OF_USER: &str =
+    "too many connections of this user (--connections-per-user-max); try again later";
+
+/// Admission control for new connections and logins.
+#[derive(Debug)]
+pub struct Admission {
+    /// The connection limit.
+    pub connections_max: usize,
+    /// The highest connection limit for which the process has file descriptors.
+    connections_ceiling: usize,
+    by_address: Quotas<IpAddr>,
+    by_user: Quotas<Box<str>>,
+}
+
+impl Admission {
+    /// Creates the state for a process with descriptors for `connections_max` clients.
+    pub fn new(config: &Config, connections_max: usize) -> Admission {
+        Admission {
+            connections_max,
+            connections_ceiling: connections_max,
+            by_address: Quotas::new(config.address_limits),
+            by_user: Quotas::new(config.user_limits),
+        }
+    }
+
+    /// Returns the highest connection limit that can be set at runtime.
+    pub fn connections_ceiling(&self) -> usize {
+        self.connections_ceiling
+    }
+
+    /// Registers a new connection beside `connected` others. Returns the handle on its address's
+    /// quota, and the reason for rejecting it, if any.
+    pub fn admit(
+        &mut self,
+        address: IpAddr,
+        connected: usize,
+        now: Instant,
+    ) -> (Option<QuotaHandle>, Option<&'static str>) {
+        let quota = self.by_address.join(network(address), now);
+        if connected >= self.connections_max {
+            return (quota, Some(TOO_MANY_CONNECTIONS));
+        }
+        let is_over_quota = quota.as_ref().is_some_and(QuotaHandle::exceeds_connection_limit);
+        (quota, is_over_quota.then_some(TOO_MANY_FROM_ADDRESS))
+    }
+
+    /// Registers a connection of `user`. Returns `None` without per-user limits.
+    pub fn join_user(&mut self, user: &str, now: Instant) -> Option<QuotaHandle> {
+        self.by_user.join(user.into(), now)
+    }
+}
+
+/// The sizes of the buffers of one connection, or of all.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct BufferSizes {
+    pub bytes: usize,
+    /// The part of `bytes` that is buffered because clients do not read.
+    pub unread_bytes: usize,
+    /// The commands of open transactions. Their limit is separate from that of other input, and a
+    /// quarter of it, because a transaction is copied several times on its way into the store.
+    pub queued_bytes: usize,
+}
+
+/// The memory of all connections' buffers. A `quota` is the memory that a client has left.
+#[derive(Debug)]
+pub struct BufferTotals {
+    /// The limit on unread output: `--client-output-max`.
+    pub output_max: usize,
+    /// The limit on all other buffers, which mostly hold incomplete requests.
+    input_max: usize,
+    sizes: BufferSizes,
+}
+
+impl BufferTotals {
+    /// Creates the totals of a server without connections.
+    pub fn new(config: &Config) -> BufferTotals {
+        BufferTotals {
+            output_max: config.client_output_bytes_max,
+            input_max: config.client_input_bytes_max,
+            sizes: BufferSizes::default(),
+        }
+    }
+
+    /// Replaces the sizes of one connection in the totals.
+    #[inline]
+    pub fn replace(&mut self, old: BufferSizes, new: BufferSizes) {
+        let all = &mut self.sizes;
+        all.bytes = all.bytes + new.bytes - old.bytes;
+        all.unread_bytes = all.unread_bytes + new.unread_bytes - old.unread_bytes;
+        all.queued_bytes = all.queued_bytes + new.queued_bytes - old.queued_bytes;
+    }
+
+    /// Returns the size of all buffers.
+    pub fn bytes(&self) -> usize {
+        self.sizes.bytes
+    }
+
+    /// Whether total unread output exceeds its limit. All clients must then read before being
+    /// served, and stalled ones are evicted.
+    #[inline]
+    pub fn is_over_output_max(&self) -> bool {
+        self.sizes.unread_bytes > self.output_max
+    }
+
+    /// Whether unread output exceeds twice its limit, so that clients that read are evicted too.
+    #[inline]
+    pub fn are_full(&self) -> bool {
+        self.sizes.unread_bytes / 2 > self.output_max
+    }
+
+    /// Returns how large a client's inbox, now `inbox_bytes`, may grow.
+    pub fn inbox_bytes_max(&self, quota: Option<usize>, inbox_bytes: usize) -> usize {
+        let left =
+            self.input_max.saturating_sub(self.sizes.bytes.saturating_sub(self.sizes.unread_bytes));
+        inbox_bytes + quota.map_or(left, |own| own.min(left))
+    }
+
+    /// Returns the size to which the memory allows a client's transaction to grow. `counted` is
+    /// its size at the last update.
+    pub fn transaction_bytes_max(&self, quota: Option<usize>, counted: usize) -> usize {
+        let left =
+            (self.input_max / 4).saturating_sub(self.sizes.queued_bytes.saturating_sub(counted));
+        quota.map_or(left, |own| own.min(left))
+    }
+
+    /// Whether a client must read all its replies before it is served.
+    #[inline]
+    pub fn has_no_capacity_for(&self, quota: Option<usize>) -> bool {
+        self.is_over_output_max() || quota == Some(0)
+    }
+}

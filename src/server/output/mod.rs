@@ -1,0 +1,16 @@
+//! The bytes that wait to be sent to a client. A frontend appends [`Replies`] to a connection's
+//! [`Outbox`], which also holds long replies and the [`Frames`] that subscribers share.
+
+mod frames;
+mod long_reply;
+mod outbox;
+mod pipe;
+mod replies;
+
+pub use frames::{Fanout, Frames, OpenBuffers};
+pub use long_reply::UnsentReply;
+pub use outbox::{Outbox, OutboxPool, Sent};
+pub use replies::Replies;
+
+/// A connection whose unsent replies hold more than this is not served until it reads.
+pub const OUTBOX_BYTES_SOFT: usize = 1 << 20;

@@ -1,0 +1,281 @@
+//! The server and one of its clients, as a service sees them.
+
+use kvorum_commands::AuditClass;
+use kvorum_core::{
+    Instant, Node, Options, Principal, ReadOutcome, Refusal, ReplyTo, TransferError, WriteOutcome,
+};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::{Change, ClusterId, Command, NodeId, Request, SnapshotRead};
+use kvorum_replica::Origin;
+
+use super::{Access, EtcdNeed, Histogram, Login, Unhashed};
+use crate::auth::Users;
+use crate::discovery::{self, Recorder, member_changes};
+use crate::request::{ClientState, Turn};
+use crate::stats::latencies::Group;
+use crate::workers::snapshots::SnapshotRequest;
+
+/// The server, for one step of a service.
+///
+/// A request takes a `tag`, under which [`on_reply`](super::Service::on_reply) gets its outcome. A
+/// write returns false if the core has no capacity now, and a refusal if it is not applied.
+pub struct Host<'a> {
+    turn: Turn<'a>,
+    service: u8,
+}
+
+impl<'a> Host<'a> {
+    pub fn new(turn: Turn<'a>, service: u8) -> Host<'a> {
+        Host { turn, service }
+    }
+
+    // The state
+
+    /// Returns the time of this turn.
+    pub fn now(&self) -> Instant {
+        self.turn.now.monotonic
+    }
+
+    /// Returns the core. Its state is up to date only after a [barrier](Host::barrier).
+    pub fn node(&self) -> &Node {
+        self.turn.node
+    }
+
+    pub fn users(&self) -> &Users {
+        &self.turn.server.users
+    }
+
+    pub fn cluster_id(&self) -> ClusterId {
+        self.turn.group.cluster_id
+    }
+
+    /// Whether another group of the store owns a slot.
+    pub fn is_split(&self) -> bool {
+        self.turn.server.shards.is_split()
+    }
+
+    /// See [`Node::retain_etcd_history`].
+    pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
+        self.turn.node.retain_etcd_history(revision)
+    }
+
+    // Requests
+
+    /// The core sees the writes and the reads of a service as two clients, so that a read never
+    /// waits for an unrelated write.
+    fn address(&self, tag: u32, reads: bool) -> ReplyTo {
+        let origin = Origin::Service(u16::from_be_bytes([self.service, reads.into()]));
+        ReplyTo { forwards: true, ..origin.reply_to(tag) }
+    }
+
+    /// Submits a write that is permitted for `principal`. A follower forwards it.
+    pub fn write(
+        &mut self,
+        tag: u32,
+        command: &Command<'_>,
+        principal: Option<Principal<'_>>,
+    ) -> Result<bool, Refusal> {
+        self.writer(tag, principal)(&mut self.turn.recorder().0, command)
+    }
+
+    fn writer<'p>(
+        &self,
+        tag: u32,
+        principal: Option<Principal<'p>>,
+    ) -> impl FnOnce(&mut Recorder<'_>, &Command<'_>) -> Result<bool, Refusal> + use<'p> {
+        let (to, options) = (self.address(tag, false), Options::default());
+        move |recorder, command| match recorder.node.write_as(
+            recorder.now,
+            to,
+            command,
+            &options,
+            principal,
+        ) {
+            WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Ok(true),
+            WriteOutcome::Later => Ok(false),
+            WriteOutcome::Refused(refusal) => Err(refusal),
+        }
+    }
+
+    /// Waits until this node has applied all writes that have completed by now.
+    pub fn barrier(&mut self, tag: u32) -> Result<ReadOutcome<'_>, Refusal> {
+        self.turn.node.etcd_barrier(self.turn.now, self.address(tag, true))
+    }
+
+    /// Requests a part of a snapshot, or else a new snapshot.
+    pub fn snapshot(&mut self, tag: u32, read: Option<SnapshotRead>) {
+        let to = self.address(tag, true);
+        let request = read.map_or(SnapshotRequest::Take(to), |it| SnapshotRequest::Read(to, it));
+        self.turn.group.request_snapshot(request);
+    }
+
+    // The members
+
+    /// Starts a transfer of leadership.
+    pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferError> {
+        self.turn.node.transfer(self.turn.now, Some(to)).map(drop)
+    }
+
+    /// Submits the write that passes the membership change with this `id` to the leader.
+    pub fn change_members(
+        &mut self,
+        tag: u32,
+        (id, change): (u64, &Change),
+        principal: Option<Principal<'_>>,
+    ) -> Result<bool, Refusal> {
+        let write = self.writer(tag, principal);
+        member_changes::request(&mut self.turn.recorder().0, id, change, write)
+    }
+
+    /// Returns the reason why the leader has refused that change, if it has.
+    pub fn member_refusal(&self, id: u64) -> Option<&str> {
+        member_changes::refusal(self.turn.directory(), id)
+    }
+
+    /// See [`discovery::etcd_address`].
+    pub fn etcd_address(&self, member: NodeId) -> Option<&str> {
+        discovery::etcd_address(self.turn.directory(), member)
+    }
+
+    /// See [`discovery::full_members`].
+    pub fn full_members(&self) -> impl Iterator<Item = NodeId> {
+        discovery::full_members(self.turn.directory())
+    }
+
+    /// See [`discovery::token_key`].
+    pub fn token_key(&self, member: NodeId) -> Option<&str> {
+        discovery::token_key(self.turn.directory(), member)
+    }
+
+    /// Submits the write of this node's key for tokens.
+    pub fn store_token_key(&mut self, tag: u32) -> Result<bool, Refusal> {
+        let write = self.writer(tag, None);
+        discovery::store_token_key(&mut self.turn.recorder().0, write)
+    }
+
+    // Statistics
+
+    /// Counts a request for the metrics and the rate limits.
+    pub fn count_request(&mut self) {
+        self.turn.server.counters.requests += 1;
+    }
+
+    /// Starts to time a request, and returns the stamp for [`end_timing`](Host::end_timing).
+    pub fn start_timing(&mut self, class: AuditClass) -> u32 {
+        self.turn.server.latencies.wait();
+        self.turn.server.latencies.stamp(Group::of_class(class))
+    }
+
+    pub fn end_timing(&mut self, stamp: u32) {
+        self.turn.server.latencies.complete(stamp);
+    }
+
+    /// Returns the latencies of writing and syncing the log.
+    pub fn sync_times(&self) -> Histogram {
+        self.turn.server.sync_times.histogram()
+    }
+
+    pub fn has_audit_log(&self) -> bool {
+        self.turn.server.observers.has_audit_log()
+    }
+}
+
+/// The node's end of a connection.
+#[derive(Debug)]
+pub struct Endpoint {
+    /// The remote and the local address.
+    pub addresses: [String; 2],
+    /// Whether the connection uses TLS.
+    pub is_secure: bool,
+    /// The user that the client's certificate names, who may not exist.
+    pub certified: Option<String>,
+}
+
+/// The connection that is being served.
+pub struct Client<'a> {
+    state: &'a mut ClientState,
+    pub endpoint: &'a Endpoint,
+}
+
+impl<'a> Client<'a> {
+    pub fn new(state: &'a mut ClientState, endpoint: &'a Endpoint) -> Client<'a> {
+        Client { state, endpoint }
+    }
+
+    pub fn reborrow(&mut self) -> Client<'_> {
+        Client::new(self.state, self.endpoint)
+    }
+
+    /// Returns the connection id.
+    pub fn id(&self) -> u64 {
+        self.state.id
+    }
+
+    /// Returns the user of its last login.
+    pub fn access(&self) -> &Access {
+        &self.state.access
+    }
+
+    /// Returns how far the `held` bytes of its incomplete requests may grow.
+    pub fn input_bytes_max(&self, host: &Host<'_>, held: usize) -> usize {
+        host.turn.server.buffers.inbox_bytes_max(self.state.memory_left(), held)
+    }
+
+    /// Returns the length of the output at which it must pause.
+    pub fn output_end(&self, host: &Host<'_>) -> usize {
+        host.turn.outbox_end
+    }
+
+    /// Checks a password. After `None`, the call must be repeated when the client is next served.
+    pub fn log_in(&mut self, host: &mut Host<'_>, name: &[u8], password: &[u8]) -> Option<Login> {
+        self.state.log_in(&mut host.turn, name, password)
+    }
+
+    /// Applies the quotas of a user to the connection, and makes `CLIENT LIST` show that user.
+    pub fn switch_user(&mut self, host: &mut Host<'_>, access: Access) -> Login {
+        self.state.switch_user(host.turn.server, access, host.turn.now.monotonic)
+    }
+
+    /// Returns an `ACL` command with hashes in place of its passwords, if it has any. The hashes
+    /// are reused until [`forget_hashes`](Client::forget_hashes).
+    pub fn hash_passwords<'s>(
+        &mut self,
+        host: &mut Host<'_>,
+        call: Call<'_>,
+        scratch: &'s mut Vec<u8>,
+    ) -> Result<Option<Call<'s>>, Unhashed> {
+        self.state.hash_passwords(&mut host.turn, call, scratch)
+    }
+
+    pub fn forget_hashes(&mut self) {
+        self.state.password_check = None;
+    }
+
+    /// Checks that a user may make a request, and logs a denial.
+    pub fn authorize(&self, host: &mut Host<'_>, access: &Access, request: &Request<'_>) -> bool {
+        self.state.authorize_as(&mut host.turn, access, request)
+    }
+
+    /// Like [`authorize`](Client::authorize), for the etcd keyspace.
+    pub fn authorize_etcd<'k>(
+        &self,
+        host: &mut Host<'_>,
+        access: &Access,
+        needs: impl IntoIterator<Item = EtcdNeed<'k>>,
+    ) -> bool {
+        self.state.authorize_etcd(&mut host.turn, access, needs)
+    }
+
+    /// Adds a call, given by its protocol, name and class, to the audit log.
+    pub fn audit(
+        &self,
+        host: &mut Host<'_>,
+        user: &str,
+        call: (&'static str, &'static str, AuditClass),
+        names: &[&[u8]],
+        outcome: &str,
+    ) {
+        let Turn { now, server, .. } = &mut host.turn;
+        server.observers.note_call(now, (user, self.state.peer), call, names, outcome);
+    }
+}
