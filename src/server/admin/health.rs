@@ -50,12 +50,12 @@ pub fn ready(view: &View) -> Vec<Check> {
         Some(ShutdownReason::Stopping) => Err("the node is stopping".into()),
         Some(ShutdownReason::Removed) => Err("the cluster has removed this node".into()),
     };
-    let leader = report.leader.map(|leader| format!("node {leader} is the leader"));
+    let leader = report.node.leader.map(|leader| format!("node {leader} is the leader"));
     let leader = leader.ok_or_else(|| "no leader is known".to_owned());
     // A restored group must be reachable for `kvorum shard add`.
     let suspension = report.suspension.filter(|cause| *cause != RESTORED);
     let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
-        Ok(()) => Ok(format!("served at index {}", report.applied)),
+        Ok(()) => Ok(format!("served at index {}", report.node.applied.0)),
         Err(Refusal::ReadTimeout) => {
             Err("the read timed out: no quorum responded, or this node lags".into())
         }

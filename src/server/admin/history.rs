@@ -67,7 +67,8 @@ impl History {
         if let Some(before) = self.last.back() {
             self.samples.push_back(sample(before, &now));
         }
-        self.lengths.push_back((now.status.report.last, now.status.snapshots.appended_bytes));
+        self.lengths
+            .push_back((now.status.report.node.last.0, now.status.snapshots.appended_bytes));
         self.last.push_back(now);
         if self.last.len() > 2 {
             self.last.pop_front();
@@ -87,7 +88,7 @@ impl History {
 
     /// Estimates the bytes of log after `index`.
     pub fn bytes_after(&self, index: u64, now: &ReactorStatus) -> u64 {
-        let (last, written) = (now.report.last, now.snapshots.appended_bytes);
+        let (last, written) = (now.report.node.last.0, now.snapshots.appended_bytes);
         if index >= last {
             return 0;
         }
@@ -134,8 +135,8 @@ fn sample(before: &Reading, now: &Reading) -> Sample {
     let report = &now.status.report;
     let memory: u64 = report.memory.iter().map(|(_, bytes)| bytes).sum();
     let replicas = report.members.iter().filter_map(|member| member.copy);
-    let lag = replicas.map(|replica| report.last.saturating_sub(replica.durable)).max();
-    let lag = lag.unwrap_or(report.committed.saturating_sub(report.applied));
+    let lag = replicas.map(|replica| report.node.last.0.saturating_sub(replica.durable)).max();
+    let lag = lag.unwrap_or(report.node.committed.0.saturating_sub(report.node.applied.0));
     [
         now.unix_s as f64,
         reads,

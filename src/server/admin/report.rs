@@ -3,12 +3,13 @@
 
 use std::time::Duration;
 
-use kvorum_commands::{Mode, VersionFacts};
-use kvorum_protocol::facts::{NodeRole, StatsFacts};
+use kvorum_commands::VersionFacts;
+use kvorum_core::NodeStatus;
+use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
 
 use crate::discovery::client_address;
-use crate::request::facts::{stats_facts, with_cluster};
+use crate::request::facts::stats_facts;
 use crate::request::{Baseline, Turn};
 use crate::service::ServiceReport;
 use crate::stats::latencies::Latencies;
@@ -20,20 +21,8 @@ use crate::workers::archive::ArchiveStatus;
 pub struct Report {
     /// This node.
     pub id: NodeId,
-    /// Its Raft role.
-    pub role: NodeRole,
-    /// The current term.
-    pub term: u64,
-    /// The leader, if known.
-    pub leader: Option<NodeId>,
-    /// The commit index.
-    pub committed: u64,
-    /// The last applied index.
-    pub applied: u64,
-    /// The last log index.
-    pub last: u64,
-    /// The last locally durable index.
-    pub durable: u64,
+    /// Its role, term, leader and log indexes.
+    pub node: NodeStatus,
     /// All members, including this node.
     pub members: Vec<MemberReport>,
     /// The cluster version.
@@ -115,15 +104,9 @@ impl Report {
             ("log", node.log_memory_bytes()),
             ("watches", turn.watchers.bytes() + services.watch_bytes),
         ];
-        with_cluster(turn, Mode::Standalone, |cluster| Report {
-            id: cluster.node_id,
-            role: cluster.role,
-            term: cluster.term.0,
-            leader: cluster.leader.map(|leader| leader.node_id),
-            committed: cluster.commit.0,
-            applied: cluster.applied.0,
-            last: cluster.last.0,
-            durable: cluster.durable.0,
+        Report {
+            id: node.config().id,
+            node: node.status(),
             members: members(turn),
             versions: node.version_facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
@@ -141,7 +124,7 @@ impl Report {
             archive: turn.group.archive,
             shards: state.store.record().map(|_| node.shard_status()),
             suspension: node.suspension(),
-        })
+        }
     }
 }
 

@@ -1,5 +1,6 @@
 //! The status page's data, as JSON. Times are in seconds, sizes in bytes.
 
+use kvorum_protocol::facts::NodeRole;
 use kvorum_protocol::shards::Status;
 use serde_json::{Value, json};
 
@@ -55,11 +56,11 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         report.members.iter().map(|member| self::member(member, status, history)).collect();
     let mut node = json!({
         "id": report.id.0,
-        "role": report.role.word(),
-        "term": report.term,
-        "leader": report.leader.map(|leader| leader.0),
+        "role": NodeRole::from(report.node.role).word(),
+        "term": report.node.term.0,
+        "leader": report.node.leader.map(|leader| leader.0),
         "members": members,
-        "behind": report.committed.saturating_sub(report.applied),
+        "behind": report.node.committed.0.saturating_sub(report.node.applied.0),
         "keys": report.stats.keys,
         "connections": report.stats.connected_clients,
         "connections_max": report.connections_max,
@@ -79,7 +80,7 @@ fn member(member: &MemberReport, status: &ReactorStatus, history: &History) -> V
         json!({
             "here": copy.is_here,
             "silent": copy.silent.map(|silent| silent.as_secs_f64()),
-            "lag": status.report.last.saturating_sub(copy.durable),
+            "lag": status.report.node.last.0.saturating_sub(copy.durable),
             "lag_bytes": history.bytes_after(copy.durable, status),
         })
     });

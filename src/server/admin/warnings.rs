@@ -3,10 +3,11 @@
 
 use std::time::Duration;
 
+use kvorum_core::shards::without_code;
+
 use super::pages::View;
 use crate::admin::query::ReactorStatus;
 use crate::workers::archive::ArchiveStatus;
-use kvorum_core::shards::without_code;
 
 /// The log needs space to grow, and a new snapshot needs space beside the old one.
 const DISK_FREE_PERCENT_MIN: u64 = 10;
@@ -81,7 +82,7 @@ pub fn warnings(view: &View) -> Vec<Warning> {
 
 fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) {
     let report = &status.report;
-    if report.leader.is_none() {
+    if report.node.leader.is_none() {
         warn(
             "No leader: writes and linearizable reads fail".into(),
             "A majority of the voters must be running and able to reach each other's peer ports. \
@@ -150,7 +151,8 @@ fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str
     let report = &status.report;
     for member in &report.members {
         let id = member.id;
-        let lag = member.copy.map_or(0, |replica| report.last.saturating_sub(replica.durable));
+        let lag =
+            member.copy.map_or(0, |replica| report.node.last.0.saturating_sub(replica.durable));
         if !member.is_reachable {
             warn(
                 format!("Node {id} is unreachable"),

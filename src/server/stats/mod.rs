@@ -1,4 +1,4 @@
-//! Counters, latencies and observers, for INFO, MONITOR, the audit log and the monitoring endpoints.
+//! Counters, latencies and observers, for INFO, MONITOR, the audit log and the metrics.
 //!
 //! [`Counters`] counts requests, [`observers`] inspect them, and [`latencies`] times them.
 

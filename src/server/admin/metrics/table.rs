@@ -103,13 +103,13 @@ const CLUSTER: [Metric; 20] = [
         source.report().for_each(|report| out.one(report.id));
     }),
     gauge("kvorum_has_leader", "Whether this node has a leader.", |source, out| {
-        source.report().for_each(|report| out.one(u8::from(report.leader.is_some())));
+        source.report().for_each(|report| out.one(u8::from(report.node.leader.is_some())));
     }),
     gauge("kvorum_is_leader", "Whether this node is the leader.", |source, out| {
-        source.report().for_each(|report| out.one(u8::from(report.leader == Some(report.id))));
+        source.report().for_each(|report| out.one(u8::from(report.node.leader == Some(report.id))));
     }),
     gauge("kvorum_term", "Current Raft term.", |source, out| {
-        source.report().for_each(|report| out.one(report.term));
+        source.report().for_each(|report| out.one(report.node.term.0));
     }),
     counter(
         "kvorum_leader_changes_total",
@@ -124,23 +124,23 @@ const CLUSTER: [Metric; 20] = [
         }
     }),
     gauge("kvorum_last_index", "Index of the last entry in this node's log.", |source, out| {
-        source.report().for_each(|report| out.one(report.last));
+        source.report().for_each(|report| out.one(report.node.last.0));
     }),
     gauge(
         "kvorum_durable_index",
         "Index of the last entry that is durable on this node.",
         |source, out| {
-            source.report().for_each(|report| out.one(report.durable));
+            source.report().for_each(|report| out.one(report.node.durable.0));
         },
     ),
     gauge("kvorum_committed_index", "Commit index of this node.", |source, out| {
-        source.report().for_each(|report| out.one(report.committed));
+        source.report().for_each(|report| out.one(report.node.committed.0));
     }),
     gauge(
         "kvorum_applied_index",
         "Index of the last entry that this node has applied.",
         |source, out| {
-            source.report().for_each(|report| out.one(report.applied));
+            source.report().for_each(|report| out.one(report.node.applied.0));
         },
     ),
     gauge(
@@ -156,7 +156,7 @@ const CLUSTER: [Metric; 20] = [
         "kvorum_member_lag_entries",
         "Replication lag of a member: entries that it has not stored durably. Leader only.",
         |source, out| {
-            let last = source.report().map(|report| report.last).next().unwrap_or_default();
+            let last = source.report().map(|report| report.node.last.0).next().unwrap_or_default();
             for (id, replica) in replicas(source) {
                 out.labeled("member", id, last.saturating_sub(replica.durable));
             }
