@@ -3,19 +3,18 @@
 
 use std::env;
 use std::ffi::{OsStr, OsString};
-use std::fmt;
 use std::fs::File;
 use std::io::{self, Read as _, Write as _};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
+use kvorum_client::{Identity, Login, Options, Tls};
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
+use kvorum_server::config::Config;
 use rustix::termios::{LocalModes, OptionalActions, tcgetattr, tcsetattr};
 
-use super::address::UrlSettings;
-use kvorum_client::{Identity, Login, Options, Tls};
-use kvorum_server::config::Config;
+use crate::address::UrlSettings;
 
 /// Holds the user name.
 const USER: &str = "KVORUM_USER";
@@ -107,42 +106,21 @@ fn switch(word: &str) -> Result<Switch, String> {
 }
 
 /// The reason that no password could be read.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum PasswordError {
-    /// The file cannot be read.
+    #[error("cannot read the password file {0}: {1}")]
     File(PathBuf, io::Error),
-    /// The file contains no password.
+    #[error("{0}: the first line is empty; put the password there")]
     Empty(PathBuf),
-    /// The first line of the file is too long for a password.
+    #[error("{0}: the password is longer than {PASSWORD_BYTES_MAX} bytes; use a shorter one")]
     Long(PathBuf),
-    /// No password was given for this user, and there is no terminal to prompt on.
+    #[error(
+        "no password for user {0} and no terminal to prompt on; use --password-file or set \
+         KVORUM_PASSWORD"
+    )]
     NoTerminal(String),
-    /// The prompt failed or was cancelled.
+    #[error("no password was entered: {0}")]
     Prompt(io::Error),
-}
-
-impl fmt::Display for PasswordError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PasswordError::File(path, error) => {
-                write!(f, "cannot read the password file {}: {error}", path.display())
-            }
-            PasswordError::Empty(path) => {
-                write!(f, "{}: the first line is empty; put the password there", path.display())
-            }
-            PasswordError::Long(path) => write!(
-                f,
-                "{}: the password is longer than {PASSWORD_BYTES_MAX} bytes; use a shorter one",
-                path.display()
-            ),
-            PasswordError::NoTerminal(user) => write!(
-                f,
-                "no password for user {user} and no terminal to prompt on; use --password-file or \
-                 set KVORUM_PASSWORD"
-            ),
-            PasswordError::Prompt(error) => write!(f, "no password was entered: {error}"),
-        }
-    }
 }
 
 impl AccessFlags {

@@ -1,14 +1,14 @@
 //! `kvorum certificates`.
 
 use std::borrow::Cow;
-use std::fmt;
 use std::fs::{self, DirBuilder, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use super::Error;
 use kvorum_tls::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
+
+use crate::Error;
 
 /// The validity of the CA, which outlasts the certificates that it signs.
 const CA_DAYS: u32 = 20 * 365;
@@ -47,46 +47,25 @@ pub(super) struct NewFlags {
 }
 
 /// The reason that no certificate was created.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum CertificatesError {
+    #[error("{path}: {source}")]
     File { path: PathBuf, source: io::Error },
+    #[error("{0}: the file exists, and nothing is overwritten; move it away first")]
     Exists(PathBuf),
+    #[error("{path}: cannot load the CA certificate and key: {source}")]
     CertificateAuthority { path: PathBuf, source: SigningError },
+    #[error("--host '{}': give a name or an address, without a port", .0.escape_debug())]
     Host(String),
+    #[error("--user '{}': not a valid user name", .0.escape_debug())]
     User(String),
+    #[error("cannot sign the certificate: {0}")]
     Signing(SigningError),
-}
-
-impl fmt::Display for CertificatesError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            CertificatesError::File { path, source } => write!(f, "{}: {source}", path.display()),
-            CertificatesError::Exists(path) => {
-                write!(
-                    f,
-                    "{}: the file exists, and nothing is overwritten; move it away first",
-                    path.display()
-                )
-            }
-            CertificatesError::CertificateAuthority { path, source } => {
-                write!(f, "{}: cannot load the CA certificate and key: {source}", path.display())
-            }
-            CertificatesError::Host(host) => write!(
-                f,
-                "--host '{}': give a name or an address, without a port",
-                host.escape_debug()
-            ),
-            CertificatesError::User(name) => {
-                write!(f, "--user '{}': not a valid user name", name.escape_debug())
-            }
-            CertificatesError::Signing(error) => write!(f, "cannot sign the certificate: {error}"),
-        }
-    }
 }
 
 pub(super) fn run(command: &CertificatesCommand) -> Result<(), Error> {
     let CertificatesCommand::New(flags) = command;
-    let made = make(flags).map_err(Error::Certificates)?;
+    let made = make(flags).map_err(|error| Error::Command(error.into()))?;
     Ok(io::stdout().write_all(made.as_bytes())?)
 }
 

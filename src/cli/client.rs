@@ -7,17 +7,16 @@ use std::io::{self, Read as _, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
+use kvorum_client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::shards::{hash_slot, parse_moved};
 use serde_json::json;
 
-use super::Error;
-use super::json::{JsonFlag, with_bytes};
-use super::list::warn_if_pattern;
-use super::lock::{LOCK_NAME, LOCK_TOKEN};
-use super::servers::{ClientError, ClientFlags, invalid};
-use kvorum_client::{Check, Client, Command, SetOptions, SetOutcome, Ttl, Value};
+use crate::Error;
+use crate::list::warn_if_pattern;
+use crate::output::{JsonFlag, with_bytes};
+use crate::servers::{ClientError, ClientFlags, invalid};
 
 /// The limits on the keys that `delete --prefix` sends in one request.
 const DELETE_BATCH_KEYS: usize = 1000;
@@ -327,6 +326,10 @@ fn delete_batch(client: &Client, keys: &[Vec<u8>]) -> Result<u64, kvorum_client:
     }
     Ok(count.into())
 }
+
+/// The environment variables that name the command's lock.
+pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
+pub(super) const LOCK_TOKEN: &str = "KVORUM_LOCK_TOKEN";
 
 #[cfg(test)]
 mod tests {

@@ -1,86 +1,89 @@
 //! The errors of the commands, with their messages and exit codes.
 
 use std::ffi::OsString;
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use kvorum_protocol::LogIndex;
-
-use super::servers::ClientError;
-use super::{backup, certificates, pairs, restore, usage};
 use kvorum_bench::BenchError;
+use kvorum_protocol::LogIndex;
 use kvorum_server::ServeError;
 use kvorum_server::config::ConfigError;
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::SnapshotError;
 use kvorum_storage::wal::WalError;
 
+use crate::output::counted;
+use crate::servers::ClientError;
+
 /// The reason that a command failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum Error {
+    #[error("{}", one_line(.0))]
     Usage(clap::Error),
-    Config(ConfigError),
+    #[error("{0}")]
+    Config(#[from] ConfigError),
+    #[error("{0}")]
     Serve(ServeError),
-    Client(ClientError),
+    #[error("{0}")]
+    Client(#[from] ClientError),
+    #[error("{0}")]
     Bench(BenchError),
+    #[error("{0}")]
     Wal(WalError),
-    Archive(ArchiveError),
-    Snapshot(SnapshotError),
-    Backup(backup::BackupError),
-    Restore(restore::RestoreError),
-    Import(pairs::ImportError),
-    /// An import, export, comparison or conversion failed.
-    Migration(Box<dyn std::error::Error + Send + Sync>),
-    Certificates(certificates::CertificatesError),
-    /// A command is invalid for the store, and has changed nothing.
+    #[error("{0}")]
+    Archive(#[from] ArchiveError),
+    #[error("{0}")]
+    Snapshot(#[from] SnapshotError),
+    /// The error of one subcommand.
+    #[error("{0}")]
+    Command(Box<dyn std::error::Error + Send + Sync>),
+    /// The command is invalid, and has changed nothing.
+    #[error("{0}")]
     Refused(String),
-    /// A move or another change of a sharded store has failed.
+    #[error("{0}")]
     Shard(String),
-    /// The key or user does not exist.
+    #[error("NOT_FOUND")]
     NotFound,
-    /// The key's version does not match the condition.
+    #[error("CONFLICT version={0}")]
     Conflict(LogIndex),
     /// The lock is held by another process. Holds its value, if known.
+    #[error(
+        "LOCKED{}",
+        .0.as_ref().map_or(String::new(), |it| format!(" by {}", it.escape_ascii()))
+    )]
     Locked(Option<Vec<u8>>),
-    /// A child command cannot be run.
-    Start {
-        program: OsString,
-        source: io::Error,
-    },
+    #[error("cannot run {}: {source}", .program.display())]
+    Start { program: OsString, source: io::Error },
     /// The exit code of a failure that this command or its child has already printed.
+    #[error("the command exited with code {0}")]
     Exited(u8),
-    /// Some nodes did not answer. The output shows which.
+    #[error("the request failed on at least one server")]
     Unreachable,
-    /// A demo node failed to start.
-    Demo {
-        id: u16,
-        last_line: String,
-    },
-    /// A requested port cannot be bound.
-    Port {
-        port: u16,
-        source: io::Error,
-    },
-    /// There is no password for a new user.
+    #[error("node {id} failed to start: {last_line}")]
+    Demo { id: u16, last_line: String },
+    #[error("cannot listen on port {port}: {source}; choose another --port")]
+    Port { port: u16, source: io::Error },
+    #[error("no password for user {0} and no terminal to prompt on; use --new-password-file")]
     NoPassword(String),
-    /// The user to add already exists.
+    #[error("user {0} already exists; change it with `kvorum user set {0}`")]
     UserExists(String),
     /// No server was reachable. Holds the prompt's error line.
+    #[error("{}", .0.strip_prefix("ERROR ").unwrap_or(.0))]
     NotConnected(String),
-    /// The number of piped requests that failed.
+    #[error("{} failed", counted(*.0, "request", "requests"))]
     Failed(u64),
-    /// The man pages cannot be written.
-    Manual {
-        directory: PathBuf,
-        source: io::Error,
-    },
-    /// The terminal cannot be used.
+    #[error("cannot write the man pages to {directory}: {source}")]
+    Manual { directory: PathBuf, source: io::Error },
+    #[error("cannot use the terminal: {0}")]
     Terminal(io::Error),
     /// The leadership transfer timed out. Holds the last known leader.
-    TransferTimeout(Option<String>),
-    Output(io::Error),
+    #[error("the leadership transfer timed out: {0}; try again")]
+    TransferTimeout(String),
+    #[error("the cluster has no leader; try again")]
+    NoLeader,
+    #[error("cannot write to standard output: {0}")]
+    Output(#[from] io::Error),
 }
 
 impl Error {
@@ -89,97 +92,9 @@ impl Error {
             Error::Usage(_) | Error::Config(_) | Error::Refused(_) => ExitCode::from(2),
             Error::Client(error) if error.is_wrong_usage() => ExitCode::from(2),
             Error::Bench(error) if error.is_usage() => ExitCode::from(2),
-            Error::Restore(restore::RestoreError::Members(_)) => ExitCode::from(2),
             Error::Exited(code) => ExitCode::from(*code),
-            Error::Serve(_)
-            | Error::Client(_)
-            | Error::Bench(_)
-            | Error::Wal(_)
-            | Error::Archive(_)
-            | Error::Snapshot(_)
-            | Error::Backup(_)
-            | Error::Restore(_)
-            | Error::Import(_)
-            | Error::Migration(_)
-            | Error::Certificates(_)
-            | Error::Shard(_)
-            | Error::NotFound
-            | Error::Conflict(_)
-            | Error::Locked(_)
-            | Error::Start { .. }
-            | Error::NoPassword(_)
-            | Error::UserExists(_)
-            | Error::Unreachable
-            | Error::NotConnected(_)
-            | Error::Failed(_)
-            | Error::Terminal(_)
-            | Error::Manual { .. }
-            | Error::Demo { .. }
-            | Error::Port { .. }
-            | Error::TransferTimeout(_)
-            | Error::Output(_) => ExitCode::FAILURE,
+            _ => ExitCode::FAILURE,
         }
-    }
-}
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Usage(error) => f.write_str(&usage::one_line(error)),
-            Error::Config(error) => error.fmt(f),
-            Error::Serve(error) => error.fmt(f),
-            Error::Client(error) => error.fmt(f),
-            Error::Bench(error) => error.fmt(f),
-            Error::Wal(error) => error.fmt(f),
-            Error::Archive(error) => error.fmt(f),
-            Error::Snapshot(error) => error.fmt(f),
-            Error::Backup(error) => error.fmt(f),
-            Error::Restore(error) => error.fmt(f),
-            Error::Import(error) => error.fmt(f),
-            Error::Migration(error) => error.fmt(f),
-            Error::Certificates(error) => error.fmt(f),
-            Error::Refused(message) | Error::Shard(message) => f.write_str(message),
-            Error::NotFound => f.write_str("NOT_FOUND"),
-            Error::NoPassword(name) => write!(
-                f,
-                "no password for user {name} and no terminal to prompt on; use --new-password-file"
-            ),
-            Error::UserExists(name) => {
-                write!(f, "user {name} already exists; change it with `kvorum user set {name}`")
-            }
-            Error::Conflict(version) => write!(f, "CONFLICT version={version}"),
-            Error::Locked(None) => f.write_str("LOCKED"),
-            Error::Locked(Some(holder)) => write!(f, "LOCKED by {}", holder.escape_ascii()),
-            Error::Start { program, source } => {
-                write!(f, "cannot run {}: {source}", program.display())
-            }
-            Error::Exited(code) => write!(f, "the command exited with code {code}"),
-            Error::Unreachable => f.write_str("the request failed on at least one server"),
-            Error::NotConnected(line) => f.write_str(line.strip_prefix("ERROR ").unwrap_or(line)),
-            Error::Failed(1) => f.write_str("1 request failed"),
-            Error::Failed(count) => write!(f, "{count} requests failed"),
-            Error::Manual { directory, source } => {
-                write!(f, "cannot write the man pages to {}: {source}", directory.display())
-            }
-            Error::Terminal(error) => write!(f, "cannot use the terminal: {error}"),
-            Error::Demo { id, last_line } => {
-                write!(f, "node {id} failed to start: {last_line}")
-            }
-            Error::Port { port, source } => {
-                write!(f, "cannot listen on port {port}: {source}; choose another --port")
-            }
-            Error::TransferTimeout(Some(view)) => {
-                write!(f, "the leadership transfer timed out: {view}; try again")
-            }
-            Error::TransferTimeout(None) => f.write_str("the cluster has no leader; try again"),
-            Error::Output(error) => write!(f, "cannot write to standard output: {error}"),
-        }
-    }
-}
-
-impl From<ConfigError> for Error {
-    fn from(error: ConfigError) -> Error {
-        Error::Config(error)
     }
 }
 
@@ -189,12 +104,6 @@ impl From<ServeError> for Error {
             ServeError::Config(error) => Error::Config(error),
             error => Error::Serve(error),
         }
-    }
-}
-
-impl From<ClientError> for Error {
-    fn from(error: ClientError) -> Error {
-        Error::Client(error)
     }
 }
 
@@ -216,38 +125,15 @@ impl From<WalError> for Error {
     }
 }
 
-impl From<SnapshotError> for Error {
-    fn from(error: SnapshotError) -> Error {
-        Error::Snapshot(error)
-    }
-}
-
-impl From<backup::BackupError> for Error {
-    fn from(error: backup::BackupError) -> Error {
-        Error::Backup(error)
-    }
-}
-
-impl From<ArchiveError> for Error {
-    fn from(error: ArchiveError) -> Error {
-        Error::Archive(error)
-    }
-}
-
-impl From<restore::RestoreError> for Error {
-    fn from(error: restore::RestoreError) -> Error {
-        Error::Restore(error)
-    }
-}
-
-impl From<pairs::ImportError> for Error {
-    fn from(error: pairs::ImportError) -> Error {
-        Error::Import(error)
-    }
-}
-
-impl From<io::Error> for Error {
-    fn from(error: io::Error) -> Error {
-        Error::Output(error)
-    }
+/// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.
+pub fn one_line(error: &clap::Error) -> String {
+    let message = error.render().to_string();
+    let (problem, usage) = message.split_once("Usage:").unwrap_or((&message, "kvorum"));
+    let lines = problem.lines().map(str::trim);
+    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("For more information"));
+    let problem = lines.collect::<Vec<_>>().join(" ").replace(" tip:", "; tip:");
+    let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
+    let usage = usage.trim_start().lines().next().unwrap_or_default();
+    let command = usage.split(' ').take_while(is_name).collect::<Vec<_>>().join(" ");
+    format!("{} (see '{command} --help')", problem.strip_prefix("error: ").unwrap_or(&problem))
 }

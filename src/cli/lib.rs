@@ -13,17 +13,12 @@ mod certificates;
 mod client;
 mod demo;
 mod error;
-mod json;
 mod list;
 mod lock;
 mod manual;
 mod member;
 mod migrate;
-mod pair;
-mod pairs;
-mod part;
-mod partial;
-mod progress;
+mod output;
 mod prompt;
 mod repair;
 mod restore;
@@ -31,9 +26,9 @@ mod serve;
 mod servers;
 mod shard;
 mod snapshot;
+mod snapshot_file;
 mod status;
 mod supervisor;
-mod table;
 mod top;
 mod transfer;
 mod usage;
@@ -217,10 +212,10 @@ enum Command {
     /// first server that responds. FILE appears only after it is complete and verified.
     Backup(backup::BackupFlags),
     Restore(restore::RestoreFlags),
-    Recover(pairs::RecoverFlags),
-    Export(pairs::ExportFlags),
-    Import(pairs::ImportFlags),
-    Verify(migrate::verify::VerifyFlags),
+    Recover(migrate::RecoverFlags),
+    Export(migrate::ExportFlags),
+    Import(migrate::ImportFlags),
+    Verify(migrate::live::verify::VerifyFlags),
     ConvertConfig(migrate::config::ConvertFlags),
     /// Print a shell completion script
     ///
@@ -297,10 +292,10 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Snapshot(flags)) => snapshot::run(&flags),
         Some(Command::Backup(flags)) => backup::run(&flags),
         Some(Command::Restore(flags)) => restore::run(&flags),
-        Some(Command::Recover(flags)) => pairs::recover(&flags),
-        Some(Command::Export(flags)) => pairs::export(&flags),
-        Some(Command::Import(flags)) => pairs::import(&flags),
-        Some(Command::Verify(flags)) => migrate::verify::run(&flags),
+        Some(Command::Recover(flags)) => migrate::recover(&flags),
+        Some(Command::Export(flags)) => migrate::export(&flags),
+        Some(Command::Import(flags)) => migrate::import(&flags),
+        Some(Command::Verify(flags)) => migrate::live::verify::run(&flags),
         Some(Command::ConvertConfig(flags)) => migrate::config::run(&flags),
         Some(Command::Completions(flags)) => manual::completions(&flags, &Cli::command()),
         Some(Command::Man(flags)) => manual::man(&flags, Cli::command()),

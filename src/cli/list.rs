@@ -6,12 +6,12 @@ use std::os::unix::ffi::OsStrExt as _;
 
 use kvorum_commands::matches;
 use kvorum_protocol::text::Escaped;
+use kvorum_storage::snapshot::Line;
 use serde_json::json;
 
-use super::Error;
-use super::json::{JsonFlag, with_bytes};
-use super::servers::{ClientError, ClientFlags};
-use kvorum_storage::snapshot::Line;
+use crate::Error;
+use crate::output::{JsonFlag, with_bytes};
+use crate::servers::{ClientError, ClientFlags};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {

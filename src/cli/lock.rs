@@ -12,19 +12,15 @@ use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
+use kvorum_server::{self as server, Tone};
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::low_level::emulate_default_handler;
 
-use super::Error;
-use super::client::time;
-use super::servers::{ClientError, ClientFlags, pause};
-use super::supervisor::{self, GraceFlag, Order, Report, Supervisor};
-use kvorum_client::{Client, Lock, LockOptions, WatchEvent, WatchFrom};
-use kvorum_server::{self as server, Tone};
-
-/// The environment variables that name the command's lock.
-pub(super) const LOCK_NAME: &str = "KVORUM_LOCK_NAME";
-pub(super) const LOCK_TOKEN: &str = "KVORUM_LOCK_TOKEN";
+use crate::Error;
+use crate::client::{LOCK_NAME, LOCK_TOKEN, time};
+use crate::servers::{ClientError, ClientFlags, pause};
+use crate::supervisor::{self, GraceFlag, Order, Report, Supervisor};
 
 /// The offset that a shell adds to a signal's number to form the exit code.
 const SIGNAL_CODE: i32 = 128;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use clap::Command;
 use clap_complete::Shell;
 
-use super::Error;
+use crate::Error;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct CompletionsFlags {

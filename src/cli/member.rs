@@ -4,14 +4,13 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
+use kvorum_client::{self as client, Cause, Client, ErrorKind};
 use kvorum_protocol::{Change, Member, MembersLine, NodeId, Role};
 use serde_json::json;
 
-use super::Error;
-use super::json::JsonFlag;
-use super::servers::{ClientError, ClientFlags, pause};
-use super::table::align;
-use kvorum_client::{self as client, Cause, Client, ErrorKind};
+use crate::Error;
+use crate::output::{JsonFlag, align};
+use crate::servers::{ClientError, ClientFlags, pause};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {

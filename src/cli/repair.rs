@@ -4,10 +4,11 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use super::Error;
 use kvorum_server::{Repaired, ServeError, repair};
 use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal::IDENTITY_NAME;
+
+use crate::Error;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RepairFlags {

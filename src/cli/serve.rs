@@ -3,14 +3,14 @@
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
-use kvorum_protocol::MembersLine;
-
-use super::Error;
-use super::access::{PASSWORD_FILE, access_of_node};
-use super::servers::ClientError;
 use kvorum_client::{Cause, Client, Options};
+use kvorum_protocol::MembersLine;
 use kvorum_server::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
 use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
+
+use crate::Error;
+use crate::access::{PASSWORD_FILE, access_of_node};
+use crate::servers::ClientError;
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);

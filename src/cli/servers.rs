@@ -8,14 +8,14 @@ use std::time::{Duration, Instant};
 
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
-
-use super::access::{AccessFlags, PasswordError};
-use super::address::{UrlSettings, parse_servers};
 use kvorum_client::{
     CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
     Quorum,
 };
 use kvorum_server::config::LISTEN_DEFAULT;
+
+use crate::access::{AccessFlags, PasswordError};
+use crate::address::{UrlSettings, parse_servers};
 
 /// The polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
@@ -141,6 +141,8 @@ impl From<Error> for ClientError {
         ClientError::Call(error)
     }
 }
+
+impl std::error::Error for ClientError {}
 
 /// A server's error starts with its code, as in the text protocol.
 impl fmt::Display for ClientError {
@@ -333,4 +335,15 @@ pub(super) fn pause() {
 /// Sleeps until the given time.
 pub(super) fn pause_until(until: Instant) {
     thread::sleep(until.saturating_duration_since(Instant::now()));
+}
+
+/// The `name=value` pairs of a STATUS line; a value may be empty.
+pub(super) fn pairs(line: &str) -> Vec<(&str, &str)> {
+    line.split_ascii_whitespace().filter_map(|word| word.split_once('=')).collect()
+}
+
+/// Parses the field `member_versions` into ids and versions.
+pub(crate) fn member_versions(field: &str) -> impl Iterator<Item = (u16, u16)> {
+    let items = field.split(',').filter_map(|item| item.split_once(':'));
+    items.filter_map(|(id, version)| Some((id.parse().ok()?, version.parse().ok()?)))
 }

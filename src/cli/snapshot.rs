@@ -1,16 +1,15 @@
 //! `kvorum snapshot`.
 
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use serde_json::json;
 
-use super::Error;
-use super::backup::{print_summary, take_snapshot, verify_file};
-use super::json::JsonFlag;
-use super::servers::ClientFlags;
-use kvorum_storage::disk::FileDisk;
-use kvorum_storage::snapshot::SnapshotError;
+use crate::Error;
+use crate::backup::take_snapshot;
+use crate::output::JsonFlag;
+use crate::servers::ClientFlags;
+use crate::snapshot_file::{print_summary, verify_file};
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -64,23 +63,4 @@ fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
         }
     }
     if has_failed { Err(Error::Unreachable) } else { Ok(()) }
-}
-
-/// A file's name and its directory, opened read-only.
-pub(super) struct FileOfDisk {
-    pub disk: FileDisk,
-    pub name: String,
-}
-
-impl FileOfDisk {
-    pub(super) fn find(file: &Path) -> Result<FileOfDisk, SnapshotError> {
-        let fail = |source| SnapshotError::Io { action: "read", path: file.to_owned(), source };
-        // The data directory's own files are no symbolic links, but this one may be.
-        let real = file.canonicalize().map_err(fail)?;
-        let name = real.file_name().and_then(|name| name.to_str());
-        let (Some(directory), Some(name), true) = (real.parent(), name, real.is_file()) else {
-            return Err(SnapshotError::NotSnapshot { path: file.to_owned() });
-        };
-        Ok(FileOfDisk { disk: FileDisk::open_read_only(directory), name: name.to_owned() })
-    }
 }

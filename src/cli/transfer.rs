@@ -4,12 +4,11 @@ use std::fmt;
 use std::io::{self, Write as _};
 use std::time::Instant;
 
+use kvorum_client::{Client, ErrorKind};
 use kvorum_protocol::NodeId;
 
-use super::Error;
-use super::servers::{ClientError, ClientFlags, pause};
-use super::status::pairs;
-use kvorum_client::{Client, ErrorKind};
+use crate::Error;
+use crate::servers::{ClientError, ClientFlags, pairs, pause};
 
 #[derive(Debug, clap::Args)]
 pub(super) struct TransferFlags {
@@ -55,7 +54,7 @@ pub(super) fn run(flags: &TransferFlags) -> Result<(), Error> {
         }
         newest = newest.max(now);
         if Instant::now() >= deadline {
-            return Err(Error::TransferTimeout(newest.map(|newest| newest.to_string())));
+            return Err(newest.map_or(Error::NoLeader, |it| Error::TransferTimeout(it.to_string())));
         }
         pause();
     }

@@ -5,12 +5,12 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, Args as _, Command, CommandFactory as _, FromArgMatches as _};
-
-use super::Cli;
-use super::json::JsonFlag;
-use super::prompt::is_redis_command;
-use super::servers::ClientFlags;
 use kvorum_server::config::{closest_name, setting_of_redis};
+
+use crate::Cli;
+use crate::output::JsonFlag;
+use crate::prompt::is_redis_command;
+use crate::servers::ClientFlags;
 
 /// The output of `kvorum --help`. It fits a terminal of 80 by 24.
 const OVERVIEW: &str = "\
@@ -196,19 +196,6 @@ fn file_tip(file: &str) -> Option<String> {
     }
 }
 
-/// Condenses clap's message to one line: the error, the tips and a pointer to `--help`.
-pub(super) fn one_line(error: &clap::Error) -> String {
-    let message = error.render().to_string();
-    let (problem, usage) = message.split_once("Usage:").unwrap_or((&message, "kvorum"));
-    let lines = problem.lines().map(str::trim);
-    let lines = lines.filter(|line| !line.is_empty() && !line.starts_with("For more information"));
-    let problem = lines.collect::<Vec<_>>().join(" ").replace(" tip:", "; tip:");
-    let is_name = |word: &&str| word.starts_with(|first: char| first.is_ascii_lowercase());
-    let usage = usage.trim_start().lines().next().unwrap_or_default();
-    let command = usage.split(' ').take_while(is_name).collect::<Vec<_>>().join(" ");
-    format!("{} (see '{command} --help')", problem.strip_prefix("error: ").unwrap_or(&problem))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -220,7 +207,7 @@ mod tests {
     fn usage_error(line: &str) -> String {
         let error = parse(words(line)).unwrap_err();
         assert!(error.use_stderr());
-        one_line(&error)
+        crate::error::one_line(&error)
     }
 
     #[test]

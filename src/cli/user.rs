@@ -7,13 +7,13 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
+use kvorum_client::Value;
 use serde_json::json;
 
-use super::Error;
-use super::access::{PasswordError, ask_for_password, read_password};
-use super::json::JsonFlag;
-use super::servers::{ClientError, ClientFlags};
-use kvorum_client::Value;
+use crate::Error;
+use crate::access::{PasswordError, ask_for_password, read_password};
+use crate::output::JsonFlag;
+use crate::servers::{ClientError, ClientFlags};
 
 /// Denies administration. Clients need `INFO` and `ROLE` to find the leader.
 const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];

@@ -7,18 +7,18 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use kvorum_client::{WatchEvent, WatchFrom};
 use kvorum_protocol::text::{self, Shape};
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex, Response};
 use serde_json::json;
 use signal_hook::consts::SIGTERM;
 use signal_hook::low_level::emulate_default_handler;
 
-use super::Error;
-use super::json::with_bytes;
-use super::list::warn_if_pattern;
-use super::servers::{ClientError, ClientFlags};
-use super::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
-use kvorum_client::{WatchEvent, WatchFrom};
+use crate::Error;
+use crate::list::warn_if_pattern;
+use crate::output::with_bytes;
+use crate::servers::{ClientError, ClientFlags};
+use crate::supervisor::{GraceFlag, Order, Report, Supervisor, lock};
 
 /// A longer value does not fit into a command's environment, and is passed only on standard input.
 const VARIABLE_BYTES_MAX: usize = 100_000;

@@ -7,19 +7,19 @@
 
 use std::thread;
 
+use kvorum_client::{Connection, Reply, Value};
 use kvorum_migrate::groups::Groups;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Group, Map, Message as _};
 use kvorum_protocol::{Read, Request};
+use kvorum_storage::snapshot::{SnapshotError, Verified, encode_table};
 
 use super::{ATTEMPTS_MAX, BackupError, Source, first_of_servers, refusal, verify_file};
 use crate::Error;
-use crate::pairs::warn;
-use crate::partial::PartialFile;
+use crate::backup::partial::PartialFile;
+use crate::output::warn;
 use crate::servers::{ClientError, ClientFlags};
-use kvorum_client::{Connection, Reply, Value};
-use kvorum_storage::snapshot::{SnapshotError, Verified, encode_table};
 
 /// Downloads and verifies a snapshot of each group.
 pub(super) fn fetch(

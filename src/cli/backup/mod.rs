@@ -1,31 +1,29 @@
 //! `kvorum backup`, and the download of a snapshot from a running node.
 
 pub(super) mod groups;
-mod summary;
+pub(super) mod partial;
 
 use std::collections::VecDeque;
-use std::fmt;
 use std::io::{self, Write as _};
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use clap::builder::{PathBufValueParser, TypedValueParser as _};
+use kvorum_client::{Connection, Reply, RequestId};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::cluster_version::announcement;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ErrorCode, LogIndex, Quorum, Read, Request, SnapshotRead};
-
-use super::Error;
-use super::json::JsonFlag;
-use super::partial::{PartialFile, refuse_existing};
-use super::progress::Progress;
-use super::servers::{ClientError, ClientFlags};
-use super::status::{RESTORE_ADVICE, has_lost_quorum};
-use kvorum_client::{Connection, Reply, RequestId};
 use kvorum_storage::disk::advice;
 use kvorum_storage::snapshot::Verified;
-pub(super) use summary::{print_summary, verify_file};
+
+use crate::Error;
+use crate::backup::partial::{PartialFile, refuse_existing};
+use crate::output::{JsonFlag, Progress};
+use crate::servers::{ClientError, ClientFlags};
+use crate::snapshot_file::{print_summary, verify_file};
+use crate::status::{RESTORE_ADVICE, has_lost_quorum};
 
 /// The timeout for taking a snapshot. It is long because a node gives priority to its clients.
 pub(super) const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(30 * 60);
@@ -56,91 +54,54 @@ fn named(file: PathBuf) -> Result<PathBuf, &'static str> {
 }
 
 /// The reason that a backup failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub(super) enum BackupError {
-    /// The destination already exists.
+    #[error("{0}: the file already exists; choose another name")]
     Exists(PathBuf),
-    /// Another process writes this file.
+    #[error("{0}: another process is writing this file; wait for it, or choose another name")]
     InUse(PathBuf),
-    /// The file cannot be written.
+    #[error("cannot {action} {path}: {source}; {}", advice(.source))]
     File {
         /// The failed operation, such as `"write"`.
         action: &'static str,
-        /// The file.
         path: PathBuf,
-        /// The operating system error.
         source: io::Error,
     },
-    /// The servers belong to different clusters.
+    #[error("{0}")]
     Clusters(ClientError),
     /// The user lacks a permission: the server's message and the remedy.
+    #[error("DENIED {0}")]
     Denied(String),
     /// No server provided a snapshot. Holds each server's error.
+    #[error("cannot read the data from any server: {}", .0.join("; "))]
     Servers(Vec<String>),
     /// Like `Servers`, in a cluster with too few running voters.
+    #[error("the cluster has no quorum: {}; {RESTORE_ADVICE}", .0.join("; "))]
     NoQuorum(Vec<String>),
     /// Like `Servers`, for the members of one group.
+    #[error("cannot read the data of group {number}: {}", .errors.join("; "))]
     Group {
-        /// The group.
         number: u32,
         /// Each member's error.
         errors: Vec<String>,
     },
-    /// Slots moved between groups while these were read.
+    #[error(
+        "slots moved while the groups were read, so the copy is incomplete; retry when kvorum \
+         shard list shows no moves and no errors, or as a user who may run SHARD STEP"
+    )]
     Moving,
-    /// Newer snapshots kept replacing the one being downloaded.
-    Replaced {
-        /// The server.
-        server: String,
-    },
-    /// The download failed after it had started.
-    Lost {
-        /// The server.
-        server: String,
-        /// The cause.
-        what: String,
-    },
+    #[error(
+        "{server}: a newer snapshot replaced the one being downloaded {ATTEMPTS_MAX} times, so \
+         there is no backup; retry, or use another server"
+    )]
+    Replaced { server: String },
+    #[error("{server}: {what}; the copy is incomplete; retry, or use another server")]
+    Lost { server: String, what: String },
 }
 
-impl fmt::Display for BackupError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            BackupError::Exists(path) => {
-                write!(f, "{}: the file already exists; choose another name", path.display())
-            }
-            BackupError::InUse(path) => write!(
-                f,
-                "{}: another process is writing this file; wait for it, or choose another name",
-                path.display()
-            ),
-            BackupError::File { action, path, source } => {
-                write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
-            }
-            BackupError::Clusters(error) => error.fmt(f),
-            BackupError::Denied(message) => write!(f, "DENIED {message}"),
-            BackupError::Servers(errors) => {
-                write!(f, "cannot read the data from any server: {}", errors.join("; "))
-            }
-            BackupError::NoQuorum(errors) => {
-                write!(f, "the cluster has no quorum: {}; {RESTORE_ADVICE}", errors.join("; "))
-            }
-            BackupError::Group { number, errors } => {
-                write!(f, "cannot read the data of group {number}: {}", errors.join("; "))
-            }
-            BackupError::Moving => f.write_str(
-                "slots moved while the groups were read, so the copy is incomplete; retry when \
-                 kvorum shard list shows no moves and no errors, or as a user who may run SHARD \
-                 STEP",
-            ),
-            BackupError::Replaced { server } => write!(
-                f,
-                "{server}: a newer snapshot replaced the one being downloaded {ATTEMPTS_MAX} \
-                 times, so there is no backup; retry, or use another server"
-            ),
-            BackupError::Lost { server, what } => {
-                write!(f, "{server}: {what}; the copy is incomplete; retry, or use another server")
-            }
-        }
+impl From<BackupError> for Error {
+    fn from(error: BackupError) -> Error {
+        Error::Command(error.into())
     }
 }
 

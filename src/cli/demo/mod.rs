@@ -18,7 +18,7 @@ use rustix::process::Signal;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use super::Error;
+use crate::Error;
 use node::{Node, TemporaryDirectory, how};
 pub(super) use node::{NodeFlags, run as run_node};
 use story::{Seen, Story};

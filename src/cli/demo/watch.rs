@@ -4,14 +4,13 @@ use std::sync::mpsc::Sender;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Connection, ConnectionError, Reason, Reply};
 use kvorum_protocol::Request;
 use kvorum_protocol::binary::RequestHead;
 
 use super::Event;
 use super::story::Seen;
-use crate::servers::pause;
-use crate::status::pairs;
-use kvorum_client::{Connection, ConnectionError, Reason, Reply};
+use crate::servers::{pairs, pause};
 
 /// A node that takes longer to answer is silent.
 const PATIENCE: Duration = Duration::from_millis(300);
@@ -20,16 +19,16 @@ const PATIENCE: Duration = Duration::from_millis(300);
 pub(super) fn watch(at: usize, address: String, events: Sender<Event>) {
     thread::spawn(move || {
         let mut connection = None;
-        let mut told = None;
+        let mut reported = None;
         loop {
             match look(&mut connection, &address) {
                 Ok(seen) => {
-                    if seen != told && events.send(Event::Status(at, seen.clone())).is_err() {
+                    if seen != reported && events.send(Event::Status(at, seen.clone())).is_err() {
                         return;
                     }
-                    told = seen;
+                    reported = seen;
                 }
-                Err(Gone) => told = None,
+                Err(Gone) => reported = None,
             }
             pause();
         }

@@ -23,7 +23,7 @@ pub(crate) struct ConvertFlags {
 
 pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
     let conversion = kvorum_migrate::config::convert(&flags.file);
-    let conversion = conversion.map_err(|error| Error::Migration(error.into()))?;
+    let conversion = conversion.map_err(|error| Error::Command(error.into()))?;
     let commands = conversion.acl_commands();
     if flags.acl {
         return Ok(io::stdout().write_all(commands.as_bytes())?);

@@ -1,89 +1,347 @@
-//! `kvorum export --to redis:// --follow`.
+//! `kvorum export`: a point-in-time copy of all keys, by default as JSON lines.
 
 use std::io::{self, Write as _};
-use std::time::Instant;
+use std::path::{Path, PathBuf};
+use std::time::{Instant, SystemTime};
 
-use kvorum_commands::changes::EXPORT_HOLD_MS;
-use kvorum_migrate::redis::{self, ExportOptions, ExportStatus, Phase};
+use kvorum_client::{Connection, Reply, RequestId, Value};
+use kvorum_commands::{ExportCommand, ExportOptions, code_of_refusal};
+use kvorum_protocol::binary::RequestHead;
+use kvorum_protocol::shards::Map;
+use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
+use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
 
-use super::failed;
-use super::redis::{STATUS_INTERVAL, endpoint, stop_on_signal};
+use super::STANDARD;
+use super::export_rdb::{self, RedisVersion};
 use crate::Error;
-use crate::pairs::{ExportFlags, counted, warn};
+use crate::backup::partial::{PartialFile, refuse_existing};
+use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
+use crate::migrate::live::export::{self as following, FollowFlags};
+use crate::migrate::live::{self, remote::RemoteFlags};
+use crate::output::{Progress, warn};
+use crate::servers::ClientFlags;
+use crate::snapshot_file::FileOfDisk;
 
-/// The flags of `kvorum export` that make a Redis follow.
+const OMITS_ETCD: &str = "an export omits the etcd keyspace; `kvorum backup` includes it";
+
+/// Export all keys and values as JSON lines, as an RDB file, or to a running Redis
+///
+/// Writes a point-in-time copy of each group, one object per line: {"key":"k","value":"v"}. Bytes
+/// that are not UTF-8 are base64-encoded in key_base64 or value_base64. A database other than 0 is
+/// in "database", and an expiry time in "expires_at_ms". Locks and other leased keys are omitted
+/// unless --include-leased is given. The etcd keyspace is always omitted.
+///
+/// With --format rdb, it writes a file that Redis 7.0 and later and Valkey load, and warns about
+/// data that the RDB format cannot represent. Arrays need --redis-version 8.8.
 #[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Making a Redis follow")]
-pub(crate) struct FollowFlags {
-    /// With --to, also send all later changes, until SIGINT or SIGTERM
-    ///
-    /// Needs an empty Redis or --replace. Without --replace, it resumes an interrupted export.
-    #[arg(long, requires = "to")]
-    #[arg(conflicts_with_all = ["file", "from", "include_leased", "no_expiry", "overwrite"])]
-    pub(crate) follow: bool,
-    /// With --follow, overwrite Redis's keys and functions, and delete those that kvorum lacks
-    #[arg(long, requires = "follow", conflicts_with_all = ["file", "overwrite"])]
-    replace: bool,
-    /// End the followed export for good, so that it cannot be resumed
-    #[arg(long, conflicts_with_all = ["file", "to", "from", "follow", "replace"])]
-    pub(crate) finish: bool,
+pub(crate) struct ExportFlags {
+    #[command(flatten)]
+    pub(crate) client: ClientFlags,
+    /// The format of the file
+    #[arg(long, value_enum, default_value = "json")]
+    format: Format,
+    /// With --format rdb, the oldest Redis that must be able to load the file [default: 7.0]
+    #[arg(long, value_enum, value_name = "VERSION")]
+    pub(super) redis_version: Option<RedisVersion>,
+    /// Read the keys from this backup or snapshot instead of a server
+    #[arg(long, value_name = "BACKUP")]
+    pub(super) from: Option<PathBuf>,
+    /// Also export locks and other leased keys, with the expiry time of their lease
+    #[arg(long)]
+    pub(super) include_leased: bool,
+    /// Omit expires_at_ms, for programs that reject this field
+    #[arg(long)]
+    pub(super) no_expiry: bool,
+    /// With --format rdb or --to, leave out the arrays that a Redis before 8.8 cannot store
+    #[arg(long, conflicts_with = "finish")]
+    pub(crate) skip_unsupported: bool,
+    /// The file to write, which must not exist; - for standard output
+    #[arg(required_unless_present_any = ["to", "finish"])]
+    #[arg(conflicts_with_all = ["overwrite", "RemoteFlags"])]
+    file: Option<PathBuf>,
+    /// Copy to a running Redis 7.0 or later: redis[s]://[USER:PASSWORD@]HOST[:PORT]
+    #[arg(long, value_name = "URL", conflicts_with_all = ["file", "format", "redis_version"])]
+    to: Option<String>,
+    /// With --to, allow a Redis that has data, and replace the keys with the same names
+    #[arg(long)]
+    pub(crate) overwrite: bool,
+    /// With --to, export even if the keys do not seem to fit in Redis's maxmemory
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) ignore_memory_max: bool,
+    #[command(flatten)]
+    pub(crate) following: FollowFlags,
+    #[command(flatten)]
+    pub(crate) remote: RemoteFlags,
 }
 
-pub(crate) fn follow(flags: &ExportFlags, url: &str) -> Result<(), Error> {
-    let endpoint = endpoint(&flags.remote, "--to", url)?;
-    let options = ExportOptions {
-        replaces: flags.following.replace,
-        ignores_memory_max: flags.ignore_memory_max,
-        skips_unsupported: flags.skip_unsupported,
-    };
-    let (client, stop) = (flags.client.client()?, stop_on_signal()?);
-    let mut printed: Option<(ExportStatus, Instant)> = None;
-    let mut print = |status: &ExportStatus| {
-        let is_known = |(last, at): (ExportStatus, Instant)| {
-            last.phase == status.phase
-                && (last.keys == status.keys || at.elapsed() < STATUS_INTERVAL)
-        };
-        if !printed.is_some_and(is_known) {
-            printed = Some((*status, Instant::now()));
-            // The export continues if standard error is closed.
-            let _ = writeln!(io::stderr(), "export: {}", describe(status));
-        }
-    };
-    let status =
-        redis::export_changes(&endpoint, &client, options, &stop, &|it| warn(it), &mut print);
-    let status = status.map_err(failed)?;
-    let resume =
-        format!("run it again without --replace within {} minutes", EXPORT_HOLD_MS / 60_000);
-    if status.phase < Phase::InSync {
-        let reason = format!("stopped before Redis had all writes of kvorum; to resume, {resume}");
-        return Err(Error::Migration(reason.into()));
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Format {
+    Json,
+    Rdb,
+}
+
+pub(crate) fn export(flags: &ExportFlags) -> Result<(), Error> {
+    match &flags.to {
+        Some(url) if flags.following.follow => return following::follow(flags, url),
+        Some(url) => return live::redis::export(flags, url),
+        None if flags.following.finish => return following::finish(flags),
+        None => {}
     }
-    writeln!(io::stdout(), "stopped in sync: {} sent", counted(status.keys, "key", "keys"))?;
-    warn(format_args!("after the switch, run kvorum export --finish; to resume instead, {resume}"));
+    let path = flags.file.as_deref().expect("the argument is required");
+    if flags.format == Format::Json && flags.redis_version.is_some() {
+        let kind = clap::error::ErrorKind::ArgumentConflict;
+        return Err(Error::Usage(clap::Error::raw(kind, "--redis-version needs --format rdb")));
+    }
+    let mut output = Output::create(path)?;
+    match flags.format {
+        Format::Json if path.extension().is_some_and(|extension| extension == "rdb") => {
+            warn(format_args!("writing JSON to {}; see --format rdb", path.display()));
+            export_json(flags, &mut output)
+        }
+        Format::Json => export_json(flags, &mut output),
+        Format::Rdb => export_rdb::export(flags, &mut output),
+    }?;
+    output.finish()
+}
+
+fn export_json(flags: &ExportFlags, output: &mut Output) -> Result<(), Error> {
+    let options = ExportOptions {
+        includes_leased: flags.include_leased,
+        omits_expiry: flags.no_expiry,
+        includes_totals: true,
+    };
+    if flags.from.is_some() {
+        return convert(Snapshot::open(flags, None)?, options, output);
+    }
+    flags.client.seeds().map_err(BackupError::Clusters)?;
+    let source = backup::first_of_flags(&flags.client, |mut connection| {
+        let is_whole = groups::map_of_groups(&mut connection, &flags.client)?.is_none();
+        is_whole.then(|| begin(connection, options)).transpose()
+    })?;
+    match source {
+        Some(Source::Server(connection)) => download(connection, &flags.client, output),
+        Some(Source::Snapshot { refusal }) => {
+            convert(Snapshot::open(flags, refusal)?, options, output)
+        }
+        None => export_groups(flags, options, output),
+    }
+}
+
+/// Exports the groups one after another, and fails unless each has exactly the slots that the
+/// root's map had for it at the start.
+fn export_groups(
+    flags: &ExportFlags,
+    options: ExportOptions,
+    output: &mut Output,
+) -> Result<(), Error> {
+    let (_held, expected) = groups::hold(&flags.client)?;
+    let owners = expected.groups.iter().filter(|it| !expected.slots_of(it.number).is_empty());
+    for (at, group) in owners.enumerate() {
+        let (store, slots) = (expected.store, expected.slots_of(group.number));
+        // Every move raises an epoch, so equal claims before and after are those of the snapshot.
+        let source = groups::first_of_group(&flags.client, store, group, |connection, before| {
+            let mut source = begin(connection, options)?;
+            if before.slots_of(group.number) != slots {
+                return Ok(None);
+            }
+            if let Source::Server(connection) = &mut source {
+                let after = groups::map_of_groups(connection, &flags.client)?;
+                return Ok(after.filter(|after| after.claims == before.claims).map(|_| source));
+            }
+            Ok(Some(source))
+        })?;
+        match source.ok_or(BackupError::Moving)? {
+            Source::Server(connection) => download(connection, &flags.client, output)?,
+            Source::Snapshot { refusal } if at == 0 => {
+                return convert(Snapshot::open(flags, refusal)?, options, output);
+            }
+            // The group has yet to receive a change of the user.
+            Source::Snapshot { refusal } => {
+                return Err(BackupError::Denied(refusal.unwrap_or_default()).into());
+            }
+        }
+    }
     Ok(())
 }
 
-fn describe(status: &ExportStatus) -> String {
-    let keys = counted(status.keys, "key", "keys");
-    let numbers = format!("lag {} ms, {keys} sent", status.lag.as_millis());
-    match status.phase {
-        Phase::Copying => format!("copying: {keys}"),
-        Phase::CatchingUp => format!("catching up: {numbers}"),
-        Phase::InSync => format!("in sync: {numbers}; stop kvorum's writers to switch"),
-        Phase::SafeToSwitch => format!("safe to switch: {numbers}; kvorum takes no writes"),
-        _ => "connecting; do not switch".to_owned(),
+enum Source {
+    /// The server has begun an export on this connection.
+    Server(Box<Connection>),
+    /// The server has no `EXPORT` or denies it. A user who may make a backup can export from that.
+    Snapshot { refusal: Option<String> },
+}
+
+fn begin(mut connection: Connection, options: ExportOptions) -> Result<Source, String> {
+    let deadline = Instant::now() + SNAPSHOT_TIMEOUT;
+    let mut scratch = Vec::new();
+    let request = ExportCommand::Begin(options).request(&mut scratch);
+    let reply = connection.call(RequestHead::default(), &request, deadline);
+    match reply.map_err(|error| error.to_string())? {
+        Reply::Value { value, .. }
+            if code_of_refusal(&value) == Some(ErrorCode::UnknownCommand) =>
+        {
+            Ok(Source::Snapshot { refusal: None })
+        }
+        // Servers before cluster version 6 do not know the option.
+        Reply::Error { code: ErrorCode::BadRequest, .. } if options.includes_totals => {
+            begin(connection, ExportOptions { includes_totals: false, ..options })
+        }
+        Reply::Error { code: ErrorCode::Denied, message } => {
+            let remedy = "an export needs read permission on all keys: %R~* +export";
+            Ok(Source::Snapshot { refusal: Some(format!("{message}; {remedy}")) })
+        }
+        reply => refusal(reply, |reply| matches!(reply, Reply::Number(_)).then_some(()))
+            .map(|()| Source::Server(Box::new(connection))),
     }
 }
 
-/// Runs `kvorum export --finish`.
-pub(crate) fn finish(flags: &ExportFlags) -> Result<(), Error> {
-    let was_in_sync = redis::finish_export(&flags.client.client()?).map_err(failed)?;
-    if was_in_sync == Some(false) {
-        warn(
-            "the export had not stopped in sync, so Redis may lack writes; check it with kvorum \
-             verify, and complete it with kvorum export --follow --replace",
-        );
+fn download(
+    mut connection: Box<Connection>,
+    flags: &ClientFlags,
+    output: &mut Output,
+) -> Result<(), Error> {
+    let server = connection.address().to_owned();
+    let lost = |what: String| BackupError::Lost { server: server.clone(), what };
+    let mut scratch = Vec::new();
+    let next = ExportCommand::Next.request(&mut scratch);
+    let send = |connection: &mut Connection| -> Result<RequestId, BackupError> {
+        let sent = connection.send(RequestHead::default(), &next, flags.deadline());
+        sent.map_err(|error| lost(error.to_string()))
+    };
+    let mut pending = send(&mut connection)?;
+    loop {
+        // The server converts the following part while this one is transferred and written.
+        let id = std::mem::replace(&mut pending, send(&mut connection)?);
+        let reply = connection.receive_for(id, flags.deadline());
+        let part = refusal(reply.map_err(|error| lost(error.to_string()))?, |reply| {
+            let Reply::Value { value, .. } = reply else { return None };
+            Value::decode(value).filter(|part| matches!(part, Value::Bytes(_) | Value::Null))
+        });
+        let Value::Bytes(lines) = part.map_err(lost)? else { break };
+        output.write_lines(&lines)?;
     }
-    let line = was_in_sync.map_or("there is no export to finish", |_| "finished the export");
-    Ok(writeln!(io::stdout(), "{line}")?)
+    // Only an empty export asks, because a user without `+info` would fill the ACL log.
+    let mut status = || connection.call(RequestHead::default(), &Request::Status, flags.deadline());
+    if output.pairs == 0 && matches!(status(), Ok(Reply::Status(line)) if line.contains(" etcd=")) {
+        warn(OMITS_ETCD);
+    }
+    Ok(())
+}
+
+/// A verified backup file.
+pub(super) struct Snapshot {
+    file: FileOfDisk,
+    /// One snapshot for each group.
+    groups: Vec<Verified>,
+    /// The time, for a backup: its keys may have expired since. A fresh snapshot has its own.
+    pub(super) now: Option<LogTimeMs>,
+    /// The file, if it is temporary.
+    fetched: Option<PartialFile>,
+}
+
+impl Snapshot {
+    /// Opens the backup in `--from`, or else downloads one. `refusal` replaces the error of a
+    /// failed download.
+    pub(super) fn open(flags: &ExportFlags, refusal: Option<String>) -> Result<Snapshot, Error> {
+        if let Some(from) = &flags.from {
+            return Snapshot::of_backup(from);
+        }
+        let temporary = match flags.file.as_deref().filter(|it| *it != Path::new(STANDARD)) {
+            Some(path) => path.with_added_extension("snapshot"),
+            None => std::env::temp_dir().join(format!("kvorum-export-{}", std::process::id())),
+        };
+        let mut fetched = PartialFile::create(&temporary)?;
+        let groups = backup::fetch(&flags.client, &mut fetched, "export: reading");
+        let groups = groups.map_err(|error| match (error, refusal) {
+            (Error::Command(_), Some(refusal)) => BackupError::Denied(refusal).into(),
+            (error, _) => error,
+        })?;
+        let file = FileOfDisk::find(fetched.partial_path())?;
+        Ok(Snapshot { file, groups, now: None, fetched: Some(fetched) })
+    }
+
+    fn of_backup(path: &Path) -> Result<Snapshot, Error> {
+        let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
+        let now = LogTimeMs(u64::try_from(since_epoch.as_millis()).unwrap_or(u64::MAX));
+        let file = FileOfDisk::find(path)?;
+        // A damaged file produces no output.
+        let groups = verify_backup(&file.disk, &file.name)?;
+        if let [Verified { map: Some(map), .. }] = &groups[..]
+            && map.is_split()
+        {
+            let (path, group) = (path.display(), map.own);
+            warn(format_args!("{path} has only the keys of group {group} of a sharded store"));
+        }
+        Ok(Snapshot { file, groups, now: Some(now), fetched: None })
+    }
+
+    /// Visits the snapshot of each group with its map. `visit` must call its last argument once it
+    /// no longer reopens the snapshot. A temporary file is then removed early, so that it is not
+    /// left behind if this process is killed.
+    pub(super) fn each_group(
+        self,
+        mut visit: impl FnMut(Reader<'_>, Option<&Map>, &mut dyn FnMut()) -> Result<(), Error>,
+    ) -> Result<(), Error> {
+        let Snapshot { file, groups, mut fetched, .. } = self;
+        for (at, Verified { section, map, .. }) in groups.iter().enumerate() {
+            let reader = Reader::open_section(&file.disk, &file.name, section)?;
+            visit(reader, map.as_ref(), &mut || drop(fetched.take_if(|_| at + 1 == groups.len())))?;
+        }
+        Ok(())
+    }
+}
+
+/// Exports a backup file.
+fn convert(snapshot: Snapshot, options: ExportOptions, output: &mut Output) -> Result<(), Error> {
+    if snapshot.groups.iter().any(|group| group.etcd.is_some()) {
+        warn(OMITS_ETCD);
+    }
+    let (now, mut lines) = (snapshot.now, Vec::new());
+    snapshot.each_group(|reader, _, release| {
+        let mut export = Export::new(reader, options, now)?;
+        release();
+        while export.append_next(&mut lines)? {
+            output.write_lines(&lines)?;
+            lines.clear();
+        }
+        Ok(())
+    })
+}
+
+/// A file that gets its name when it is complete, or standard output.
+pub(super) struct Output {
+    file: Option<PartialFile>,
+    pairs: u64,
+    progress: Progress,
+}
+
+impl Output {
+    fn create(path: &Path) -> Result<Output, BackupError> {
+        let create = || refuse_existing(path).and_then(|()| PartialFile::create(path));
+        let file = (path != Path::new(STANDARD)).then(create).transpose()?;
+        Ok(Output { file, pairs: 0, progress: Progress::new("export", "pairs") })
+    }
+
+    fn write_lines(&mut self, lines: &[u8]) -> Result<(), Error> {
+        self.write(lines, memchr::memchr_iter(b'\n', lines).count() as u64)
+    }
+
+    /// Writes the bytes of this many pairs.
+    pub(super) fn write(&mut self, bytes: &[u8], pairs: u64) -> Result<(), Error> {
+        match &mut self.file {
+            Some(file) => file.write(bytes)?,
+            None => io::stdout().write_all(bytes)?,
+        }
+        self.pairs += pairs;
+        self.progress.at(self.pairs, None);
+        Ok(())
+    }
+
+    fn finish(self) -> Result<(), Error> {
+        self.progress.end();
+        match self.file {
+            Some(file) => Ok(file.publish()?),
+            None => Ok(io::stdout().flush()?),
+        }
+    }
 }

@@ -1,21 +1,27 @@
-//! The commands that work with a running Redis or etcd, a `redis.conf` or an etcd snapshot.
+//! `kvorum export`, `import` and `recover`: keys and values, as JSON or in Redis's formats.
+//! `live` works with a running Redis or etcd, and `config` converts a `redis.conf`.
 
+mod collections;
 pub(super) mod config;
-pub(super) mod etcd;
-pub(super) mod export;
-pub(super) mod redis;
-pub(super) mod remote;
-pub(super) mod verify;
+mod destination;
+mod documents;
+mod encoding;
+mod export;
+mod export_rdb;
+mod forms;
+mod import;
+mod import_redis;
+mod json;
+pub(super) mod live;
+mod pair;
+mod part;
+mod recover;
+pub(super) mod values;
 
-use super::Error;
-use super::pairs::ImportFlags;
+pub(super) use destination::destination;
+pub(super) use export::{ExportFlags, export};
+pub(super) use import::{ImportFlags, import};
+pub(super) use recover::{RecoverFlags, recover};
 
-/// Runs `kvorum import --from URL`.
-pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
-    let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
-    if is_etcd { etcd::import_running(flags, url) } else { redis::import(flags, url) }
-}
-
-fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    Error::Migration(Box::new(error))
-}
+/// Stands for standard input or output.
+const STANDARD: &str = "-";

@@ -8,7 +8,6 @@
 //! commands), `words`, `help` and `style`, then `editor` and `interrupt` (interactive input).
 
 mod editor;
-mod help;
 mod interrupt;
 mod link;
 mod quotes;
@@ -21,15 +20,15 @@ use std::ffi::OsString;
 use std::io::{self, BufRead as _, IsTerminal as _, Read as _, Write};
 use std::os::unix::ffi::OsStrExt as _;
 
+use kvorum_client::{Reply, Value};
 use kvorum_protocol::text::{self, Call, Escaped, Line, LineError, Shape};
 use kvorum_protocol::{Command, Limits, Op, Request, Response};
 use rustyline::error::ReadlineError;
 use serde_json::json;
 
-use super::servers::{ClientError, ClientFlags};
-use super::{Error, json};
+use crate::servers::{ClientError, ClientFlags};
+use crate::{Error, output};
 use editor::{Entered, LineEditor};
-use kvorum_client::{Reply, Value};
 use link::Link;
 use quotes::Quoted;
 use redis::Parsed;
@@ -262,7 +261,7 @@ impl Prompt {
         let returns_old_value = || words.iter().skip(3).any(|option| is(option, "GET"));
         match value {
             value if self.prints_json && !matches!(value, Value::Error(_)) => {
-                Output::Text(format!("{}\n", json::of_reply(&value)))
+                Output::Text(format!("{}\n", output::of_reply(&value)))
             }
             Value::Bytes(info) if is(words[0], "INFO") => {
                 Output::Text(String::from_utf8_lossy(&info).replace('\r', ""))
@@ -280,7 +279,7 @@ impl Prompt {
     fn help_for(&mut self, command: &[&[u8]]) -> Output {
         let name = command.join(&b'|');
         let docs = self.call(&[b"COMMAND", b"DOCS", &name]);
-        let from_server = docs.as_ref().map(help::of_docs).ok().filter(|text| !text.is_empty());
+        let from_server = docs.as_ref().map(of_docs).ok().filter(|text| !text.is_empty());
         match (from_server.or_else(|| words::help_for(command[0])), docs) {
             (Some(text), _) => Output::Text(text),
             (None, Err(line)) => self.reply(line),
@@ -398,6 +397,57 @@ fn terminal(error: ReadlineError) -> Error {
         ReadlineError::Io(error) => Error::Terminal(error),
         other => Error::Terminal(io::Error::other(other)),
     }
+}
+
+/// Returns the syntax and summary of each command in `docs`, or of its subcommands.
+fn of_docs(docs: &Value) -> String {
+    let Value::Map(commands) = docs else { return String::new() };
+    let describe = |(name, command): &(Value, Value)| {
+        if let Some(subcommands) = field(command, "subcommands") {
+            return of_docs(subcommands);
+        }
+        let name = text(Some(name)).to_uppercase().replace('|', " ");
+        let usage = format!("{name} {}", arguments(command, " "));
+        format!("  {}\n      {}\n", usage.trim_end(), text(field(command, "summary")))
+    };
+    commands.iter().map(describe).collect()
+}
+
+fn arguments(parent: &Value, separator: &str) -> String {
+    elements(field(parent, "arguments")).iter().map(syntax).collect::<Vec<_>>().join(separator)
+}
+
+/// Formats an argument as the Redis command reference does.
+fn syntax(argument: &Value) -> String {
+    let flags = elements(field(argument, "flags"));
+    let has = |flag: &str| flags.iter().any(|other| other.as_bytes() == Some(flag.as_bytes()));
+    let value = match text(field(argument, "type")).as_str() {
+        "pure-token" => String::new(),
+        "block" => arguments(argument, " "),
+        "oneof" => arguments(argument, "|"),
+        _ => text(field(argument, "name")),
+    };
+    let mut syntax = format!("{} {value}", text(field(argument, "token"))).trim().to_owned();
+    if has("multiple") {
+        syntax = format!("{syntax} [{syntax} ...]");
+    }
+    if has("optional") { format!("[{syntax}]") } else { syntax }
+}
+
+fn field<'a>(map: &'a Value, name: &str) -> Option<&'a Value> {
+    let Value::Map(fields) = map else { return None };
+    fields.iter().find(|(key, _)| key.as_bytes() == Some(name.as_bytes())).map(|(_, value)| value)
+}
+
+fn elements(list: Option<&Value>) -> &[Value] {
+    match list {
+        Some(Value::Array(elements) | Value::Set(elements)) => elements,
+        _ => &[],
+    }
+}
+
+fn text(value: Option<&Value>) -> String {
+    String::from_utf8_lossy(value.and_then(Value::as_bytes).unwrap_or_default()).into_owned()
 }
 
 #[cfg(test)]

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use kvorum_core::SalvagedState;
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, MemberList};
+use kvorum_state::store::HashSecret;
+use kvorum_storage::archive::{Point, Rebuilt};
 
 use super::load_threads;
 use crate::Error;
-use crate::progress::Progress;
+use crate::output::Progress;
 use crate::wal::{TIME_HELP, open_catalog, parse_time, warn};
-use kvorum_core::SalvagedState;
-use kvorum_state::store::HashSecret;
-use kvorum_storage::archive::{Point, Rebuilt};
 
 // The flags that choose a point in an archive.
 #[derive(Debug, clap::Args)]

@@ -2,32 +2,31 @@
 //! node's directory, or from a point in an archive.
 
 mod archived;
-mod group;
 mod stopped;
 mod target;
 
 use std::fmt;
-use std::io::{self, Write as _};
+use std::io::{self, Write};
 use std::num::NonZero;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::thread;
 
 use kvorum_protocol::hash::mix;
-use kvorum_protocol::shards::Map;
+use kvorum_protocol::shards::{Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, Lsn, Member, MemberList, NodeId, Role};
+use kvorum_storage::snapshot::{self, Reader, Section, SnapshotError};
 
-use super::Error;
-use super::progress::Progress;
-use super::snapshot::FileOfDisk;
-use super::wal::open_catalog;
+use crate::Error;
+use crate::output::Progress;
+use crate::snapshot_file::FileOfDisk;
+use crate::wal::open_catalog;
 pub(super) use archived::{Archived, PointFlags};
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_server::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
 use kvorum_state::store::VERSION_END;
 use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use kvorum_storage::disk::{Disk, DiskError, advice};
-use kvorum_storage::snapshot::{self, Reader, SnapshotError};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 use stopped::Stopped;
 use target::Target;
@@ -160,6 +159,15 @@ pub(super) enum RestoreError {
     },
 }
 
+impl From<RestoreError> for Error {
+    fn from(error: RestoreError) -> Error {
+        match error {
+            RestoreError::Members(what) => Error::Refused(what),
+            error => Error::Command(error.to_string().into()),
+        }
+    }
+}
+
 impl fmt::Display for RestoreError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -206,14 +214,14 @@ impl fmt::Display for RestoreError {
                 f,
                 "--group: {} has no group {missing}; choose one of the groups {}",
                 path.display(),
-                group::list(groups.iter().copied())
+                list(groups.iter().copied())
             ),
             RestoreError::Groups { path, groups, missing: None } => write!(
                 f,
                 "{} is a backup of the groups {}; restore each as its own cluster with --group N, \
                  start them, and add each other group to group 1 with `kvorum shard add`",
                 path.display(),
-                group::list(groups.iter().copied())
+                list(groups.iter().copied())
             ),
             RestoreError::OtherGroup { found: Some(group) } => {
                 write!(f, "--group: the source holds only group {group}; check the source")
@@ -295,7 +303,7 @@ fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
     let file = FileOfDisk::find(source)?;
-    let section = group::select(snapshot::sections(&file.disk, &file.name)?, flags.group, source)?;
+    let section = select(snapshot::sections(&file.disk, &file.name)?, flags.group, source)?;
     let reader = Reader::open_section(&file.disk, &file.name, &section)?;
     if !flags.skipped.is_empty() {
         return Err(RestoreError::NoLog(source.to_owned()).into());
@@ -384,7 +392,7 @@ fn restore(
             writeln!(out, "restore all members before you start any of them")?;
         }
     }
-    Ok(map.map_or(Ok(()), |map| group::print_steps(&map, &mut out))?)
+    Ok(map.map_or(Ok(()), |map| print_steps(&map, &mut out))?)
 }
 
 fn begin_log(
@@ -459,4 +467,34 @@ fn cluster(origin: &Origin, members: &MemberList) -> ClusterId {
     let Origin { cluster, end, state_hash, .. } = origin;
     let parts = [cluster.0, end.index.0, *state_hash, members.cluster_id().0];
     ClusterId(parts.into_iter().fold(NEW_CLUSTER, |id, part| mix(id ^ part, NEW_CLUSTER)))
+}
+
+/// Returns the snapshot of `group`, or the only one.
+fn select(
+    sections: Vec<Section>,
+    group: Option<u32>,
+    backup: &Path,
+) -> Result<Section, RestoreError> {
+    let groups: Vec<_> = sections.iter().filter_map(|section| section.group).collect();
+    let found = sections.into_iter().find(|section| groups.len() <= 1 || section.group == group);
+    found.ok_or_else(|| RestoreError::Groups { path: backup.to_owned(), groups, missing: group })
+}
+
+/// Prints the slots of a restored group, and how to complete the store.
+fn print_steps(map: &Map, out: &mut dyn Write) -> io::Result<()> {
+    let others = list(map.groups.iter().map(|group| group.number).filter(|it| *it != map.own));
+    if others.is_empty() {
+        return Ok(());
+    }
+    writeln!(out, "group={} slots={}", map.own, map.slots_of(map.own))?;
+    writeln!(out, "restore and start the other groups: {others}")?;
+    if map.own == ROOT {
+        writeln!(out, "a group that still runs needs no restore: add it with --force")?;
+    }
+    let which = if map.own == ROOT { "each of them" } else { "this group" };
+    writeln!(out, "then add {which}: kvorum shard add ADDRESS --servers ADDRESS_OF_GROUP_1")
+}
+
+fn list(groups: impl Iterator<Item = u32>) -> String {
+    groups.map(|number| number.to_string()).collect::<Vec<_>>().join(", ")
 }

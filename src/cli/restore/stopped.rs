@@ -4,16 +4,16 @@
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
-use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
-
-use super::{RestoreError, load_threads};
-use crate::Error;
-use crate::progress::Progress;
 use kvorum_core::{Recovery, ReplayError, SalvagedState, SessionBounds};
+use kvorum_protocol::{ClusterId, LogIndex, Lsn, MemberList};
 use kvorum_state::store::HashSecret;
 use kvorum_storage::disk::{Disk, DiskError, FileDisk};
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, LogState, RecordView, RecoverySink, Salvaged};
+
+use super::{RestoreError, load_threads};
+use crate::Error;
+use crate::output::Progress;
 
 /// The state salvaged from a stopped node.
 pub(super) struct Stopped {

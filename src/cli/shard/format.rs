@@ -3,7 +3,7 @@
 use kvorum_protocol::shards::{Move, MoveState, Phase, SlotSet, Status, Totals};
 use serde_json::{Value as Json, json};
 
-use crate::table::align;
+use crate::output::align;
 
 /// The most ranges that text shows of a set of slots. JSON has all.
 const RANGES_SHOWN: usize = 4;

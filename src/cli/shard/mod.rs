@@ -24,9 +24,9 @@ mod store;
 use clap::Subcommand;
 use kvorum_protocol::shards::SlotSet;
 
-use super::Error;
-use super::json::JsonFlag;
-use super::servers::ClientFlags;
+use crate::Error;
+use crate::output::JsonFlag;
+use crate::servers::ClientFlags;
 pub(super) use format::running_move;
 use moves::Goal;
 pub(super) use store::{addresses, status_of, suspension_of};

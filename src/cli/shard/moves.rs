@@ -7,6 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _, Write as _};
 
+use kvorum_core::shards::{ExtraStep, HeldCopy, absent_groups};
 use kvorum_protocol::shards::{Claim, Map, Move, MoveState, Plan, ROOT, SlotSet, Status, Step};
 use serde_json::{Value as Json, json};
 
@@ -16,9 +17,8 @@ use super::planner::Layout;
 use super::store::{Store, addresses, decode};
 use super::{PlanFlags, secret};
 use crate::Error;
+use crate::output::align;
 use crate::servers::{ClientError, ask_all};
-use crate::table::align;
-use kvorum_core::shards::{ExtraStep, HeldCopy, absent_groups};
 
 /// The most applications that an error names.
 const CLIENTS_SHOWN: usize = 10;

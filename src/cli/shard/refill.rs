@@ -2,17 +2,17 @@
 
 use std::path::Path;
 
+use kvorum_core::shards::{BACKUP_SOURCE, encode_backup_item};
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::{
     Attempt, Envelope, Map, Offer, Piece, ROOT, SlotSet, Step, Totals, hash_slot, slot_of_lease,
 };
+use kvorum_storage::snapshot::{Reader, Verified, items, verify_backup};
 
 use super::rejoin::restores_between;
 use super::store::Remote;
 use crate::Error;
-use crate::snapshot::FileOfDisk;
-use kvorum_core::shards::{BACKUP_SOURCE, encode_backup_item};
-use kvorum_storage::snapshot::{Reader, Verified, items, verify_backup};
+use crate::snapshot_file::FileOfDisk;
 
 /// A piece is sent once it has this size.
 const PIECE_BYTES: usize = 256 << 10;

@@ -2,16 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use kvorum_client::{self as client, Cause, Client, ErrorKind, Options, Value};
+use kvorum_core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
 use super::format::printable;
 use crate::Error;
-use crate::servers::{ClientError, ClientFlags, ask_all, pause};
-use crate::status::pairs;
-use crate::status::versions::member_versions;
-use kvorum_client::{self as client, Cause, Client, ErrorKind, Options, Value};
-use kvorum_core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
+use crate::servers::{ClientError, ClientFlags, ask_all, member_versions, pairs, pause};
 
 /// A connection to one group, or to a cluster that may become one.
 pub(super) struct Remote {

@@ -8,16 +8,15 @@ pub(super) mod versions;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Client, Connection, Options, Reply};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
 use serde_json::{Map, Value};
 
-use super::Error;
-use super::json::number_or_string;
-use super::servers::{ClientError, ClientFlags, ask_all};
-use super::shard::{addresses, running_move, status_of, suspension_of};
-use super::table::{GAP, align};
-use kvorum_client::{Client, Connection, Options, Reply};
+use crate::Error;
+use crate::output::{GAP, align, number_or_string};
+use crate::servers::{ClientError, ClientFlags, ask_all, pairs};
+use crate::shard::{addresses, running_move, status_of, suspension_of};
 
 /// The timeout for the member list of a server that has reported its status.
 const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -413,11 +412,6 @@ fn json(rows: &[Row]) -> String {
         Value::Object(object)
     });
     format!("{:#}\n", Value::Array(objects.collect()))
-}
-
-/// The `name=value` pairs of a STATUS line; a value may be empty.
-pub(super) fn pairs(line: &str) -> Vec<(&str, &str)> {
-    line.split_ascii_whitespace().filter_map(|word| word.split_once('=')).collect()
 }
 
 #[cfg(test)]

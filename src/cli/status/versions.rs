@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_protocol::cluster_version::{features_above, first_release};
 
 use super::{Answer, Row};
+use crate::servers::member_versions;
 
 const HOLD: &str = "--hold-cluster-version";
 
@@ -40,12 +41,6 @@ fn accepted_version(row: &Row, rows: &[Row]) -> Option<u16> {
     // A peer remembers the version of an earlier process until the new one connects.
     let own = row.field("member_versions").into_iter();
     own.chain(lists).flat_map(member_versions).find(|it| it.0 == id).map(|it| it.1)
-}
-
-/// Parses the field `member_versions` into ids and versions.
-pub(crate) fn member_versions(field: &str) -> impl Iterator<Item = (u16, u16)> {
-    let items = field.split(',').filter_map(|item| item.split_once(':'));
-    items.filter_map(|(id, version)| Some((id.parse().ok()?, version.parse().ok()?)))
 }
 
 /// Returns one line for each release and cluster version, for a terminal whose width has no space

@@ -33,8 +33,8 @@ use signal_hook::consts::{
 };
 use signal_hook::iterator::Signals;
 
-use super::client::time;
-use super::servers::pause;
+use crate::client::time;
+use crate::servers::pause;
 pub(super) use message::{Order, Report};
 use processes::Process;
 pub(super) use supervise::{SuperviseFlags, run};

@@ -3,12 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use kvorum_client::{Cause, Client, Error, Value};
 use serde_json::{Value as Json, json};
 
-use crate::json::{number_or_string, with_bytes};
-use crate::servers::ask_all;
-use crate::status::pairs;
-use kvorum_client::{Cause, Client, Error, Value};
+use crate::output::{number_or_string, with_bytes};
+use crate::servers::{ask_all, pairs};
 
 /// How many hot keys each member is asked for.
 const HOT_KEYS: &str = "30";

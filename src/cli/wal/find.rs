@@ -15,12 +15,12 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::{Args, Arguments};
 use kvorum_protocol::text::Escaped;
 use kvorum_protocol::{Batch, ClusterId, Command, LogIndex, LogTimeMs, Op, Request};
+use kvorum_storage::archive::{Coverage, Point, Rfc3339};
 use serde_json::{Value, json};
 
 use super::{TIME_HELP, open_catalog, parse_time, print_fields};
 use crate::Error;
-use crate::json::JsonFlag;
-use kvorum_storage::archive::{Coverage, Point, Rfc3339};
+use crate::output::JsonFlag;
 
 /// The most keys printed per command.
 const KEYS_SHOWN_MAX: usize = 8;

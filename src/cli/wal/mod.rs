@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use kvorum_protocol::LogTimeMs;
-use serde_json::{Value, json};
-
-use super::Error;
-use super::json::{JsonFlag, number_or_string};
 use kvorum_storage::archive::{ArchiveError, Catalog, Coverage, Rfc3339, is_archive};
 use kvorum_storage::wal::{Summary, WalError, dump, outline, verify};
+use serde_json::{Value, json};
+
+use crate::Error;
+use crate::output::{JsonFlag, number_or_string};
 
 /// Describes the input of [`parse_time`].
 pub(super) const TIME_HELP: &str =

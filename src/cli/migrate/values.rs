@@ -13,12 +13,11 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use kvorum_state::metadata::StateMetadata;
 use kvorum_state::store::leases::id_of;
 use kvorum_state::store::{EncodedItem, Form};
+use kvorum_storage::snapshot::{Chunk, Reader};
 
 use super::export::{ExportFlags, Snapshot};
-use super::import_redis::counted;
-use super::warn;
 use crate::Error;
-use kvorum_storage::snapshot::{Chunk, Reader};
+use crate::output::{counted, warn};
 
 /// Something that Redis can store.
 pub(crate) enum Exported<'a> {
@@ -163,7 +162,7 @@ impl<'a> Values<'a> {
             _ => {}
         }
         if let Some(((_, _, large), piece)) = self.large.as_mut().zip(item.piece()) {
-            large.extend(piece).map_err(|invalid| Error::Migration(invalid.into()))?;
+            large.extend(piece).map_err(|invalid| Error::Command(invalid.into()))?;
         }
         Ok(())
     }

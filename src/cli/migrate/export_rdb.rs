@@ -6,10 +6,9 @@ use kvorum_commands::rdb::{Dialect, Loss};
 use kvorum_migrate::files::{Name, RdbWriter};
 
 use super::export::{ExportFlags, Output};
-use super::import_redis::counted;
 use super::values::{Exported, each_value};
-use super::warn;
 use crate::Error;
+use crate::output::{counted, warn};
 
 /// The file is written in parts of this size.
 const WRITE_BYTES: usize = 1 << 20;
@@ -54,7 +53,7 @@ pub(super) fn export(flags: &ExportFlags, output: &mut Output) -> Result<(), Err
                          --redis-version 8.8, or --skip-unsupported to export the rest",
                         Name(name)
                     );
-                    return Err(Error::Migration(what.into()));
+                    return Err(Error::Command(what.into()));
                 }
                 if let Some(loss) = loss {
                     losses.entry(loss).or_insert_with(|| (0, name.to_vec())).0 += 1;

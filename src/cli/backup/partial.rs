@@ -5,18 +5,18 @@ use std::io::{self, Seek as _, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use kvorum_storage::disk::{is_locking_unsupported, sync_directory};
+use kvorum_storage::snapshot;
 use rustix::fs::{CWD, OFlags, RenameFlags, renameat_with};
 use rustix::io::Errno;
 
-use super::backup::BackupError;
-use kvorum_storage::disk::{is_locking_unsupported, sync_directory};
-use kvorum_storage::snapshot;
+use crate::backup::BackupError;
 
 /// The suffix of the temporary name.
 const PARTIAL_SUFFIX: &str = ".partial";
 
 /// Fails if `path` exists, because nothing is ever overwritten.
-pub(super) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
+pub(crate) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
     match fs::symlink_metadata(path) {
         Ok(_) => Err(BackupError::Exists(path.to_owned())),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -29,7 +29,7 @@ pub(super) fn refuse_existing(path: &Path) -> Result<(), BackupError> {
 /// Invariant: until it is published, the name `partial` refers to this file, and the file is
 /// locked. A process that can lock such a file may therefore assume that its writer has died. On
 /// file systems without locks, a leftover file must be removed by hand.
-pub(super) struct PartialFile {
+pub(crate) struct PartialFile {
     path: PathBuf,
     partial: PathBuf,
     file: File,
@@ -38,7 +38,7 @@ pub(super) struct PartialFile {
 
 impl PartialFile {
     /// Creates an empty file, replacing the leftover of a dead writer.
-    pub(super) fn create(path: &Path) -> Result<PartialFile, BackupError> {
+    pub(crate) fn create(path: &Path) -> Result<PartialFile, BackupError> {
         let mut partial = path.as_os_str().to_owned();
         partial.push(PARTIAL_SUFFIX);
         let partial = PathBuf::from(partial);
@@ -55,33 +55,33 @@ impl PartialFile {
     }
 
     /// Returns the temporary path.
-    pub(super) fn partial_path(&self) -> &Path {
+    pub(crate) fn partial_path(&self) -> &Path {
         &self.partial
     }
 
     /// Appends these bytes.
-    pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
+    pub(crate) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         self.file.write_all(bytes).map_err(|source| self.fail("write", source))
     }
 
     /// Returns the number of bytes written.
-    pub(super) fn position(&mut self) -> Result<u64, BackupError> {
+    pub(crate) fn position(&mut self) -> Result<u64, BackupError> {
         self.file.stream_position().map_err(|source| self.fail("write", source))
     }
 
     /// Truncates the file to this length.
-    pub(super) fn truncate(&mut self, bytes: u64) -> Result<(), BackupError> {
+    pub(crate) fn truncate(&mut self, bytes: u64) -> Result<(), BackupError> {
         let end = self.file.set_len(bytes).and_then(|()| self.file.seek(io::SeekFrom::End(0)));
         end.map(drop).map_err(|source| self.fail("write", source))
     }
 
     /// Replaces the first bytes.
-    pub(super) fn overwrite_start(&self, bytes: &[u8]) -> Result<(), BackupError> {
+    pub(crate) fn overwrite_start(&self, bytes: &[u8]) -> Result<(), BackupError> {
         self.file.write_all_at(bytes, 0).map_err(|source| self.fail("write", source))
     }
 
     /// Syncs the file and renames it into place, unless the destination has appeared meanwhile.
-    pub(super) fn publish(mut self) -> Result<(), BackupError> {
+    pub(crate) fn publish(mut self) -> Result<(), BackupError> {
         self.file.sync_all().map_err(|source| self.fail("sync", source))?;
         match rename_to_free(&self.partial, &self.path) {
             Ok(()) => self.is_published = true,
@@ -96,7 +96,7 @@ impl PartialFile {
     }
 
     /// Creates an error for an operation on this file.
-    pub(super) fn fail(&self, action: &'static str, source: io::Error) -> BackupError {
+    pub(crate) fn fail(&self, action: &'static str, source: io::Error) -> BackupError {
         fail(action, &self.partial, source)
     }
 }

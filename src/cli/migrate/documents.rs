@@ -9,7 +9,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer as _, MapAccess, SeqAccess, Visitor};
 use serde_json::Deserializer;
 
-use crate::pair::{PAIR_BYTES_MAX, Pair, no_pair};
+use crate::migrate::pair::{PAIR_BYTES_MAX, Pair, no_pair};
 
 /// Why reading has ended early.
 pub(super) enum Stop<E> {
@@ -123,7 +123,7 @@ impl<'de, F: FnMut(u64, Pair) -> Result<(), E>, E> Visitor<'de> for &mut Taker<'
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pair::Content;
+    use crate::migrate::pair::Content;
 
     /// The keys with their lines, and why it ended.
     fn keys(text: &str) -> (String, Option<String>) {

@@ -5,15 +5,15 @@ use std::io::{self, Write as _};
 use std::path::Path;
 use std::rc::Rc;
 
+use kvorum_client::Cause;
 use kvorum_migrate::files::{self, Bytes, Event, Files, Options, Summary};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
-use super::{ImportFlags, warn};
+use super::ImportFlags;
 use crate::Error;
-use crate::progress::Progress;
+use crate::output::{Progress, counted, warn};
 use crate::servers::ClientError;
-use kvorum_client::Cause;
 
 /// Reports how much of the input a pass has read, so that it also advances within a large key.
 #[derive(Clone, Default)]
@@ -84,7 +84,7 @@ pub(super) fn import(
             let target = groups.map_err(TargetError::Call).and_then(Target::connect);
             // A dry run of files never writes, and needs the mode to refuse an AOF.
             let mode = if flags.keep_existing { Mode::KeepExisting } else { Mode::Overwrite };
-            Some(target.map_err(|it| Error::Migration(it.into()))?.with_mode(mode))
+            Some(target.map_err(|it| Error::Command(it.into()))?.with_mode(mode))
         }
     };
     let options = Options {
@@ -100,7 +100,7 @@ pub(super) fn import(
         Event::Storing => meter.begin("import: storing", total),
         Event::Warning(warning) => warn(warning),
     });
-    let mut summary = imported.map_err(|error| Error::Migration(error.into()))?;
+    let mut summary = imported.map_err(|error| Error::Command(error.into()))?;
     meter.end();
     let counts = target.as_ref().map(Target::counts).unwrap_or_default();
     summary.keys = summary.keys.saturating_sub(counts.kept_keys);
@@ -137,8 +137,4 @@ fn describe(summary: Summary, is_dry_run: bool) -> String {
         }
     }
     line
-}
-
-pub(crate) fn counted(count: u64, one: &str, many: &str) -> String {
-    format!("{count} {}", if count == 1 { one } else { many })
 }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client::Client;
 use kvorum_migrate::files::Bytes;
 use kvorum_migrate::redis::{
     self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop, Switched,
@@ -16,11 +17,10 @@ use signal_hook::low_level::emulate_default_handler;
 use super::remote::{Remote, RemoteFlags};
 use super::{failed, verify};
 use crate::Error;
-use crate::pairs::values::{Exported, each_value};
-use crate::pairs::{ExportFlags, ImportFlags, counted, warn};
-use crate::progress::Progress;
+use crate::migrate::values::{Exported, each_value};
+use crate::migrate::{ExportFlags, ImportFlags};
+use crate::output::{Progress, counted, warn};
 use crate::servers::invalid;
-use kvorum_client::Client;
 
 /// The interval of status lines while their numbers change.
 pub(super) const STATUS_INTERVAL: Duration = Duration::from_secs(1);
@@ -139,7 +139,7 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
             let reason = "the keys were copied once, but the source cannot be followed without \
                           PSYNC; grant +psync +replconf, or stop its writers and import again \
                           with --replace";
-            Err(Error::Migration(reason.into()))
+            Err(Error::Command(reason.into()))
         }
     }
 }
@@ -231,7 +231,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
         let reason = format!(
             "stopped {when}; to resume, run it again without --replace within {minutes} minutes"
         );
-        return Err(Error::Migration(reason.into()));
+        return Err(Error::Command(reason.into()));
     }
     writeln!(io::stdout(), "stopped in sync: {}", numbers(status))?;
     warn(format_args!(
@@ -244,7 +244,7 @@ fn stopped(status: &Status) -> Result<(), Error> {
 /// Runs `kvorum export --to URL`.
 pub(crate) fn export(flags: &ExportFlags, url: &str) -> Result<(), Error> {
     let endpoint = endpoint(&flags.remote, "--to", url)?;
-    let mut destination = crate::pairs::destination(flags, &endpoint)?;
+    let mut destination = crate::migrate::destination(flags, &endpoint)?;
     let (mut progress, mut keys) = (Progress::new("export", "keys"), 0);
     each_value(flags, &mut |exported| {
         match exported {

@@ -8,10 +8,12 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::path::PathBuf;
 use std::time::SystemTime;
 
+use kvorum_client::{self as client, CallOptions};
 use kvorum_collections::CollectionRef;
 use kvorum_commands::keyspace::Value;
 use kvorum_commands::matches;
 use kvorum_commands::rdb::{self, Dialect};
+use kvorum_core::SalvagedState;
 use kvorum_migrate::files::{Bytes, Name, Record};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
@@ -19,21 +21,18 @@ use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
 use kvorum_protocol::{LogTimeMs, MemberList, NodeId};
-
-use super::import_redis::{counted, kept};
-use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
-use super::warn;
-use crate::Error;
-use crate::progress::Progress;
-use crate::restore::{Archived, PointFlags, RestoreError};
-use crate::servers::ClientFlags;
-use crate::snapshot::FileOfDisk;
-use crate::wal::open_catalog;
-use kvorum_client::{self as client, CallOptions};
-use kvorum_core::SalvagedState;
 use kvorum_server::config::LISTEN_DEFAULT;
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
+
+use super::import_redis::kept;
+use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
+use crate::Error;
+use crate::output::{Progress, counted, warn};
+use crate::restore::{Archived, PointFlags, RestoreError};
+use crate::servers::ClientFlags;
+use crate::snapshot_file::FileOfDisk;
+use crate::wal::open_catalog;
 
 /// The size at which a request of `EXISTS` commands is sent.
 const LOOKUP_BYTES: usize = 64 << 10;
@@ -130,7 +129,7 @@ pub(crate) fn recover(flags: &RecoverFlags) -> Result<(), Error> {
 }
 
 pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    Error::Migration(error.into())
+    Error::Command(error.into())
 }
 
 enum Source {
@@ -262,7 +261,7 @@ fn plan(
         let replies = replies.map_err(|error| {
             let is_denied = matches!(error.cause(), client::Cause::Denied);
             let remedy = if is_denied { ", or select the permitted keys with --key" } else { "" };
-            Error::Migration(format!("{}{remedy}", TargetError::Call(error)).into())
+            Error::Command(format!("{}{remedy}", TargetError::Call(error)).into())
         })?;
         for ((database, name, bytes), reply) in lookups.keys.drain(..).zip(replies) {
             let exists = reply == client::Value::Integer(1);
@@ -287,7 +286,7 @@ fn plan(
         if let Some(error) = put(&mut target, &exported)? {
             if !flags.skip_unsupported {
                 let what = format!("{error}; use --skip-unsupported to recover the rest");
-                return Err(Error::Migration(what.into()));
+                return Err(Error::Command(what.into()));
             }
             warn(format_args!("skipped: {error}"));
             return Ok(());
@@ -324,7 +323,7 @@ fn plan(
     {
         let what = "nothing in the source matches the selection; check --key, --database and \
                     --functions, or list the source with --dry-run --overwrite alone";
-        return Err(Error::Migration(what.into()));
+        return Err(Error::Command(what.into()));
     }
     unmatched.iter().for_each(|it| warn(format_args!("--key {} selects no key", Name(it))));
     if !has_match && unmatched.is_empty() {
@@ -339,7 +338,7 @@ fn plan(
                 "the missing keys need about {needed}{place}, but only {free} of --memory-max are \
                  free; nothing was changed; raise it, or use --ignore-memory-max"
             );
-            return Err(Error::Migration(what.into()));
+            return Err(Error::Command(what.into()));
         }
     }
     Ok((counts, libraries.len() as u64))
@@ -395,7 +394,7 @@ fn store(flags: &RecoverFlags, source: &mut Source, mut target: Target) -> Resul
     target.take_warnings().iter().for_each(warn);
     stored.map_err(|error| {
         let what = format!("{error}; some keys may be stored, and it is safe to recover again");
-        Error::Migration(what.into())
+        Error::Command(what.into())
     })?;
     progress.end();
     Ok(target.counts())

@@ -1,13 +1,13 @@
-//! Verifies a backup, and prints its summary.
+//! Opens, verifies and summarizes a snapshot or a backup.
 
 use std::io;
 use std::path::Path;
 
+use kvorum_storage::disk::FileDisk;
+use kvorum_storage::snapshot::{SnapshotError, Summary, Verified, verify_backup};
 use serde_json::json;
 
-use crate::json::JsonFlag;
-use crate::snapshot::FileOfDisk;
-use kvorum_storage::snapshot::{SnapshotError, Summary, Verified, verify_backup};
+use crate::output::JsonFlag;
 
 pub(crate) fn verify_file(file: &Path) -> Result<Vec<Verified>, SnapshotError> {
     let FileOfDisk { disk, name } = FileOfDisk::find(file)?;
@@ -39,4 +39,23 @@ pub(crate) fn print_summary(snapshots: &[Verified], json: &JsonFlag) -> io::Resu
         json.print(text, &object)?;
     }
     Ok(())
+}
+
+/// A file's name and its directory, opened read-only.
+pub(super) struct FileOfDisk {
+    pub disk: FileDisk,
+    pub name: String,
+}
+
+impl FileOfDisk {
+    pub(super) fn find(file: &Path) -> Result<FileOfDisk, SnapshotError> {
+        let fail = |source| SnapshotError::Io { action: "read", path: file.to_owned(), source };
+        // The data directory's own files are no symbolic links, but this one may be.
+        let real = file.canonicalize().map_err(fail)?;
+        let name = real.file_name().and_then(|name| name.to_str());
+        let (Some(directory), Some(name), true) = (real.parent(), name, real.is_file()) else {
+            return Err(SnapshotError::NotSnapshot { path: file.to_owned() });
+        };
+        Ok(FileOfDisk { disk: FileDisk::open_read_only(directory), name: name.to_owned() })
+    }
 }

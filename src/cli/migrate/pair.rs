@@ -1,5 +1,5 @@
-//! Parses one JSON object of an import: a line of an [export](kvorum_storage::snapshot::Export), whose key
-//! may also expire by `ttl`, `ttl_ms` or `expires_at`.
+//! Parses one JSON object of an import: a line of an [export](kvorum_storage::snapshot::Export),
+//! whose key may also expire by `ttl`, `ttl_ms` or `expires_at`.
 
 use std::fmt;
 
@@ -9,8 +9,8 @@ use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use serde::de::{Deserialize, Deserializer, Error as _, MapAccess, Visitor};
 use serde_json::Value;
 
-use super::client::time;
-use super::part::Part;
+use crate::client::time;
+use crate::migrate::part::Part;
 
 /// The longest text that can be a pair: each byte of it as `\u0000`.
 pub(super) const PAIR_BYTES_MAX: usize = 6 * (KEY_BYTES_MAX + VALUE_BYTES_MAX) + 256;

@@ -3,13 +3,13 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use kvorum_client::{Identity, Login};
 use kvorum_tls::{ClientConfig, ClientFiles};
 
 use crate::Error;
 use crate::access::{USER_DEFAULT, read_password};
 use crate::address::parse_servers;
 use crate::servers::{ClientError, invalid};
-use kvorum_client::{Identity, Login};
 
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 #[command(next_help_heading = "Connection to the other server")]
@@ -87,7 +87,7 @@ impl RemoteFlags {
         Ok(Remote {
             addresses,
             login: password.map(|password| Login::new(user, password)),
-            tls: tls.map_err(|error| Error::Migration(error.to_string().into()))?,
+            tls: tls.map_err(|error| Error::Command(error.to_string().into()))?,
             tls_server_name: self.remote_server_name.clone(),
         })
     }

@@ -6,13 +6,14 @@ use clap::error::ErrorKind;
 use kvorum_migrate::files::Opened;
 use kvorum_migrate::target::{Counts, Mode};
 
-use super::import_redis::{self, Meter, counted, kept};
+use super::import_redis::{self, Meter, kept};
 use super::json;
 use crate::Error;
-use crate::migrate;
-use crate::migrate::etcd::EtcdFlags;
-use crate::migrate::redis::RedisFlags;
-use crate::migrate::remote::RemoteFlags;
+use crate::migrate::live;
+use crate::migrate::live::etcd::EtcdFlags;
+use crate::migrate::live::redis::RedisFlags;
+use crate::migrate::live::remote::RemoteFlags;
+use crate::output::counted;
 use crate::servers::{ClientFlags, invalid};
 
 /// Import keys from JSON, from the files of Redis or etcd, or from a running server
@@ -89,12 +90,12 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     }
     let path = match (&flags.file, &flags.from) {
         (Some(path), _) => path,
-        (None, Some(url)) => return migrate::import_from(flags, url),
-        (None, None) => return migrate::redis::finish(flags),
+        (None, Some(url)) => return live::import_from(flags, url),
+        (None, None) => return live::redis::finish(flags),
     };
     let meter = Meter::default();
-    match Opened::open(path, meter.counter()).map_err(|error| Error::Migration(error.into()))? {
-        Opened::Etcd(file) => migrate::etcd::import_file(flags, path, file),
+    match Opened::open(path, meter.counter()).map_err(|error| Error::Command(error.into()))? {
+        Opened::Etcd(file) => live::etcd::import_file(flags, path, file),
         _ if !flags.etcd.etcd_servers.is_empty() => {
             Err(Error::Usage(invalid("--etcd-servers", "the file is not an etcd snapshot")))
         }

@@ -5,6 +5,9 @@ use std::fmt;
 use std::io::{self, BufRead, ErrorKind, Read as _, Write};
 use std::path::{Path, PathBuf};
 
+use kvorum_client::{
+    self as client, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value,
+};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Capacity, Counts, with_remedy};
 use kvorum_protocol::command::{Check, Expected, TransactionBuilder};
@@ -15,15 +18,12 @@ use super::collections::{Held, Open};
 use super::documents::{self, Stop};
 use super::encoding::utf8;
 use super::import_redis::kept;
-use super::{ImportFlags, forms, warn};
+use super::{ImportFlags, forms};
 use crate::Error;
-use crate::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
-use crate::part::DeferredMetadata;
-use crate::progress::Progress;
+use crate::migrate::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
+use crate::migrate::part::DeferredMetadata;
+use crate::output::{Progress, warn};
 use crate::servers::ClientError;
-use kvorum_client::{
-    self as client, CallOptions, Client, Pipeline, PipelineOptions, Ticket, Value,
-};
 
 /// The maximum number of writes in flight.
 const WRITES_IN_FLIGHT: usize = 4096;
@@ -56,6 +56,12 @@ pub(crate) enum ImportError {
         /// How many pairs are stored.
         stored: u64,
     },
+}
+
+impl From<ImportError> for Error {
+    fn from(error: ImportError) -> Error {
+        Error::Command(error.to_string().into())
+    }
 }
 
 impl fmt::Display for ImportError {

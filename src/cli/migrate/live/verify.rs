@@ -8,8 +8,7 @@ use super::failed;
 use super::redis::endpoint;
 use super::remote::RemoteFlags;
 use crate::Error;
-use crate::pairs::{counted, warn};
-use crate::progress::Progress;
+use crate::output::{Progress, counted, warn};
 use crate::servers::ClientFlags;
 
 /// Compare all keys with those of a running Redis

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::path::Path;
 
+use kvorum_client::Login;
 use kvorum_migrate::etcd::{self, Endpoints, Options, Running, SnapshotFile, Source, Summary};
 use kvorum_protocol::shards::ROOT;
 use kvorum_tls::ClientFiles;
@@ -11,11 +12,9 @@ use kvorum_tls::ClientFiles;
 use super::failed;
 use super::remote::Remote;
 use crate::Error;
-use crate::pairs::{ImportFlags, counted, warn};
-use crate::progress::Progress;
-use crate::servers::{ClientError, ClientFlags, ask_all, invalid, pause};
-use crate::status::pairs;
-use kvorum_client::Login;
+use crate::migrate::ImportFlags;
+use crate::output::{Progress, counted, warn};
+use crate::servers::{ClientError, ClientFlags, ask_all, invalid, pairs, pause};
 
 /// The scheme of a URL, and its default port.
 pub(super) const SCHEME: (&str, u16) = ("etcd", 2379);
@@ -133,7 +132,7 @@ fn reported_ports(flags: &ClientFlags) -> Result<Vec<String>, Error> {
             }
         }
     }
-    if ports.is_empty() { Err(Error::Migration(cause.into())) } else { Ok(ports) }
+    if ports.is_empty() { Err(Error::Command(cause.into())) } else { Ok(ports) }
 }
 
 fn endpoints(addresses: Vec<String>, options: Options, login: Option<Login>) -> Endpoints {

@@ -1,0 +1,20 @@
+//! The commands that work with a running Redis or etcd, or with an etcd snapshot.
+
+pub(super) mod etcd;
+pub(super) mod export;
+pub(super) mod redis;
+pub(super) mod remote;
+pub(crate) mod verify;
+
+use crate::Error;
+use crate::migrate::ImportFlags;
+
+/// Runs `kvorum import --from URL`.
+pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
+    if is_etcd { etcd::import_running(flags, url) } else { redis::import(flags, url) }
+}
+
+pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> Error {
+    Error::Command(Box::new(error))
+}
