@@ -33,7 +33,7 @@ const USE_ONE_IN: u32 = 4096;
 
 const VALUE: [u8; 100] = [b'v'; 100];
 
-/// Far above what any call takes here.
+/// The timeout of a call.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Measures the client library.
@@ -55,14 +55,14 @@ fn main() -> ExitCode {
     })
 }
 
-/// What is done again and again by each thread: one request, or what stands for one.
+/// The operation that each thread repeats.
 type Work<'a> = Box<dyn FnMut() + Send + 'a>;
 
 /// One side of a row.
 struct Side<'a> {
     name: &'static str,
     threads: usize,
-    /// What one thread does.
+    /// The work of one thread.
     work: Box<dyn Fn() -> Work<'a> + 'a>,
 }
 
@@ -180,7 +180,7 @@ impl Stand<'_> {
     fn run(&self, side: &Side<'_>) -> f64 {
         let is_over = AtomicBool::new(false);
         let works: Vec<Work<'_>> = (0..side.threads).map(|_| (side.work)()).collect();
-        let warm_up = Duration::from_secs_f64(self.common.warmup_seconds());
+        let warm_up = Duration::from_secs_f64((f64::from(self.common.seconds()) / 5.0).min(1.0));
         let length = Duration::from_secs(self.common.seconds().into());
         std::thread::scope(|scope| {
             let began = Instant::now() + warm_up;

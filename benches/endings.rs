@@ -16,20 +16,18 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use clap::Parser;
 
-use support::generators::{Target, number, preload, run};
 use support::options::{Common, Interrupt};
-use support::process::Process;
-use support::servers::{Server, free_addresses};
+use support::servers::{Process, Server, number, report};
 use support::stats::median;
 
-/// How many keys end.
+/// The number of keys that expire.
 const ENDING: usize = 1_000_000;
 
 /// All their deadlines are within so much.
 const SPREAD: Duration = Duration::from_secs(1);
 
 /// From the first of them being stored to the first deadline: for storing them, and for the second
-/// in which nothing ends.
+/// in which no key expires.
 const LEAD: Duration = Duration::from_secs(9);
 
 /// How long a generator runs before it measures, and about how long it takes to start.
@@ -39,7 +37,7 @@ const STARTUP: Duration = Duration::from_millis(20);
 /// The longest turn that the goal allows.
 const TURN_MAX_S: f64 = 0.001;
 
-/// Measures reads while keys end.
+/// Measures reads while keys expire.
 #[derive(Debug, Parser)]
 struct Arguments {
     #[command(flatten)]
@@ -70,12 +68,11 @@ fn main() -> ExitCode {
 
 fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>> {
     let directory = common.data_directory()?;
-    let http = free_addresses(1)[0];
+    let http: SocketAddr = kvorum_test_support::ports::free_address().parse()?;
     let mut command = Command::new(&common.kvorum);
     command.args(["serve", "--listen", "127.0.0.1:0", "--http-listen", &http.to_string()]);
     let server = Server::kvorum(command, &directory.path().join("data"))?;
-    let target = Target::one(server.address(), server.pid(), "binary");
-    preload(&target, common)?;
+    server.preload()?;
     println!(
         "{:<8}{:>9}{:>9}{:>9}{:>9}{:>12}{:>9}{:>12}{:>14}{:>16}",
         "GET, us",
@@ -92,14 +89,14 @@ fn compare(common: &Common, interrupt: &Interrupt) -> Result<(), Box<dyn Error>>
     let mut seconds = Vec::new();
     for _ in 0..common.runs() {
         interrupt.check()?;
-        let pair = measure(common, &server, http)?;
+        let pair = measure(&server, http)?;
         print_second("before", &pair[0]);
         print_second("while", &pair[1]);
         seconds.push(pair);
     }
     let middle = |of: fn(&[Second; 2]) -> f64| median(seconds.iter().map(of));
     println!(
-        "medians: p99.9 {:.0} us before and {:.0} us while keys end, {:.2} times as much",
+        "medians: p99.9 {:.0} us before and {:.0} us while keys expire, {:.2} times as much",
         middle(|pair| pair[0].latencies_us[2]),
         middle(|pair| pair[1].latencies_us[2]),
         middle(|pair| pair[1].latencies_us[2] / pair[0].latencies_us[2])
@@ -114,21 +111,17 @@ fn print_second(name: &str, second: &Second) {
     println!("{turns:>9}{long_turns:>12}{:>14}{:>16}", turn_max_s * 1e3, second.stalls);
 }
 
-/// A second before keys end, and that in which they do.
-fn measure(
-    common: &Common,
-    server: &Server,
-    http: SocketAddr,
-) -> Result<[Second; 2], Box<dyn Error>> {
+/// Measures a second before the keys expire, and the second in which they do.
+fn measure(server: &Server, http: SocketAddr) -> Result<[Second; 2], Box<dyn Error>> {
     let first = SystemTime::now() + LEAD;
     store(server.address(), first)?;
-    let mut writers = bench(common, server);
+    let mut writers = bench(server);
     writers.args(["--set", "1", "--seconds", "60"]).stdout(Stdio::null());
     let writers = Process::spawn(&mut writers)?;
-    let before = gets(common, server, http)?;
+    let before = gets(server, http)?;
     let left = (first - WARMUP - STARTUP).duration_since(SystemTime::now());
     sleep(left.map_err(|_| "this machine is too slow: keys end before the measurement")?);
-    let during = gets(common, server, http)?;
+    let during = gets(server, http)?;
     drop(writers);
     // The next run begins when all are gone.
     while Counters::read(http)?.ended % ENDING as f64 > 0.0 {
@@ -137,7 +130,7 @@ fn measure(
     Ok([before, during])
 }
 
-/// Stores the keys that end, the first of them at `first`.
+/// Stores the keys that expire, the first of them at `first`.
 fn store(address: SocketAddr, first: SystemTime) -> Result<(), Box<dyn Error>> {
     const WINDOW: usize = 10_000;
     const OK: &[u8] = b"+OK\r\n";
@@ -148,7 +141,7 @@ fn store(address: SocketAddr, first: SystemTime) -> Result<(), Box<dyn Error>> {
     for window in 0..ENDING / WINDOW {
         let mut commands = Vec::new();
         for n in window * WINDOW..(window + 1) * WINDOW {
-            // Neighbours end at different times.
+            // Adjacent keys expire at different times.
             let deadline = first_ms + n as u128 % SPREAD.as_millis();
             write!(
                 commands,
@@ -165,22 +158,19 @@ fn store(address: SocketAddr, first: SystemTime) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// `kvorum bench` up to its work.
-fn bench(common: &Common, server: &Server) -> Command {
-    let mut command = Command::new(&common.kvorum);
-    command.args(["bench", "--json", "--quiet", "--servers", &server.address().to_string()]);
-    command.args(["--warmup-seconds", &WARMUP.as_secs_f64().to_string()]);
-    command
+/// Returns `kvorum bench` without a workload.
+fn bench(server: &Server) -> Command {
+    server.bench(&format!("--warmup-seconds={}", WARMUP.as_secs_f64()))
 }
 
 /// GETs for a second.
-fn gets(common: &Common, server: &Server, http: SocketAddr) -> Result<Second, Box<dyn Error>> {
+fn gets(server: &Server, http: SocketAddr) -> Result<Second, Box<dyn Error>> {
     let before = Counters::read(http)?;
-    let mut command = bench(common, server);
+    let mut command = bench(server);
     command.args(["--get", "1", "--rate", "5000", "--connections", "10", "--pipeline", "8"]);
     command.args(["--seconds", &SPREAD.as_secs().to_string()]);
     let stalls = std::thread::spawn(|| count_stalls(WARMUP + SPREAD));
-    let report = run(command, &[server.pid()])?.report()?;
+    let report = report(command)?;
     let after = Counters::read(http)?;
     let latency = |name| number(&report, &format!("/operations/get/latency_us/{name}"));
     let turns = after.turns.iter().zip(&before.turns);
@@ -209,11 +199,11 @@ fn count_stalls(length: Duration) -> u32 {
     stalls
 }
 
-/// What the server has counted since it started.
+/// The server's counters.
 struct Counters {
     /// Keys whose time was over.
     ended: f64,
-    /// How many turns took at most so many seconds each, for growing numbers of seconds.
+    /// The cumulative histogram of the turns: bounds in seconds, and counts.
     turns: Vec<(f64, f64)>,
 }
 

@@ -13,15 +13,14 @@ use std::time::Instant;
 
 use clap::Parser;
 
-use support::generators::{Load, Target, kvorum_bench, measure, preload};
 use support::options::{Common, Interrupt};
-use support::servers::Server;
+use support::servers::{Server, number, report};
 use support::stats::median;
 
-/// Those who watch something else.
+/// The number of watches of other keys.
 const OTHERS: usize = 10_000;
 
-/// Those who watch one key.
+/// The number of watches of one key.
 const CROWD: usize = 1000;
 
 const REPLAYED: usize = 1_000_000;
@@ -45,15 +44,15 @@ fn main() -> ExitCode {
             Server::kvorum(command, &directory.path().join(name))
         };
         let server = start("replaying", &["--history-bytes", "1gb"])?;
-        // First: what the others write keeps the disk busy for a while after them.
-        to_a_crowd(&server)?;
+        // This runs first, because the other workloads leave the disk busy.
+        fan_out(&server)?;
         replay(&server)?;
         drop(server);
         beside_others(&common, interrupt, &[start("one", &[])?, start("other", &[])?])
     })
 }
 
-/// A connection that watches; of what it is told only the answer is read.
+/// Starts a watch, and reads only its confirmation.
 fn watch(server: &Server, words: &str) -> Result<TcpStream, Box<dyn Error>> {
     let mut stream = TcpStream::connect(server.address())?;
     stream.write_all(format!("WATCH {words}\n").as_bytes())?;
@@ -64,7 +63,7 @@ fn watch(server: &Server, words: &str) -> Result<TcpStream, Box<dyn Error>> {
     Ok(stream)
 }
 
-/// Reads until so many lines with this word have come. None is longer than the buffer.
+/// Reads until `count` lines with this word have arrived. None is longer than the buffer.
 fn read_lines(stream: &mut TcpStream, count: usize, word: &[u8]) -> Result<(), Box<dyn Error>> {
     let (mut buffer, mut kept, mut seen) = (vec![0; 1 << 20], 0, 0);
     while seen < count {
@@ -82,7 +81,7 @@ fn read_lines(stream: &mut TcpStream, count: usize, word: &[u8]) -> Result<(), B
     Ok(())
 }
 
-/// SETs while many watch other keys, and while nobody does. The difference is smaller than the
+/// Measures SETs with and without watches of other keys. The difference is smaller than the
 /// drift of a machine from second to second: so two servers take many short turns, and swap their
 /// roles.
 fn beside_others(
@@ -90,20 +89,19 @@ fn beside_others(
     interrupt: &Interrupt,
     servers: &[Server; 2],
 ) -> Result<(), Box<dyn Error>> {
-    let targets = servers.each_ref().map(|it| Target::one(it.address(), it.pid(), "binary"));
-    targets.iter().try_for_each(|target| preload(target, common))?;
+    servers.iter().try_for_each(Server::preload)?;
     for pipeline in [1, 16, 64] {
-        let load = Load { seconds: Some(0.1), ..Load::closed("set", 50, pipeline) };
-        let cpu_us = |target| {
-            let command = kvorum_bench(Command::new(&common.kvorum), load, target, common);
-            measure(command, target).map(|sample| sample.server_us)
+        let load = format!("--set=1 --connections=50 --pipeline={pipeline} --seconds=0.1");
+        let cpu_us = |server: &Server| -> Result<f64, Box<dyn Error>> {
+            let report = report(server.bench(&format!("{load} --warmup-seconds=0.02")))?;
+            Ok(number(&report, "/server_cpu/us_per_request")?)
         };
         let mut ratios = Vec::new();
         for (watched, alone) in [(0, 1), (1, 0)] {
             let watchers = (0..OTHERS).map(|n| watch(&servers[watched], &format!("watched:{n}:")));
             let _watchers = watchers.collect::<Result<Vec<_>, _>>()?;
             for _ in 0..10 * common.runs() * common.seconds() {
-                ratios.push(cpu_us(&targets[watched])? / cpu_us(&targets[alone])?);
+                ratios.push(cpu_us(&servers[watched])? / cpu_us(&servers[alone])?);
                 interrupt.check()?;
             }
         }
@@ -119,8 +117,8 @@ fn beside_others(
     Ok(())
 }
 
-/// From a SET until the last of many has heard of it.
-fn to_a_crowd(server: &Server) -> Result<(), Box<dyn Error>> {
+/// Measures the time from a SET until its last watcher receives it.
+fn fan_out(server: &Server) -> Result<(), Box<dyn Error>> {
     let crowd = (0..CROWD).map(|_| watch(server, "crowded"));
     let mut crowd = crowd.collect::<Result<Vec<_>, _>>()?;
     let mut writer = TcpStream::connect(server.address())?;

@@ -16,10 +16,10 @@ use mio::{Events, Poll, Token, Waker};
 
 use super::{NOW, VALUE, commit, numbered};
 
-/// What a leader asks for at once.
+/// The size of a leader's fetch.
 const FETCH_BYTES: usize = 4 << 20;
 
-/// What the log thread writes at once when much is to do.
+/// The size of a write of a busy log thread.
 const GROUP_BYTES: usize = 256 << 10;
 
 /// Writes logs of `entries` SETs of 16 + 100 bytes, and reads them back.
@@ -83,7 +83,7 @@ fn write(disk: Arc<dyn Disk>, identity: Identity, entries: u64, batch_entries: u
     writer.close().expect("the disk takes it");
 }
 
-/// Makes the state again, as a start does; answers how many keys it has. The entries count as
+/// Replays the log, as a restart does, and returns the number of keys. The entries count as
 /// committed when a node has gone on with them.
 fn replay(disk: Arc<dyn Disk>, identity: Identity) -> usize {
     let mut recovery = Recovery::new(1);

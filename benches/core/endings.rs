@@ -15,10 +15,10 @@ const WRITERS: usize = 50;
 /// From the start of one turn to that of the next, about as in a server.
 const TURN: Duration = Duration::from_micros(500);
 
-/// Turns before the first deadline, and behind the removal of the last key.
+/// Turns before the first deadline, and after the removal of the last key.
 const QUIET_TURNS: u32 = 4000;
 
-/// Lets `keys` keys end, and prints how long they took to go.
+/// Lets `keys` keys expire, and prints how long their removal takes.
 pub fn run(keys: u64, steps: &mut Steps) {
     kvorum::allocator::start();
     let (mut node, mut out) = leader();
@@ -39,7 +39,7 @@ pub fn run(keys: u64, steps: &mut Steps) {
     }
     let (start, mut written, mut turns, mut quiet_turns) = (Instant::now(), 0, 0, 0);
     while quiet_turns < QUIET_TURNS {
-        // The allocator goes by the real clock.
+        // The allocator uses the real clock.
         while start.elapsed() < TURN * turns {}
         let wall_ms = NOW.wall_ms + u64::try_from((TURN * turns).as_millis()).unwrap();
         let now = Now { monotonic: NOW.monotonic.after(TURN * turns), wall_ms };

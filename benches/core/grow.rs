@@ -9,7 +9,7 @@ use kvorum_protocol::LogIndex;
 use super::pauses::Steps;
 use super::{VALUE, numbered};
 
-/// Inserts `keys` keys of 16 bytes with values of 100, and prints what that took.
+/// Inserts `keys` keys of 16 bytes with values of 100, and prints the cost.
 pub fn run(keys: u64, steps: &mut Steps) {
     let resident_before = resident_bytes();
     kvorum::allocator::start();

@@ -37,7 +37,7 @@ static ALLOCATOR: kvorum::allocator::Allocator = kvorum::allocator::Allocator;
 /// More than the caches hold, as on a server.
 const KEYS: u64 = 1_000_000;
 
-/// What one turn looks up together.
+/// The number of lookups in one turn.
 const LOOKAHEAD: usize = 16;
 
 const VALUE: [u8; 100] = [b'v'; 100];
@@ -166,7 +166,7 @@ fn commit(node: &mut Node, now: &Now, out: &mut Output) {
     out.clear();
 }
 
-/// Whole turns of so many requests: admitted, sealed, durable, applied, answered.
+/// Whole turns with this many requests: admitted, sealed, durable, applied, answered.
 fn node(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("node");
     let (mut node, mut out) = leader();

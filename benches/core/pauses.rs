@@ -15,7 +15,7 @@ const ONCE: &str = "--once";
 
 const GOAL: Duration = Duration::from_millis(1);
 
-/// Before each of the numbers that one run answers.
+/// The prefix of each number that a run prints.
 const LONGEST: &str = "longest_us ";
 
 /// The longest step of each stretch of the work.
@@ -26,7 +26,7 @@ pub struct Steps {
 }
 
 impl Steps {
-    /// One more step has taken so long.
+    /// Records the duration of a step.
     pub fn add(&mut self, took: Duration) {
         let at = self.count / self.stretch;
         self.longest.resize(at + 1, Duration::ZERO);
@@ -35,8 +35,8 @@ impl Steps {
     }
 }
 
-/// Has `work` done in each of the processes, and shows what the last one prints. Steps are compared
-/// in stretches of so many, because the allocator does not do quite the same each time.
+/// Runs `work` in each process, and shows the output of the last one. Steps are compared
+/// in stretches, because the allocator varies slightly between runs.
 pub fn compare(step: &str, stretch: usize, work: impl FnOnce(&mut Steps)) {
     if std::env::args().any(|argument| argument == ONCE) {
         let mut steps = Steps { stretch, count: 0, longest: Vec::with_capacity(1 << 12) };

@@ -104,7 +104,7 @@ fn write(keys: u64, disk: &Arc<FileDisk>) -> SnapshotInfo {
     info
 }
 
-/// Opens all sessions and fills their windows; answers the last index that it took.
+/// Opens all sessions and fills their windows. Returns the last index.
 fn fill(sessions: &mut Sessions) -> LogIndex {
     let window = u32::try_from(WINDOW).expect("a small one");
     let count = SESSIONS_MAX as u64;

@@ -1,11 +1,8 @@
-//! Helpers for the comparisons with other servers: options, process management, load generators and
-//! medians.
+//! Helpers for the benchmarks that use the Rust client on one server. Comparisons of servers are in
+//! Python.
 
-#![allow(dead_code, reason = "each comparison uses its own part")]
+#![allow(dead_code, reason = "each benchmark uses its own part")]
 
-pub mod bare;
-pub mod generators;
 pub mod options;
-pub mod process;
 pub mod servers;
 pub mod stats;

@@ -9,8 +9,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tempfile::TempDir;
 
-use super::bare;
-
 /// Flags that all comparisons have.
 #[derive(Debug, clap::Args)]
 pub struct Common {
@@ -30,18 +28,11 @@ pub struct Common {
     #[arg(long, default_value = env!("CARGO_BIN_EXE_kvorum"))]
     pub kvorum: PathBuf,
 
-    /// Redis
-    #[arg(long, default_value = "redis-server")]
-    pub redis_server: PathBuf,
-
     /// Where the servers keep their data, on the disk to measure
     #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"))]
     data_dir: PathBuf,
 
-    #[command(flatten)]
-    bare: bare::Flags,
-
-    /// What cargo passes
+    /// Set by `cargo bench`
     #[arg(long, hide = true)]
     bench: bool,
 }
@@ -57,18 +48,13 @@ impl Common {
         if self.quick { 1 } else { self.seconds }
     }
 
-    /// How long a generator runs before it measures.
-    pub fn warmup_seconds(&self) -> f64 {
-        (f64::from(self.seconds()) / 5.0).min(1.0)
-    }
-
-    /// A directory that goes when the value is dropped.
+    /// Creates a directory that is removed on drop.
     pub fn data_directory(&self) -> std::io::Result<TempDir> {
-        tempfile::Builder::new().prefix("versus-").tempdir_in(&self.data_dir)
+        tempfile::Builder::new().prefix("bench-").tempdir_in(&self.data_dir)
     }
 
-    /// Compares, if cargo was asked for it and is not just running all tests. An error or a signal
-    /// ends the comparison in good order: the servers end and their data goes.
+    /// Calls `compare` under `cargo bench`, but not under `cargo test`. After an error or a signal,
+    /// the servers are stopped and their data is removed.
     pub fn run(
         &self,
         name: &str,
@@ -81,11 +67,7 @@ impl Common {
         let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
         setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
             .expect("up to the hard limit");
-        let outcome = match self.bare.bare_listen {
-            Some(address) => bare::serve(address, &self.bare),
-            None => Interrupt::on_signals().and_then(|interrupt| compare(&interrupt)),
-        };
-        match outcome {
+        match Interrupt::on_signals().and_then(|interrupt| compare(&interrupt)) {
             Ok(()) => ExitCode::SUCCESS,
             Err(error) => {
                 eprintln!("{name}: {error}");
@@ -95,7 +77,7 @@ impl Common {
     }
 }
 
-/// Whether somebody wants this to end.
+/// Whether a stop signal has arrived.
 pub struct Interrupt(Arc<AtomicBool>);
 
 impl Interrupt {

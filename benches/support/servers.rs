@@ -1,27 +1,51 @@
-//! Single-server processes, which are ready once constructed and are stopped on drop.
+//! Runs `kvorum serve` and `kvorum bench`.
 
 use std::error::Error;
+use std::ffi::OsString;
 use std::fs::File;
 use std::io::{BufRead, BufReader};
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::path::Path;
-use std::process::{ChildStdout, Command, Stdio};
+use std::process::{Child, ChildStdout, Command, Stdio};
 
-use super::process::{Process, command_line};
+use serde_json::Value;
+
+/// A process that ends with this value.
+pub struct Process(pub Child);
+
+impl Process {
+    /// Starts it. The error names the program.
+    pub fn spawn(command: &mut Command) -> Result<Process, String> {
+        let spawned = command.spawn();
+        spawned.map(Process).map_err(|error| format!("cannot run {command:?}: {error}"))
+    }
+
+    /// Returns its process id.
+    pub fn id(&self) -> u32 {
+        self.0.id()
+    }
+}
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        // Both fail if it has exited already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// A running server.
 pub struct Server {
     process: Process,
     address: SocketAddr,
-    /// How it was started, for the report.
-    command: String,
+    program: OsString,
     /// Held open, so that it can print.
-    _stdout: Option<BufReader<ChildStdout>>,
+    _stdout: BufReader<ChildStdout>,
 }
 
 impl Server {
-    /// Starts `command`, which is kvorum up to the flag for its data, and waits until it is ready.
-    /// What it logs goes to a file beside `data`.
+    /// Starts `command`, which is `kvorum serve` without `--data`, and waits until it is ready.
+    /// Its log goes to a file beside `data`.
     pub fn kvorum(mut command: Command, data: &Path) -> Result<Server, Box<dyn Error>> {
         let log = data.with_extension("stderr");
         command.arg("--data").arg(data);
@@ -37,60 +61,47 @@ impl Server {
         };
         Ok(Server {
             process,
+            program: command.get_program().into(),
             address: listen.parse()?,
-            command: command_line(&command),
-            _stdout: Some(stdout),
+            _stdout: stdout,
         })
     }
 
-    /// Starts `command`, which is Redis up to its address and the place of its data, and waits
-    /// until it is ready.
-    pub fn redis(mut command: Command, data: &Path) -> Result<Server, Box<dyn Error>> {
-        // Redis cannot choose a port by itself.
-        let address = free_addresses(1)[0];
-        command.args(["--bind", "127.0.0.1", "--port", &address.port().to_string()]);
-        command.args(["--save", "", "--dir"]).arg(data);
-        command.args(["--auto-aof-rewrite-percentage", "0"]);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut process = Process::spawn(&mut command)?;
-        let mut stdout = BufReader::new(process.0.stdout.take().expect("it is piped"));
-        let mut log = String::new();
-        while stdout.read_line(&mut log)? > 0 {
-            if log.contains("Ready to accept connections") {
-                // It goes on without its standard output.
-                let command = command_line(&command);
-                return Ok(Server { process, address, command, _stdout: None });
-            }
-        }
-        Err(format!("'{}' did not start:\n{log}", command_line(&command)).into())
-    }
-
-    /// Where it listens.
+    /// Returns its client address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Its process.
-    pub fn pid(&self) -> u32 {
-        self.process.id()
+    /// Returns the `kvorum bench` for this server and a million keys, with further flags.
+    pub fn bench(&self, flags: &str) -> Command {
+        let mut command = Command::new(&self.program);
+        command.args(["bench", "--json", "--quiet", "--key-space=1000000"]);
+        command.arg(format!("--servers={}", self.address)).args(flags.split_whitespace());
+        command.arg(format!("--server-pid={}", self.process.id()));
+        command
     }
 
-    /// How it was started.
-    pub fn command(&self) -> &str {
-        &self.command
+    /// Stores those keys.
+    pub fn preload(&self) -> Result<(), Box<dyn Error>> {
+        report(self.bench("--preload --seconds=0 --warmup-seconds=0")).map(drop)
     }
 }
 
-/// Addresses on loopback that nobody listens on. They are below the ports that the kernel gives to
-/// outgoing connections, so that a server finds its own again after a restart. Another program may
-/// still take one; then the server does not start, and says so.
-pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    const FIRST: u32 = 10_000;
-    const COUNT: u32 = 22_000;
-    // Other processes begin elsewhere.
-    let start = std::process::id().wrapping_mul(97);
-    let ports = (0..COUNT).map(|step| FIRST + start.wrapping_add(step) % COUNT);
-    let ports = ports.map(|port| u16::try_from(port).expect("it is below 32000"));
-    let addresses = ports.map(|port| SocketAddr::from((Ipv4Addr::LOCALHOST, port)));
-    addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
+/// Runs `kvorum bench`, and returns its report if no request has failed.
+pub fn report(mut command: Command) -> Result<Value, Box<dyn Error>> {
+    let output = command.stderr(Stdio::inherit()).output()?;
+    if !output.status.success() {
+        return Err(format!("{command:?} failed: {}", output.status).into());
+    }
+    let report: Value = serde_json::from_slice(&output.stdout)?;
+    if number(&report, "/errors")? > 0.0 {
+        return Err(format!("requests failed: {}", report["first_error"]).into());
+    }
+    Ok(report)
+}
+
+/// Returns a number in a report.
+pub fn number(report: &Value, path: &str) -> Result<f64, String> {
+    let value = report.pointer(path).and_then(Value::as_f64);
+    value.ok_or_else(|| format!("the report has no {path}: {report}"))
 }

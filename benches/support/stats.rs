@@ -4,21 +4,18 @@ use std::fmt;
 
 pub use kvorum::bench::median;
 
-/// More than this of one core used by others makes a figure doubtful.
-pub const OTHERS_TOLERATED: f64 = 0.25;
-
-/// One side to another, run by run. The machine's speed drifts from second to second: a ratio of
+/// The ratios of adjacent runs. The machine's speed drifts from second to second, and a ratio of
 /// two medians would compare runs that are far apart.
 #[derive(Clone, Copy, Debug)]
 pub struct Ratio {
-    /// Of the ratios of neighbouring runs.
+    /// Their median.
     pub median: f64,
-    /// The middle half of them is between these.
+    /// Their interquartile range.
     quartiles: [f64; 2],
 }
 
 impl Ratio {
-    /// Of a figure of two sides that took turns.
+    /// Compares one figure of two alternating series of runs.
     pub fn of<T>(above: &[T], below: &[T], figure: impl Fn(&T) -> f64) -> Ratio {
         let pairs = above.iter().zip(below);
         let mut ratios: Vec<_> =

@@ -24,9 +24,9 @@ const PREFIX_BYTES: usize = 5;
 pub enum CallError {
     /// The connection, or HTTP/2 on it.
     Http(h2::Error),
-    /// No gRPC server answers so.
+    /// The response is not gRPC.
     Status(StatusCode),
-    /// What etcd says: `grpc-status` and `grpc-message`.
+    /// etcd's error: `grpc-status` and `grpc-message`.
     Refused(String),
 }
 

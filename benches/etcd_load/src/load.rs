@@ -12,7 +12,7 @@ use crate::{Kind, Options};
 /// While storing all keys. More are not faster.
 const PRELOAD_IN_FLIGHT: u32 = 500;
 
-/// What came back.
+/// The results of a run.
 #[derive(Debug, Default)]
 pub struct Results {
     /// Microseconds, of each request that was answered within the measured time.

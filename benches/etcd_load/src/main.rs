@@ -26,7 +26,7 @@ struct Options {
     #[arg(long, value_delimiter = ',', required = true)]
     endpoints: Vec<SocketAddr>,
 
-    /// What to ask
+    /// The kind of request
     #[arg(long, value_enum, default_value = "put")]
     kind: Kind,
 
@@ -71,7 +71,7 @@ struct Options {
     first_ack: bool,
 }
 
-/// What to ask.
+/// The kind of request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 enum Kind {
     /// Store a value.

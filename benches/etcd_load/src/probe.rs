@@ -13,7 +13,7 @@ use crate::kv::Connection;
 /// sent to a dead leader is answered seconds later, or never.
 const INTERVAL: Duration = Duration::from_millis(5);
 
-/// Says `ready`, waits for a line, and says `acknowledged` when any endpoint has stored a value.
+/// Prints `ready`, waits for a line, and prints `acknowledged` once an endpoint has stored a value.
 pub async fn first_ack(endpoints: &[SocketAddr]) -> Result<(), Box<dyn Error>> {
     let mut connections = Vec::new();
     for &endpoint in endpoints {

@@ -14,7 +14,7 @@ use std::io::{self, ErrorKind, Read as _, Write as _};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::channel;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use kvorum::disk::{AlignedBuffer, BLOCK_BYTES, Disk as _, FileDisk};
 use kvorum::storage::GROUP_BYTES_MAX;
@@ -25,138 +25,43 @@ use rand::rngs::SmallRng;
 use rand::{RngExt as _, SeedableRng as _};
 use rustix::event::{PollFd, PollFlags};
 use slab::Slab;
-use tempfile::TempDir;
-
-use super::generators::{Data, Target};
-use super::options::Common;
-use super::process::{Process, on_core};
-use super::servers::free_addresses;
 
 const LOG_BYTES: usize = 128 << 20;
-/// So many connections are read before they are answered, which is quicker than one by one.
+/// This many connections are read before they are answered, which is quicker than one by one.
 const READ_TOGETHER: usize = 16;
 const OK: &[u8] = b"+OK\r\n";
-const START_MAX: Duration = Duration::from_secs(60);
 
-/// The flags with which a benchmark calls itself to be such a server.
-#[derive(Debug, clap::Args)]
+#[derive(clap::Args)]
 pub struct Flags {
-    #[arg(long, hide = true)]
-    pub bare_listen: Option<SocketAddr>,
-    #[arg(long, hide = true, default_value_t = 1)]
-    bare_request_bytes: usize,
-    /// A file with the reply.
-    #[arg(long, hide = true, default_value = "reply")]
-    bare_reply: PathBuf,
-    /// How many copies of it there are to choose from.
-    #[arg(long, hide = true, default_value_t = 1)]
-    bare_copies: usize,
-    /// Write and sync in a second thread.
-    #[arg(long, hide = true)]
-    bare_log_thread: bool,
-    /// The directory of the log.
-    #[arg(long, hide = true)]
-    bare_log: Option<PathBuf>,
-    #[arg(long, hide = true)]
-    bare_follower: Vec<SocketAddr>,
-}
-
-/// What it gets, and what it does about it.
-pub struct Exchange {
+    #[arg(long)]
+    listen: SocketAddr,
+    #[arg(long)]
     request_bytes: usize,
-    reply: Vec<u8>,
-    copies: u32,
-    is_durable: bool,
+    /// Reply with this many lines
+    #[arg(long, default_value_t = 1)]
+    lines: usize,
+    /// Reply with a value instead
+    #[arg(long)]
+    value_bytes: Option<usize>,
+    /// The number of copies of the reply
+    #[arg(long, default_value_t = 1)]
+    copies: usize,
+    /// The directory of the log
+    #[arg(long)]
+    log: Option<PathBuf>,
+    /// Write and sync in a second thread
+    #[arg(long)]
+    log_thread: bool,
+    #[arg(long)]
+    follower: Vec<SocketAddr>,
 }
 
-impl Exchange {
-    /// A `get` or `set` of `kvorum bench`.
-    pub fn of_bench(kind: &str, data: Data) -> Exchange {
-        let request_bytes = b"*2\r\n$3\r\nGET\r\n$16\r\nkey:000000000001\r\n".len();
-        let mut value = Vec::new();
-        kvorum_protocol::resp::encode_bulk(&mut value, &vec![b'x'; data.value_bytes as usize]);
-        match kind {
-            "get" => Exchange { request_bytes, reply: value, copies: data.keys, is_durable: false },
-            _ => Exchange::durable(request_bytes + value.len(), 1),
-        }
-    }
-
-    /// A write whose reply has so many lines.
-    pub fn durable(request_bytes: usize, reply_lines: usize) -> Exchange {
-        Exchange { request_bytes, reply: OK.repeat(reply_lines), copies: 1, is_durable: true }
-    }
-}
-
-/// A running one. Its processes end before their data goes.
-pub struct Bare {
-    /// For a table.
-    pub name: &'static str,
-    /// For the generator.
-    pub target: Target,
-    _process: Process,
-    _followers: Vec<Bare>,
-    _data: TempDir,
-}
-
-impl Bare {
-    /// Starts one that waits for the disk in its loop and, for durable work, one that has a thread
-    /// do so, as a server must whose reads and heartbeats go on when the disk is stuck.
-    pub fn start_each(
-        exchange: &Exchange,
-        followers: usize,
-        core: Option<usize>,
-        common: &Common,
-    ) -> Result<Vec<Bare>, Box<dyn Error>> {
-        let kinds = std::iter::once(false).chain(exchange.is_durable.then_some(true));
-        kinds
-            .map(|has_log_thread| Bare::start(exchange, has_log_thread, followers, core, common))
-            .collect()
-    }
-
-    /// Starts one with so many followers, and waits until it listens.
-    pub fn start(
-        exchange: &Exchange,
-        has_log_thread: bool,
-        followers: usize,
-        core: Option<usize>,
-        common: &Common,
-    ) -> Result<Bare, Box<dyn Error>> {
-        let append = Exchange::durable(BLOCK_BYTES, 1);
-        let follow = |_| Bare::start(&append, has_log_thread, 0, core, common);
-        let followers = (0..followers).map(follow).collect::<Result<Vec<_>, _>>()?;
-        let (address, data) = (free_addresses(1)[0], common.data_directory()?);
-        let reply = data.path().join("reply");
-        std::fs::write(&reply, &exchange.reply)?;
-        let mut command = on_core(&std::env::current_exe()?, core);
-        command.args(["--bench", "--bare-listen", &address.to_string(), "--bare-reply"]).arg(reply);
-        command.args(["--bare-request-bytes", &exchange.request_bytes.to_string()]);
-        command.args(["--bare-copies", &exchange.copies.to_string()]);
-        command.args(has_log_thread.then_some("--bare-log-thread"));
-        if exchange.is_durable {
-            command.arg("--bare-log").arg(data.path());
-        }
-        for follower in &followers {
-            command.args(["--bare-follower", &follower.target.servers[0].to_string()]);
-        }
-        let (process, began) = (Process::spawn(&mut command)?, Instant::now());
-        while let Err(error) = std::net::TcpStream::connect(address) {
-            if began.elapsed() > START_MAX {
-                return Err(format!("the bare server did not start: {error}").into());
-            }
-            std::thread::sleep(Duration::from_millis(5));
-        }
-        let mut target = Target::one(address, process.id(), "resp");
-        target.pids.extend(followers.iter().flat_map(|follower| &follower.target.pids));
-        let name = if has_log_thread { "bare, log thread" } else { "bare" };
-        Ok(Bare { name, target, _process: process, _followers: followers, _data: data })
-    }
-}
-
-/// Makes blocks durable, and gives them back.
+/// Makes blocks durable, and returns their buffer.
 pub type Writer = Box<dyn FnMut(AlignedBuffer) -> io::Result<AlignedBuffer> + Send>;
 
-/// Makes a log in `directory`, which is overwritten again and again.
+/// Creates a circular log in `directory`.
 pub fn overwriting(directory: &Path) -> Result<Writer, Box<dyn Error>> {
+    let _ = std::fs::remove_file(directory.join("log"));
     let file = FileDisk::open(directory, true)?.create_zeroed("log", LOG_BYTES as u64)?;
     file.sync()?;
     let mut end = 0;
@@ -187,11 +92,11 @@ struct Log {
 
 impl Log {
     fn open(flags: &Flags) -> Result<Option<Log>, Box<dyn Error>> {
-        let Some(directory) = &flags.bare_log else { return Ok(None) };
+        let Some(directory) = &flags.log else { return Ok(None) };
         let write = overwriting(directory)?;
-        let write = if flags.bare_log_thread { in_thread(write) } else { write };
+        let write = if flags.log_thread { in_thread(write) } else { write };
         let mut log = Log { write, blocks: AlignedBuffer::new(), followers: Vec::new() };
-        for address in &flags.bare_follower {
+        for address in &flags.follower {
             let stream = std::net::TcpStream::connect(address)?;
             stream.set_nodelay(true)?;
             log.followers.push((stream, 0));
@@ -237,7 +142,7 @@ struct Connection {
 }
 
 impl Connection {
-    /// Reads all that has come; false at its end.
+    /// Reads all pending input. Returns false at its end.
     fn receive(&mut self, buffer: &mut [u8], log: &mut Option<Log>) -> io::Result<bool> {
         loop {
             let count = match self.stream.read(buffer) {
@@ -256,7 +161,7 @@ impl Connection {
         }
     }
 
-    /// Sends what is owed, as far as the socket takes it. `replies` is several of them.
+    /// Sends the pending replies, as far as the socket accepts them. `replies` has several copies.
     fn send(&mut self, request_bytes: usize, reply_bytes: usize, replies: &[u8]) {
         while let owed @ 1.. = self.received_bytes / request_bytes * reply_bytes - self.sent_bytes {
             let rest = &replies[self.sent_bytes % reply_bytes..];
@@ -267,11 +172,15 @@ impl Connection {
 }
 
 /// Serves until the process is ended.
-pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
+pub fn serve(flags: &Flags) -> Result<(), Box<dyn Error>> {
     const LISTENER: Token = Token(usize::MAX);
-    let (mut log, reply) = (Log::open(flags)?, std::fs::read(&flags.bare_reply)?);
+    let (mut log, mut reply) = (Log::open(flags)?, Vec::new());
+    match flags.value_bytes {
+        Some(bytes) => kvorum_protocol::resp::encode_bulk(&mut reply, &vec![b'x'; bytes]),
+        None => reply = OK.repeat(flags.lines),
+    }
     let mut buffer = vec![0; 128 << 10];
-    let count = flags.bare_copies + buffer.len() / reply.len();
+    let count = flags.copies + buffer.len() / reply.len();
     let mut replies = MmapMut::map_anon(count * reply.len())?;
     // As kvorum's allocator does; a kernel without huge pages refuses it.
     let _ = replies.advise(Advice::HugePage);
@@ -280,15 +189,16 @@ pub fn serve(address: SocketAddr, flags: &Flags) -> Result<(), Box<dyn Error>> {
     let mut answer = |waiting: &mut Vec<usize>, connections: &mut Slab<Connection>| {
         for slot in waiting.drain(..) {
             let Some(connection) = connections.get_mut(slot) else { continue };
-            let start = rng.random_range(0..flags.bare_copies) * reply.len();
-            connection.send(flags.bare_request_bytes, reply.len(), &replies[start..]);
+            let start = rng.random_range(0..flags.copies) * reply.len();
+            connection.send(flags.request_bytes, reply.len(), &replies[start..]);
         }
     };
     let (mut poll, mut events) = (Poll::new()?, Events::with_capacity(1024));
-    let mut listener = TcpListener::bind(address)?;
+    let mut listener = TcpListener::bind(flags.listen)?;
     rustix::net::listen(&listener, i32::MAX)?;
     poll.registry().register(&mut listener, LISTENER, Interest::READABLE)?;
     let (mut connections, mut waiting) = (Slab::new(), Vec::new());
+    println!("ready");
     loop {
         poll.poll(&mut events, (!waiting.is_empty()).then_some(Duration::ZERO))?;
         for token in events.iter().map(mio::event::Event::token) {
