@@ -147,6 +147,15 @@ fn user_role_and_auth_commands_work() {
     assert_eq!(run("put k v"), "OK\n");
     output(server::kvorum().args(["set", "redis", "key", "--servers", &kvorum.cluster.servers()]));
     fails(at, "auth enable", "kvorum user set default off");
+    output(server::kvorum().args([
+        "user",
+        "set",
+        "--servers",
+        &kvorum.cluster.servers(),
+        "default",
+        "off",
+    ]));
+    fails(at, "--user=root:r auth disable", "would also open the Redis keys");
 }
 
 #[test]

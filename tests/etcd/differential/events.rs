@@ -27,8 +27,8 @@ fn compact(pair: &mut Pair) {
 }
 
 /// Starts a Lock or Campaign on both servers, and waits until it has written its key.
-fn enter<R: Unary>(pair: &mut Pair, request: &R) -> [Call<R, R::Response>; 2] {
-    let calls = [0, pair.any_node()].map(|side| {
+fn enter<R: Unary>(pair: &mut Pair, node: usize, request: &R) -> [Call<R, R::Response>; 2] {
+    let calls = [0, node].map(|side| {
         let mut call = pair.sides[side].client.open(R::PATH).unwrap();
         call.send(request).unwrap();
         call.close_send();
@@ -43,7 +43,10 @@ fn enter<R: Unary>(pair: &mut Pair, request: &R) -> [Call<R, R::Response>; 2] {
 fn cancel_candidates<R: Unary>(pair: &mut Pair, name: &str, request: impl Fn(i64) -> R) {
     let watches = pair.watch(vec![watch_all(0)]);
     assert!(pair.compare(&request(1)));
-    let [first, second, third] = [2, 3, 4].map(|lease| enter(pair, &request(lease)));
+    let [first, second, third] = [2, 3, 4].map(|lease| {
+        let node = pair.any_node();
+        enter(pair, node, &request(lease))
+    });
     for (calls, lease) in [(first, 2), (third, 4)] {
         drop(calls);
         pair.await_revisions(1);
@@ -71,6 +74,25 @@ fn a_canceled_lock_or_campaign_deletes_its_key() {
     cancel_candidates(&mut pair, "lock", |lease| LockRequest { name: bytes("lock"), lease });
     let campaign = |lease| CampaignRequest { name: bytes("vote"), lease, value: bytes("value") };
     cancel_candidates(&mut pair, "vote", campaign);
+}
+
+#[test]
+fn a_lagging_node_grants_no_lock_whose_lease_has_ended() {
+    let mut pair = Pair::start(6);
+    let lock = |lease| LockRequest { name: bytes("lock"), lease };
+    (1..=3).for_each(|id| _ = pair.compare(&LeaseGrantRequest { id, ttl: 3600 }));
+    assert!(pair.compare(&lock(1)));
+    let node = pair.kvorum.cluster.followers()[0];
+    let [_on_etcd, mut waiting] = enter(&mut pair, node, &lock(2));
+    pair.pause(node);
+    pair.compare(&delete("lock/1"));
+    // The node needs several turns to receive these.
+    (0..12).for_each(|_| _ = pair.compare_grpc(&put("a", &"v".repeat(1_000_000))));
+    pair.compare(&LeaseRevokeRequest { id: 2 });
+    assert!(pair.compare(&lock(3)));
+    pair.resume();
+    let error = waiting.receive().unwrap_err();
+    assert!(error.to_string().contains("session is expired"), "{error}");
 }
 
 /// Compacts once etcd has sent all events, because it reads each `prev_kv` only when it sends it.

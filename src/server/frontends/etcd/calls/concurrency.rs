@@ -4,9 +4,11 @@
 //! holds the lock or is the leader. A waiting candidate watches only the key before its own.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use kvorum_commands::acl::EtcdUse;
+use kvorum_core::Instant;
 use kvorum_etcd::messages::{
     CampaignRequest, CampaignResponse, Candidacy, Compare, CompareResult, CompareTarget,
     DeleteRangeRequest, DeleteRangeResponse, KeyValue, LeaderKey, LeaderRequest, LeaderResponse,
@@ -26,6 +28,9 @@ use crate::service::EtcdNeed;
 
 /// The TTL of the lease of a candidate that names none, as in etcd.
 const LEASE_SECONDS: i64 = 60;
+
+/// The pause after a barrier that has failed, as during an election.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The keys of the candidates for one name.
 #[derive(Clone)]
@@ -138,6 +143,8 @@ struct Candidate {
     /// The write that undoes the call's entry.
     withdrawal: Option<Write>,
     is_campaign: bool,
+    /// Whether another candidate was before it.
+    has_waited: bool,
     state: State,
 }
 
@@ -148,6 +155,11 @@ enum State {
     /// It looks for the key before its own.
     Searching(Option<Lookup>),
     Waiting(Rc<Watcher>),
+    /// Its key is the first. It waits for a barrier, because this node may lag so far that the
+    /// lease has ended, and another client has the lock.
+    Confirming,
+    /// The barrier has failed, and is repeated at this time.
+    Retrying(Instant),
 }
 
 impl State {
@@ -177,7 +189,13 @@ impl Candidate {
         txn.failure.push(read);
         let state = State::entering(context, txn)?;
         let (own, is_campaign) = (LeaderKey { name, key, rev: 0, lease }, value.is_some());
-        Ok(Step::Continue(Box::new(Candidate { own, withdrawal: None, is_campaign, state })))
+        Ok(Step::Continue(Box::new(Candidate {
+            own,
+            withdrawal: None,
+            is_campaign,
+            has_waited: false,
+            state,
+        })))
     }
 
     /// Checks that the candidate's key is still the one with which it has entered.
@@ -217,6 +235,22 @@ impl Candidate {
             }
             State::Waiting(watcher) if !watcher.is_behind() => return Ok(Some(Step::Wait)),
             State::Waiting(watcher) => context.shared.watches.remove(watcher),
+            State::Confirming => match context.take_reply() {
+                Ok(None) => return Ok(Some(Step::Wait)),
+                Ok(Some(_)) => {
+                    self.check_key(view(context.host))?;
+                    return self.win(context).map(Some);
+                }
+                Err(_) => {
+                    self.state = State::Retrying(context.host.now().after(RETRY_INTERVAL));
+                    return Ok(None);
+                }
+            },
+            State::Retrying(at) if context.host.now() < *at => {
+                context.timer = *at;
+                return Ok(Some(Step::Wait));
+            }
+            State::Retrying(_) => {}
             State::Searching(None) => {
                 let view = view(context.host);
                 self.check_key(view)?;
@@ -239,7 +273,13 @@ impl Candidate {
                     (Ok(true), Some(previous), revision) => {
                         let watcher = Watcher::new(&Inbox::new(context.id), 0, &previous.key, &[]);
                         let watcher = context.shared.watches.add(watcher, revision + 1, view)?;
-                        self.state = State::Waiting(watcher);
+                        (self.state, self.has_waited) = (State::Waiting(watcher), true);
+                        return Ok(None);
+                    }
+                    (Ok(true), None, _) if self.has_waited => {
+                        self.check_key(view)?;
+                        context.shared.queue.barrier(context.id);
+                        self.state = State::Confirming;
                         return Ok(None);
                     }
                     (Ok(true), None, _) => {

@@ -113,6 +113,13 @@ pub fn disable(context: &mut Context<'_, '_>) -> Advanced {
                  and run `kvorum user set default on nopass`",
             ));
         }
+        let opens_redis = users.get(DEFAULT).is_some_and(|it| !it.is_on() && it.has_redis_rules());
+        if opens_redis && host.node().status().keys > 0 {
+            return Err(Status::refused(
+                "this would also open the Redis keys to clients that do not authenticate; if that \
+                 is intended, run `kvorum user set default on`",
+            ));
+        }
         let is_open = users.anonymous_access().permits_etcd(EtcdNeed::All(EtcdUse::Write));
         Ok(if is_open { Words::new() } else { set_user(DEFAULT, ["on", "etcd~*"]) })
     })
