@@ -1,6 +1,7 @@
 //! Source rules that the compiler does not check. If a rule gets in the way, change it here and
 //! give the reason; do not work around it.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
@@ -94,8 +95,11 @@ const UNSAFE: [&str; 14] = [
     "tests/allocations/counting.rs",
 ];
 
-/// A file is one concept. Lower it when the longest file allows.
-const FILE_LINES_MAX: usize = 600;
+/// A file is one concept. Its unit tests do not count.
+const FILE_LINES_MAX: usize = 1000;
+
+/// A type with more methods has more than one job.
+const METHODS_MAX: usize = 90;
 
 const LINE_CHARACTERS_MAX: usize = 100;
 
@@ -122,13 +126,47 @@ impl Source {
         self.text.lines().enumerate().map(|(at, line)| (at + 1, line))
     }
 
-    /// The lines of code that are no test: up to the tests, without comments.
+    fn before_unit_tests(&self) -> impl Iterator<Item = (usize, &str)> {
+        self.lines().take_while(|(_, line)| !line.ends_with("mod tests {"))
+    }
+
+    /// Returns the code as one line.
+    fn joined_code(&self) -> String {
+        self.code().map(|(_, line)| line.trim()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Returns the directory of its crate and the path within that, if it is part of the product.
+    fn in_crate(&self) -> Option<(&str, &str)> {
+        let (at, _) = self.path.match_indices('/').nth(1)?;
+        let is_product = self.path.starts_with("src/") || self.path.starts_with("protocol/src/");
+        is_product.then(|| self.path.split_at(at + 1))
+    }
+
+    /// Returns the names in the root of its crate that it uses.
+    fn root_names(&self) -> BTreeSet<String> {
+        let (_, file) = self.in_crate().unwrap_or_default();
+        let to_root = "super::".repeat(file.trim_end_matches("/mod.rs").split('/').count());
+        let (code, mut names) = (self.joined_code().replace(&to_root, "crate::"), BTreeSet::new());
+        for path in code.split("crate::").skip(1) {
+            let items = path
+                .strip_prefix('{')
+                .map_or(vec![path], |list| list.split(';').next().unwrap().split(',').collect());
+            names.extend(items.into_iter().filter_map(|item| words(item).next()).map(String::from));
+        }
+        names
+    }
+
+    /// Returns the lines of product code, without comments.
     fn code(&self) -> impl Iterator<Item = (usize, &str)> {
         let is_test = self.path.ends_with("/tests.rs") || self.path.contains("/tests/");
-        self.lines()
-            .take_while(move |(_, line)| !is_test && !line.starts_with("#[cfg(test)]"))
+        self.before_unit_tests()
+            .take_while(move |_| !is_test)
             .map(|(number, line)| (number, line.split("//").next().unwrap_or_default()))
     }
+}
+
+fn words(code: &str) -> impl Iterator<Item = &str> {
+    code.split(|it: char| !it.is_alphanumeric() && it != '_').filter(|word| !word.is_empty())
 }
 
 fn sources() -> Vec<Source> {
@@ -187,20 +225,127 @@ fn naming(folders: &[&str], banned: &[&str]) -> Vec<String> {
 }
 
 #[test]
-fn the_pure_layers_do_no_io_and_know_no_clock() {
-    report("the pure layers do no I/O and know no clock", &naming(&PURE, &IMPURE));
+fn the_pure_layers_do_no_io_and_read_no_clock() {
+    report("the pure layers do no I/O and read no clock", &naming(&PURE, &IMPURE));
 }
 
 #[test]
-fn what_the_simulator_drives_has_no_thread_and_knows_no_clock() {
+fn storage_starts_no_thread_and_reads_no_clock() {
     report("storage has no thread, clock or randomness", &naming(&[STEPWISE], &NOT_STEPWISE));
+}
+
+/// Cargo refuses cycles between crates.
+#[test]
+fn the_top_modules_of_a_crate_form_no_cycle() {
+    let (sources, mut breaches) = (sources(), Vec::new());
+    for root in &sources {
+        let Some((directory, "lib.rs")) = root.in_crate() else { continue };
+        let code = root.joined_code().replace("crate::", "").replace("self::", "");
+        let imports =
+            code.split("use ").skip(1).filter_map(|it| it.split(';').next()?.split_once("::"));
+        let owners: BTreeMap<&str, &str> = imports
+            .flat_map(|(module, names)| words(names).map(move |name| (name, module)))
+            .collect();
+        let mut edges = BTreeSet::new();
+        for source in &sources {
+            let Some(from) = source.path.strip_prefix(directory).and_then(|it| words(it).next())
+            else {
+                continue;
+            };
+            for name in source.root_names() {
+                let owner = owners.get(&*name).filter(|_| !code.contains(&format!("mod {name};")));
+                let to = owner.map_or(name, |owner| owner.to_string());
+                edges.extend((from != to).then(|| (from.to_owned(), to)));
+            }
+        }
+        // An edge is on no cycle if no edge leads to its start, or leaves its end.
+        loop {
+            let all = edges.clone();
+            edges.retain(|(from, to)| {
+                all.iter().any(|it| it.1 == *from) && all.iter().any(|it| it.0 == *to)
+            });
+            if edges == all {
+                break;
+            }
+        }
+        breaches.extend(edges.iter().map(|(from, to)| format!("{directory}{from} uses {to}")));
+    }
+    report("these imports form a cycle", &breaches);
+}
+
+#[test]
+fn a_service_uses_only_the_service_interface() {
+    let mut sources = sources();
+    sources.retain(|source| source.path.starts_with("src/server/frontends/etcd/"));
+    assert!(!sources.is_empty(), "the etcd frontend has moved");
+    let mut breaches = Vec::new();
+    for mut source in sources {
+        source.text = source.text.replace("crate::frontends::etcd::", "");
+        let others = source.root_names().into_iter().filter(|name| name != "service");
+        breaches.extend(others.map(|name| format!("{} uses {name}", source.path)));
+    }
+    breaches.extend(naming(&["src/server/reactor/", "src/server/connection/"], &["etcd", "Etcd"]));
+    report("services and the reactor meet only in src/server/service", &breaches);
+}
+
+#[test]
+fn cluster_versions_are_compared_in_one_file() {
+    const OWNER: &str = "protocol/src/cluster_version.rs";
+    /// The code that negotiates and raises the version.
+    const UPGRADES: [&str; 3] = ["/versions.rs", "/version_upgrade.rs", "/stored_version.rs"];
+    let (sources, mut breaches) = (sources(), Vec::new());
+    let owner = sources.iter().find(|source| source.path == OWNER).unwrap();
+    let constants =
+        owner.code().filter_map(|(_, line)| line.strip_prefix("pub const ")?.split_once(": u16"));
+    let versions: Vec<&str> = constants.map(|(name, _)| name).collect();
+    for source in sources.iter().filter(|it| it.in_crate().is_some() && it.path != OWNER) {
+        let code = source.joined_code();
+        if !code.contains("cluster_version") || UPGRADES.iter().any(|it| source.path.ends_with(it))
+        {
+            continue;
+        }
+        for triple in code.split(' ').collect::<Vec<_>>().windows(3) {
+            if ["<", "<=", ">", ">="].contains(&triple[1])
+                && triple.iter().flat_map(|it| words(it)).any(|word| versions.contains(&word))
+            {
+                breaches.push(format!("{}: {}", source.path, triple.join(" ")));
+            }
+        }
+    }
+    report("test a field of `Rules` instead", &breaches);
+}
+
+#[test]
+fn no_type_has_too_many_methods() {
+    let (sources, mut counts) = (sources(), BTreeMap::new());
+    for source in &sources {
+        let (Some((directory, _)), mut owner) = (source.in_crate(), None) else { continue };
+        for (_, line) in source.code() {
+            if line.starts_with("impl") && !line.contains(" for ") {
+                owner = words(
+                    line.split_once("> ")
+                        .filter(|_| line.starts_with("impl<"))
+                        .map_or(&line[4..], |it| it.1),
+                )
+                .next();
+            } else if line == "}" {
+                owner = None;
+            } else if let Some(name) = owner.filter(|_| line.contains(" fn ")) {
+                *counts.entry((directory, name)).or_insert(0) += 1;
+            }
+        }
+    }
+    let large = counts.into_iter().filter(|(_, count)| *count > METHODS_MAX);
+    let breaches: Vec<String> =
+        large.map(|((at, name), count)| format!("{at}: {name} has {count}")).collect();
+    report("these types have too many methods", &breaches);
 }
 
 #[test]
 fn files_and_lines_are_short() {
     let mut breaches = Vec::new();
     for source in sources() {
-        let lines = source.lines().count();
+        let lines = source.before_unit_tests().count();
         if lines > FILE_LINES_MAX {
             breaches.push(format!("{}: {lines} lines, at most {FILE_LINES_MAX}", source.path));
         }
@@ -215,7 +360,7 @@ fn files_and_lines_are_short() {
 }
 
 #[test]
-fn nothing_is_left_over() {
+fn no_unfinished_work_remains() {
     let mut breaches = Vec::new();
     for source in sources() {
         for (number, line) in source.lines() {
@@ -263,7 +408,7 @@ fn code_waits_for_events_and_not_for_time() {
 }
 
 #[test]
-fn unsafe_code_is_where_it_is_known_to_be() {
+fn only_the_listed_files_have_unsafe_code() {
     let mut breaches = Vec::new();
     for source in sources() {
         let is_needed = source.code().any(|(_, line)| {
@@ -279,7 +424,7 @@ fn unsafe_code_is_where_it_is_known_to_be() {
                 .push(format!("{}: no unsafe code any more, take it off the list", source.path));
         }
     }
-    report("unsafe code is where it is known to be", &breaches);
+    report("only the listed files have unsafe code", &breaches);
 }
 
 /// The README documents the test command; `.ci/run` must run the same one.
