@@ -12,7 +12,6 @@ use kvorum_tls::{ClientConfig, ClientFiles, FileStamp, Identity, Session, stamps
 use super::endpoint::is_unix_socket;
 use super::error::{Cause, Error, ErrorKind};
 use super::failure::Failure;
-use super::options::Options;
 
 /// How long a rejected login is not retried at the same server. A retry would most likely fail, and
 /// servers throttle password guessing.
@@ -99,9 +98,9 @@ impl Access {
     ///
     /// # Errors
     /// A file is unusable, which is wrong usage.
-    pub(crate) fn new(options: &Options) -> Result<Access, Error> {
-        let tls = options.tls.as_ref().map(Settings::new).transpose()?.map(Arc::new);
-        Ok(Access { login: options.login.clone(), tls, ..Access::default() })
+    pub(crate) fn new(tls: Option<&Tls>, login: Option<Login>) -> Result<Access, Error> {
+        let tls = tls.map(Settings::new).transpose()?.map(Arc::new);
+        Ok(Access { login, tls, ..Access::default() })
     }
 
     /// Returns a copy with other credentials.
@@ -179,6 +178,7 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::Options;
 
     #[test]
     fn a_login_does_not_show_its_password() {
@@ -192,8 +192,7 @@ mod tests {
     #[test]
     fn a_file_that_is_missing_is_wrong_usage() {
         let tls = Tls { authority: Some("/does/not/exist".into()), ..Tls::default() };
-        let options = Options { tls: Some(tls), ..Options::default() };
-        let error = Access::new(&options).unwrap_err().to_string();
+        let error = Access::new(Some(&tls), None).unwrap_err().to_string();
         assert!(error.contains("/does/not/exist: "), "{error}");
     }
 }

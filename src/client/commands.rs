@@ -7,103 +7,14 @@ use kvorum_protocol::catalog::is_read;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, Op, Read};
 
-use super::calls::{Calls, with_scratch, wrong_answer};
+use super::calls::{Calls, Reach, with_scratch, wrong_answer};
 use super::client::Client;
 use super::error::{Error, ErrorKind};
+use super::options::{SetOptions, milliseconds};
 use super::reply::Reply;
 use super::scan::Scan;
-use super::shards::Reach;
 use super::transaction::{Check, Command};
 use super::value::Value;
-
-/// The TTL and condition of a write:
-///
-/// ```
-/// # use kvorum_client::SetOptions;
-/// # use std::time::Duration;
-/// let once_a_minute = SetOptions::default().ttl(Duration::from_secs(60)).if_absent();
-/// ```
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct SetOptions {
-    lifetime: Lifetime,
-    condition: Condition,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Lifetime {
-    #[default]
-    Unlimited,
-    For(Duration),
-    AsBefore,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Condition {
-    #[default]
-    None,
-    Exists,
-    /// Version 0 means that the key is absent.
-    Version(LogIndex),
-}
-
-impl SetOptions {
-    /// Expires the key after `ttl`. By default, a key does not expire.
-    #[must_use]
-    pub fn ttl(self, ttl: Duration) -> SetOptions {
-        SetOptions { lifetime: Lifetime::For(ttl), ..self }
-    }
-
-    /// Keeps the key's current expiry time, like `KEEPTTL`.
-    #[must_use]
-    pub fn keep_ttl(self) -> SetOptions {
-        SetOptions { lifetime: Lifetime::AsBefore, ..self }
-    }
-
-    /// Only if the key is absent.
-    #[must_use]
-    pub fn if_absent(self) -> SetOptions {
-        self.if_version(LogIndex(0))
-    }
-
-    /// Only if the key exists.
-    #[must_use]
-    pub fn if_exists(self) -> SetOptions {
-        SetOptions { condition: Condition::Exists, ..self }
-    }
-
-    /// Only if the key still has this [version](super::Versioned::version).
-    #[must_use]
-    pub fn if_version(self, version: LogIndex) -> SetOptions {
-        SetOptions { condition: Condition::Version(version), ..self }
-    }
-
-    /// Calls `take` with the command's name and arguments.
-    pub(super) fn with_words<T>(
-        self,
-        key: &[u8],
-        value: &[u8],
-        take: impl FnOnce(&[&[u8]]) -> T,
-    ) -> T {
-        let (version, ms);
-        let mut words: Vec<&[u8]> = match self.condition {
-            Condition::None => vec![b"SET", key, value],
-            Condition::Exists => vec![b"SET", key, value, b"XX"],
-            Condition::Version(expected) => {
-                version = expected.to_string();
-                vec![b"CAS", key, version.as_bytes(), value]
-            }
-        };
-        match self.lifetime {
-            Lifetime::Unlimited => {}
-            Lifetime::AsBefore => words.push(b"KEEPTTL"),
-            Lifetime::For(ttl) => {
-                ms = milliseconds(ttl);
-                words.extend([b"PX", ms.as_bytes()]);
-            }
-        }
-        take(&words)
-    }
-}
 
 /// The result of a conditional write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -358,11 +269,6 @@ pub(super) fn answer(reply: Reply, kind: ErrorKind) -> Result<(LogIndex, Value),
         Value::Error(words) => Err(Error::failed(&words)),
         value => Ok((version, value)),
     }
-}
-
-/// Rounds up, so that a key never expires early.
-pub(super) fn milliseconds(ttl: Duration) -> String {
-    ttl.as_nanos().div_ceil(1_000_000).to_string()
 }
 
 impl Client {

@@ -49,9 +49,10 @@ pub struct Connection {
 }
 
 /// The reason for a missing reply. The variant determines the outcome of a write.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum ConnectionError {
     /// The connection could not be opened: nothing was sent, and **nothing was applied**.
+    #[error("{address}: {reason}")]
     Unreachable {
         /// The node.
         address: String,
@@ -60,6 +61,7 @@ pub enum ConnectionError {
     },
     /// The connection broke, or the deadline passed, with requests in flight: each of them
     /// **may or may not** have been applied, and may yet be.
+    #[error("{address}: {reason}")]
     Lost {
         /// The node.
         address: String,
@@ -67,6 +69,7 @@ pub enum ConnectionError {
         reason: Reason,
     },
     /// The request is invalid. It was not sent, and the connection is still usable.
+    #[error("{0}")]
     WrongUsage(DecodeError),
 }
 
@@ -295,18 +298,6 @@ impl fmt::Display for Reason {
         }
     }
 }
-
-impl fmt::Display for ConnectionError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ConnectionError::Unreachable { address, reason } => write!(f, "{address}: {reason}"),
-            ConnectionError::Lost { address, reason } => write!(f, "{address}: {reason}"),
-            ConnectionError::WrongUsage(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ConnectionError {}
 
 #[cfg(test)]
 mod tests {

@@ -1,6 +1,6 @@
 //! Connection failures.
 
-use std::{fmt, io};
+use std::io;
 
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::binary::{FrameError, PrefaceError};
@@ -10,39 +10,59 @@ use kvorum_tls as tls;
 pub(super) const REQUEST_BYTES_SURE: u64 = 1 << 20;
 
 /// The reason that a connection could not be opened or became unusable.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
     /// An operating system error.
+    #[error("{0}")]
     Io(io::ErrorKind),
     /// The name could not be resolved.
+    #[error("cannot resolve the host name")]
     Unresolved,
     /// The server closed the connection or exited.
+    #[error("the server closed the connection")]
     Closed,
     /// The server was silent for too long, even after a ping, or connecting timed out.
+    #[error("the server is not responding")]
     Silent,
     /// The TLS handshake or session failed, with this message.
+    #[error("{0}")]
     Tls(String),
     /// The TCP connection was established, but the server did not answer the TLS handshake.
+    #[error("the server did not answer the TLS handshake; it may not have TLS enabled")]
     NoTls,
     /// The other side does not speak this protocol.
+    #[error("{0}")]
     Preface(PrefaceError),
     /// The other side sent a malformed frame.
+    #[error("{0}")]
     Frame(FrameError),
     /// The other side sent an unsolicited reply.
+    #[error("the server sent an unexpected reply")]
     Unasked,
     /// Too many abandoned requests are still unanswered.
+    #[error("too many requests to the server are unanswered")]
     Unanswered,
     /// The server belongs to a different cluster than the client first connected to, which includes
     /// that cluster after a restore from backup. No request was sent.
+    #[error(
+        "the server belongs to another cluster, not that of {began_at}, to which this \
+         client first connected; if the cluster was restored from a backup, restart this \
+         program"
+    )]
     OtherCluster {
         /// The server that the client first connected to.
         began_at: String,
     },
     /// The server's cluster is not known yet, for example because it has just started and has not
     /// contacted another member. No request was sent.
+    #[error(
+        "the server has not yet confirmed that it belongs to the cluster to which this \
+         client first connected"
+    )]
     NotIntroduced,
     /// The server rejected or closed the connection with an error.
+    #[error("{}{message}", .code.map(|code| format!("{} ", code.word())).unwrap_or_default())]
     Refused {
         /// The error code; `None` if this version does not recognize it.
         code: Option<ErrorCode>,
@@ -108,38 +128,3 @@ impl From<io::Error> for Failure {
         }
     }
 }
-
-impl fmt::Display for Failure {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Failure::Io(kind) => kind.fmt(f),
-            Failure::Unresolved => f.write_str("cannot resolve the host name"),
-            Failure::Closed => f.write_str("the server closed the connection"),
-            Failure::Silent => f.write_str("the server is not responding"),
-            Failure::Tls(words) => f.write_str(words),
-            Failure::NoTls => f.write_str(
-                "the server did not answer the TLS handshake; it may not have TLS enabled",
-            ),
-            Failure::Preface(error) => error.fmt(f),
-            Failure::Frame(error) => error.fmt(f),
-            Failure::Unasked => f.write_str("the server sent an unexpected reply"),
-            Failure::Unanswered => f.write_str("too many requests to the server are unanswered"),
-            Failure::OtherCluster { began_at } => write!(
-                f,
-                "the server belongs to another cluster, not that of {began_at}, to which this \
-                 client first connected; if the cluster was restored from a backup, restart this \
-                 program"
-            ),
-            Failure::NotIntroduced => f.write_str(
-                "the server has not yet confirmed that it belongs to the cluster to which this \
-                 client first connected",
-            ),
-            Failure::Refused { code: Some(code), message } => {
-                write!(f, "{} {message}", code.word())
-            }
-            Failure::Refused { code: None, message } => f.write_str(message),
-        }
-    }
-}
-
-impl std::error::Error for Failure {}

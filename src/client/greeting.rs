@@ -68,7 +68,7 @@ impl Home {
     /// # Errors
     /// The TLS files are unusable, which is wrong usage.
     pub fn new(options: &Options) -> Result<Home, Error> {
-        Ok(Home::with(Arc::new(Access::new(options)?)))
+        Ok(Home::with(Arc::new(Access::new(options.tls.as_ref(), options.login.clone())?)))
     }
 
     fn with(access: Arc<Access>) -> Home {

@@ -1,24 +1,17 @@
-//! Renews all leases of a client from one thread, which runs only while there are leases.
+//! Schedules the lease renewals of a client on one thread, which runs only while there are leases.
 //!
 //! In a sharded store, a lease takes only the keys of one slot. One [`Held`] then has a grant for
 //! each slot. Its grants are renewed in the same round, and if one ends, the others are revoked.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fmt, thread};
 
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::limits::LEASES_PER_RENEWAL_MAX;
 use kvorum_protocol::shards::slot_of_lease;
 
-use super::calls::{Calls, wrong_answer};
-use super::cluster::Cluster;
-use super::error::{Error, ErrorKind};
-use super::options::CallOptions;
-use super::transaction::Command;
-use super::value::Value;
+use super::error::Error;
 
 /// Renewals per TTL, so that two renewals may be lost.
 const RENEWAL_PART: u32 = 3;
@@ -28,12 +21,6 @@ const EARLY_PART: u32 = 20;
 
 /// The delay before a failed renewal is retried.
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
-
-/// The minimum timeout of a renewal; a shorter one could not succeed.
-const TIMEOUT_MIN: Duration = Duration::from_millis(50);
-
-/// How long the revocation of a lost lease may delay the renewal of others.
-const REVOKE_TIMEOUT: Duration = Duration::from_millis(250);
 
 /// A callback for a lost lease.
 type OnLost = Box<dyn FnOnce() + Send>;
@@ -133,6 +120,11 @@ impl Held {
         }
     }
 
+    /// Whether the cluster reported that a grant no longer exists.
+    pub(super) fn has_ended(&self) -> bool {
+        self.lock().has_ended
+    }
+
     pub(super) fn is_lost(&self) -> bool {
         self.is_lost_in(&self.lock())
     }
@@ -153,7 +145,7 @@ impl Held {
     }
 
     /// Runs the callbacks if the lease is lost.
-    fn notify_if_lost(&self) {
+    pub(super) fn notify_if_lost(&self) {
         let mut state = self.lock();
         if !self.is_lost_in(&state) {
             return;
@@ -172,7 +164,7 @@ impl Held {
     }
 
     /// Records the result of a grant's renewal that was sent at `sent_at`.
-    fn renewed(&self, id: LogIndex, sent_at: Instant, has_ended: bool) {
+    pub(super) fn renewed(&self, id: LogIndex, sent_at: Instant, has_ended: bool) {
         let mut state = self.lock();
         state.has_ended |= has_ended;
         if !has_ended {
@@ -181,7 +173,7 @@ impl Held {
     }
 
     /// Sets the time of the next renewal, after a round that began at `sent_at`.
-    fn schedule(&self, sent_at: Instant) {
+    pub(super) fn schedule(&self, sent_at: Instant) {
         let mut state = self.lock();
         state.renews_at = match state.renewed_at() >= sent_at {
             true => sent_at + self.ttl / RENEWAL_PART,
@@ -204,13 +196,17 @@ struct Round {
 
 impl Keeper {
     /// Renews a lease until it expires or is [released](Keeper::let_go).
-    pub(super) fn keep(cluster: &Arc<Cluster>, lease: &Arc<Held>) -> Result<(), Error> {
-        let keeper = &cluster.keeper;
-        let mut state = keeper.lock();
+    /// Starts the thread if necessary, which passes each round and its timeout to `renew`.
+    pub(super) fn keep(
+        self: &Arc<Keeper>,
+        lease: &Arc<Held>,
+        renew: impl Fn(&[Arc<Held>], Duration) + Send + 'static,
+    ) -> Result<(), Error> {
+        let mut state = self.lock();
         state.leases.push(Arc::clone(lease));
         if !state.runs {
-            let cluster = Arc::clone(cluster);
-            let run = move || cluster.keeper.run(&cluster);
+            let keeper = Arc::clone(self);
+            let run = move || keeper.run(renew);
             let started = thread::Builder::new().name("kvorum-leases".into()).spawn(run);
             if let Err(error) = started {
                 state.leases.pop();
@@ -219,7 +215,7 @@ impl Keeper {
             }
             state.runs = true;
         }
-        keeper.changed.notify_all();
+        self.changed.notify_all();
         Ok(())
     }
 
@@ -244,15 +240,10 @@ impl Keeper {
         leases.iter().map(|lease| lease.ids()).collect()
     }
 
-    fn run(&self, cluster: &Cluster) {
+    fn run(&self, renew: impl Fn(&[Arc<Held>], Duration)) {
         while let Some(Round { due, timeout }) = self.next_round() {
-            renew(cluster, &due, timeout);
-            due.iter().for_each(|lease| lease.notify_if_lost());
-            let ended = due.iter().filter(|lease| lease.lock().has_ended).map(|lease| lease.ids());
-            let rest: Vec<_> = ended.filter(|ids| ids.len() > 1).flatten().collect();
-            // On failure, the grants expire later by themselves.
-            let _ = revoke(&within(cluster, timeout.min(REVOKE_TIMEOUT)), &rest);
-            self.lock().leases.retain(|lease| !lease.lock().has_ended);
+            renew(&due, timeout);
+            self.lock().leases.retain(|lease| !lease.has_ended());
         }
     }
 
@@ -280,69 +271,4 @@ impl Keeper {
         // Ignore poisoning: every update leaves the state consistent.
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
-}
-
-fn within(cluster: &Cluster, timeout: Duration) -> Calls<'_> {
-    Calls::new(cluster, CallOptions { timeout: Some(timeout), ..CallOptions::default() })
-}
-
-/// Renews all grants of these leases.
-pub(super) fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
-    let sent_at = Instant::now();
-    // Return by the earliest expiry, so that loss callbacks run on time.
-    let ends = leases.iter().map(|lease| lease.left()).filter(|left| !left.is_zero());
-    let timeout = ends.fold(timeout, Duration::min).max(TIMEOUT_MIN);
-    let grants = leases.iter().flat_map(|lease| lease.ids().into_iter().map(move |id| (id, lease)));
-    let holders: BTreeMap<_, _> = grants.collect();
-    let ids: Vec<_> = holders.keys().copied().collect();
-    // After a failure, `schedule` sets an early retry.
-    let _ = in_batches(&within(cluster, timeout), &ids, |calls, ids| {
-        for (id, is_alive) in ids.iter().zip(keep_alive(calls, ids)?) {
-            holders[id].renewed(*id, sent_at, !is_alive);
-        }
-        Ok(())
-    });
-    leases.iter().for_each(|lease| lease.schedule(sent_at));
-}
-
-/// Sends `LEASE KEEPALIVE` and returns which of the grants still exist.
-fn keep_alive(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<Vec<bool>, Error> {
-    let name = ["LEASE", "KEEPALIVE"].map(String::from);
-    let words: Vec<_> = name.into_iter().chain(ids.iter().map(LogIndex::to_string)).collect();
-    match calls.command(&words)? {
-        Value::Array(left) if left.len() == ids.len() => {
-            Ok(left.iter().map(|left| *left != Value::Integer(0)).collect())
-        }
-        _ => Err(wrong_answer(ErrorKind::OutcomeUnknown)),
-    }
-}
-
-/// Revokes grants, in one log entry for each batch.
-pub(super) fn revoke(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<(), Error> {
-    let words = |id: &LogIndex| ["LEASE".to_owned(), "REVOKE".to_owned(), id.to_string()];
-    in_batches(calls, ids, |calls, ids| {
-        if let [id] = ids {
-            return calls.command(&words(id)).map(drop);
-        }
-        let commands: Vec<_> = ids.iter().map(|id| Command::new(&words(id))).collect();
-        calls.transaction(&[], &commands)?.iter().flatten().try_for_each(|reply| match reply {
-            Value::Error(words) => Err(Error::failed(words)),
-            _ => Ok(()),
-        })
-    })
-}
-
-/// Runs `act`, which may be repeated, for batches of grants that are in one group.
-fn in_batches(
-    calls: &Calls<'_>,
-    ids: &[LogIndex],
-    act: impl Fn(&Calls<'_>, &[LogIndex]) -> Result<(), Error> + Sync,
-) -> Result<(), Error> {
-    let each = |calls: &Calls<'_>, ids: &[LogIndex]| {
-        ids.chunks(LEASES_PER_RENEWAL_MAX).try_for_each(|batch| act(calls, batch))
-    };
-    calls.direct_or_routed(
-        |_| each(&calls.direct(), ids),
-        |routed| routed.send_leases(ids.to_vec(), &each),
-    )
 }

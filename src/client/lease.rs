@@ -1,23 +1,30 @@
 //! Leases: keys that exist as long as a program is running.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
+use kvorum_protocol::limits::LEASES_PER_RENEWAL_MAX;
 use kvorum_protocol::shards::hash_slot;
 
-use super::calls::{Calls, wrong_answer};
+use super::calls::{Calls, Routed, wrong_answer};
 use super::client::Client;
-use super::commands::milliseconds;
+use super::cluster::Cluster;
 use super::error::{Cause, Error, ErrorKind};
-use super::keeper::{Held, Keeper, renew, revoke};
-use super::options::CallOptions;
-use super::shards::Routed;
+use super::keeper::Held;
+use super::options::{CallOptions, milliseconds};
 use super::transaction::Command;
 use super::value::Value;
 
 /// How long dropping a lease may block. If revoking takes longer, the lease expires by itself.
 const DROP_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum timeout of a renewal; a shorter one could not succeed.
+const TIMEOUT_MIN: Duration = Duration::from_millis(50);
+
+/// How long the revocation of a lost lease may delay the renewal of others.
+const REVOKE_TIMEOUT: Duration = Duration::from_millis(250);
 
 fn at_the_end() -> CallOptions {
     CallOptions { timeout: Some(DROP_TIMEOUT), ..CallOptions::default() }
@@ -111,7 +118,8 @@ impl Lease {
     /// Renews a lease that was just granted.
     pub(super) fn keep(client: &Client, held: Held) -> Result<Lease, Error> {
         let held = Arc::new(held);
-        Keeper::keep(&client.cluster, &held)?;
+        let cluster = Arc::clone(&client.cluster);
+        client.cluster.keeper.keep(&held, move |due, timeout| run_round(&cluster, due, timeout))?;
         Ok(Lease { client: client.clone(), held })
     }
 
@@ -186,4 +194,79 @@ impl Drop for Lease {
         // On failure, the lease expires later by itself.
         let _ = self.end(at_the_end());
     }
+}
+
+/// Renews the leases that are due, and revokes the remaining grants of those that have ended.
+fn run_round(cluster: &Cluster, due: &[Arc<Held>], timeout: Duration) {
+    renew(cluster, due, timeout);
+    due.iter().for_each(|lease| lease.notify_if_lost());
+    let ended = due.iter().filter(|lease| lease.has_ended()).map(|lease| lease.ids());
+    let rest: Vec<_> = ended.filter(|ids| ids.len() > 1).flatten().collect();
+    // On failure, the grants expire later by themselves.
+    let _ = revoke(&within(cluster, timeout.min(REVOKE_TIMEOUT)), &rest);
+}
+
+fn within(cluster: &Cluster, timeout: Duration) -> Calls<'_> {
+    Calls::new(cluster, CallOptions { timeout: Some(timeout), ..CallOptions::default() })
+}
+
+/// Renews all grants of these leases.
+fn renew(cluster: &Cluster, leases: &[Arc<Held>], timeout: Duration) {
+    let sent_at = Instant::now();
+    // Return by the earliest expiry, so that loss callbacks run on time.
+    let ends = leases.iter().map(|lease| lease.left()).filter(|left| !left.is_zero());
+    let timeout = ends.fold(timeout, Duration::min).max(TIMEOUT_MIN);
+    let grants = leases.iter().flat_map(|lease| lease.ids().into_iter().map(move |id| (id, lease)));
+    let holders: BTreeMap<_, _> = grants.collect();
+    let ids: Vec<_> = holders.keys().copied().collect();
+    // After a failure, `schedule` sets an early retry.
+    let _ = in_batches(&within(cluster, timeout), &ids, |calls, ids| {
+        for (id, is_alive) in ids.iter().zip(keep_alive(calls, ids)?) {
+            holders[id].renewed(*id, sent_at, !is_alive);
+        }
+        Ok(())
+    });
+    leases.iter().for_each(|lease| lease.schedule(sent_at));
+}
+
+/// Sends `LEASE KEEPALIVE` and returns which of the grants still exist.
+fn keep_alive(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<Vec<bool>, Error> {
+    let name = ["LEASE", "KEEPALIVE"].map(String::from);
+    let words: Vec<_> = name.into_iter().chain(ids.iter().map(LogIndex::to_string)).collect();
+    match calls.command(&words)? {
+        Value::Array(left) if left.len() == ids.len() => {
+            Ok(left.iter().map(|left| *left != Value::Integer(0)).collect())
+        }
+        _ => Err(wrong_answer(ErrorKind::OutcomeUnknown)),
+    }
+}
+
+/// Revokes grants, in one log entry for each batch.
+fn revoke(calls: &Calls<'_>, ids: &[LogIndex]) -> Result<(), Error> {
+    let words = |id: &LogIndex| ["LEASE".to_owned(), "REVOKE".to_owned(), id.to_string()];
+    in_batches(calls, ids, |calls, ids| {
+        if let [id] = ids {
+            return calls.command(&words(id)).map(drop);
+        }
+        let commands: Vec<_> = ids.iter().map(|id| Command::new(&words(id))).collect();
+        calls.transaction(&[], &commands)?.iter().flatten().try_for_each(|reply| match reply {
+            Value::Error(words) => Err(Error::failed(words)),
+            _ => Ok(()),
+        })
+    })
+}
+
+/// Runs `act`, which may be repeated, for batches of grants that are in one group.
+fn in_batches(
+    calls: &Calls<'_>,
+    ids: &[LogIndex],
+    act: impl Fn(&Calls<'_>, &[LogIndex]) -> Result<(), Error> + Sync,
+) -> Result<(), Error> {
+    let each = |calls: &Calls<'_>, ids: &[LogIndex]| {
+        ids.chunks(LEASES_PER_RENEWAL_MAX).try_for_each(|batch| act(calls, batch))
+    };
+    calls.direct_or_routed(
+        |_| each(&calls.direct(), ids),
+        |routed| routed.send_leases(ids.to_vec(), &each),
+    )
 }

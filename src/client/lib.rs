@@ -8,7 +8,7 @@
 //! };
 //!
 //! # fn main() -> Result<(), kvorum_client::Error> {
-//! // Some servers of the cluster; the client learns the others, and who leads.
+//! // Some servers of the cluster; the client learns the others, and the leader.
 //! let client = Client::connect(["10.0.0.1:6379", "10.0.0.2:6379"], Options::default())?;
 //!
 //! let version = client.set("user:17", "Ada")?;
@@ -76,13 +76,14 @@
 //!
 //! # Internals, bottom up
 //!
-//! - `socket` is a TCP connection, `tls_layer` its TLS layer and `greeting` its handshake.
+//! - `socket` is a TCP connection with optional TLS, and `greeting` its handshake.
 //! - [`route`] selects servers and decides on retries, without I/O.
 //! - [`pool`] holds the connections to one server.
 //! - `cluster` executes a call using `route` and `pool`, and `session` numbers the writes.
-//! - `shards` has one `cluster` for each group of a sharded store, and routes calls among them.
+//! - `cluster::store` has one `cluster` for each group of a sharded store, and `calls` routes among
+//!   them.
 //! - [`Calls`], `commands` and `collections` are the public API.
-//! - `keeper` renews the leases of `lease` and `lock`, and `watch` uses a dedicated connection.
+//! - `keeper` schedules the renewals of `lease` and `lock`, and `watch` uses its own connection.
 
 mod access;
 mod calls;
@@ -111,9 +112,7 @@ pub mod route;
 mod scan;
 mod script;
 mod session;
-mod shards;
 mod socket;
-mod tls_layer;
 mod transaction;
 mod value;
 mod watch;
@@ -122,7 +121,7 @@ pub use access::{Login, Tls};
 pub use calls::{Calls, Deleted, Versioned};
 pub use client::Client;
 pub use collections::{HashKey, ListEnd, ListKey, SetKey, SortedSetKey};
-pub use commands::{SetOptions, SetOutcome, Ttl};
+pub use commands::{SetOutcome, Ttl};
 pub use connection::{Connection, ConnectionError, Reason, RequestId};
 pub use error::{Cause, Error, ErrorKind};
 pub use failure::Failure;
@@ -135,7 +134,7 @@ pub use lease::Lease;
 pub use link::Link;
 pub use list::{List, ListKeys};
 pub use lock::{Lock, LockOptions};
-pub use options::{CallOptions, Options};
+pub use options::{CallOptions, Options, SetOptions};
 pub use pipeline::{Outcome, Pipeline, PipelineOptions, Ticket};
 pub use reply::Reply;
 pub use route::ReadFrom;

@@ -7,11 +7,10 @@ use kvorum_protocol::LogIndex;
 
 use super::calls::{Calls, Versioned, wrong_answer};
 use super::client::Client;
-use super::commands::milliseconds;
 use super::error::{Error, ErrorKind};
 use super::keeper::Held;
 use super::lease::Lease;
-use super::options::CallOptions;
+use super::options::{CallOptions, milliseconds};
 use super::transaction::{Check, Command};
 use super::value::Value;
 use super::watch::{WatchEvent, WatchFrom};

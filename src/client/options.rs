@@ -87,3 +87,97 @@ impl CallOptions {
         self.timeout.unwrap_or(client.timeout).min(TIMEOUT_MAX)
     }
 }
+
+/// The TTL and condition of a write:
+///
+/// ```
+/// # use kvorum_client::SetOptions;
+/// # use std::time::Duration;
+/// let once_a_minute = SetOptions::default().ttl(Duration::from_secs(60)).if_absent();
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SetOptions {
+    lifetime: Lifetime,
+    condition: Condition,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Lifetime {
+    #[default]
+    Unlimited,
+    For(Duration),
+    AsBefore,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Condition {
+    #[default]
+    None,
+    Exists,
+    /// Version 0 means that the key is absent.
+    Version(LogIndex),
+}
+
+impl SetOptions {
+    /// Expires the key after `ttl`. By default, a key does not expire.
+    #[must_use]
+    pub fn ttl(self, ttl: Duration) -> SetOptions {
+        SetOptions { lifetime: Lifetime::For(ttl), ..self }
+    }
+
+    /// Keeps the key's current expiry time, like `KEEPTTL`.
+    #[must_use]
+    pub fn keep_ttl(self) -> SetOptions {
+        SetOptions { lifetime: Lifetime::AsBefore, ..self }
+    }
+
+    /// Only if the key is absent.
+    #[must_use]
+    pub fn if_absent(self) -> SetOptions {
+        self.if_version(LogIndex(0))
+    }
+
+    /// Only if the key exists.
+    #[must_use]
+    pub fn if_exists(self) -> SetOptions {
+        SetOptions { condition: Condition::Exists, ..self }
+    }
+
+    /// Only if the key still has this [version](super::Versioned::version).
+    #[must_use]
+    pub fn if_version(self, version: LogIndex) -> SetOptions {
+        SetOptions { condition: Condition::Version(version), ..self }
+    }
+
+    /// Calls `take` with the command's name and arguments.
+    pub(super) fn with_words<T>(
+        self,
+        key: &[u8],
+        value: &[u8],
+        take: impl FnOnce(&[&[u8]]) -> T,
+    ) -> T {
+        let (version, ms);
+        let mut words: Vec<&[u8]> = match self.condition {
+            Condition::None => vec![b"SET", key, value],
+            Condition::Exists => vec![b"SET", key, value, b"XX"],
+            Condition::Version(expected) => {
+                version = expected.to_string();
+                vec![b"CAS", key, version.as_bytes(), value]
+            }
+        };
+        match self.lifetime {
+            Lifetime::Unlimited => {}
+            Lifetime::AsBefore => words.push(b"KEEPTTL"),
+            Lifetime::For(ttl) => {
+                ms = milliseconds(ttl);
+                words.extend([b"PX", ms.as_bytes()]);
+            }
+        }
+        take(&words)
+    }
+}
+
+/// Rounds up, so that a key never expires early.
+pub(super) fn milliseconds(ttl: Duration) -> String {
+    ttl.as_nanos().div_ceil(1_000_000).to_string()
+}

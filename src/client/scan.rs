@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 
-use super::calls::{Calls, wrong_answer};
+use super::calls::{Calls, Routed, split, wrong_answer};
 use super::error::{Cause, Error, ErrorKind};
-use super::shards::{Routed, split};
 use super::value::Value;
 
 /// The `COUNT` hint: roughly how many keys a server examines per page.

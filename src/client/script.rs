@@ -5,11 +5,10 @@ use std::sync::{Mutex, MutexGuard};
 
 use kvorum_protocol::LogIndex;
 
-use super::calls::{Calls, wrong_answer};
+use super::calls::{Calls, Reach, wrong_answer};
 use super::client::Client;
 use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
-use super::shards::Reach;
 use super::value::Value;
 
 /// A Lua script. It is loaded into the cluster once, and then called by its SHA-1 digest.

@@ -1,9 +1,10 @@
-//! The session in which a client numbers its writes.
+//! The sessions in which a client numbers its writes.
 
 use std::sync::{Condvar, Mutex, MutexGuard, PoisonError};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use kvorum_protocol::SessionSequence;
+use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 
 use super::error::{Cause, Error, ErrorKind};
 use super::route::{Numbered, Sequences};
@@ -108,6 +109,35 @@ impl Drop for Number<'_> {
         self.session.lock().sequences.resolve(self.sequence);
         self.session.changed.notify_all();
     }
+}
+
+/// A pop session that was idle for this long is not reused. If it expired during a call, a lost
+/// connection would leave the outcome unknown.
+const IDLE_MAX: Duration = Duration::from_millis(SESSION_IDLE_MAX_MS / 2);
+
+/// The sessions that no pop is using, each with its last sequence number and the time of that use.
+#[derive(Debug, Default)]
+pub(super) struct PopSessions(Mutex<Vec<(SessionSequence, Instant)>>);
+
+impl PopSessions {
+    /// Takes the most recently used session, and returns its next sequence number.
+    pub(super) fn take(&self) -> Option<SessionSequence> {
+        let (last, used_at) = self.lock().pop()?;
+        (used_at.elapsed() < IDLE_MAX).then(|| after(last))
+    }
+
+    pub(super) fn put_back(&self, last: SessionSequence, used_at: Instant) {
+        self.lock().push((last, used_at));
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<(SessionSequence, Instant)>> {
+        // Ignore poisoning: every update leaves the state consistent.
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+pub(super) fn after(last: SessionSequence) -> SessionSequence {
+    SessionSequence { sequence: last.sequence + 1, ..last }
 }
 
 #[cfg(test)]

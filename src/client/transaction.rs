@@ -5,8 +5,8 @@ use std::time::Duration;
 use kvorum_protocol::command::{self, Expected, TransactionBuilder, check_key, check_value};
 use kvorum_protocol::{DecodeError, Limits, LogIndex};
 
-use super::commands::{SetOptions, milliseconds};
 use super::error::Error;
+use super::options::{SetOptions, milliseconds};
 
 /// A precondition on a key.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -11,8 +11,7 @@ use kvorum_protocol::command::{Call, TransactionBuilder};
 use kvorum_protocol::shards::{Map, Message as _, ROOT, SlotSet, hash_slot};
 
 use super::reach::is_one_of;
-use super::{Reach, Routed};
-use crate::calls::wrong_answer;
+use super::{Reach, Routed, wrong_answer};
 use crate::error::{Error, ErrorKind};
 use crate::value::Value;
 

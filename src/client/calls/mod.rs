@@ -1,4 +1,11 @@
-//! Basic reads and writes.
+//! Basic reads and writes, and their routing.
+//!
+//! In a sharded store, [`reach`] finds the slot of a request, [`routed`] sends it there, and
+//! [`keyspace`] covers all slots.
+
+mod keyspace;
+mod reach;
+mod routed;
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -12,7 +19,10 @@ use super::error::{Cause, Error, ErrorKind};
 use super::options::CallOptions;
 use super::reply::Reply;
 use super::route::{Kind, ReadFrom, RetryState};
-use super::shards::Reach;
+
+pub(crate) use keyspace::split;
+pub(crate) use reach::Reach;
+pub(crate) use routed::Routed;
 
 /// A write fails after this many expired sessions, because these retries have no backoff.
 const SESSIONS_PER_CALL_MAX: usize = 100;

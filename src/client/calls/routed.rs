@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 use kvorum_protocol::shards::{CROSS_SLOT, Map, Message as _};
 use kvorum_protocol::{LogIndex, Quorum};
 
-use super::{Reach, Store, View};
-use crate::calls::{Calls, Scope, wrong_answer};
-use crate::cluster::Cluster;
+use super::{Calls, Reach, Scope, wrong_answer};
+use crate::cluster::{Cluster, Store, View};
 use crate::error::{Cause, Error, ErrorKind};
 use crate::options::CallOptions;
 use crate::route::{ReadFrom, Tried};
@@ -76,14 +75,14 @@ impl<'a> Calls<'a> {
     }
 
     /// Routes all later calls by a map of the seed.
-    pub(super) fn adopt(&self, map: Option<&Map>) {
+    pub(crate) fn adopt(&self, map: Option<&Map>) {
         let (seed, Some(map)) = (self.cluster, map) else { return };
         seed.store.get_or_init(|| Store::new(seed, map)).learn(seed, map);
         seed.home.set_sharded();
     }
 
     /// Returns a log index of this group and its map there.
-    pub(super) fn fetch_map(&self) -> Result<(LogIndex, Option<Map>), Error> {
+    pub(crate) fn fetch_map(&self) -> Result<(LogIndex, Option<Map>), Error> {
         let (version, map) = match self.run(&["SHARD", "MAP"])? {
             (version, Value::Null) => return Ok((version, None)),
             (version, value) => (version, value.as_bytes().and_then(|it| Map::decode(it).ok())),
@@ -265,7 +264,7 @@ impl<'a> Routed<'a> {
     }
 
     /// Fetches the map from the default group, or else from each of the others.
-    pub(super) fn fetch_any_map(&self) -> Result<Map, Error> {
+    pub(crate) fn fetch_any_map(&self) -> Result<Map, Error> {
         let view = self.store.view();
         let fetch = |group: &Calls<'_>| self.learn_from(group).map(|(_, map)| map);
         let first = self.store.default_group(&view);

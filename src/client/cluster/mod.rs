@@ -1,5 +1,7 @@
 //! State shared by all clones of a client: routing information and connection pools.
 
+mod store;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::thread;
@@ -9,7 +11,6 @@ use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::parse_moved;
 use kvorum_protocol::{ErrorCode, LogIndex, MembersLine, Request};
 
-use super::collections::PopSessions;
 use super::error::{Cause, Error};
 use super::failure::Failure;
 use super::greeting::Home;
@@ -18,8 +19,9 @@ use super::options::Options;
 use super::pool::{Answer, Call, Miss, Pool};
 use super::reply::Reply;
 use super::route::{End, EndReason, Heard, NodeIndex, RetryState, Router, Step, Verdict};
-use super::session::Session;
-use super::shards::Store;
+use super::session::{PopSessions, Session};
+
+pub(crate) use store::{Store, View};
 
 /// The server's timeout is shorter than the call's, so that its error arrives in time. The margin
 /// is the remaining time divided by this, within the bounds below.
@@ -34,7 +36,7 @@ pub(super) struct Cluster {
     pub(super) session: Session,
     pub(super) pop_sessions: PopSessions,
     pub(super) home: Home,
-    pub(super) keeper: Keeper,
+    pub(super) keeper: Arc<Keeper>,
     /// Whether calls follow their keys to other groups. False for the client of one group.
     pub(super) routes: bool,
     /// The store, once a client that routes has its map.
@@ -96,7 +98,7 @@ impl Cluster {
             session: Session::new(),
             pop_sessions: PopSessions::default(),
             home,
-            keeper: Keeper::default(),
+            keeper: Arc::default(),
             routes: true,
             store: OnceLock::new(),
             number: 0,

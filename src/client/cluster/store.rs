@@ -10,14 +10,6 @@
 //!   In a session, `MOVED` is the final outcome of all attempts. A write is thus applied once.
 //! - While a group is unreachable, the map is fetched from the others, because the group may have
 //!   given its slots away.
-//!
-//! [`reach`] finds the slot of a request, [`routed`] sends it there, and [`keyspace`] covers all
-//! slots.
-
-mod api;
-mod keyspace;
-mod reach;
-mod routed;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -25,12 +17,8 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use kvorum_protocol::shards::{Group, Map, ROOT};
 
-use super::cluster::Cluster;
-use super::route::Router;
-
-pub(crate) use keyspace::split;
-pub(crate) use reach::Reach;
-pub(crate) use routed::Routed;
+use super::Cluster;
+use crate::route::Router;
 
 /// The state that all threads of a client share about its store.
 #[derive(Debug)]
@@ -49,12 +37,12 @@ pub(crate) struct View {
     pub(crate) map: Map,
     pub(crate) groups: BTreeMap<u32, Arc<Cluster>>,
     /// Whether more than one group has slots.
-    is_split: bool,
+    pub(crate) is_split: bool,
 }
 
 impl Store {
     /// Creates the state from the seed's map.
-    fn new(seed: &Cluster, map: &Map) -> Store {
+    pub(crate) fn new(seed: &Cluster, map: &Map) -> Store {
         let empty = Map { own: 0, groups: Vec::new(), ..Map::new(map.store, Group::default()) };
         let view = View { map: empty, groups: BTreeMap::new(), is_split: false };
         let view = RwLock::new(Arc::new(view));
@@ -70,7 +58,7 @@ impl Store {
     }
 
     /// Merges a valid map into the view, unless it is of another store.
-    fn learn(&self, seed: &Cluster, news: &Map) {
+    pub(crate) fn learn(&self, seed: &Cluster, news: &Map) {
         let mut view = self.view.write().unwrap_or_else(PoisonError::into_inner);
         let mut map = view.map.clone();
         map.merge(news);
@@ -98,12 +86,12 @@ impl Store {
     }
 
     /// Returns the group for requests without a key: the seed's, unless it has left the store.
-    fn default_group(&self, view: &View) -> u32 {
+    pub(crate) fn default_group(&self, view: &View) -> u32 {
         if view.groups.contains_key(&self.seed) { self.seed } else { ROOT }
     }
 
     /// Returns each group but `excluded` in turn.
-    fn next_group<'v>(&self, view: &'v View, excluded: u32) -> Option<&'v Arc<Cluster>> {
+    pub(crate) fn next_group<'v>(&self, view: &'v View, excluded: u32) -> Option<&'v Arc<Cluster>> {
         let others = || view.groups.values().filter(|group| group.number != excluded);
         others().nth(self.turn.fetch_add(1, Ordering::Relaxed).checked_rem(others().count())?)
     }

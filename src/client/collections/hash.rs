@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use super::Key;
-use crate::commands::milliseconds;
 use crate::error::Error;
+use crate::options::milliseconds;
 
 /// The name and the value of a field.
 type Field = (Vec<u8>, Vec<u8>);

@@ -16,7 +16,6 @@ use super::value::Value;
 
 pub use hash::HashKey;
 pub use list::{ListEnd, ListKey};
-pub(super) use pop::PopSessions;
 pub use set::SetKey;
 pub use sorted_set::SortedSetKey;
 

@@ -4,17 +4,15 @@
 //! in such a session until the session's next write, and a pop that waits at the server occupies no
 //! sequence number of the session that all threads share.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
-use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::{Command, Op, Request, SessionSequence};
 
 use super::{FromValue, Key};
-use crate::calls::{Calls, wrong_answer};
+use crate::calls::{Calls, Reach, wrong_answer};
 use crate::check::{check, check_write_quorum};
 use crate::cluster::Outcome;
 use crate::commands::answer;
@@ -22,11 +20,7 @@ use crate::error::{Cause, Error, ErrorKind};
 use crate::options::{CallOptions, TIMEOUT_MAX};
 use crate::reply::Reply;
 use crate::route::{Kind, RetryState};
-use crate::shards::Reach;
-
-/// A session that was idle for this long is not reused. If it expired during a call, a lost
-/// connection would leave the outcome unknown.
-const IDLE_MAX: Duration = Duration::from_millis(SESSION_IDLE_MAX_MS / 2);
+use crate::session::after;
 
 /// A longer reply counts against a limit of the cluster, so it is acknowledged at once.
 const UNACKNOWLEDGED_BYTES_MAX: usize = 4096;
@@ -39,31 +33,6 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// The delay before a blocking pop that was refused is sent again.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
-
-/// The sessions that no pop is using, each with its last sequence number and the time of that use.
-#[derive(Debug, Default)]
-pub(crate) struct PopSessions(Mutex<Vec<(SessionSequence, Instant)>>);
-
-impl PopSessions {
-    /// Takes the most recently used session, and returns its next sequence number.
-    fn take(&self) -> Option<SessionSequence> {
-        let (last, used_at) = self.lock().pop()?;
-        (used_at.elapsed() < IDLE_MAX).then(|| after(last))
-    }
-
-    fn put_back(&self, last: SessionSequence, used_at: Instant) {
-        self.lock().push((last, used_at));
-    }
-
-    fn lock(&self) -> MutexGuard<'_, Vec<(SessionSequence, Instant)>> {
-        // Ignore poisoning: every update leaves the state consistent.
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-}
-
-fn after(last: SessionSequence) -> SessionSequence {
-    SessionSequence { sequence: last.sequence + 1, ..last }
-}
 
 impl Key<'_> {
     /// Like [`run`](Key::run), for a command that removes elements and returns them.

@@ -9,8 +9,7 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 
-use crate::calls::Versioned;
-use crate::shards::split;
+use crate::calls::{Versioned, split};
 
 pub(super) type Pair = (Vec<u8>, Versioned);
 

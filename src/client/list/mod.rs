@@ -7,10 +7,9 @@ use std::time::Instant;
 use kvorum_protocol::LogIndex;
 
 use self::merge::{Merge, Pair};
-use super::calls::{Calls, Versioned, wrong_answer};
+use super::calls::{Calls, Routed, Versioned, wrong_answer};
 use super::client::Client;
 use super::error::{Error, ErrorKind};
-use super::shards::Routed;
 use super::value::Value;
 
 /// An iterator over keys and values in key order, from [`Calls::list`]. It stops after the first

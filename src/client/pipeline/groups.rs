@@ -9,9 +9,8 @@ use super::Pipeline;
 use super::link::Link;
 use super::plan::GroupIndex;
 use crate::calls::Calls;
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, View};
 use crate::options::CallOptions;
-use crate::shards::View;
 
 /// How long a pipeline may block to fetch the map.
 const REFRESH_TIMEOUT: Duration = Duration::from_millis(250);

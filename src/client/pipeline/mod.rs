@@ -51,27 +51,27 @@
 
 mod groups;
 mod link;
-mod options;
 pub mod plan;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::command::{check_key, check_value};
+use kvorum_protocol::limits::SESSION_WINDOW_MAX;
 use kvorum_protocol::resp::IMPORTING;
 use kvorum_protocol::{DecodeError, ErrorCode, Limits, LogIndex};
 use mio::{Events, Poll, Token};
 
+use super::check::{check_read_quorum, check_write_quorum};
 use super::cluster::Cluster;
 use super::error::Error;
 use super::failure::Failure;
-use super::options::Options;
+use super::options::{CallOptions, Options};
 use super::route::{End, NODES_MAX, NodeIndex, Router};
 use groups::{Group, Routes};
 use link::{Link, no_server};
-use plan::{Asked, GroupIndex, Plan};
+use plan::{Asked, GroupIndex, Plan, Terms};
 
-pub use options::PipelineOptions;
 pub use plan::{Outcome, Ticket};
 
 /// The limit on key and value bytes in flight. A single request may exceed it.
@@ -445,4 +445,37 @@ fn check(key: &[u8], value: &[u8]) -> Result<(), DecodeError> {
 fn failed(end: End, failure: Option<&Failure>, is_read_only: bool) -> Error {
     let error = Error::of(end, failure.cloned());
     if is_read_only { error.with_message(IMPORTING.into()) } else { error }
+}
+
+/// Options for a [`Pipeline`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PipelineOptions {
+    /// The maximum number of unanswered requests, at least 1. Queueing blocks at the limit. Writes
+    /// are also limited by the maximum session window, 8192. Default: 1024.
+    pub in_flight_max: usize,
+    /// Options for all requests. A field that is `None` is inherited from the client.
+    pub call: CallOptions,
+}
+
+impl Default for PipelineOptions {
+    fn default() -> PipelineOptions {
+        PipelineOptions { in_flight_max: 1024, call: CallOptions::default() }
+    }
+}
+
+impl PipelineOptions {
+    /// Merges these options with the client's and validates them.
+    fn terms(&self, client: &Options) -> Result<Terms, DecodeError> {
+        let window = u32::try_from(self.in_flight_max).unwrap_or(u32::MAX);
+        let terms = Terms {
+            timeout: self.call.timeout_with(client),
+            read_from: self.call.read_from.unwrap_or(client.read_from),
+            write_quorum: self.call.write_quorum.or(client.write_quorum),
+            read_quorum: self.call.read_quorum.or(client.read_quorum),
+            window: client.exactly_once.then_some(window.clamp(1, SESSION_WINDOW_MAX)),
+        };
+        check_read_quorum(terms.read_quorum)?;
+        check_write_quorum(terms.write_quorum)?;
+        Ok(terms)
+    }
 }

@@ -4,6 +4,8 @@
 //! [`connect_soon`](Socket::connect_soon), [`is_connected`](Socket::is_connected) and
 //! [`begin`](Socket::begin).
 
+mod tls;
+
 use std::io::{self, ErrorKind};
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::AsRawFd as _;
@@ -19,7 +21,7 @@ use super::endpoint::Endpoint;
 use super::failure::Failure;
 use super::greeting::{Home, Introduction};
 use super::input::Input;
-use super::tls_layer::Secured;
+use tls::Secured;
 
 /// The timeout for connecting to one server, including the handshake.
 pub(super) const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
@@ -285,7 +287,7 @@ impl Drop for Socket {
 }
 
 /// Writes without blocking. Returns `WouldBlock` if the send buffer is full.
-pub(super) fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
+fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
     loop {
         match send(stream, bytes, SendFlags::DONTWAIT | SendFlags::NOSIGNAL) {
             Err(Errno::INTR) => {}
@@ -295,7 +297,7 @@ pub(super) fn send_now(stream: &TcpStream, bytes: &[u8]) -> io::Result<usize> {
 }
 
 /// Reads without blocking. Returns `WouldBlock` if no data is available.
-pub(super) fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
+fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
     Ok(recv(stream, into, RecvFlags::DONTWAIT)?.1)
 }
 

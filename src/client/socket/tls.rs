@@ -6,10 +6,10 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use kvorum_tls::Session;
 
-use super::failure::Failure;
-use super::greeting::Home;
-use super::input::Input;
-use super::socket::{receive_now, send_now};
+use super::{receive_now, send_now};
+use crate::failure::Failure;
+use crate::greeting::Home;
+use crate::input::Input;
 
 /// The maximum payload of a TLS record. A partly received record yields no data.
 const RECORD_BYTES_MAX: usize = 16 << 10;

@@ -11,9 +11,9 @@ use super::merge::{Gate, KeyPosition, Merge};
 use super::pages::Pages;
 use super::stream::{Item, Stream};
 use super::{Order, PAUSE, Watch, WatchEvent, WatchFrom};
+use crate::calls::Routed;
 use crate::error::Error;
 use crate::options::CallOptions;
-use crate::shards::Routed;
 use crate::socket::{Socket, TICK};
 
 /// How often the map is fetched while a group is unreachable, because it may have left the store.

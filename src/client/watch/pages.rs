@@ -8,10 +8,9 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 
 use super::{WatchEvent, WatchedKeys};
-use crate::calls::{Calls, Versioned};
+use crate::calls::{Calls, Versioned, split};
 use crate::error::Error;
 use crate::list;
-use crate::shards::split;
 
 /// The position of the listing.
 #[derive(Debug)]
