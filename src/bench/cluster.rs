@@ -14,7 +14,7 @@ use kvorum_client::{self as client, Link, Reply};
 use kvorum_protocol::Request;
 use kvorum_protocol::binary::RequestHead;
 
-use super::connection::Connection;
+use super::connection::{Assignment, Connection};
 use super::workload::Part;
 use super::{BenchError, Protocol};
 
@@ -29,16 +29,6 @@ const OPEN_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long the cluster may take to have a leader before the run.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The role of a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Assignment {
-    /// The kinds of requests that it sends.
-    pub(crate) part: Part,
-    /// For a read-only connection, the command-line index of the server to use while that server is
-    /// up.
-    pub(crate) home: usize,
-}
 
 /// A server that reports itself as the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

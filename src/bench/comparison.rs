@@ -5,23 +5,10 @@ use std::fmt;
 use serde_json::{Value, json};
 
 use super::Args;
-use super::report::{data, load, thousands};
+use super::report::{Figures, data, load, thousands};
 
 /// The names of the sides.
 pub(crate) const NAMES: [&str; 2] = ["A", "B"];
-
-/// The metrics used to compare sides.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Figures {
-    /// Successful requests per second.
-    pub(crate) per_second: f64,
-    /// The p50 latency of successful requests, in microseconds.
-    pub(crate) p50_us: f64,
-    /// The p99 latency of successful requests, in microseconds.
-    pub(crate) p99_us: f64,
-    /// CPU time of the servers for each request, in microseconds, where it can be read.
-    pub(crate) cpu_us: Option<f64>,
-}
 
 /// One side's results in one round.
 #[derive(Debug)]

@@ -13,7 +13,6 @@ use kvorum_protocol::binary::PrefaceError;
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
-use super::cluster::Assignment;
 use super::in_flight::{InFlight, Sent};
 use super::replies::Failure;
 use super::requests::Requests;
@@ -412,4 +411,14 @@ fn read_some(stream: &mut Waiting, received: &mut Vec<u8>) -> io::Result<()> {
             Ok(())
         }
     }
+}
+
+/// The role of a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Assignment {
+    /// The kinds of requests that it sends.
+    pub(crate) part: Part,
+    /// For a read-only connection, the command-line index of the server to use while that server is
+    /// up.
+    pub(crate) home: usize,
 }

@@ -5,14 +5,8 @@ use hdrhistogram::Histogram;
 use super::in_flight::Sent;
 use super::replies::{Failure, Outcome};
 use super::requests::Requests;
-use super::timeline::Timeline;
+use super::timeline::{LATENCY_DIGITS, LATENCY_NS_MAX, Timeline};
 use super::workload::Kind;
-
-/// The highest trackable latency. Longer ones are clamped.
-pub(crate) const LATENCY_NS_MAX: u64 = 600_000_000_000;
-
-/// Three significant digits: an error of at most 0.1 %.
-pub(crate) const LATENCY_DIGITS: u8 = 3;
 
 /// Everything that was measured of one kind of operation.
 #[derive(Clone, Debug)]

@@ -90,35 +90,21 @@ impl fmt::Display for Failure<'_> {
 }
 
 /// An error that prevents further decoding on a connection.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplyError {
     /// A frame of the binary protocol is damaged.
+    #[error("{0}")]
     Frame(FrameError),
     /// The server ends the connection with this error.
-    Farewell(String),
+    #[error("the server closed the connection: {0}")]
+    Closed(String),
     /// The input is not a reply of this protocol. Holds its first bytes.
+    #[error("invalid reply '{0}'; check that the server supports the chosen --protocol")]
     NotAReply(String),
     /// A reply came for which there is no request.
+    #[error("received a reply without a request")]
     Unasked,
 }
-
-impl fmt::Display for ReplyError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReplyError::Frame(error) => error.fmt(f),
-            ReplyError::Farewell(message) => {
-                write!(f, "the server closed the connection: {message}")
-            }
-            ReplyError::NotAReply(start) => write!(
-                f,
-                "invalid reply '{start}'; check that the server supports the chosen --protocol"
-            ),
-            ReplyError::Unasked => f.write_str("received a reply without a request"),
-        }
-    }
-}
-
-impl std::error::Error for ReplyError {}
 
 /// How replies are read.
 pub(crate) trait ReplyDecoder {
@@ -168,7 +154,7 @@ impl ReplyDecoder for BinaryReplies {
             | Response::Behind { .. } => Outcome::Failed(Failure::Unexpected),
         };
         if frame.id == CONNECTION_ID {
-            return Err(ReplyError::Farewell(match outcome {
+            return Err(ReplyError::Closed(match outcome {
                 Outcome::Failed(failure) => failure.to_string(),
                 _ => Failure::Unexpected.to_string(),
             }));
@@ -335,7 +321,7 @@ mod tests {
         );
         assert_eq!(
             BinaryReplies::decode(&leave),
-            Err(ReplyError::Farewell("BAD_REQUEST no frame".into()))
+            Err(ReplyError::Closed("BAD_REQUEST no frame".into()))
         );
     }
 }

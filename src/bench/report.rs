@@ -5,15 +5,13 @@ use std::time::Duration;
 
 use serde_json::{Map, Value, json};
 
-use super::Args;
-use super::comparison::Figures;
 use super::cpu::CpuUse;
 use super::engine::{Measurement, Progress};
 use super::recorder::KindRecord;
 use super::sizes::Size;
-use super::svg;
 use super::timeline::{Mark, Point, Timeline};
 use super::workload::Kind;
+use super::{Args, svg};
 
 /// The reported percentiles and their labels.
 const PERCENTILES: [(&str, f64); 5] =
@@ -384,6 +382,19 @@ pub(crate) fn thousands(number: f64) -> String {
         grouped.push(digit);
     }
     grouped
+}
+
+/// The metrics used to compare sides.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Figures {
+    /// Successful requests per second.
+    pub(crate) per_second: f64,
+    /// The p50 latency of successful requests, in microseconds.
+    pub(crate) p50_us: f64,
+    /// The p99 latency of successful requests, in microseconds.
+    pub(crate) p99_us: f64,
+    /// CPU time of the servers for each request, in microseconds, where it can be read.
+    pub(crate) cpu_us: Option<f64>,
 }
 
 #[cfg(test)]

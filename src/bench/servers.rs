@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use kvorum_client::greeting::Home;
 
-use super::cluster::{Assignment, Cluster};
-use super::connection::{self, Connection};
+use super::cluster::Cluster;
+use super::connection::{self, Assignment, Connection};
 use super::workload::{Mix, Part};
 use super::{Args, BenchError, Protocol};
 

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::engine::{self, Engine, Measurement, Plan, Progress};
+use super::error::WINDOW_BYTES_MAX;
 use super::keys::{KeyChooser, KeyFormat};
 use super::pacer::Amount;
 use super::report::progress_line;
@@ -10,7 +11,7 @@ use super::requests::{RequestOptions, Requests};
 use super::servers::{self, Connected};
 use super::workload::{Kind, Mix, Workload};
 use super::zipf::{YCSB_EXPONENT, Zipf};
-use super::{Args, BenchError, Distribution, WINDOW_BYTES_MAX, cpu};
+use super::{Args, BenchError, Distribution, cpu};
 
 /// The minimum pipeline depth for preloading.
 const PRELOAD_PIPELINE: u32 = 64;

@@ -427,7 +427,7 @@ fn both_sides_of_a_comparison_get_the_same_work() {
          --connections=2 --set=1 --get=1 --requests=200",
         b.address
     );
-    let comparison = beside::compare(&a.args(&flags)).unwrap();
+    let comparison = compare(&a.args(&flags)).unwrap();
     assert_eq!(*a.store.lock().unwrap(), *b.store.lock().unwrap());
     let json = comparison.to_json();
     let sides = [("a", a.address, "binary"), ("b", b.address, "resp")];
@@ -465,7 +465,7 @@ fn a_comparison_ends_with_the_first_failure_and_says_whose_it_is() {
         let flags = format!("--rounds=1 --requests=20 {flags}");
         let error = |servers: &Server, beside: &Server| {
             let args = servers.args(&format!("--beside={} {flags}", beside.address));
-            beside::compare(&args).unwrap_err().to_string()
+            compare(&args).unwrap_err().to_string()
         };
         let told = error(&other, &sound);
         assert!(told.starts_with("--servers: ") && told.contains(expected), "{told}");

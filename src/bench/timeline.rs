@@ -2,7 +2,11 @@
 
 use hdrhistogram::Histogram;
 
-use super::recorder::{LATENCY_DIGITS, LATENCY_NS_MAX};
+/// The highest trackable latency. Longer ones are clamped.
+pub(crate) const LATENCY_NS_MAX: u64 = 600_000_000_000;
+
+/// Three significant digits: an error of at most 0.1 %.
+pub(crate) const LATENCY_DIGITS: u8 = 3;
 
 /// The results of one interval.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
