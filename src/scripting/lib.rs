@@ -5,7 +5,6 @@
 //! its limits are counted in steps and bytes. Its writes stay in an `overlay` until it has ended
 //! within these limits.
 
-mod base;
 mod json;
 mod lua;
 mod numbers;
@@ -19,15 +18,14 @@ use std::cell::{Cell, RefCell};
 use kvorum_commands::keyspace::{Keyspace, KeyspaceMut, Library, Script};
 use kvorum_commands::{ScriptKeys, ScriptTrace, Writes};
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Args, OUT_OF_MEMORY};
 use rustix::io::Errno;
 
-use base::Base;
 use lua::{Ended, Machine, Start};
-use overlay::WriteOverlay;
+use overlay::{Base, PATTERN, WriteOverlay};
 use shebang::{LibraryHead, Shebang};
 
 /// The directory of the patched Lua source, for the test that compiles it for other machines.
@@ -52,7 +50,7 @@ const OVER_SETTING: &[u8] = b"-ERR the script is over the limits of steps and me
 /// instruction is one step. `setting` returns the replicated `script-steps-max`.
 #[must_use]
 pub fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
-    if cluster_version < HARDENED { FIXED_STEPS_MAX } else { setting() }
+    if Rules::of(cluster_version).replicates_settings { setting() } else { FIXED_STEPS_MAX }
 }
 
 /// Runs scripts. The interpreter that it caches has no effect on their results.
@@ -171,7 +169,7 @@ impl Scripts {
     /// Runs a read-only script in a log entry. Unlike a read it must not see the order of this
     /// node's table, because its steps and its reply affect the rest of the entry.
     pub fn read_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
-        if self.cluster_version.get() < HARDENED {
+        if !Rules::of(self.cluster_version.get()).hardens_scripts {
             return self.read(script, keys, out);
         }
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
@@ -226,7 +224,8 @@ impl Scripts {
         self.steps.set(Some(left));
         self.steps_total.update(|total| total + steps.abs_diff(left));
         if ended == Ended::Over {
-            out.extend_from_slice(if cluster_version < HARDENED { OVER } else { OVER_SETTING });
+            let has_setting = Rules::of(cluster_version).replicates_settings;
+            out.extend_from_slice(if has_setting { OVER_SETTING } else { OVER });
         }
         ended
     }
@@ -238,7 +237,7 @@ impl Scripts {
         out: &mut Vec<u8>,
         run: impl FnOnce(&mut Vec<u8>) -> (Ended, i64),
     ) -> (Ended, i64) {
-        if self.cluster_version.get() < HARDENED {
+        if !Rules::of(self.cluster_version.get()).hardens_scripts {
             return run(out);
         }
         let (start, mut own) = (out.len(), Vec::new());
@@ -284,6 +283,3 @@ fn shebang<'a>(script: &Script<'a>, out: &mut Vec<u8>) -> Option<Shebang<'a>> {
     let read = Shebang::read(script.source);
     read.map_err(|why| lua::put_error(out, &[b"ERR ", &why])).ok()
 }
-
-/// The golden ratio, for mixing random seeds.
-const PATTERN: u64 = 0x9e37_79b9_7f4a_7c15;

@@ -30,12 +30,13 @@ use std::ffi::c_int;
 
 use kvorum_commands::keyspace::{Function, Script};
 use kvorum_commands::{ScriptKeys, ScriptTrace};
-use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED, NEWEST, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Args;
 use rustix::io::Errno;
 
 use api::{GLOBALS, Lua, REGISTRY};
 use arena::{Arena, BYTES_PER_STEP};
+
 pub use values::put_error;
 
 /// Buffers for the library functions, reused across scripts.
@@ -246,10 +247,11 @@ impl Machine {
 /// Replaces the contents of an arena with a new interpreter and its libraries.
 fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
     arena.clear();
-    let is_hardened = cluster_version >= HARDENED;
+    let rules = Rules::of(cluster_version);
+    let is_hardened = rules.hardens_scripts;
     let header = arena.header();
-    (header.counts_loops, header.is_hardened) = (cluster_version >= COUNTED_LOOPS, is_hardened);
-    header.has_valkey_names = cluster_version >= RELEASE_0_1_3;
+    (header.counts_loops, header.is_hardened) = (rules.counts_loops, is_hardened);
+    header.has_valkey_names = rules.has_valkey_names;
     let lua = Lua::begin(arena.as_ptr(), is_hardened);
     assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
     lua

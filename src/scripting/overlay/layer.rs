@@ -7,7 +7,7 @@ use std::ops::{ControlFlow, Index, IndexMut};
 
 use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, OwnedValue};
 use kvorum_commands::table_work;
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -124,7 +124,7 @@ impl<'a> Layer<'a> {
     }
 
     fn is_hardened(self) -> bool {
-        self.state.cluster_version() >= HARDENED
+        Rules::of(self.state.cluster_version()).hardens_scripts
     }
 
     /// Counts a pass over the state's hash table, which holds the keys of all databases.

@@ -7,18 +7,17 @@ mod layer;
 
 use std::borrow::Cow;
 use std::cell::Cell;
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Deref};
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_commands::keyspace::{
     self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup,
 };
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
-use super::base::Base;
 use layer::{Change, Changed, Layer, PendingWrites, Value};
 
 /// A notification that is sent when the writes are applied.
@@ -91,7 +90,7 @@ impl<'a> WriteOverlay<'a> {
     }
 
     fn next_random(&self) -> u64 {
-        self.random.update(|random| random.wrapping_add(super::PATTERN));
+        self.random.update(|random| random.wrapping_add(PATTERN));
         mix(self.random.get(), self.random.get().rotate_left(32) | 1)
     }
 
@@ -365,7 +364,7 @@ impl KeyspaceMut for WriteOverlay<'_> {
     }
 
     fn notify(&mut self, class: Class, name: &'static str, key: &[u8]) {
-        if self.cluster_version() >= HARDENED {
+        if Rules::of(self.cluster_version()).hardens_scripts {
             // Counted even if this node publishes no events, since all nodes must agree. The key is
             // copied here, into the history and to the subscribers.
             self.hold(CHANGE_BYTES + 3 * key.len(), 0);
@@ -463,3 +462,40 @@ impl Keyspace for OtherDatabase<'_, '_> {
         self.overlay.random()
     }
 }
+
+/// The state that a script in a log entry runs on.
+pub enum Base<'a> {
+    /// The script's writes are applied to it at the end.
+    Write(&'a mut dyn KeyspaceMut),
+    /// The script only reads: the whole state, and its selected database.
+    Read(&'a dyn Keyspace, Box<dyn Keyspace + 'a>),
+}
+
+impl<'a> Base<'a> {
+    /// Returns the base of a read-only script.
+    pub fn read(state: &'a dyn Keyspace) -> Base<'a> {
+        Base::Read(state, state.of(state.database()))
+    }
+
+    /// Selects a database.
+    pub fn select(&mut self, database: u8) {
+        match self {
+            Base::Write(state) => state.select(database),
+            Base::Read(state, selected) => *selected = state.of(database),
+        }
+    }
+}
+
+impl<'a> Deref for Base<'a> {
+    type Target = dyn Keyspace + 'a;
+
+    fn deref(&self) -> &Self::Target {
+        match self {
+            Base::Write(state) => &**state,
+            Base::Read(_, selected) => &**selected,
+        }
+    }
+}
+
+/// The golden ratio, for mixing random seeds.
+pub const PATTERN: u64 = 0x9e37_79b9_7f4a_7c15;
