@@ -9,7 +9,8 @@ use kvorum_protocol::shards::{
     Claim, Envelope, Map, Message as _, MoveState, ROOT, SLOTS, Status, Step, hash_slot,
 };
 
-use crate::redis::{Notify, Stop};
+use crate::Notify;
+use crate::stop::Stop;
 
 /// How long moves stay held after the last renewal, for example if the process is killed.
 const HOLD_MS: u64 = 3000;

@@ -20,16 +20,9 @@ const FILES_MAX: usize = 10_000;
 const DEPTH_MAX: usize = 32;
 
 /// The reason that a configuration cannot be converted. Displays as one line.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct ConvertError(String);
-
-impl fmt::Display for ConvertError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for ConvertError {}
 
 /// One line of a file. Displays as its place and name, because the arguments may be secret.
 #[derive(Clone)]

@@ -44,9 +44,10 @@ impl Default for Options {
 }
 
 /// The reason that a call failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum Error {
     /// The server ended the call with a status other than OK.
+    #[error("{}", .message.replace(char::is_control, " "))]
     Status {
         /// The gRPC status code.
         code: u32,
@@ -54,10 +55,13 @@ pub enum Error {
         message: String,
     },
     /// The connection failed, or the server does not follow the protocol.
+    #[error("{0}")]
     Transport(io::Error),
     /// A message is longer than the client accepts.
+    #[error("a response exceeds the client's size limit")]
     TooLarge,
     /// Nothing arrived within [`Options::timeout`].
+    #[error("no response within the timeout")]
     TimedOut,
 }
 
@@ -79,19 +83,6 @@ impl Error {
         Error::Transport(io::Error::new(io::ErrorKind::InvalidData, reason.to_string()))
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Error::Status { message, .. } => f.write_str(&message.replace(char::is_control, " ")),
-            Error::Transport(error) => error.fmt(f),
-            Error::TooLarge => f.write_str("a response exceeds the client's size limit"),
-            Error::TimedOut => f.write_str("no response within the timeout"),
-        }
-    }
-}
-
-impl std::error::Error for Error {}
 
 impl From<io::Error> for Error {
     fn from(error: io::Error) -> Error {

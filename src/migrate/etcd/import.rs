@@ -11,7 +11,7 @@
 //! Memory holds one page of keys, and the ids of the leases.
 
 use std::collections::BTreeSet;
-use std::{fmt, mem};
+use std::mem;
 
 use kvorum_etcd::Error as EtcdError;
 use kvorum_etcd::messages::{
@@ -83,72 +83,57 @@ pub struct Summary {
 }
 
 /// The reason that an import failed.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 #[expect(missing_docs, reason = "the messages describe the variants")]
 pub enum ImportError {
+    #[error("cannot read etcd at {address}: {error}; {}", source_remedy(.error))]
     Source { address: String, error: Error },
+    #[error("cannot import through the etcd port {address}: {error}{}", target_remedy(.error))]
     Target { address: String, error: Error },
+    #[error("{0}")]
     File(files::ImportError),
+    #[error(
+        "etcd compacted revision {0} during the copy; stop its clients and its \
+         automatic compaction, then run the import again"
+    )]
     Compacted(i64),
+    #[error("{0} belongs to another etcd cluster; remove it from --from")]
     OtherCluster(String),
+    #[error("the source and the target are one cluster; check --from and --servers")]
     SameCluster,
+    #[error(
+        "the target's etcd keyspace is not empty; delete its keys with `etcdctl del '' \
+         --from-key`, or import into a new cluster"
+    )]
     NotEmpty,
+    #[error("{} too large to import; {remedy}", keys_are(*.count))]
     KeysTooLarge { count: u64, remedy: String },
+    #[error(
+        "the copy has {found} keys instead of {expected}; check that no other import is \
+         running, then run the import again"
+    )]
     Incomplete { expected: u64, found: u64 },
 }
 
-impl fmt::Display for ImportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ImportError::Source { address, error } => {
-                let remedy = match error {
-                    _ if is_denial(error) => "put a user who can read all keys in the URL",
-                    Error::Status { .. } | Error::TooLarge => "check the health of etcd",
-                    _ => "check the address, and use etcds:// if and only if etcd uses TLS",
-                };
-                write!(f, "cannot read etcd at {address}: {error}; {remedy}")
-            }
-            ImportError::Target { address, error } => {
-                write!(f, "cannot import through the etcd port {address}: {error}")?;
-                match error {
-                    _ if is_denial(error) => f.write_str("; use --user with the rule etcd~*"),
-                    _ if error.is(EtcdError::NoSpace) => f.write_str("; raise --memory-max"),
-                    _ if error.is(EtcdError::RequestTooLarge) => {
-                        f.write_str("; give all nodes the same --etcd-request-bytes-max")
-                    }
-                    Error::Status { .. } => Ok(()),
-                    _ => f.write_str("; check that port, or name it with --etcd-servers"),
-                }
-            }
-            ImportError::File(error) => error.fmt(f),
-            ImportError::Compacted(revision) => write!(
-                f,
-                "etcd compacted revision {revision} during the copy; stop its clients and its \
-                 automatic compaction, then run the import again"
-            ),
-            ImportError::OtherCluster(address) => {
-                write!(f, "{address} belongs to another etcd cluster; remove it from --from")
-            }
-            ImportError::SameCluster => {
-                f.write_str("the source and the target are one cluster; check --from and --servers")
-            }
-            ImportError::NotEmpty => f.write_str(
-                "the target's etcd keyspace is not empty; delete its keys with `etcdctl del '' \
-                 --from-key`, or import into a new cluster",
-            ),
-            ImportError::KeysTooLarge { count, remedy } => {
-                write!(f, "{} too large to import; {remedy}", keys_are(*count))
-            }
-            ImportError::Incomplete { expected, found } => write!(
-                f,
-                "the copy has {found} keys instead of {expected}; check that no other import is \
-                 running, then run the import again"
-            ),
-        }
+fn source_remedy(error: &Error) -> &'static str {
+    match error {
+        _ if is_denial(error) => "put a user who can read all keys in the URL",
+        Error::Status { .. } | Error::TooLarge => "check the health of etcd",
+        _ => "check the address, and use etcds:// if and only if etcd uses TLS",
     }
 }
 
-impl std::error::Error for ImportError {}
+fn target_remedy(error: &Error) -> &'static str {
+    match error {
+        _ if is_denial(error) => "; use --user with the rule etcd~*",
+        _ if error.is(EtcdError::NoSpace) => "; raise --memory-max",
+        _ if error.is(EtcdError::RequestTooLarge) => {
+            "; give all nodes the same --etcd-request-bytes-max"
+        }
+        Error::Status { .. } => "",
+        _ => "; check that port, or name it with --etcd-servers",
+    }
+}
 
 fn is_denial(error: &Error) -> bool {
     let denials = [EtcdError::UserEmpty, EtcdError::AuthFailed, EtcdError::PermissionDenied];

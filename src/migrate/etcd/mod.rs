@@ -1,6 +1,5 @@
 //! A gRPC client for etcd's API, and the import of a running etcd or of its snapshot file.
 
-pub(crate) mod bolt;
 mod client;
 mod endpoints;
 mod file;
@@ -9,6 +8,8 @@ mod sizes;
 mod snapshot;
 mod source;
 mod transport;
+
+use crate::files::bolt;
 
 pub use client::{Call, Client, Error, Options};
 pub use endpoints::Endpoints;

@@ -1,16 +1,17 @@
 //! Turns a write of an AOF into commands that kvorum accepts, and that each fit in a request.
+//! In a sharded store, it also assigns them to the groups.
 
-use std::time::SystemTime;
-
-use kvorum_commands::{CommandNumber, rdb};
+use kvorum_commands::{CommandNumber, Observed, rdb};
 use kvorum_protocol::Limits;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::resp::Args;
 
-use super::error::Problem;
-use super::{RdbReader, Write};
+use crate::files::{Problem, RdbReader, Write};
+use crate::groups::Groups;
 use crate::redis::replay::translate;
 use crate::target::{Add, Error, REQUEST_OVERHEAD_BYTES, commands_of};
+use crate::unix_time_ms;
 
 /// Receives a command and its database.
 pub(super) type AddTo<'a> = &'a mut dyn FnMut(u8, &[&[u8]]);
@@ -73,7 +74,7 @@ fn convert_plain(write: &Write<'_>, limits: Limits, add: Add<'_>) -> Result<(), 
         {
             let is_absolute = options.iter().any(|it| it.eq_ignore_ascii_case(b"ABSTTL"));
             let ttl = str::from_utf8(ttl).ok().and_then(|ttl| ttl.parse::<u64>().ok());
-            let since = if is_absolute { 0 } else { now_ms() };
+            let since = if is_absolute { 0 } else { unix_time_ms() };
             let expires_at = ttl.filter(|ttl| *ttl > 0).map(|ttl| ttl.saturating_add(since));
             let place = (write.checked_database()?, key, expires_at);
             let read = RdbReader::read_payload(place, payload, limits, |key| {
@@ -116,8 +117,46 @@ fn exists(name: &[u8]) -> bool {
     CommandNumber::of_call(Call::written(&call)) != CommandNumber::default()
 }
 
-/// Returns the Unix time in milliseconds.
-pub(super) fn now_ms() -> u64 {
-    let since_epoch = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    since_epoch.as_millis().try_into().unwrap_or(u64::MAX)
+/// Receives a command and the position of its group.
+type Send<'a> = &'a mut dyn FnMut(usize, &[&[u8]]);
+
+/// Calls `send` with the commands that together have the effect of `words`.
+///
+/// # Errors
+/// The command cannot run in a store with several groups. Nothing was sent.
+pub(super) fn route(groups: &Groups, words: &[&[u8]], send: Send<'_>) -> Result<(), String> {
+    let count = groups.clients().len();
+    if count == 1 {
+        send(0, words);
+        return Ok(());
+    }
+    let mut args = Args::new();
+    words.iter().for_each(|word| args.add(word));
+    let command = Observed::new(args.of(&[]));
+    // The root reports an invalid command.
+    let name = command.name().unwrap_or_default();
+    let owners: Vec<_> = command.keys().into_iter().map(|key| groups.position(key)).collect();
+    let mut send_each = |name: &[u8], step| {
+        for (element, owner) in words[1..].chunks(step).zip(&owners) {
+            send(*owner, &[&[name], element].concat());
+        }
+    };
+    let refuse = |cause: &str| {
+        let name = name.to_ascii_uppercase();
+        Err(format!("{name} {cause}; import an RDB file instead, or import before sharding"))
+    };
+    match (name.split('|').next().unwrap_or_default(), &owners[..]) {
+        ("swapdb", _) => return refuse("is not supported in a sharded store"),
+        ("eval" | "evalsha" | "fcall", []) => return refuse("declares no keys, so has no group"),
+        ("flushall" | "flushdb" | "function" | "script" | "import", _) => {
+            (0..count).for_each(|group| send(group, words));
+        }
+        (_, []) => send(0, words),
+        (_, [first, rest @ ..]) if rest.iter().all(|owner| owner == first) => send(*first, words),
+        ("del" | "unlink", _) => send_each(words[0], 1),
+        // Redis logs MSETNX only if its condition has held.
+        ("mset" | "msetnx", _) => send_each(b"MSET", 2),
+        _ => return refuse("has keys in several groups"),
+    }
+    Ok(())
 }

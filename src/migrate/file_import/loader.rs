@@ -10,14 +10,12 @@
 
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::cluster_version::{ETCD, NEWEST};
+use kvorum_protocol::cluster_version::Rules;
 
-use super::Record;
-use super::import::{Failure, Options};
-use super::probe::Probe;
-use super::rehearsal::Rehearsal;
+use super::Options;
+use crate::files::Record;
 use crate::redis::replay::call_bytes;
-use crate::target::{Batch, Target, TargetError};
+use crate::target::{Batch, Error, Probe, Target, TargetError};
 
 /// How long the cluster holds expired keys after the last request, if the import is killed.
 const HOLD_MS: &[u8] = b"900000";
@@ -49,42 +47,16 @@ enum State {
 /// A command that empties the target.
 type Flush = &'static [&'static [u8]];
 
-/// Returns the lowest cluster version of the groups. A user without `INFO` cannot read it.
-fn cluster_version(target: &Target) -> u16 {
-    let versions = target.groups().clients().iter().filter_map(|client| {
-        let status = client.status(&client.leader().ok()??).ok()?;
-        status.split(' ').find_map(|field| field.strip_prefix("cluster_version=")?.parse().ok())
-    });
-    versions.fold(NEWEST, u16::min)
-}
-
-/// Returns the target's `FUNCTION DUMP`, if it has libraries and the user may read them.
-fn functions(target: &Target) -> Option<Vec<u8>> {
-    let dump = target.groups().clients()[0].command(&["FUNCTION", "DUMP"]).ok()?;
-    let (content, _) = kvorum_commands::rdb::unseal(dump.as_bytes()?).ok()?;
-    dump.as_bytes().filter(|_| !content.is_empty()).map(Vec::from)
-}
-
-/// Returns a rehearsal with the target's libraries, unless the import `replaces` them.
-pub(super) fn rehearsal_for(target: &Target, replaces: bool) -> Rehearsal {
-    let kept = if replaces { None } else { functions(target) };
-    Rehearsal::new(cluster_version(target), target.limits(), kept.as_deref())
-}
-
 /// Checks the rules that differ between an RDB file and an AOF. Returns the flushes to begin with.
-pub(super) fn admit(
-    target: &Target,
-    is_aof: bool,
-    options: Options,
-) -> Result<Vec<Flush>, Failure> {
+pub(super) fn admit(target: &Target, is_aof: bool, options: Options) -> Result<Vec<Flush>, Error> {
     target.check_writable()?;
-    let refuse = |what: &str| Err(Failure::Refused(what.to_owned()));
+    let refuse = |what: &str| Err(Error::refused(what.to_owned()));
     if !is_aof {
         let what = "--replace applies only to an AOF; the keys of an RDB file replace those with \
                     the same names, and all others are kept";
         return if options.replaces { refuse(what) } else { Ok(Vec::new()) };
     }
-    if cluster_version(target) < ETCD {
+    if !Rules::of(target.cluster_version()).has_import {
         return refuse("an AOF needs cluster version 7; upgrade the target, or import an RDB file");
     }
     let (mut probe, mut flushes) = (Probe::new(&target.groups().clients()[0]), Vec::new());
@@ -109,7 +81,7 @@ pub(super) fn admit(
     }
     if options.replaces && probe.permits(libraries)? {
         flushes.push(libraries);
-    } else if options.replaces && functions(target).is_some() {
+    } else if options.replaces && target.functions().is_some() {
         probe.require(libraries)?;
     }
     Ok(probe.flush().map(|()| flushes)?)
@@ -132,13 +104,13 @@ impl<'t> Loader<'t> {
     }
 
     /// Prepares the target before the first write. A pipe reveals its kind only by then.
-    pub(super) fn begin(&mut self, is_aof: bool) -> Result<(), Failure> {
+    pub(super) fn begin(&mut self, is_aof: bool) -> Result<(), Error> {
         let flushes = match self.state {
             State::New => admit(self.target, is_aof, self.options)?,
             State::Rdb if is_aof => {
                 let what = "commands follow an RDB file that is not marked as an AOF's preamble; \
                             import it from a file instead of a pipe";
-                return Err(Failure::Refused(what.to_owned()));
+                return Err(Error::refused(what.to_owned()));
             }
             _ => return Ok(()),
         };
@@ -163,20 +135,20 @@ impl<'t> Loader<'t> {
         self.flush()
     }
 
-    pub(super) fn record(&mut self, record: Record<'_>, is_aof: bool) -> Result<(), Failure> {
+    pub(super) fn record(&mut self, record: Record<'_>, is_aof: bool) -> Result<(), Error> {
         self.begin(is_aof)?;
         self.renew_positions()?;
         Ok(self.target.record(record)?)
     }
 
-    /// Queues a command. A transaction of the AOF may span batches: nobody uses the target yet.
+    /// Queues a command. A transaction of the AOF may span batches: the target is not in use.
     pub(super) fn command(
         &mut self,
         group: usize,
         offset: u64,
         database: u8,
         words: &[&[u8]],
-    ) -> Result<(), Failure> {
+    ) -> Result<(), Error> {
         self.renew_positions()?;
         // After another write in the same entry, a flush would have to scan all keys.
         let is_flush = words[0].get(..5).is_some_and(|it| it.eq_ignore_ascii_case(b"FLUSH"));
@@ -208,7 +180,7 @@ impl<'t> Loader<'t> {
     }
 
     /// Waits until everything is stored.
-    pub(super) fn flush(&mut self) -> Result<(), Failure> {
+    pub(super) fn flush(&mut self) -> Result<(), Error> {
         (0..self.commands.len()).try_for_each(|group| self.submit(group))?;
         Ok(self.target.flush()?)
     }

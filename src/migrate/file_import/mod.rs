@@ -2,24 +2,26 @@
 //!
 //! A first pass reads everything and writes nothing, so a damaged file, an unsupported key or a
 //! lack of memory leaves the target as it was. The second pass stores the data. A pipe allows only
-//! that one, so its errors leave a part of the data stored, and the message says so.
+//! that one, so its errors leave a part of the data stored, which the message states.
+
+mod commands;
+mod loader;
+mod pass;
 
 use std::cell::RefCell;
-use std::path::{Path, PathBuf};
+use std::io;
+use std::path::Path;
 use std::rc::Rc;
-use std::{fmt, io};
 
 use kvorum_protocol::Limits;
-use kvorum_protocol::cluster_version::NEWEST;
 
-use super::loader::{Loader, admit, rehearsal_for};
-use super::pass::{Need, Notice, Pass};
-use super::probe::Probe;
-use super::rehearsal::Rehearsal;
-use super::tail::{Cut, Seen, Watched};
-use super::{FileError, Files, Input, Summary};
+use crate::files::{Bytes, Cut, Files, ImportError, Input, Seen, Watched, shown};
 use crate::groups::Groups;
-use crate::target::{Error, Memory, Target, TargetError};
+use crate::target::{Checker, Error, Memory, Target};
+use loader::{Loader, admit};
+use pass::{Need, Notice, Pass};
+
+pub use pass::Summary;
 
 /// The flags of an import.
 #[derive(Clone, Copy, Debug, Default)]
@@ -47,87 +49,9 @@ pub enum Event {
     Warning(String),
 }
 
-/// The reason that an import stopped.
-#[derive(Debug)]
-pub struct ImportError {
-    path: PathBuf,
-    what: String,
-}
-
-impl ImportError {
-    pub(crate) fn new(path: &Path, what: impl Into<String>) -> ImportError {
-        ImportError { path: path.to_owned(), what: what.into() }
-    }
-
-    /// Adds the state in which the target is left.
-    fn leaving(self, state: &str) -> ImportError {
-        ImportError { what: format!("{}; {state}", self.what), ..self }
-    }
-}
-
-impl fmt::Display for ImportError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}", shown(&self.path), self.what)
-    }
-}
-
-impl std::error::Error for ImportError {}
-
-fn shown(path: &Path) -> impl fmt::Display {
-    if path == Path::new("-") { Path::new("standard input") } else { path }.display()
-}
-
 const UNCHANGED: &str = "nothing was imported";
 const PART_OF_RDB: &str = "some keys may be stored, and it is safe to import again";
 const PART_OF_AOF: &str = "the target has a part of the data, so import again with --replace";
-
-/// The reason that a pass stopped.
-pub(super) enum Failure {
-    File(FileError),
-    Target(TargetError),
-    Refused(String),
-}
-
-impl Failure {
-    fn at(self, path: &Path) -> ImportError {
-        let what = match self {
-            Failure::File(error) if error.is_unsupported() => {
-                format!("{error}; use --skip-unsupported to import everything else")
-            }
-            Failure::File(error) if error.is_truncated() || error.is_damaged() => {
-                format!("{error}; copy or save it again")
-            }
-            Failure::File(error) if error.io().is_some_and(|it| it.raw_os_error().is_none()) => {
-                format!("{error}; decompress it with gunzip, and import the result")
-            }
-            Failure::File(error) => error.to_string(),
-            Failure::Target(error) => error.to_string(),
-            Failure::Refused(what) => what,
-        };
-        ImportError::new(path, what)
-    }
-}
-
-impl From<FileError> for Failure {
-    fn from(error: FileError) -> Failure {
-        Failure::File(error)
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        match error {
-            Error::File(error) => Failure::File(error),
-            Error::Target(error) => Failure::Target(error),
-        }
-    }
-}
-
-impl From<TargetError> for Failure {
-    fn from(error: TargetError) -> Failure {
-        Failure::Target(error)
-    }
-}
 
 /// Imports the files. Without a target, it only checks them.
 ///
@@ -175,16 +99,9 @@ impl Import<'_> {
                 admit(target, summary.is_aof, self.options)?;
                 self.check_memory(target, &needs)
             });
-            admitted.map(|()| summary).map_err(|failure| failure.at(self.files.path()))
+            admitted.map(|()| summary).map_err(|error| explain(error, self.files.path()))
         });
         checked.map_err(|error| error.leaving(UNCHANGED))
-    }
-
-    fn rehearsal(&self, target: Option<&Target>) -> Rehearsal {
-        match target {
-            Some(target) => rehearsal_for(target, self.options.replaces),
-            None => Rehearsal::new(NEWEST, self.limits, None),
-        }
     }
 
     fn check_files(
@@ -192,10 +109,11 @@ impl Import<'_> {
         target: Option<&Target>,
     ) -> Result<(Summary, Vec<Need>), ImportError> {
         let (is_aof, groups) = (self.files.has_manifest, self.groups.clone());
-        let mut pass = Pass::new(is_aof, None, groups, self.options, self.limits);
-        pass.rehearsal = Some(self.rehearsal(target));
-        pass.keeps_existing = target.is_some_and(|target| target.mode.keeps_existing());
-        pass.probe = target.map(|target| Probe::new(&target.groups().clients()[0]));
+        let checker = match target {
+            Some(target) => Checker::new(target, self.options.replaces).with_permissions(target),
+            None => Checker::offline(self.limits),
+        };
+        let mut pass = Pass::new(is_aof, checker, None, groups, self.options, self.limits);
         let mut unsupported = None;
         for at in 0..self.files.members.len() {
             self.read(&mut pass, at, true)?;
@@ -214,7 +132,7 @@ impl Import<'_> {
         }
     }
 
-    fn check_memory(&mut self, target: &Target, needs: &[Need]) -> Result<(), Failure> {
+    fn check_memory(&mut self, target: &Target, needs: &[Need]) -> Result<(), Error> {
         if target.capacity().memory.is_none() {
             let warning = "cannot check --memory-max, because the user may not run INFO";
             (self.notify)(Event::Warning(warning.to_owned()));
@@ -223,7 +141,7 @@ impl Import<'_> {
             let (free, limit) = free_memory(memory, self.options);
             let Need { key_bytes, command_bytes } = needs[memory.position];
             if key_bytes > free && !self.options.ignores_memory_max {
-                return Err(Failure::Refused(format!(
+                return Err(Error::refused(format!(
                     "the keys need about {}{}, but {limit}; raise it, or use --ignore-memory-max \
                      if they replace existing keys",
                     Bytes(key_bytes),
@@ -248,16 +166,17 @@ impl Import<'_> {
         (self.notify)(Event::Storing);
         let is_aof = checked.map_or(self.files.has_manifest, |summary| summary.is_aof);
         let may_skip = checked.is_none_or(|summary| summary.unsupported > 0);
-        let rehearsal = may_skip.then(|| self.rehearsal(Some(target)));
-        let keeps_existing = target.mode.keeps_existing();
+        let checker = match may_skip {
+            true => Checker::new(target, self.options.replaces),
+            false => Checker::disabled(self.limits),
+        };
         let loader = Loader::new(target, self.options);
         let groups = self.groups.clone();
-        let mut pass = Pass::new(is_aof, Some(loader), groups, self.options, self.limits);
-        (pass.rehearsal, pass.keeps_existing) = (rehearsal, keeps_existing);
+        let mut pass = Pass::new(is_aof, checker, Some(loader), groups, self.options, self.limits);
         let mut members = 0..self.files.members.len();
         let stored = members.try_for_each(|at| self.read(&mut pass, at, checked.is_none()));
         let (summary, mut loader) = (pass.summary, pass.loader.expect("it was passed in"));
-        let at_end = |failure: Failure| failure.at(self.files.path());
+        let at_end = |error: Error| explain(error, self.files.path());
         // An input without data must still replace the target's.
         let stored = stored.and_then(|()| loader.begin(summary.is_aof).map_err(at_end));
         let finished = loader.finish();
@@ -298,7 +217,7 @@ impl Import<'_> {
             (self.notify)(Event::Warning(warning));
         });
         let path = member.path.clone();
-        if let Some(cut) = read.map_err(|failure| failure.at(&path))? {
+        if let Some(cut) = read.map_err(|error| explain(error, &path))? {
             // The rest of a truncated input ends with an error.
             let _ = io::copy(&mut input, &mut io::sink());
             let dropped = self.judge(&cut, &seen.borrow(), at)?;
@@ -306,9 +225,9 @@ impl Import<'_> {
                 (self.notify)(Event::Warning(format!("skipping {}: {dropped}", shown(&path))));
             }
         }
-        let probed = pass.probe.as_mut().map_or(Ok(()), Probe::flush).map_err(Failure::from);
+        let probed = pass.checker.flush().map_err(Error::from);
         let stored = pass.loader.as_mut().map_or(Ok(()), Loader::flush);
-        probed.and(stored).map_err(|failure| failure.at(&path))
+        probed.and(stored).map_err(|error| explain(error, &path))
     }
 
     /// Decides whether the rest of the file `at` may be dropped, and describes the loss.
@@ -341,16 +260,20 @@ fn free_memory(memory: &Memory, options: Options) -> (u64, String) {
     (free, format!("only {} of --memory-max {} are free", Bytes(free), Bytes(memory.max)))
 }
 
-/// Displays an amount of memory.
-pub struct Bytes(pub u64);
-
-impl fmt::Display for Bytes {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (unit, shift) = match self.0 >> 20 {
-            0 => ("KiB", 10),
-            1..1024 => ("MiB", 20),
-            _ => ("GiB", 30),
-        };
-        write!(f, "{:.1} {unit}", self.0 as f64 / f64::from(1 << shift))
-    }
+/// Attributes an error to a file, and adds the remedy.
+fn explain(error: Error, path: &Path) -> ImportError {
+    let what = match error {
+        Error::File(error) if error.is_unsupported() => {
+            format!("{error}; use --skip-unsupported to import everything else")
+        }
+        Error::File(error) if error.is_truncated() || error.is_damaged() => {
+            format!("{error}; copy or save it again")
+        }
+        Error::File(error) if error.io().is_some_and(|it| it.raw_os_error().is_none()) => {
+            format!("{error}; decompress it with gunzip, and import the result")
+        }
+        Error::File(error) => error.to_string(),
+        Error::Target(error) => error.to_string(),
+    };
+    ImportError::new(path, what)
 }

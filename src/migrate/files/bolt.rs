@@ -40,7 +40,7 @@ const META: u8 = 4;
 
 /// The reason that a file cannot be read.
 #[derive(Debug)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     Io(io::Error),
     Truncated,
     WrongHash,
@@ -70,7 +70,7 @@ impl fmt::Display for Problem {
 
 /// A range of the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct Extent {
+pub(crate) struct Extent {
     pub offset: u64,
     pub len: u64,
 }
@@ -117,7 +117,7 @@ pub(crate) fn is_bolt(file: &impl FileExt) -> bool {
 }
 
 /// Returns the 64-bit FNV-1a hash, which is the checksum of a meta page.
-pub(super) fn checksum(bytes: &[u8]) -> u64 {
+pub(crate) fn checksum(bytes: &[u8]) -> u64 {
     let step = |hash: u64, byte: &u8| (hash ^ u64::from(*byte)).wrapping_mul(0x100_0000_01b3);
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, step)
 }
@@ -153,7 +153,7 @@ enum Node {
 }
 
 /// An opened file.
-pub(super) struct Bolt<F> {
+pub(crate) struct Bolt<F> {
     file: F,
     meta: Meta,
     /// Whether the file ends with a SHA-256, which is then correct.

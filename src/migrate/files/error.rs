@@ -1,4 +1,4 @@
-//! The errors of the readers.
+//! The errors of the readers, and the formats of names and sizes in messages.
 
 use std::{fmt, io};
 
@@ -21,18 +21,32 @@ impl fmt::Display for Name<'_> {
     }
 }
 
+/// Displays an amount of memory.
+pub struct Bytes(pub u64);
+
+impl fmt::Display for Bytes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (unit, shift) = match self.0 >> 20 {
+            0 => ("KiB", 10),
+            1..1024 => ("MiB", 20),
+            _ => ("GiB", 30),
+        };
+        write!(f, "{:.1} {unit}", self.0 as f64 / f64::from(1 << shift))
+    }
+}
+
 /// A place in the input that cannot be imported.
 #[derive(Debug)]
 pub struct FileError {
     /// The offset of the record or command, after decompression.
-    pub(super) offset: u64,
+    pub(crate) offset: u64,
     /// The database and the name of the key.
-    pub(super) key: Option<(u64, Vec<u8>)>,
-    pub(super) problem: Problem,
+    pub(crate) key: Option<(u64, Vec<u8>)>,
+    pub(crate) problem: Problem,
 }
 
 #[derive(Debug)]
-pub(super) enum Problem {
+pub(crate) enum Problem {
     Io(io::Error),
     /// The input ends at this offset, where more must follow.
     Truncated(u64),
@@ -76,7 +90,7 @@ impl From<rdb::Error> for Problem {
 }
 
 impl FileError {
-    pub(super) fn at(offset: u64, problem: Problem) -> FileError {
+    pub(crate) fn at(offset: u64, problem: Problem) -> FileError {
         FileError { offset, key: None, problem }
     }
 

@@ -61,7 +61,7 @@ impl<'a> Input<'a> {
     }
 
     /// Like `peek`, but keeps a failure until a reader gets to it.
-    pub(super) fn look_ahead(&mut self, len: usize) -> &[u8] {
+    pub(crate) fn look_ahead(&mut self, len: usize) -> &[u8] {
         while self.unread().len() < len && self.read_more() {}
         self.forget_end();
         self.unread()
@@ -72,7 +72,7 @@ impl<'a> Input<'a> {
     }
 
     /// Consumes buffered bytes, and returns them.
-    pub(super) fn take_buffered(&mut self, len: usize) -> &[u8] {
+    pub(crate) fn take_buffered(&mut self, len: usize) -> &[u8] {
         self.start += len;
         &self.buffer[..self.end][self.start - len..self.start]
     }

@@ -10,10 +10,9 @@ use kvorum_protocol::limits::{COMBINED_ELEMENTS_MAX, DATABASES};
 
 use super::error::{FileError, Problem};
 use super::input::{BUFFER_BYTES_MAX, Input};
-use super::modules;
 use super::value::{Large, Size, Small, Unread, Value, Visit};
 
-pub(super) mod opcode {
+pub(crate) mod opcode {
     /// In Redis, metadata of modules for the next key. In Valkey, a slot migration in progress.
     pub const KEY_METADATA_OR_SLOT_IMPORT: u8 = 243;
     pub const SLOT_INFO: u8 = 244;
@@ -88,7 +87,7 @@ pub struct RdbReader<'i, 'a> {
 }
 
 /// Returns whether a file that begins with these bytes claims to be an RDB file.
-pub(super) fn is_start(start: &[u8]) -> bool {
+pub(crate) fn is_rdb_start(start: &[u8]) -> bool {
     start.starts_with(b"REDIS") || start.starts_with(b"VALKEY")
 }
 
@@ -202,7 +201,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
             opcode::AUX => return self.decode(|it| Ok(Step::Aux(string(it)?, string(it)?))),
             opcode::FUNCTION => return self.decode(string).map(Step::Function),
             opcode::MODULE_AUX => {
-                let name = self.decode(modules::skip_value)?;
+                let name = self.decode(skip_module_value)?;
                 let what = format!("kvorum does not support the data of module type {name}");
                 return Err(Problem::Unsupported(what));
             }
@@ -212,7 +211,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
                 return Err(Problem::Unreadable(what.to_owned()));
             }
             opcode::KEY_METADATA_OR_SLOT_IMPORT => {
-                self.decode(modules::skip_key_metadata)?;
+                self.decode(skip_key_metadata)?;
                 *has_metadata = true;
             }
             unknown @ 0x80.. => return Err(self.unknown("opcode", unknown)),
@@ -307,7 +306,7 @@ impl<'i, 'a> RdbReader<'i, 'a> {
     fn other_value(&mut self, type_byte: u8) -> Result<Vec<u8>, Problem> {
         let what = match type_byte {
             rdb::STRING => return self.decode(string),
-            MODULE_TYPE => format!("the module type {}", self.decode(modules::skip_value)?),
+            MODULE_TYPE => format!("the module type {}", self.decode(skip_module_value)?),
             unknown => return Err(self.unknown("value type", unknown)),
         };
         Err(Problem::Unsupported(format!("kvorum does not support {what}")))
@@ -412,4 +411,39 @@ pub(super) fn check_database(database: u64) -> Result<u8, Problem> {
     let missing = || format!("kvorum has no database {database}, only 0 to {}", DATABASES - 1);
     let database = u8::try_from(database).ok().filter(|database| *database < DATABASES);
     database.ok_or_else(|| Problem::Unsupported(missing()))
+}
+
+/// The characters of a module type's name, which has nine, in the upper 54 bits of its id.
+const MODULE_ALPHABET: &[u8; 64] =
+    b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789-_";
+
+/// Skips a module's value or auxiliary data. Returns the name of its type.
+///
+/// A module writes numbers and strings, each after a tag, so that they can be skipped without it.
+fn skip_module_value(reader: &mut Reader<'_>) -> rdb::Result<String> {
+    let id = reader.length()?;
+    skip_tagged(reader)?;
+    let character = |at: u32| MODULE_ALPHABET[(id >> (58 - 6 * at) & 63) as usize];
+    Ok((0..9).map(character).map(char::from).collect())
+}
+
+/// Skips what modules have attached to the next key.
+fn skip_key_metadata(reader: &mut Reader<'_>) -> rdb::Result {
+    (0..reader.length()?).try_for_each(|_| {
+        let _class: [u8; 4] = reader.array()?;
+        skip_tagged(reader)
+    })
+}
+
+fn skip_tagged(reader: &mut Reader<'_>) -> rdb::Result {
+    loop {
+        match reader.length()? {
+            0 => return Ok(()),
+            1 | 2 => _ = reader.length()?,
+            3 => _ = reader.array::<4>()?,
+            4 => _ = reader.array::<8>()?,
+            5 => _ = reader.string()?,
+            _ => return Err(rdb::Error::Malformed),
+        }
+    }
 }

@@ -16,7 +16,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 20;
 const WORD_OVERHEAD_BYTES: usize = 48;
 
 /// A command of an AOF with its database.
-pub(super) struct Write<'a> {
+pub(crate) struct Write<'a> {
     /// The offset of the command.
     pub offset: u64,
     /// The selected database, which kvorum may lack.
@@ -27,13 +27,13 @@ pub(super) struct Write<'a> {
 
 impl Write<'_> {
     /// Returns an error about this command.
-    pub(super) fn error(&self, problem: Problem) -> FileError {
+    pub(crate) fn error(&self, problem: Problem) -> FileError {
         let key = self.words.get(1).map(|key| (self.database, key.to_vec()));
         FileError { offset: self.offset, key, problem }
     }
 
     /// Returns the database if kvorum has it.
-    pub(super) fn checked_database(&self) -> Result<u8, FileError> {
+    pub(crate) fn checked_database(&self) -> Result<u8, FileError> {
         check_database(self.database).map_err(|problem| self.error(problem))
     }
 }
@@ -48,7 +48,7 @@ struct Transaction {
 
 /// The state of one AOF file's replay.
 #[derive(Default)]
-pub(super) struct Replay {
+pub(crate) struct Replay {
     database: u64,
     transaction: Option<Transaction>,
 }
@@ -56,7 +56,7 @@ pub(super) struct Replay {
 impl Replay {
     /// Calls `take` with each write in the rest of the input. If it returns a cut, `take` has
     /// received exactly the writes before the offset of the cut's error.
-    pub(super) fn run<E: From<FileError>>(
+    pub(crate) fn run<E: From<FileError>>(
         mut self,
         input: &mut Input<'_>,
         take: &mut dyn FnMut(Write<'_>) -> Result<(), E>,

@@ -1,6 +1,7 @@
 //! Opens the input of an import, and recognizes its format by its content.
 
 use std::ffi::OsStr;
+use std::fmt;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek as _, SeekFrom};
 use std::os::fd::AsFd as _;
@@ -11,13 +12,12 @@ use std::rc::Rc;
 use flate2::bufread::MultiGzDecoder;
 
 use super::tail::WithoutZeros;
-use super::{ImportError, Input, manifest, rdb};
-use crate::etcd::bolt;
+use super::{Input, bolt, manifest, rdb};
 
 const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// The bytes that suffice to recognize a format.
-pub(super) const START_BYTES: usize = 9;
+pub(crate) const START_BYTES: usize = 9;
 
 const MANIFEST_BYTES_MAX: u64 = 1 << 20;
 
@@ -38,15 +38,15 @@ pub enum Opened {
 pub struct Files {
     /// The only file, or the manifest.
     path: PathBuf,
-    pub(super) members: Vec<Member>,
-    pub(super) has_manifest: bool,
+    pub(crate) members: Vec<Member>,
+    pub(crate) has_manifest: bool,
     /// The last file of the manifest, if it does not exist.
-    pub(super) missing: Option<PathBuf>,
+    pub(crate) missing: Option<PathBuf>,
 }
 
 /// A file that stays open, so that a running Redis cannot replace it between two passes.
-pub(super) struct Member {
-    pub(super) path: PathBuf,
+pub(crate) struct Member {
+    pub(crate) path: PathBuf,
     file: File,
     /// The start and the length when it was opened. `None` for a pipe, which can be read only once.
     extent: Option<(u64, u64)>,
@@ -69,7 +69,7 @@ impl Opened {
         let is_aof = matches!(start, [b'*', b'0'..=b'9', ..] | [b'#', b'T', b'S', b':', ..]);
         if is_directory || start.starts_with(b"file ") {
             open_listed(&path, input, &on_read).map(Opened::Redis)
-        } else if is_aof || rdb::is_start(start) {
+        } else if is_aof || rdb::is_rdb_start(start) {
             member.peeked = Some(input);
             Ok(Opened::Redis(Files {
                 path,
@@ -94,7 +94,7 @@ impl Opened {
 }
 
 impl Files {
-    pub(super) fn path(&self) -> &Path {
+    pub(crate) fn path(&self) -> &Path {
         &self.path
     }
 
@@ -121,7 +121,7 @@ impl Member {
     }
 
     /// Returns the decompressed content from its start.
-    pub(super) fn input(&mut self) -> Result<Input<'static>, ImportError> {
+    pub(crate) fn input(&mut self) -> Result<Input<'static>, ImportError> {
         let open = |member: &Member| {
             let mut file = member.file.try_clone()?;
             if let Some((start, _)) = member.extent {
@@ -196,4 +196,27 @@ fn open_listed(path: &Path, input: Input<'_>, on_read: &OnRead) -> Result<Files,
     let members = paths.iter().map(|path| Member::open(path, Rc::clone(on_read)));
     let members = members.collect::<Result<_, _>>()?;
     Ok(Files { path: path.to_owned(), members, has_manifest: true, missing })
+}
+
+/// The reason that an import stopped.
+#[derive(Debug, thiserror::Error)]
+#[error("{}: {what}", shown(.path))]
+pub struct ImportError {
+    path: PathBuf,
+    what: String,
+}
+
+impl ImportError {
+    pub(crate) fn new(path: &Path, what: impl Into<String>) -> ImportError {
+        ImportError { path: path.to_owned(), what: what.into() }
+    }
+
+    /// Adds the state in which the target is left.
+    pub(crate) fn leaving(self, state: &str) -> ImportError {
+        ImportError { what: format!("{}; {state}", self.what), ..self }
+    }
+}
+
+pub(crate) fn shown(path: &Path) -> impl fmt::Display {
+    if path == Path::new("-") { Path::new("standard input") } else { path }.display()
 }

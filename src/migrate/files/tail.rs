@@ -15,12 +15,12 @@ const ZEROS_MAX: u64 = 9;
 const HEAD_BYTES: usize = 64;
 
 /// The place from which a file cannot be read.
-pub(super) struct Cut {
+pub(crate) struct Cut {
     /// Everything before its offset is whole.
-    pub(super) error: FileError,
+    pub(crate) error: FileError,
     /// The offset of the unreadable record or command, which may be within a transaction.
-    pub(super) at: u64,
-    pub(super) is_in_rdb: bool,
+    pub(crate) at: u64,
+    pub(crate) is_in_rdb: bool,
 }
 
 /// Treats a run of zeros at the end as a truncation. A crash leaves them in place of unwritten
@@ -32,7 +32,7 @@ pub(super) struct WithoutZeros<'a> {
 }
 
 impl<'a> WithoutZeros<'a> {
-    pub(super) fn new(source: impl Read + 'a) -> Self {
+    pub(crate) fn new(source: impl Read + 'a) -> Self {
         WithoutZeros { input: Input::new(source), held: 0 }
     }
 }
@@ -63,8 +63,8 @@ impl Read for WithoutZeros<'_> {
 
 /// A summary of the bytes that were read, including those that a damaged length has swallowed.
 #[derive(Default)]
-pub(super) struct Seen {
-    pub(super) bytes: u64,
+pub(crate) struct Seen {
+    pub(crate) bytes: u64,
     last: Vec<u8>,
     /// The offset of the last start of a command.
     command: Option<u64>,
@@ -82,7 +82,7 @@ impl Seen {
     }
 
     /// Returns whether a command, or the end of an RDB file, follows the cut.
-    pub(super) fn has_data_after(&self, cut: &Cut) -> bool {
+    pub(crate) fn has_data_after(&self, cut: &Cut) -> bool {
         let is_ended = self.last.last_chunk().is_some_and(is_end) && self.bytes > cut.at + 9;
         self.command.is_some_and(|at| at > cut.at) || cut.is_in_rdb && is_ended
     }
@@ -106,7 +106,7 @@ fn is_command(bytes: &[u8]) -> bool {
 }
 
 /// Records what is read from a source.
-pub(super) struct Watched<R>(pub(super) R, pub(super) Rc<RefCell<Seen>>);
+pub(crate) struct Watched<R>(pub(crate) R, pub(crate) Rc<RefCell<Seen>>);
 
 impl<R: Read> Read for Watched<R> {
     fn read(&mut self, out: &mut [u8]) -> io::Result<usize> {

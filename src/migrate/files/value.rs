@@ -32,7 +32,7 @@ pub struct Size {
 }
 
 impl Size {
-    pub(super) fn new(kind: Kind) -> Size {
+    pub(crate) fn new(kind: Kind) -> Size {
         Size { kind, items: 0, bytes: 0, longest: 0, indexed: 0 }
     }
 
@@ -95,15 +95,15 @@ impl Small<'_> {
 }
 
 /// Receives an item, and returns whether to continue.
-pub(super) type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> bool;
+pub(crate) type Visit<'v> = &'v mut dyn FnMut(Item<'_>) -> bool;
 
 /// A reader that has stopped before a collection.
-pub(super) trait Unread {
+pub(crate) trait Unread {
     fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError>;
 }
 
 /// Passes a collection on, and keeps its totals.
-pub(super) struct Measured<'r>(pub(super) Large<'r>, pub(super) Size);
+pub(crate) struct Measured<'r>(pub(crate) Large<'r>, pub(crate) Size);
 
 impl Unread for Measured<'_> {
     fn read(&mut self, visit: Visit<'_>) -> Result<(Size, Option<Stream>), FileError> {
@@ -115,7 +115,7 @@ impl Unread for Measured<'_> {
 pub struct Large<'r> {
     /// Its type.
     pub kind: Kind,
-    pub(super) reader: &'r mut dyn Unread,
+    pub(crate) reader: &'r mut dyn Unread,
 }
 
 impl Large<'_> {

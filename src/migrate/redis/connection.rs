@@ -4,7 +4,7 @@ use std::fmt::Display;
 use std::io::{self, BufRead as _, BufReader, ErrorKind, Read, Write as _};
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::sync::Arc;
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
 use kvorum_client::{Login, Value};
 use kvorum_protocol::limits::DATABASES;
@@ -401,12 +401,6 @@ pub(super) fn libraries(reply: &Value) -> Option<Vec<Library>> {
     let text = |library, name| Some(field(library, name)?.as_bytes()?.to_vec());
     let library = |it| Some((text(it, "library_name")?, text(it, "library_code")?));
     libraries.iter().map(library).collect()
-}
-
-/// Returns the time of this machine in milliseconds since 1970.
-pub(super) fn unix_time_ms() -> u64 {
-    let time = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 fn invalid() -> io::Error {

@@ -7,7 +7,8 @@ use kvorum_client::{Cause, ErrorKind};
 use crate::target::{self, TargetError};
 
 /// A failure, described in one line.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
 pub struct Error {
     message: String,
     /// A later attempt may succeed without any action by the user.
@@ -59,11 +60,3 @@ impl From<target::Error> for Error {
         }
     }
 }
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.message)
-    }
-}
-
-impl std::error::Error for Error {}

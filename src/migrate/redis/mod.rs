@@ -14,18 +14,17 @@ mod export;
 mod follow;
 mod psync;
 pub mod replay;
-mod stop;
 mod switch;
 mod topology;
 mod verify;
 
+pub use crate::stop::Stop;
 pub use connection::Endpoint;
 pub use copy::copy;
 pub use error::Error;
 pub use export::Destination;
 pub use export::follow::{ExportOptions, ExportStatus, export_changes, finish_export};
 pub use follow::{HOLD, Outcome, Phase, Status, finish, follow};
-pub use stop::Stop;
 pub use switch::{Switched, switch};
 pub use verify::{Summary, verify};
 
@@ -48,9 +47,6 @@ pub struct Options {
     /// Whether a [`switch`] ends the import once it is in sync.
     pub switches: bool,
 }
-
-/// Receives a line that the user should read. It may be called from any thread.
-pub type Notify<'a> = &'a (dyn Fn(&str) + Sync);
 
 /// A command with its arguments.
 type Words = Vec<Vec<u8>>;

@@ -24,7 +24,8 @@ use super::connection::{Connection, Info, SILENCE_MAX};
 use super::follow::{ledger, only_owner};
 use super::topology::{Nodes, Shard, Topology};
 use super::verify::Verifier;
-use super::{Endpoint, Error, Notify, Stop, Summary};
+use super::{Endpoint, Error, Stop, Summary};
+use crate::Notify;
 use crate::groups::Groups;
 use crate::target::in_slot;
 

@@ -116,6 +116,10 @@ pub enum Error {
 }
 
 impl Error {
+    pub(crate) fn refused(what: String) -> Error {
+        Error::Target(TargetError::Refused(what))
+    }
+
     /// Returns whether the target cannot store one key or library, and can take the next.
     #[must_use]
     pub fn is_unsupported(&self) -> bool {

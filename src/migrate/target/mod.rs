@@ -16,30 +16,37 @@
 
 mod batch;
 mod capacity;
+mod checker;
 mod error;
 mod keys;
 mod parts;
+mod probe;
+mod rehearsal;
 mod upload;
 mod writer;
 
 use kvorum_client::{CallOptions, Cause, Client, Value as Reply};
 use kvorum_commands::FOLLOWED_PREFIX;
 use kvorum_protocol::Limits;
+use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::resp::IMPORTING;
 
-pub use batch::Batch;
-pub use capacity::{Capacity, Memory, Usage};
-pub use error::{Error, TargetError, with_remedy};
-pub use keys::commands_of;
+use crate::files::{Input, Key, Name, RdbReader, Record, Value};
+use crate::groups::{Groups, if_permitted};
+use crate::unix_time_ms;
 use keys::{expire, single_command, single_size, split};
-pub(crate) use parts::{Part, Parts};
-pub use upload::{Add, Staging, Upload, UploadError};
-pub(crate) use upload::{TEMPORARY_TTL_MS, in_slot};
 use writer::Writer;
 
-use crate::files::{Checker, Input, Key, Name, RdbReader, Record, Value};
-use crate::groups::{Groups, if_permitted};
+pub use batch::Batch;
+pub use capacity::{Capacity, Memory, Usage};
+pub(crate) use checker::Checker;
+pub use error::{Error, TargetError, with_remedy};
+pub use keys::commands_of;
+pub(crate) use parts::{Part, Parts};
+pub(crate) use probe::Probe;
+pub use upload::{Add, Staging, Upload, UploadError};
+pub(crate) use upload::{TEMPORARY_TTL_MS, in_slot};
 
 /// The bytes that a request may need beside its commands, or beside one key and its value.
 pub(crate) const REQUEST_OVERHEAD_BYTES: usize = 2048;
@@ -123,8 +130,31 @@ impl Target {
     /// # Errors
     /// A request failed or is denied.
     pub fn rehearse(&mut self, replaces: bool) -> Result<(), TargetError> {
-        self.checker = Some(Box::new(Checker::new(self, replaces)?));
+        let mut checker = Checker::new(self, replaces);
+        if matches!(self.mode, Mode::DryRun { .. }) {
+            checker = checker.with_permissions(self);
+            for client in self.groups.clients().iter().filter(|_| replaces) {
+                flush_commands(client)?.into_iter().try_for_each(|words| checker.require(words))?;
+            }
+        }
+        self.checker = Some(Box::new(checker));
         Ok(())
+    }
+
+    /// Returns the lowest cluster version of the groups. A user without `INFO` cannot read it.
+    pub(crate) fn cluster_version(&self) -> u16 {
+        let versions = self.groups().clients().iter().filter_map(|client| {
+            let status = client.status(&client.leader().ok()??).ok()?;
+            status.split(' ').find_map(|field| field.strip_prefix("cluster_version=")?.parse().ok())
+        });
+        versions.fold(NEWEST, u16::min)
+    }
+
+    /// Returns the target's `FUNCTION DUMP`, if it has libraries and the user may read them.
+    pub(crate) fn functions(&self) -> Option<Vec<u8>> {
+        let dump = self.groups().clients()[0].command(&["FUNCTION", "DUMP"]).ok()?;
+        let (content, _) = kvorum_commands::rdb::unseal(dump.as_bytes()?).ok()?;
+        dump.as_bytes().filter(|_| !content.is_empty()).map(Vec::from)
     }
 
     /// Checks without a write that no import follows a Redis.
@@ -207,9 +237,11 @@ impl Target {
     pub fn key(&mut self, key: Key<'_>) -> Result<(), Error> {
         let has_expired = || key.expires_at.is_some_and(|at| at <= unix_time_ms());
         let is_empty = matches!(&key.value, Value::Small(small) if small.size.is_empty());
-        self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key))?;
+        self.checker.as_mut().map_or(Ok(()), |checker| checker.rehearse_key(&key, false))?;
         match self.mode {
-            Mode::DryRun { .. } => self.checker.as_mut().map_or(Ok(()), |it| it.check_key(key))?,
+            Mode::DryRun { .. } => {
+                self.checker.as_mut().map_or(Ok(()), |it| it.check_key(key, false).map(drop))?
+            }
             // Storing such a key could only delete an existing one.
             Mode::KeepExisting if is_empty || has_expired() => return Ok(()),
             _ => self.store(key)?,
@@ -294,7 +326,7 @@ impl Target {
         match record {
             Record::Key(key) => self.key(key),
             Record::Function { offset, code } => {
-                self.checker.as_mut().map_or(Ok(()), |checker| checker.function(offset, &code))?;
+                self.checker.as_mut().map_or(Ok(()), |it| it.check_function(offset, &code))?;
                 Ok(self.function(offset, &code)?)
             }
             // The commands after the file may call these scripts by their digests.
@@ -381,11 +413,6 @@ pub(crate) fn is_following(client: &Client) -> bool {
 /// Returns whether an error of `FUNCTION LOAD` means that a name is in use.
 pub(crate) fn is_name_conflict(message: &str) -> bool {
     message.ends_with("already exists")
-}
-
-fn unix_time_ms() -> u64 {
-    let time = std::time::SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default();
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 /// Counts the keys in all databases of a group.

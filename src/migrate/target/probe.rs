@@ -8,7 +8,7 @@ use kvorum_commands::Observed;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::resp::Args;
 
-use crate::target::TargetError;
+use super::TargetError;
 
 /// The size at which the queued commands are sent.
 const QUEUED_BYTES_MAX: usize = 64 << 10;
@@ -16,7 +16,7 @@ const QUEUED_BYTES_MAX: usize = 64 << 10;
 /// The bytes that are sent of an argument other than a key.
 const ARGUMENT_BYTES: usize = 20;
 
-pub(super) struct Probe {
+pub(crate) struct Probe {
     client: Client,
     /// Whether each command so far is permitted on all keys.
     is_unrestricted: HashMap<&'static str, bool>,
@@ -24,20 +24,20 @@ pub(super) struct Probe {
 }
 
 impl Probe {
-    pub(super) fn new(client: &Client) -> Probe {
+    pub(crate) fn new(client: &Client) -> Probe {
         let (is_unrestricted, queued) = Default::default();
         Probe { client: client.clone(), is_unrestricted, queued }
     }
 
     /// Returns whether the user may run a command.
-    pub(super) fn permits(&self, words: &[&[u8]]) -> Result<bool, TargetError> {
+    pub(crate) fn permits(&self, words: &[&[u8]]) -> Result<bool, TargetError> {
         let mut request = TransactionBuilder::default();
         request.otherwise(0, words.iter().copied());
         Ok(self.denial(&request)?.is_none())
     }
 
     /// Requires the permission for a command. The error may come only with [`Self::flush`].
-    pub(super) fn require(&mut self, words: &[&[u8]]) -> Result<(), TargetError> {
+    pub(crate) fn require(&mut self, words: &[&[u8]]) -> Result<(), TargetError> {
         let mut args = Args::new();
         words.iter().for_each(|word| args.add(&word[..word.len().min(ARGUMENT_BYTES)]));
         let name = Observed::new(args.of(&[])).name().unwrap_or_default();
@@ -62,7 +62,7 @@ impl Probe {
         if self.queued.bytes() < QUEUED_BYTES_MAX { Ok(()) } else { self.flush() }
     }
 
-    pub(super) fn flush(&mut self) -> Result<(), TargetError> {
+    pub(crate) fn flush(&mut self) -> Result<(), TargetError> {
         let queued = std::mem::take(&mut self.queued);
         self.denial(&queued)?.map_or(Ok(()), |denial| {
             Err(TargetError::Refused(format!("{denial}; grant the permission with ACL SETUSER")))

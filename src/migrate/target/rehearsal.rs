@@ -13,6 +13,7 @@ use kvorum_core::state::apply::{apply, for_each_entry};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::check_call;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{BatchBuilder, Command, Limits, LogIndex, LogTimeMs, Op, Term};
@@ -75,7 +76,7 @@ impl Rehearsal {
         let (call, mut args) = (Call::written(&encoded), Args::new());
         check_call(call, &self.limits).map_err(|error| error.to_string())?;
         let (needed, version) = (cluster_version_of(&Op::Call(call)), self.version());
-        if needed > version {
+        if !Rules::of(version).includes(needed) {
             return Err(format!("it needs cluster version {needed}, and the target has {version}"));
         }
         let command = Observed::new(args.load(call));

@@ -12,12 +12,12 @@ mod aof;
 mod error;
 #[path = "../../../src/migrate/files/input.rs"]
 mod input;
-#[path = "../../../src/migrate/files/modules.rs"]
-mod modules;
 #[path = "../../../src/migrate/files/rdb.rs"]
 mod rdb;
 #[path = "../../../src/migrate/files/replay.rs"]
 mod replay;
+#[path = "../../../src/migrate/files/tail.rs"]
+mod tail;
 #[path = "../../../src/migrate/files/value.rs"]
 mod value;
 
@@ -56,7 +56,7 @@ fn describe(file: impl Read) -> Vec<String> {
 }
 
 fn read(input: &mut Input<'_>, lines: &mut Vec<String>) -> Result<(), FileError> {
-    if rdb::is_start(input.look_ahead(9)) {
+    if rdb::is_rdb_start(input.look_ahead(9)) {
         // With low limits, short collections count as large too.
         let mut reader = RdbReader::open(input)?.with_limits(LIMITS);
         while let Some(record) = reader.next()? {
@@ -74,8 +74,9 @@ fn read(input: &mut Input<'_>, lines: &mut Vec<String>) -> Result<(), FileError>
             });
         }
     }
-    Replay::default().run(input, &mut |write| {
+    let cut = Replay::default().run::<FileError>(input, &mut |write| {
         lines.push(format!("{} {} {:?}", write.offset, write.database, write.words));
         Ok(())
-    })
+    })?;
+    cut.map_or(Ok(()), |cut| Err(cut.error))
 }

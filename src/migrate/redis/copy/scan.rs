@@ -9,9 +9,10 @@ use kvorum_client::Value;
 
 use super::check_database;
 use crate::files::Bytes;
-use crate::redis::connection::{Connection, unix_time_ms};
+use crate::redis::connection::Connection;
 use crate::redis::{Error, quoted};
 use crate::target::Target;
+use crate::unix_time_ms;
 
 /// The bounds on the replies of one pipeline. The lower one fits in the buffer that Redis has
 /// allocated for each connection anyway.

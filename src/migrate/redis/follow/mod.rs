@@ -35,13 +35,15 @@ use super::copy::survey;
 use super::export::follow::check_unfollowed;
 use super::switch::check_unswitched;
 use super::topology::{Nodes, Topology};
-use super::{Endpoint, Error, Notify, Options, Stop};
+use super::{Endpoint, Error, Options, Stop};
+use crate::Notify;
 use crate::groups::Groups;
 use crate::target::{Capacity, Target};
 use ledger::{Position, State};
 use monitor::Monitor;
-pub use monitor::{Phase, Status};
 use shard::{End, Progress, Replica};
+
+pub use monitor::{Phase, Status};
 
 /// How long after its last commit an import can be resumed. The target holds expired keys so long.
 pub const HOLD: Duration = Duration::from_secs(15 * 60);

@@ -18,7 +18,8 @@ use super::connection::{Connection, SCAN_COUNT, libraries, page};
 use super::copy::identities;
 use super::follow::ledger;
 use super::topology::Nodes;
-use super::{Endpoint, Error, Notify, Stop, Words, quoted, words};
+use super::{Endpoint, Error, Stop, Words, quoted, words};
+use crate::Notify;
 use crate::groups::{Groups, if_permitted};
 use key::{Comparison, Dialect, Difference};
 

@@ -31,11 +31,12 @@ use kvorum_commands::rdb::Loss;
 use kvorum_protocol::limits::DATABASES;
 
 use super::{Destination, check, describe_loss, is_empty};
+use crate::Notify;
 use crate::groups::Groups;
 use crate::redis::connection::Connection;
 use crate::redis::copy::identities;
 use crate::redis::topology::Nodes;
-use crate::redis::{Endpoint, Error, Notify, Phase, Stop};
+use crate::redis::{Endpoint, Error, Phase, Stop};
 use crate::target::Usage;
 use feed::{Feed, Position};
 use guard::{Guard, Seen};

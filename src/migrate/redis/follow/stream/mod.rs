@@ -21,13 +21,13 @@ use kvorum_protocol::resp::{Args, Decoded, Decoder, parse_integer};
 use super::Context;
 use super::ledger::{Ledger, State};
 use super::shard::Progress;
-use crate::redis::connection::unix_time_ms;
 use crate::redis::copy::check_database;
 use crate::redis::psync::Offset;
 use crate::redis::replay::{call_bytes, is, translate};
 use crate::redis::topology::{Shard, Slots};
 use crate::redis::{Endpoint, Error};
 use crate::target::Target;
+use crate::unix_time_ms;
 use ttls::Ttls;
 
 /// The most bytes of the stream that are read for one batch.

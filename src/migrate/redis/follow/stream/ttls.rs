@@ -13,9 +13,10 @@ use std::time::{Duration, Instant};
 use kvorum_client::Value;
 
 use super::integer;
-use crate::redis::connection::{Connection, unix_time_ms};
+use crate::redis::connection::Connection;
 use crate::redis::replay::is;
-use crate::redis::{Endpoint, Error, Notify, Stop};
+use crate::redis::{Endpoint, Error, Stop};
+use crate::{Notify, unix_time_ms};
 
 /// The longest delay that needs no correction.
 const DELAY_MAX: Duration = Duration::from_millis(250);
