@@ -296,7 +296,7 @@ mod tests {
     }
 
     #[test]
-    fn the_sides_of_a_comparison_are_asked_what_their_protocols_have() {
+    fn each_side_gets_only_the_options_of_its_protocol() {
         let flags = "bench --servers a:1 --beside b:1,c:1 --beside-protocol resp --beside-pid 7 \
                      --wait 1 --read-quorum 1 --pipeline 5";
         let args = Command::parse_from(flags.split_ascii_whitespace()).args;
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn times_may_have_a_fraction_and_must_make_sense() {
+    fn durations_may_be_fractional_and_are_validated() {
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         assert_eq!(seconds("0"), Ok(Duration::ZERO));
         for word in ["-1", "nan", "inf", "1e9", "x", ""] {

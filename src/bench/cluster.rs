@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_is_who_leads_in_the_latest_term_and_lives() {
+    fn the_leader_is_the_live_one_with_the_highest_term() {
         assert_eq!(leads_in("id=1 role=leader term=5 leader=1"), Some(5));
         assert_eq!(leads_in("id=1 role=follower term=5 leader=2"), None);
         let leader = |servers: &[_]| view(servers).leader();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_stay_at_home_while_it_lives_and_writes_go_to_the_leader() {
+    fn reads_stay_at_their_server_and_writes_go_to_the_leader() {
         let view = view(&[(true, Some(5)), (false, None), (true, None)]);
         let target = |part, home| view.target(Assignment { part, home });
         assert_eq!((target(Part::Reads, 2), target(Part::Reads, 1)), (Some(2), Some(2)));

@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn own_work_shows_in_the_times() {
+    fn cpu_time_grows_with_work() {
         let pid = [std::process::id()];
         let before = CpuTimes::read(&pid);
         let deadline = std::time::Instant::now() + std::time::Duration::from_secs(10);
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn processes_that_are_not_there_have_no_times() {
+    fn missing_processes_have_no_cpu_times() {
         let none = CpuTimes::read(&[]);
         assert_eq!(none.since(&none), None);
     }

@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_abandoned_leaves_room_and_is_not_answered() {
+    fn abandoned_requests_free_their_slots_and_get_no_reply() {
         let mut in_flight = InFlight::new(3);
         let first = in_flight.push(sent(1));
         in_flight.push(sent(2));

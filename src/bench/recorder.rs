@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn the_timeline_has_what_the_totals_have() {
+    fn the_timeline_matches_the_totals() {
         let mut recorder = Recorder::new(0, Some(100));
         recorder.begin_read(50);
         recorder.reply(sent(Kind::Get, 10), Outcome::Absent, None);

@@ -243,7 +243,7 @@ mod tests {
         Reply { id: None, outcome }
     }
 
-    /// Every way of cutting the bytes short means "more to come", and what follows is left alone.
+    /// Checks that every prefix is incomplete, and that later bytes are not consumed.
     fn check<D: ReplyDecoder>(bytes: &[u8], expected: Reply<'_>) {
         for length in 0..bytes.len() {
             assert_eq!(D::decode(&bytes[..length]), Ok(None), "{length} of {}", bytes.len());

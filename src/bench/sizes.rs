@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_are_read_and_told_in_the_same_words() {
+    fn sizes_are_parsed_and_printed_in_one_format() {
         for words in ["100", "0", "100:90,10000:9,1000000:1"] {
             assert_eq!(words.parse::<ValueSizes>().unwrap().to_string(), words);
         }

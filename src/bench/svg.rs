@@ -521,7 +521,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gap_is_where_answers_were_to_be_expected() {
+    fn a_gap_marks_missing_replies() {
         let gap = 2..4;
         assert_eq!(gaps(&[9, 12, 0, 0, 11, 7, 0]).as_slice(), std::slice::from_ref(&gap));
         assert_eq!(gaps(&[0, 20, 20, 0]), [0..1, 3..4]);
@@ -531,7 +531,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_measured_is_a_picture_too() {
+    fn an_empty_timeline_is_rendered() {
         let svg = render(&Timeline::new(0, 1_000_000), "nothing", "");
         check_xml(&svg);
         assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");

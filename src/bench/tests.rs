@@ -404,7 +404,7 @@ fn values_that_were_never_stored_are_noticed() {
 }
 
 #[test]
-fn a_server_that_leaves_or_speaks_something_else_ends_the_run() {
+fn a_closed_connection_or_an_invalid_reply_ends_the_run() {
     for protocol in PROTOCOLS {
         let server = Server::start(protocol, Manner::Closing);
         let error = server.measure("--requests=10").unwrap_err();
@@ -453,7 +453,7 @@ fn both_sides_of_a_comparison_get_the_same_work() {
 }
 
 #[test]
-fn a_comparison_ends_with_the_first_failure_and_says_whose_it_is() {
+fn a_comparison_ends_at_the_first_failure_and_names_the_side() {
     let sound = Server::start(Protocol::Resp, Manner::Plain);
     for (manner, flags, expected) in [
         (Manner::ReadOnly, "--set=1", "a request failed; set: BUSY"),
@@ -467,24 +467,24 @@ fn a_comparison_ends_with_the_first_failure_and_says_whose_it_is() {
             let args = servers.args(&format!("--beside={} {flags}", beside.address));
             compare(&args).unwrap_err().to_string()
         };
-        let told = error(&other, &sound);
-        assert!(told.starts_with("--servers: ") && told.contains(expected), "{told}");
+        let message = error(&other, &sound);
+        assert!(message.starts_with("--servers: ") && message.contains(expected), "{message}");
         if manner != Manner::Plain {
-            let told = error(&sound, &other);
-            assert!(told.starts_with("--beside: ") && told.contains(expected), "{told}");
+            let message = error(&sound, &other);
+            assert!(message.starts_with("--beside: ") && message.contains(expected), "{message}");
         }
     }
 }
 
 #[test]
-fn whoever_does_not_speak_the_binary_protocol_may_be_a_redis() {
+fn a_server_without_the_binary_protocol_may_be_a_redis() {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
             stream.write_all(b"-ERR unknown command\r\n").unwrap();
-            // What is closed before all was read can take the answer with it.
+            // Closing a socket with unread data can discard the reply.
             let _ = stream.read_to_end(&mut Vec::new());
         }
     });
@@ -494,7 +494,7 @@ fn whoever_does_not_speak_the_binary_protocol_may_be_a_redis() {
 }
 
 #[test]
-fn what_cannot_be_is_refused_before_anything_is_sent() {
+fn invalid_options_are_rejected_before_any_request() {
     let server = Server::start(Protocol::Binary, Manner::Plain);
     assert!(server.measure("--wait=1").unwrap_err().is_usage());
     let server = Server::start(Protocol::Resp, Manner::Plain);
@@ -506,7 +506,7 @@ fn what_cannot_be_is_refused_before_anything_is_sent() {
 }
 
 #[test]
-fn a_report_says_what_was_measured() {
+fn a_report_contains_the_measurements() {
     let server = Server::start(Protocol::Binary, Manner::Plain);
     let args = server.args("--get=3 --set=1 --key-space=100 --requests=1000 --distribution=zipf");
     let measured = measure(&args).unwrap();

@@ -166,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn the_part_of_an_interval_is_told_only_when_there_is_no_other() {
+    fn a_partial_interval_is_reported_only_if_it_is_the_only_one() {
         for (at, points) in [(50, 1), (100, 1), (199, 1), (200, 2)] {
             let mut timeline = Timeline::new(0, 100);
             timeline.answered(10, true, 1, 5);

@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn connections_are_shared_out_as_the_mix_says_and_nobody_is_left_out() {
+    fn connections_are_divided_by_the_mix_and_each_part_gets_one() {
         let readers = |get, set, connections| Mix { get, set, delete: 0 }.readers(connections);
         assert_eq!((readers(90, 10, 50), readers(1, 1, 5)), (45, 3));
         assert_eq!((readers(999, 1, 2), readers(1, 999, 2)), (1, 1));
@@ -194,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_seed_names_one_sequence() {
+    fn a_seed_determines_the_sequence() {
         let mix = Mix { get: 1, set: 1, delete: 1 };
         let draw = |seed| {
             let mut workload = Workload::new(mix, KeyChooser::Uniform(1000), seed);

@@ -118,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn the_popular_keys_get_the_share_that_the_law_gives_them() {
+    fn popular_keys_follow_the_zipf_distribution() {
         const COUNT: u32 = 10_000;
         const DRAWS: u32 = 400_000;
         let zipf = Zipf::new(COUNT, YCSB_EXPONENT);

@@ -371,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_costs_the_deadline_and_leaves_the_outcome_open() {
+    fn a_silent_server_causes_a_timeout_with_an_unknown_outcome() {
         let (done, wait) = std::sync::mpsc::channel::<()>();
         let (address, server) = server(move |mut stream| {
             take_preface(&mut stream);
@@ -389,7 +389,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_that_is_full_or_no_kvorum_is_unreachable() {
+    fn a_full_server_or_another_protocol_counts_as_unreachable() {
         for (greeting, expected) in [
             (&b"ERROR BUSY too many connections\n"[..], "BUSY too many connections"),
             (b"HTTP/1.1 400 Bad Request\r\n\r\n", "this is not the kvorum binary protocol"),
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_last_word_for_the_whole_connection_is_an_error() {
+    fn a_connection_level_error_fails_the_call() {
         let (address, server) = server(|mut stream| {
             take_preface(&mut stream);
             let mut output = PREFACE.to_vec();
@@ -427,7 +427,7 @@ mod tests {
     }
 
     #[test]
-    fn what_no_server_accepts_is_not_sent() {
+    fn an_invalid_request_is_not_sent() {
         let (address, server) = server(|mut stream| {
             take_preface(&mut stream);
             stream.write_all(&PREFACE).unwrap();

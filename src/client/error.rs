@@ -372,7 +372,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_may_have_been_applied_is_never_said_to_be_not() {
+    fn an_unknown_outcome_is_never_reported_as_not_applied() {
         for code in ErrorCode::ALL {
             let open = End { reason: EndReason::Refused(code), is_open: true };
             assert_eq!(Error::of(open, None).kind(), ErrorKind::OutcomeUnknown, "{code:?}");

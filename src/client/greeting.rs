@@ -324,7 +324,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_introduction_is_taken_when_it_is_whole() {
+    fn a_handshake_is_accepted_once_it_is_complete() {
         let (home, received) = (Home::default(), answer("cluster=1"));
         for length in 0..received.len() {
             assert_eq!(home.introduction(&received[..length]), Ok(None));
@@ -349,7 +349,7 @@ mod tests {
         for length in 0..received.len() {
             assert_eq!(home.introduction(&received[..length]), Ok(None));
         }
-        assert!(home.introduction(&received).is_ok_and(|told| told.is_some()));
+        assert!(home.introduction(&received).is_ok_and(|line| line.is_some()));
         assert_eq!(home.introduction(&answer("cluster=1")), Err(Failure::Unasked));
         let code = ErrorCode::Denied;
         let denied = encode(&Response::Error { code, message: "no such user" });
@@ -359,7 +359,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_without_room_is_understood() {
+    fn a_connection_limit_error_is_decoded() {
         let received = b"ERROR BUSY too many\r\n";
         let busy = Failure::Refused { code: Some(ErrorCode::Busy), message: "too many".into() };
         let home = Home::default();

@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn what_comes_in_pieces_is_there_in_one() {
+    fn fragmented_input_is_reassembled() {
         let mut input = Input::default();
         let bytes: Vec<u8> = (0..300_000_u32).map(|n| n.to_le_bytes()[0]).collect();
         put(&mut input, &bytes[..5]);
@@ -140,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn small_answers_without_end_use_one_small_buffer() {
+    fn many_small_replies_use_one_small_buffer() {
         let mut input = Input::default();
         for _ in 0..10_000 {
             put(&mut input, &[1; 100]);

@@ -126,7 +126,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_is_meant_as_it_stands() {
+    fn a_prefix_is_matched_literally() {
         for (prefix, expected) in
             [("user:", "user:*"), ("", "*"), ("a*[x]?\\", "a\\*\\[x\\]\\?\\\\*")]
         {

@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn who_can_not_open_a_session_says_so_and_the_next_one_tries_again() {
+    fn a_failure_to_open_a_session_is_returned_and_the_next_call_retries() {
         let session = Session::new();
         let failed = || Err(Error::new(ErrorKind::NotApplied, Cause::NoLeader));
         assert_eq!(session.number(later(), failed).unwrap_err().cause(), &Cause::NoLeader);

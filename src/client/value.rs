@@ -141,7 +141,7 @@ mod tests {
 
     /// A server is not trusted to send what it should.
     #[test]
-    fn what_is_no_reply_is_none_and_takes_no_memory() {
+    fn malformed_replies_are_rejected_in_bounded_memory() {
         let deep = "*1\r\n".repeat(100_000) + ":1\r\n";
         let many = "*99999999999999\r\n";
         for reply in [

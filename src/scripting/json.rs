@@ -208,7 +208,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whatever_comes_is_read_to_its_end() {
+    fn parsing_terminates_on_any_input() {
         let texts: [&[u8]; 9] = [
             br#"{"a": [1, -2.5e3, true], "b": null}"#,
             b"\"\\u00e9\\ud83d\\ude00\"",
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn escapes_mean_characters() {
+    fn escapes_are_decoded() {
         let mut out = Vec::new();
         unescape(br#"a\n\"\/\u00e9\ud83d\ude00"#, &mut out);
         assert_eq!(String::from_utf8(out).unwrap(), "a\n\"/é😀");

@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_look_as_in_c() {
+    fn numbers_are_formatted_as_in_c() {
         for (number, text) in [
             (0.0, "0"),
             (-0.0, "-0"),

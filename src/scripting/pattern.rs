@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn patterns_find_what_they_mean() {
+    fn patterns_match_the_expected_text() {
         for (subject, pattern, expected) in [
             ("hello world", "o w", Some((4, 7))),
             ("hello", "^l", None),
@@ -365,7 +365,7 @@ mod tests {
     }
 
     #[test]
-    fn what_explodes_is_ended() {
+    fn excessive_backtracking_is_aborted() {
         let subject = vec![b'a'; 10_000];
         let mut matcher = Matcher::new(&subject, b".-.-.-.-b", 100_000);
         assert_eq!(matcher.match_at(0, 0), Err(PatternError::TooLong));

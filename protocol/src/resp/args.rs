@@ -178,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_for_the_largest_command_is_given_back() {
+    fn the_buffer_of_a_large_command_is_freed() {
         let mut args = Args::new();
         (0..1_000_000).for_each(|at| args.push(at, 0));
         args.trim();

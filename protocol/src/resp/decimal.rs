@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_the_one_way_to_write_a_number_is_read() {
+    fn only_canonical_integers_are_parsed() {
         for number in [0, 1, -1, 10, -907, i64::MAX, i64::MIN] {
             assert_eq!(parse_integer(number.to_string().as_bytes()), Some(number));
         }

@@ -205,13 +205,13 @@ impl<'a> Calls<'a> {
     ) -> Result<Reply, Error> {
         check(&Request::Write(Command::new(op)))?;
         let deadline = now + self.timeout();
-        let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
+        let mut retry = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         for _ in 0..SESSIONS_PER_CALL_MAX {
             let window = || self.cluster.session.window();
             let open = || self.open_session(window(), deadline).map_err(Error::before_sending);
             let number = self.cluster.session.number(deadline, open)?;
             let command = Command { session: Some(number.sequence()), op };
-            match self.attempt(&mut course, head, &Request::Write(command), now)? {
+            match self.attempt(&mut retry, head, &Request::Write(command), now)? {
                 Outcome::Reply(reply) => return Ok(reply),
                 Outcome::NewSession => number.expired(),
             }
@@ -222,9 +222,9 @@ impl<'a> Calls<'a> {
 
     /// Opens a session. Safe to retry: a duplicate only wastes a little server memory for a while.
     pub(super) fn open_session(&self, window: u32, deadline: Instant) -> Result<u64, Error> {
-        let mut course = RetryState::new(Kind::Write { may_repeat: true }, deadline);
+        let mut retry = RetryState::new(Kind::Write { may_repeat: true }, deadline);
         let request = Request::Write(Command::new(Op::OpenSession { window }));
-        match self.attempt(&mut course, RequestHead::default(), &request, Instant::now())? {
+        match self.attempt(&mut retry, RequestHead::default(), &request, Instant::now())? {
             Outcome::Reply(reply) => written(reply).map(|version| version.0),
             Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),
         }
@@ -234,16 +234,16 @@ impl<'a> Calls<'a> {
     #[inline]
     pub(super) fn attempt(
         &self,
-        course: &mut RetryState,
+        retry: &mut RetryState,
         head: RequestHead,
         request: &Request<'_>,
         now: Instant,
     ) -> Result<Outcome, Error> {
         if self.scope != Scope::Attempt {
-            return self.cluster.run(course, head, request, now);
+            return self.cluster.run(retry, head, request, now);
         }
-        course.give_up_at(now + GROUP_TIMEOUT);
-        let outcome = self.cluster.run(course, head, request, now)?;
+        retry.give_up_at(now + GROUP_TIMEOUT);
+        let outcome = self.cluster.run(retry, head, request, now)?;
         if let Outcome::Reply(reply) = &outcome {
             self.cluster.observe(reply);
         }
@@ -271,8 +271,8 @@ impl<'a> Calls<'a> {
         now: Instant,
     ) -> Result<Reply, Error> {
         check(request)?;
-        let mut course = RetryState::new(kind, now + self.timeout());
-        match self.attempt(&mut course, head, request, now)? {
+        let mut retry = RetryState::new(kind, now + self.timeout());
+        match self.attempt(&mut retry, head, request, now)? {
             Outcome::Reply(reply) => Ok(reply),
             // This request has no session that could expire.
             Outcome::NewSession => Err(wrong_answer(ErrorKind::NotApplied)),

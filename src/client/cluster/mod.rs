@@ -135,16 +135,16 @@ impl Cluster {
     /// The request failed permanently or timed out.
     pub(super) fn run(
         &self,
-        course: &mut RetryState,
+        retry: &mut RetryState,
         mut head: RequestHead,
         request: &Request<'_>,
         mut now: Instant,
     ) -> Result<Outcome, Error> {
-        let deadline = course.deadline();
+        let deadline = retry.deadline();
         let mut failures = FailedAttempts::default();
         loop {
             let mut state = self.lock();
-            let node = match course.next(&mut state.router, now) {
+            let node = match retry.next(&mut state.router, now) {
                 Step::Send(node) => node,
                 Step::Wait(until) => {
                     drop(state);
@@ -169,7 +169,7 @@ impl Cluster {
                     state.learn(node, news, &self.home, now);
                     let heard = Heard::from(&reply);
                     let router = &mut state.router;
-                    let verdict = course.heard(router, node, &heard, round_trip, now);
+                    let verdict = retry.heard(router, node, &heard, round_trip, now);
                     drop(state);
                     match verdict {
                         Verdict::Done => return Ok(Outcome::Reply(reply)),
@@ -187,7 +187,7 @@ impl Cluster {
             let mut state = self.lock();
             match missed {
                 Miss::Late => {
-                    let end = course.late(&mut state.router, node);
+                    let end = retry.late(&mut state.router, node);
                     return Err(match end.reason {
                         EndReason::Late => Error::of(end, None).at(pool.address()),
                         _ => failures.error(end),
@@ -196,8 +196,8 @@ impl Cluster {
                 Miss::Lost { failure, may_have_arrived } => {
                     let router = &mut state.router;
                     let verdict = match failure.is_lasting() {
-                        true => course.met_stranger(router, node, now),
-                        false => course.lost(router, node, may_have_arrived, now),
+                        true => retry.met_stranger(router, node, now),
+                        false => retry.lost(router, node, may_have_arrived, now),
                     };
                     drop(state);
                     let attempt = FailedAttempt { at: pool, failure: Some(failure), message: None };

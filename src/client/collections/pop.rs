@@ -182,8 +182,8 @@ impl Calls<'_> {
         let (head, request) =
             (RequestHead { level, ..Default::default() }, Request::Write(command));
         check(&request)?;
-        let mut course = RetryState::new(Kind::Write { may_repeat }, deadline);
-        match self.attempt(&mut course, head, &request, Instant::now())? {
+        let mut retry = RetryState::new(Kind::Write { may_repeat }, deadline);
+        match self.attempt(&mut retry, head, &request, Instant::now())? {
             Outcome::Reply(reply) => Ok(reply),
             Outcome::NewSession => Err(Error::new(ErrorKind::NotApplied, Cause::SessionExpired)),
         }

@@ -311,7 +311,7 @@ impl Link {
         match understood.and_then(|count| delivered.map(|()| count)) {
             Ok(0) if now >= sign_due && !ready.output => self.miss_a_sign(&mut state, now),
             Ok(0) => {}
-            Ok(_) => state.heard(now),
+            Ok(_) => state.mark_alive(now),
             Err(failure) => self.fail(&mut state, failure),
         }
         if !to_wake.is_empty() {
@@ -406,7 +406,7 @@ impl State {
     /// Appends a request to the output and returns its id.
     fn put(&mut self, head: RequestHead, request: &Request<'_>, by: Wanted, now: Instant) -> u32 {
         if !self.waiting.is_expecting() {
-            self.heard(now);
+            self.mark_alive(now);
         }
         let id = self.waiting.add(by);
         let before = self.output.len();
@@ -449,7 +449,7 @@ impl State {
     }
 
     /// Records that the server is alive.
-    fn heard(&mut self, now: Instant) {
+    fn mark_alive(&mut self, now: Instant) {
         self.received_at = now;
         self.sent_at_last_receive = self.sent;
         self.pinged_at = None;
@@ -458,7 +458,7 @@ impl State {
     /// Records that the socket is writable again, which proves that the server is reading.
     fn has_capacity(&mut self, now: Instant) {
         self.is_full = false;
-        self.heard(now);
+        self.mark_alive(now);
     }
 
     /// Returns the deadline for the server's next response.
@@ -509,11 +509,11 @@ mod tests {
 
     use super::*;
 
-    /// Far above what anything takes.
+    /// A timeout that a passing test never reaches.
     const PATIENCE: Duration = Duration::from_secs(10);
 
     #[test]
-    fn what_is_being_sent_may_have_arrived() {
+    fn a_request_that_is_being_sent_may_have_arrived() {
         let now = Instant::now();
         let mut state = State::new(Receiver::default(), now);
         let id = state.put(RequestHead::default(), &Request::Ping, Wanted::ByCaller, now);
@@ -529,9 +529,9 @@ mod tests {
         assert_eq!(state.sent, state.queued);
     }
 
-    /// A sender that finds the connection broken wakes those whose answers came before the end.
+    /// A sender that finds the connection broken wakes the callers whose replies have arrived.
     #[test]
-    fn an_answer_from_before_the_end_wakes_its_caller() {
+    fn a_reply_received_before_a_disconnect_wakes_its_caller() {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = listener.local_addr().unwrap().to_string();
         let (opened, is_opened) = std::sync::mpsc::channel();

@@ -13,7 +13,7 @@ use kvorum_protocol::{Command, ErrorCode, Limits, LogIndex, Op, Read, Request, R
 use super::*;
 use crate::reply::Reply;
 
-/// Far above what anything takes.
+/// A timeout that a passing test never reaches.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A server that runs a script on each connection.
@@ -70,7 +70,7 @@ fn call<'a>(request: &'a Request<'a>, deadline: Instant) -> Call<'a> {
     Call { head: RequestHead::default(), request, along: None, deadline }
 }
 
-/// What a request asks for, as far as the scripts want to know.
+/// The parts of a request that the scripts inspect.
 #[derive(Debug, PartialEq, Eq)]
 enum Asked {
     Get(Vec<u8>),
@@ -216,7 +216,7 @@ fn a_connection_that_the_server_closed_in_the_meantime_is_not_used_again() {
     }
 }
 
-/// Also when an answer was to come that nobody waits for any more.
+/// This also holds while an abandoned request is unanswered.
 #[test]
 fn a_connection_that_the_server_closed_instead_of_an_answer_is_not_used_again() {
     let (close, is_to_close) = std::sync::mpsc::channel();
@@ -239,7 +239,7 @@ fn a_connection_that_the_server_closed_instead_of_an_answer_is_not_used_again() 
 }
 
 #[test]
-fn a_server_without_room_for_another_connection_is_asked_over_those_it_has() {
+fn existing_connections_are_shared_at_the_connection_limit() {
     let is_first = AtomicBool::new(true);
     let server = Server::start(10, move |mut peer| match is_first.swap(false, Ordering::Relaxed) {
         true => echo(peer),
@@ -260,9 +260,9 @@ fn a_server_without_room_for_another_connection_is_asked_over_those_it_has() {
 }
 
 #[test]
-fn a_server_that_can_not_be_reached_costs_its_timeout_once() {
+fn an_unreachable_server_costs_one_timeout() {
     const THREADS: u32 = 16;
-    // It accepts, and says nothing until the client has left.
+    // It accepts, and sends nothing until the client disconnects.
     let server = Server::start(1, |mut peer| while peer.stream.read(&mut [0; 64]).unwrap() > 0 {});
     let began = Instant::now();
     thread::scope(|scope| {
@@ -277,7 +277,7 @@ fn a_server_that_can_not_be_reached_costs_its_timeout_once() {
 }
 
 #[test]
-fn a_connection_that_nobody_used_for_long_is_closed() {
+fn an_idle_connection_is_closed() {
     let server = Server::start(10, echo);
     assert_eq!(server.ask(&get(b"k")), value(b"k"));
     let later = Instant::now() + server.pool.idle_timeout;
@@ -299,7 +299,7 @@ fn a_connection_that_was_retired_is_not_given_out_and_may_still_be_used() {
 }
 
 #[test]
-fn a_server_that_gives_no_sign_of_life_is_left_by_all_at_once() {
+fn all_calls_to_a_silent_server_fail_at_once() {
     let server = Server::start(1, |mut peer| {
         peer.greet();
         while peer.next().is_some() {}
@@ -349,7 +349,7 @@ fn an_answer_that_comes_too_late_does_not_disturb_the_next() {
     assert_eq!(server.accepted(), 1);
 }
 
-/// What a server says instead of an answer, and what that is called.
+/// Checks the failure that a server's invalid reply causes.
 #[track_caller]
 fn hostile(says: impl Fn(Peer) + Send + Sync + 'static, expected: &Failure) {
     let server = Server::start(1, says);
@@ -360,7 +360,7 @@ fn hostile(says: impl Fn(Peer) + Send + Sync + 'static, expected: &Failure) {
 }
 
 #[test]
-fn a_server_that_talks_nonsense_is_left() {
+fn an_invalid_reply_closes_the_connection() {
     use kvorum_protocol::binary::{FrameError, PrefaceError};
 
     hostile(drop, &Failure::Closed);
@@ -410,7 +410,7 @@ fn a_server_that_talks_nonsense_is_left() {
 }
 
 #[test]
-fn a_request_that_the_server_calls_too_long_is_told_from_the_others() {
+fn a_request_that_is_too_large_is_distinguished_from_the_others() {
     let server = Server::start(1, |mut peer| {
         peer.greet();
         let mut head = [0; 4];
@@ -441,9 +441,9 @@ fn a_request_that_the_server_calls_too_long_is_told_from_the_others() {
     assert_eq!(server.pool.connections(), 0);
 }
 
-/// A server may want to be read from before it reads on.
+/// A server may stop reading until the client reads its replies.
 #[test]
-fn what_comes_is_received_while_something_large_is_sent() {
+fn replies_are_received_while_a_large_request_is_sent() {
     const BYTES: usize = 16 << 20;
     let server = Server::start(1, |mut peer| {
         peer.greet();

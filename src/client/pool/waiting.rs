@@ -198,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_not_sent_to_its_end_has_not_arrived() {
+    fn a_partly_sent_request_has_not_arrived() {
         let mut waiting = Waiting::default();
         let mut add = |from, to| {
             let id = waiting.add(Wanted::ByCaller);

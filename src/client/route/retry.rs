@@ -298,7 +298,7 @@ mod tests {
 
     struct Call {
         router: Router,
-        course: RetryState,
+        retry: RetryState,
         now: Instant,
     }
 
@@ -306,14 +306,14 @@ mod tests {
         fn new(kind: Kind) -> Call {
             let now = Instant::now();
             let router = Router::new(SERVERS, 1);
-            Call { router, course: RetryState::new(kind, now + LATER), now }
+            Call { router, retry: RetryState::new(kind, now + LATER), now }
         }
 
         fn next(&mut self) -> Step {
-            self.course.next(&mut self.router, self.now)
+            self.retry.next(&mut self.router, self.now)
         }
 
-        /// Waits as long as it is told to, and sends.
+        /// Waits for the end of the backoff, and sends.
         fn send(&mut self) -> NodeIndex {
             loop {
                 match self.next() {
@@ -327,30 +327,30 @@ mod tests {
             }
         }
 
-        fn hear(&mut self, node: NodeIndex, heard: Heard<'_>) -> Verdict {
-            self.course.heard(&mut self.router, node, &heard, None, self.now)
+        fn receive(&mut self, node: NodeIndex, heard: Heard<'_>) -> Verdict {
+            self.retry.heard(&mut self.router, node, &heard, None, self.now)
         }
 
         fn lose(&mut self, node: NodeIndex, was_sent: bool) -> Verdict {
-            self.course.lost(&mut self.router, node, was_sent, self.now)
+            self.retry.lost(&mut self.router, node, was_sent, self.now)
         }
     }
 
     #[test]
-    fn a_write_follows_the_leader_that_it_is_told() {
+    fn a_write_follows_a_redirect() {
         let mut call = Call::new(WRITE);
         let first = call.send();
         let leader = NodeIndex((first.0 + 1) % 3);
         let hint = Heard::NotLeader(SERVERS[leader.0]);
-        assert_eq!(call.hear(first, hint), Verdict::Again);
+        assert_eq!(call.receive(first, hint), Verdict::Again);
         assert_eq!(call.next(), Step::Send(leader), "at once");
-        assert_eq!(call.hear(leader, Heard::Answer), Verdict::Done);
+        assert_eq!(call.receive(leader, Heard::Answer), Verdict::Done);
         assert_eq!(call.router.leader(), Some(leader));
     }
 
     /// Each of two servers takes the other for the leader.
     #[test]
-    fn hints_in_a_circle_are_not_run_after() {
+    fn circular_redirects_cause_a_backoff() {
         let mut call = Call::new(WRITE);
         let (mut sendings, began) = (0, call.now);
         let end = loop {
@@ -358,7 +358,7 @@ mod tests {
                 Step::Send(node) => {
                     sendings += 1;
                     let other = SERVERS[(node.0 + 1) % 2];
-                    assert_eq!(call.hear(node, Heard::NotLeader(other)), Verdict::Again);
+                    assert_eq!(call.receive(node, Heard::NotLeader(other)), Verdict::Again);
                 }
                 Step::Wait(until) => call.now = until,
                 Step::Fail(end) => break end,
@@ -370,37 +370,37 @@ mod tests {
     }
 
     #[test]
-    fn what_may_have_been_applied_stays_open_whatever_comes_after() {
+    fn an_unknown_outcome_stays_unknown_after_later_failures() {
         let mut call = Call::new(WRITE);
         let first = call.send();
         assert_eq!(call.lose(first, true), Verdict::Again);
         let second = call.send();
         assert_ne!(second, first);
-        let verdict = call.hear(second, Heard::Refused(ErrorCode::DiskFull));
+        let verdict = call.receive(second, Heard::Refused(ErrorCode::DiskFull));
         let reason = EndReason::Refused(ErrorCode::DiskFull);
         assert_eq!(verdict, Verdict::Fail(End { reason, is_open: true }));
     }
 
     #[test]
-    fn an_expired_session_is_replaced_unless_an_earlier_sending_is_open() {
+    fn an_expired_session_is_replaced_unless_an_outcome_is_unknown() {
         let expired = Heard::Refused(ErrorCode::SessionExpired);
         let mut call = Call::new(WRITE);
         let first = call.send();
-        assert_eq!(call.hear(first, expired), Verdict::NewSession);
+        assert_eq!(call.receive(first, expired), Verdict::NewSession);
         let second = call.send();
         assert_eq!(call.lose(second, true), Verdict::Again);
         let third = call.send();
         let reason = EndReason::Refused(ErrorCode::SessionExpired);
-        assert_eq!(call.hear(third, expired), Verdict::Fail(End { reason, is_open: true }));
+        assert_eq!(call.receive(third, expired), Verdict::Fail(End { reason, is_open: true }));
     }
 
     #[test]
-    fn a_server_that_speaks_of_a_session_where_there_is_none_has_refused() {
+    fn session_expiry_without_a_session_is_a_final_error() {
         let reason = EndReason::Refused(ErrorCode::SessionExpired);
         for kind in [Kind::Read(ReadFrom::Leader), Kind::Write { may_repeat: false }] {
             let mut call = Call::new(kind);
             let node = call.send();
-            let verdict = call.hear(node, Heard::Refused(ErrorCode::SessionExpired));
+            let verdict = call.receive(node, Heard::Refused(ErrorCode::SessionExpired));
             assert_eq!(verdict, Verdict::Fail(End { reason, is_open: false }));
         }
     }
@@ -410,12 +410,12 @@ mod tests {
         let mut call = Call::new(WRITE);
         let first = call.send();
         let no_quorum = Heard::Refused(ErrorCode::QuorumTimeout);
-        assert_eq!(call.hear(first, no_quorum), Verdict::Again);
+        assert_eq!(call.receive(first, no_quorum), Verdict::Again);
         let second = call.send();
         let hint = Heard::NotLeader(SERVERS[first.0]);
-        assert_eq!(call.hear(second, hint), Verdict::Again);
+        assert_eq!(call.receive(second, hint), Verdict::Again);
         let third = call.send();
-        let end = call.course.late(&mut call.router, third);
+        let end = call.retry.late(&mut call.router, third);
         let reason = EndReason::Refused(ErrorCode::QuorumTimeout);
         assert_eq!(end, End { reason, is_open: true });
         call.now += LATER;
@@ -433,13 +433,13 @@ mod tests {
         }
         let mut call = Call::new(Kind::Write { may_repeat: false });
         let first = call.send();
-        let verdict = call.hear(first, Heard::Refused(ErrorCode::LeaderChanged));
+        let verdict = call.receive(first, Heard::Refused(ErrorCode::LeaderChanged));
         let reason = EndReason::Refused(ErrorCode::LeaderChanged);
         assert_eq!(verdict, Verdict::Fail(End { reason, is_open: true }));
     }
 
     #[test]
-    fn a_read_is_repeated_until_the_deadline_and_never_open() {
+    fn a_read_is_retried_until_the_deadline_and_is_never_in_doubt() {
         let mut call = Call::new(Kind::Read(ReadFrom::Random));
         let end = loop {
             match call.next() {
@@ -457,7 +457,7 @@ mod tests {
     fn a_write_gives_up_early_only_if_no_attempt_can_have_arrived() {
         for was_sent in [false, true] {
             let mut call = Call::new(WRITE);
-            call.course.give_up_at(call.now);
+            call.retry.give_up_at(call.now);
             let end = loop {
                 match call.next() {
                     Step::Send(node) => assert_eq!(call.lose(node, was_sent), Verdict::Again),
@@ -465,12 +465,12 @@ mod tests {
                     Step::Fail(end) => break end,
                 }
             };
-            assert_eq!((end.is_open, call.now == call.course.deadline()), (was_sent, was_sent));
+            assert_eq!((end.is_open, call.now == call.retry.deadline()), (was_sent, was_sent));
         }
     }
 
     #[test]
-    fn without_any_server_it_says_so() {
+    fn a_call_without_a_live_server_fails_as_unreachable() {
         let mut call = Call::new(WRITE);
         let end = loop {
             match call.next() {
@@ -483,10 +483,10 @@ mod tests {
     }
 
     #[test]
-    fn a_call_waits_for_servers_that_may_come_back_and_for_no_strangers() {
+    fn a_call_waits_for_failed_servers_but_not_for_foreign_ones() {
         let meet = |call: &mut Call| {
             let node = call.send();
-            call.course.met_stranger(&mut call.router, node, call.now)
+            call.retry.met_stranger(&mut call.router, node, call.now)
         };
         let mut call = Call::new(WRITE);
         let began = call.now;
@@ -501,17 +501,17 @@ mod tests {
             let node = call.send();
             let verdict = match node == down {
                 true => call.lose(node, false),
-                false => call.course.met_stranger(&mut call.router, node, call.now),
+                false => call.retry.met_stranger(&mut call.router, node, call.now),
             };
             assert_eq!(verdict, Verdict::Again);
         }
     }
 
     #[test]
-    fn an_answer_that_comes_too_late_leaves_a_write_open() {
+    fn a_timeout_leaves_the_outcome_of_a_write_unknown() {
         let mut call = Call::new(WRITE);
         let first = call.send();
-        let end = call.course.late(&mut call.router, first);
+        let end = call.retry.late(&mut call.router, first);
         assert_eq!(end, End { reason: EndReason::Late, is_open: true });
     }
 }

@@ -421,7 +421,7 @@ mod tests {
     }
 
     #[test]
-    fn reads_spread_as_the_policy_says() {
+    fn reads_are_distributed_by_the_policy() {
         let now = Instant::now();
         let mut router = Router::new(SERVERS, 1);
         assert_eq!(picks(&mut router, ReadFrom::RoundRobin, now, 30), [10, 10, 10]);
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn who_failed_rests_and_comes_back() {
+    fn a_failed_server_is_retried_after_a_backoff() {
         let now = Instant::now();
         let mut router = Router::new(SERVERS, 1);
         router.leads(NodeIndex(0));
@@ -460,7 +460,7 @@ mod tests {
     }
 
     #[test]
-    fn members_take_the_place_of_the_servers_given() {
+    fn members_replace_the_seed_addresses() {
         let now = Instant::now();
         let mut router = Router::new(["localhost:1"], 1);
         assert!(router.wants_members(now));
@@ -473,18 +473,18 @@ mod tests {
             assert_eq!(router.for_write(&NONE, now), Some(NodeIndex(1)), "learners do not lead");
             assert_ne!(router.for_read(ReadFrom::Random, &NONE, now), Some(NodeIndex(0)));
         }
-        // Nobody else is left: the server given may be another way to one of them.
+        // No member is left, but the seed address may reach one of them.
         let mut tried = Tried::default();
         tried.insert(NodeIndex(1));
         tried.insert(NodeIndex(2));
         assert_eq!(router.for_write(&tried, now), Some(NodeIndex(0)));
     }
 
-    /// The port of a container is mapped: what the server tells of itself leads elsewhere.
+    /// The port of a container is mapped: the advertised address is unreachable.
     #[test]
     fn an_address_that_worked_is_kept_until_it_fails() {
         let now = Instant::now();
-        let (mapped, told) = (NodeIndex(0), NodeIndex(1));
+        let (mapped, advertised) = (NodeIndex(0), NodeIndex(1));
         let mut router = Router::new(["mapped:1"], 1);
         let line = members("id=1 leader=1 member=1=0.0.0.0:1/");
         router.met(mapped, NodeId(1));
@@ -495,7 +495,7 @@ mod tests {
         router.sent(mapped);
         router.failed(mapped, now);
         router.learn_members(&line, now);
-        assert_eq!(router.for_write(&NONE, now), Some(told));
+        assert_eq!(router.for_write(&NONE, now), Some(advertised));
     }
 
     #[test]
@@ -520,7 +520,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fork_knows_the_servers_given_too() {
+    fn a_fork_keeps_the_seed_addresses() {
         let now = Instant::now();
         let mut router = Router::new(["localhost:1"], 1);
         router.learn_members(&members("id=1 leader=1 member=1=a:1/"), now);
@@ -534,7 +534,7 @@ mod tests {
     }
 
     #[test]
-    fn members_are_asked_for_by_one_call_at_a_time_and_not_of_who_does_not_know() {
+    fn one_call_at_a_time_requests_members_from_servers_that_support_it() {
         let now = Instant::now();
         let mut router = Router::new(SERVERS, 1);
         assert!(router.asks_members(NodeIndex(0), now));
@@ -549,7 +549,7 @@ mod tests {
     }
 
     #[test]
-    fn servers_that_name_others_do_not_fill_the_memory() {
+    fn the_number_of_tracked_servers_is_bounded() {
         let mut router = Router::new(SERVERS, 1);
         router.learn_leader(&"x".repeat(ADDRESS_BYTES_MAX + 1));
         assert_eq!(router.leader(), None);

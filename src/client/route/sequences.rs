@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn what_belongs_to_a_forgotten_session_is_over() {
+    fn the_numbers_of_an_expired_session_are_invalid() {
         let mut sequences = Sequences::new(3);
         sequences.opened(9);
         let Numbered::As(old) = sequences.number() else { panic!("there is a session") };

@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_server_is_among_them_once_it_was_added() {
+    fn the_set_contains_an_inserted_server() {
         let mut tried = Tried::NONE;
         for node in [0, 63, 64, NODES_MAX - 1].map(NodeIndex) {
             assert!(!tried.contains(node));

@@ -322,7 +322,7 @@ mod tests {
     use super::*;
     use crate::greeting;
 
-    /// One address takes connections and says nothing, at another nobody is.
+    /// One address accepts connections but never replies, and another refuses them.
     #[test]
     fn an_address_that_does_not_answer_leaves_time_for_the_others() {
         let [silent, closed, good] = [(); 3].map(|()| TcpListener::bind("127.0.0.1:0").unwrap());

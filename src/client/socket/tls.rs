@@ -140,7 +140,7 @@ mod tests {
 
     /// One thread sends and another receives at the same time, more than the sockets hold.
     #[test]
-    fn what_is_sent_arrives_while_something_else_comes() {
+    fn sending_and_receiving_work_concurrently() {
         let directory = tempfile::tempdir().unwrap();
         let path = |name: &str| directory.path().join(name);
         let (authority, own) = CertificateAuthority::new(days_from_now(9)).unwrap();
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_server_without_tls_is_told_apart() {
+    fn a_server_without_tls_is_detected() {
         let directory = tempfile::tempdir().unwrap();
         let authority = directory.path().join("ca");
         fs::write(&authority, CertificateAuthority::new(days_from_now(9)).unwrap().1.certificate)

@@ -358,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn what_does_not_fit_is_refused() {
+    fn an_allocation_over_the_limit_fails() {
         for bytes in [BYTES, 4 * BYTES, usize::MAX] {
             let mut arena = Arena::map().unwrap();
             // SAFETY: there is no block before.

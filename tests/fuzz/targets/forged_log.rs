@@ -121,7 +121,7 @@ fuzz_target!(|input: &[u8]| {
         let mut again = Sink::new();
         let opened = wal::open(disk.handle(), config(), &mut again);
         assert!(opened.is_ok(), "opened once, and not again: {:?}", opened.err());
-        assert_eq!(again.told, first.told);
+        assert_eq!(again.records, first.records);
     });
 });
 
@@ -140,12 +140,12 @@ fn config() -> WalConfig {
 struct Sink {
     recovery: Recovery,
     last_lsn: Lsn,
-    told: Vec<String>,
+    records: Vec<String>,
 }
 
 impl Sink {
     fn new() -> Sink {
-        Sink { recovery: Recovery::new(1), last_lsn: Lsn(0), told: Vec::new() }
+        Sink { recovery: Recovery::new(1), last_lsn: Lsn(0), records: Vec::new() }
     }
 }
 
@@ -157,7 +157,7 @@ impl RecoverySink for Sink {
         record: &RecordView<'_>,
     ) -> Result<(), ReplayError> {
         self.last_lsn = lsn;
-        self.told.push(format!("{lsn} {record:?}"));
+        self.records.push(format!("{lsn} {record:?}"));
         self.recovery.record(lsn, commit, record)
     }
 

@@ -46,7 +46,7 @@ fn messages(mut stream: &[u8]) {
     }
 }
 
-/// Nobody who does not have the secret is ever judged, let alone let in.
+/// A peer without the secret is never evaluated or admitted.
 fn handshake(mut stream: &[u8], dials: bool) {
     let secret = Secret::new(b"only the cluster knows this".to_vec());
     let mut out = Vec::new();

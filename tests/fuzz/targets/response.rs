@@ -44,7 +44,7 @@ fn check_stream(mut rest: &[u8]) {
     }
 }
 
-/// What the line says survives being printed.
+/// A line is unchanged after printing and parsing.
 fn check_members(line: &str) {
     if let Ok(members) = MembersLine::parse(line) {
         assert_eq!(MembersLine::parse(&members.to_string()), Ok(members));

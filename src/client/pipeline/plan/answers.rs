@@ -15,7 +15,7 @@ use crate::route::{Advice, End, EndReason, NodeIndex};
 impl Plan {
     /// Records that a server is alive.
     pub fn is_there(&mut self, node: NodeIndex, now: Instant) {
-        self.lane(node).heard(now);
+        self.lane(node).mark_alive(now);
     }
 
     /// Processes the MEMBERS line from a successful handshake.

@@ -85,7 +85,7 @@ impl Lane {
     #[inline]
     pub(super) fn push(&mut self, entry: Entry, now: Instant) -> u32 {
         if self.entries.is_empty() {
-            self.heard(now);
+            self.mark_alive(now);
         }
         let mut id = self.id_at(self.entries.len());
         if id == CONNECTION_ID {
@@ -157,7 +157,7 @@ impl Lane {
 
     /// Records that the server is alive.
     #[inline]
-    pub(super) fn heard(&mut self, now: Instant) {
+    pub(super) fn mark_alive(&mut self, now: Instant) {
         self.received_at = Some(now);
         self.pinged_at = None;
         self.on_the_way = 0;
@@ -168,7 +168,7 @@ impl Lane {
     #[inline]
     pub(super) fn taken(&mut self, taken: Taken, now: Instant) {
         if taken.was_full && taken.bytes > 0 {
-            self.heard(now);
+            self.mark_alive(now);
         }
         self.on_the_way += taken.bytes;
     }
@@ -204,7 +204,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ids_go_round_and_leave_the_reserved_one_out() {
+    fn ids_wrap_around_and_skip_the_reserved_one() {
         let now = Instant::now();
         for before in 0..4 {
             let mut lane = Lane { first_id: CONNECTION_ID - before, ..Lane::new() };
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_may_come_in_any_order_and_late_ones_are_nobodys() {
+    fn replies_may_arrive_in_any_order_and_late_ones_are_ignored() {
         let now = Instant::now();
         let mut lane = Lane::new();
         let [a, b, c] = [0, 1, 2].map(|n| lane.push(Entry::Request(n), now));
@@ -241,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_silent_server_is_asked_and_then_given_up() {
+    fn a_silent_server_is_pinged_and_then_abandoned() {
         let start = Instant::now();
         let mut lane = Lane::new();
         assert_eq!(lane.silence(start), None);
@@ -253,13 +253,13 @@ mod tests {
         lane.pinged(long);
         assert_eq!(lane.silence(long), Some(Silence::Short(long + PONG_MAX)));
         assert_eq!(lane.silence(long + PONG_MAX), Some(Silence::TooLong));
-        lane.heard(long);
+        lane.mark_alive(long);
         lane.answered(ping, long);
         assert_eq!(lane.silence(long), Some(Silence::Short(long + SILENCE_MAX)));
     }
 
     #[test]
-    fn a_server_that_takes_what_it_is_sent_is_there() {
+    fn a_server_that_reads_requests_counts_as_alive() {
         let start = Instant::now();
         let mut lane = Lane::new();
         lane.push(Entry::Request(0), start);

@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn each_list_keeps_its_order_whoever_leaves_it() {
+    fn each_list_keeps_its_order_after_removals() {
         let mut slots = Slots::new();
         let added: Vec<_> =
             (0..4).map(|_| slots.add(Asked::Set, b"k", b"v", LogIndex(0))).collect();

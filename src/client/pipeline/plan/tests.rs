@@ -80,23 +80,23 @@ impl Driver {
         }
     }
 
-    fn hear(&mut self, sent: &Sent, response: Response<'_>) {
+    fn receive(&mut self, sent: &Sent, response: Response<'_>) {
         assert_eq!(self.plan.heard(sent.node, sent.id, &response, self.now), Ok(()));
     }
 
     fn refuse(&mut self, sent: &Sent, code: ErrorCode) {
-        self.hear(sent, Response::Error { code, message: "" });
+        self.receive(sent, Response::Error { code, message: "" });
     }
 
-    /// A server that leads, and a session.
+    /// Establishes a leader and a session.
     fn begin(&mut self) -> (NodeIndex, u64) {
         let first = self.set(0);
         let sent = self.sendings();
         let [Sent { node, what: What::OpenSession, .. }] = sent[..] else { panic!("{sent:?}") };
-        self.hear(&sent[0], Response::Written { version: LogIndex(40) });
+        self.receive(&sent[0], Response::Written { version: LogIndex(40) });
         let sent = self.sendings();
         assert_eq!(keys(&sent), [0]);
-        self.hear(&sent[0], WRITTEN);
+        self.receive(&sent[0], WRITTEN);
         assert_eq!(self.outcome(first), Some(Ok(Outcome::Set { version: LogIndex(7) })));
         (node, 40)
     }
@@ -126,23 +126,23 @@ fn a_lost_leader_s_writes_go_to_the_next_one_in_order_with_their_numbers() {
     let first = driver.sendings();
     assert_eq!(keys(&first), [1, 2, 3, 4, 5]);
     // The third is answered; then the connection breaks.
-    driver.hear(&first[2], WRITTEN);
+    driver.receive(&first[2], WRITTEN);
     driver.plan.lost(leader, true, driver.now);
-    // A server that has not shown that it leads gets one.
+    // An unconfirmed leader gets only one write.
     let probe = driver.sendings();
     assert_eq!(whats(&probe), whats(&first[..1]));
     assert_ne!(probe[0].node, leader);
-    driver.hear(&probe[0], WRITTEN);
+    driver.receive(&probe[0], WRITTEN);
     let again = driver.sendings();
     assert_eq!(whats(&again), [&first[1], &first[3], &first[4]].map(|sent| sent.what.clone()));
     assert!(again.iter().all(|sent| sent.node == probe[0].node));
-    again.iter().for_each(|sent| driver.hear(sent, WRITTEN));
+    again.iter().for_each(|sent| driver.receive(sent, WRITTEN));
     assert!(tickets.iter().all(|ticket| driver.outcome(*ticket).is_some_and(|it| it.is_ok())));
     assert_eq!(driver.plan.under_way(), 0);
 }
 
 #[test]
-fn nothing_goes_to_another_leader_before_all_has_come_back_from_the_old_one() {
+fn a_new_leader_gets_no_write_while_the_old_one_has_any_in_flight() {
     let mut driver = Driver::new(Some(64), ReadFrom::Leader);
     let (old, _) = driver.begin();
     (1..=3).for_each(|key| _ = driver.set(key));
@@ -150,17 +150,17 @@ fn nothing_goes_to_another_leader_before_all_has_come_back_from_the_old_one() {
     let new = NodeIndex((old.0 + 1) % 3);
     driver.refuse(&sent[0], ErrorCode::LeaderChanged);
     driver.set(4);
-    driver.hear(&sent[2], Response::NotLeader { leader: SERVERS[new.0] });
+    driver.receive(&sent[2], Response::NotLeader { leader: SERVERS[new.0] });
     assert_eq!(driver.sendings(), [], "the second is still there");
-    driver.hear(&sent[1], Response::NotLeader { leader: SERVERS[new.0] });
+    driver.receive(&sent[1], Response::NotLeader { leader: SERVERS[new.0] });
     let probe = driver.sendings();
     assert_eq!((probe[0].node, keys(&probe)), (new, vec![1]));
-    driver.hear(&probe[0], WRITTEN);
+    driver.receive(&probe[0], WRITTEN);
     assert_eq!(keys(&driver.sendings()), [2, 3, 4]);
 }
 
 #[test]
-fn servers_that_name_each_other_are_not_run_after() {
+fn circular_redirects_cause_a_backoff() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     let ticket = driver.set(1);
     let (began, mut sendings) = (driver.now, 0);
@@ -170,7 +170,7 @@ fn servers_that_name_each_other_are_not_run_after() {
             let Some(sent) = sent.first() else { break };
             sendings += 1;
             let other = SERVERS[(sent.node.0 + 1) % 2];
-            driver.hear(sent, Response::NotLeader { leader: other });
+            driver.receive(sent, Response::NotLeader { leader: other });
         }
         if let Some(until) = driver.plan.wakes_at(driver.now) {
             driver.now = until;
@@ -191,7 +191,7 @@ fn a_write_without_a_session_is_repeated_only_when_it_was_certainly_not_applied(
     assert_eq!(keys(&first), [1]);
     driver.plan.lost(first[0].node, false, driver.now);
     let again = driver.sendings();
-    driver.hear(&again[0], WRITTEN);
+    driver.receive(&again[0], WRITTEN);
     let sent = driver.sendings();
     assert_eq!(keys(&sent), [2, 3]);
     driver.refuse(&sent[0], ErrorCode::QuorumTimeout);
@@ -203,7 +203,7 @@ fn a_write_without_a_session_is_repeated_only_when_it_was_certainly_not_applied(
 }
 
 #[test]
-fn a_forgotten_session_is_replaced_unless_a_sending_is_open() {
+fn an_expired_session_is_replaced_unless_an_outcome_is_unknown() {
     let mut driver = Driver::new(Some(64), ReadFrom::Leader);
     let (leader, old) = driver.begin();
     let [open, clean] = [1, 2].map(|key| driver.set(key));
@@ -217,17 +217,17 @@ fn a_forgotten_session_is_replaced_unless_a_sending_is_open() {
     driver.refuse(&sent[0], ErrorCode::SessionExpired);
     let reason = EndReason::Refused(ErrorCode::SessionExpired);
     assert_eq!(driver.outcome(open), Some(Err(End { reason, is_open: true })));
-    driver.hear(&sent[1], Response::Written { version: LogIndex(90) });
+    driver.receive(&sent[1], Response::Written { version: LogIndex(90) });
     let sent = driver.sendings();
     let number = SessionSequence { session: 90, sequence: 1 };
     assert_eq!(whats(&sent), [What::Write(2, Some(number))]);
     assert_eq!(sent[0].node, leader);
-    driver.hear(&sent[0], WRITTEN);
+    driver.receive(&sent[0], WRITTEN);
     assert!(driver.outcome(clean).unwrap().is_ok());
 }
 
 #[test]
-fn who_is_in_no_session_is_not_sent_again_for_its_end() {
+fn session_expiry_does_not_retry_a_request_without_a_session() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     let [write, read] = [driver.set(1), driver.get(2)];
     let end = End { reason: EndReason::Refused(ErrorCode::SessionExpired), is_open: false };
@@ -247,7 +247,7 @@ fn who_is_in_no_session_is_not_sent_again_for_its_end() {
 }
 
 #[test]
-fn a_session_that_can_not_be_opened_fails_the_writes_and_nothing_else() {
+fn a_failure_to_open_a_session_fails_only_the_writes() {
     let mut driver = Driver::new(Some(64), ReadFrom::Leader);
     let [write, read] = [driver.set(1), driver.get(2)];
     let sent = driver.sendings();
@@ -256,12 +256,12 @@ fn a_session_that_can_not_be_opened_fails_the_writes_and_nothing_else() {
     assert_eq!(driver.outcome(write), Some(Err(End { reason, is_open: false })));
     let sent = driver.sendings();
     assert_eq!(whats(&sent), [What::Read(2)]);
-    driver.hear(&sent[0], Response::NotFound);
+    driver.receive(&sent[0], Response::NotFound);
     assert_eq!(driver.outcome(read), Some(Ok(Outcome::Absent)));
 }
 
 #[test]
-fn what_may_have_been_applied_stays_open_whatever_comes_after() {
+fn an_unknown_outcome_stays_unknown_after_later_failures() {
     let mut driver = Driver::new(Some(64), ReadFrom::Leader);
     let (leader, _) = driver.begin();
     let ticket = driver.set(1);
@@ -291,8 +291,8 @@ fn each_request_ends_at_its_own_deadline() {
     let late = End { reason: EndReason::Late, is_open: false };
     assert_eq!(driver.outcome(sent_read), Some(Err(late)));
     assert_eq!(driver.outcome(waiting), None);
-    // Nobody waits for this any more.
-    driver.hear(&sent[1], Response::Value { version: LogIndex(9), value: b"late" });
+    // This request is abandoned.
+    driver.receive(&sent[1], Response::Value { version: LogIndex(9), value: b"late" });
     let sent = driver.sendings();
     assert_eq!(keys(&sent), [3]);
     driver.now += Duration::from_secs(1);
@@ -303,21 +303,21 @@ fn each_request_ends_at_its_own_deadline() {
 }
 
 #[test]
-fn the_window_holds_back_what_is_too_far_from_the_oldest() {
+fn writes_beyond_the_session_window_wait() {
     let mut driver = Driver::new(Some(3), ReadFrom::Leader);
     driver.begin();
     (1..=5).for_each(|key| _ = driver.set(key));
     let sent = driver.sendings();
     assert_eq!(keys(&sent), [1, 2, 3]);
-    driver.hear(&sent[1], WRITTEN);
-    driver.hear(&sent[2], WRITTEN);
+    driver.receive(&sent[1], WRITTEN);
+    driver.receive(&sent[2], WRITTEN);
     assert_eq!(driver.sendings(), [], "the first may still be sent again");
-    driver.hear(&sent[0], WRITTEN);
+    driver.receive(&sent[0], WRITTEN);
     assert_eq!(keys(&driver.sendings()), [4, 5]);
 }
 
 #[test]
-fn reads_of_any_server_go_round_those_that_answer() {
+fn reads_rotate_among_the_responsive_servers() {
     let mut driver = Driver::new(None, ReadFrom::RoundRobin);
     let ticket = driver.get(1);
     (2..=30).for_each(|key| _ = driver.get(key));
@@ -325,7 +325,7 @@ fn reads_of_any_server_go_round_those_that_answer() {
     let count = |node, sent: &[Sent]| sent.iter().filter(|sent| sent.node == node).count();
     assert_eq!([0, 1, 2].map(|node| count(NodeIndex(node), &sent)), [10, 10, 10]);
     let away = sent[0].node;
-    sent.iter().filter(|it| it.node != away).for_each(|it| driver.hear(it, Response::NotFound));
+    sent.iter().filter(|it| it.node != away).for_each(|it| driver.receive(it, Response::NotFound));
     driver.plan.lost(away, true, driver.now);
     let again = driver.sendings();
     assert_eq!((again.len(), count(away, &again)), (10, 0));
@@ -333,13 +333,13 @@ fn reads_of_any_server_go_round_those_that_answer() {
     let third = driver.sendings();
     assert_eq!(keys(&third), [1]);
     assert!(![away, again[0].node].contains(&third[0].node));
-    driver.hear(&third[0], Response::Value { version: LogIndex(3), value: b"Ada" });
+    driver.receive(&third[0], Response::Value { version: LogIndex(3), value: b"Ada" });
     let value = Outcome::Value { version: LogIndex(3), value: b"Ada" };
     assert_eq!(driver.outcome(ticket), Some(Ok(value)));
 }
 
 #[test]
-fn an_answer_to_something_else_changes_nothing() {
+fn a_mismatched_reply_changes_nothing() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     let ticket = driver.get(1);
     let sent = driver.sendings();
@@ -350,7 +350,7 @@ fn an_answer_to_something_else_changes_nothing() {
 }
 
 #[test]
-fn a_silent_server_is_asked_whether_it_is_there_and_given_up() {
+fn a_silent_server_is_pinged_and_then_abandoned() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     driver.get(1);
     let node = driver.sendings()[0].node;
@@ -371,7 +371,7 @@ fn a_silent_server_is_asked_whether_it_is_there_and_given_up() {
 }
 
 #[test]
-fn a_read_of_the_leader_moves_when_the_members_say_who_leads() {
+fn leader_reads_move_when_the_member_list_names_the_leader() {
     let mut driver = Driver::new(None, ReadFrom::Leader);
     driver.get(1);
     let sent = driver.sendings();
@@ -383,14 +383,14 @@ fn a_read_of_the_leader_moves_when_the_members_say_who_leads() {
         leader + 1
     );
     let members = Sent { node, id: head.id, what: What::Members };
-    driver.hear(&members, Response::Members(&line));
-    driver.hear(&sent[0], Response::NotFound);
+    driver.receive(&members, Response::Members(&line));
+    driver.receive(&sent[0], Response::NotFound);
     driver.get(2);
     assert_eq!(driver.sendings()[0].node, NodeIndex(leader));
 }
 
 #[test]
-fn of_all_in_flight_the_longest_is_too_long_unless_one_was_given_up() {
+fn too_large_applies_to_the_longest_request_unless_one_was_abandoned() {
     for gives_up in [false, true] {
         let mut driver = Driver::new(Some(64), ReadFrom::Leader);
         let (leader, _) = driver.begin();
