@@ -64,9 +64,9 @@ fn read(input: &mut Input<'_>, lines: &mut Vec<String>) -> Result<(), FileError>
                 Record::Key(key) => match key.value {
                     Value::String(string) => format!("{:?} {}", key.name, string.len()),
                     Value::Small(small) => format!("{:?} {:?}", small.size, small.payload()),
-                    Value::Large(large) => match large.size() {
+                    Value::Large(large) => match large.reader.read(&mut |_| true) {
                         Err(error) if error.is_unsupported() => error.to_string(),
-                        size => format!("{:?}", size?),
+                        read => format!("{:?}", read?.0),
                     },
                 },
                 Record::Unsupported(error) => error.to_string(),
