@@ -5,25 +5,25 @@
 use std::collections::VecDeque;
 
 use kvorum::core::{
-    Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, Recovery, ReplyTo,
+    Instant, Node, NodeConfig, Now, Options, Output, ReadContext, ReadOutcome, ReplyTo,
     WriteOutcome,
 };
 use kvorum_commands::{Action, ConnectionState, dispatch};
 use kvorum_protocol::binary::{RequestHead, decode_request, encode_request, encode_response};
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, Version, encode};
-use kvorum_protocol::{
-    Command, Limits, LogIndex, Lsn, MemberList, NodeId, Op, Read, Request, SessionSequence,
-};
+use kvorum_protocol::{Command, Limits, LogIndex, Op, Read, Request, SessionSequence};
+
+use crate::support::replica::driver::{Driver, lone_config, start};
 
 const KEYS: u32 = 1000;
 const REQUESTS_PER_TURN: u32 = 100;
 const TURNS: u32 = 100;
 const REQUESTS: u64 = (REQUESTS_PER_TURN * TURNS) as u64;
 
-/// The bytes of the next batch, in one piece, and the count of those who share the sealed one.
+/// The buffer of the next batch, and the reference count of the sealed one.
 const PER_BATCH_MAX: u64 = 2;
 
-/// The list of the last batches grows now and then, until the oldest ones make room.
+/// The list of recent batches grows until the oldest ones are dropped.
 const GROWTHS_MAX: u64 = 5;
 
 const SHARE_OF_BATCHES_MAX: u64 = PER_BATCH_MAX * TURNS as u64 + GROWTHS_MAX;
@@ -32,30 +32,28 @@ const SHARE_OF_BATCHES_MAX: u64 = PER_BATCH_MAX * TURNS as u64 + GROWTHS_MAX;
 const WARM_UP_TURNS: u32 = 20;
 
 /// A leader whose log is always durable at once.
-struct Heart {
+struct Leader {
     node: Node,
     out: Output,
     scratch: Vec<u8>,
     replies: Vec<u8>,
     last_write: LogIndex,
-    /// Of RESP.
     decoder: Decoder,
     args: Args,
     session: ConnectionState,
     lists: Vec<u8>,
+    /// The shape of each pending RESP reply.
     shapes: VecDeque<Shape>,
 }
 
 const NOW: Now = Now { monotonic: Instant(0), wall_ms: 1000 };
 
-impl Heart {
-    fn new() -> Heart {
-        let members = MemberList::lone(NodeId(1), "localhost:6379").unwrap();
-        let mut config = NodeConfig::new(NodeId(1), members);
-        // One that is not full takes some room now and then, while it grows.
-        config.history_bytes = 1;
-        let mut heart = Heart {
-            node: Node::new(config, Recovery::new(1), 1 << 40),
+impl Leader {
+    fn new() -> Leader {
+        // A history that is not full allocates while it grows.
+        let config = NodeConfig { history_bytes: 1, ..lone_config() };
+        let mut leader = Leader {
+            node: start(config, &[]),
             out: Output::default(),
             scratch: Vec::new(),
             replies: Vec::new(),
@@ -66,22 +64,10 @@ impl Heart {
             lists: Vec::new(),
             shapes: VecDeque::new(),
         };
-        heart.node.tick(&NOW);
-        while !heart.node.is_ready() {
-            heart.commit();
-            heart.node.poll(&mut heart.out);
-        }
-        heart
-    }
-
-    /// Seals the turn; the log is durable when this returns.
-    fn commit(&mut self) {
-        self.node.seal(&NOW, &mut self.out);
-        if let Some((lsn, _)) = self.out.records.last() {
-            let lsn: Lsn = *lsn;
-            self.out.records.clear();
-            self.node.durable(lsn);
-        }
+        leader.node.tick(&NOW);
+        leader.run_until_idle();
+        assert!(leader.node.is_ready());
+        leader
     }
 
     /// One turn of a binary connection.
@@ -94,23 +80,17 @@ impl Heart {
             match frame.request.expect("a good request") {
                 Request::Write(command) => self.write(to, &command),
                 Request::Read(read) => {
-                    let asker = asker(to, self.last_write);
-                    let outcome = self.node.read(&NOW, &asker, &read, &mut self.scratch);
+                    let context = context(to, self.last_write);
+                    let outcome = self.node.read(&NOW, &context, &read, &mut self.scratch);
                     let Ok(ReadOutcome::Ready(response, _)) = outcome else {
                         panic!("{outcome:?}")
                     };
                     encode_response(&mut self.replies, frame.head.id, &response);
                 }
-                other => panic!("nobody asks for {other:?}"),
+                other => panic!("unexpected request: {other:?}"),
             }
         }
-        self.commit();
-        while self.node.poll(&mut self.out) {}
-        for reply in &self.out.replies {
-            let response = self.out.response(&reply.answer, self.node.members());
-            encode_response(&mut self.replies, reply.to.tag, &response);
-        }
-        self.out.clear();
+        self.run_until_idle();
     }
 
     /// One turn of a RESP connection.
@@ -133,26 +113,19 @@ impl Heart {
                     self.write(to, &command);
                 }
                 Request::Read(read) => {
-                    let asker = asker(to, self.last_write);
-                    let outcome = self.node.read(&NOW, &asker, &read, &mut self.scratch);
+                    let context = context(to, self.last_write);
+                    let outcome = self.node.read(&NOW, &context, &read, &mut self.scratch);
                     let Ok(ReadOutcome::Ready(response, _)) = outcome else {
                         panic!("{outcome:?}")
                     };
                     encode(&mut self.replies, Version::Resp2, shape, &response);
                 }
-                other => panic!("nobody asks for {other:?}"),
+                other => panic!("unexpected request: {other:?}"),
             }
             input = &input[consumed..];
         }
         (self.lists, self.args) = (lists, args);
-        self.commit();
-        while self.node.poll(&mut self.out) {}
-        for reply in &self.out.replies {
-            let shape = self.shapes.pop_front().expect("one for each write");
-            let response = self.out.response(&reply.answer, self.node.members());
-            encode(&mut self.replies, Version::Resp2, shape, &response);
-        }
-        self.out.clear();
+        self.run_until_idle();
     }
 
     fn write(&mut self, to: ReplyTo, command: &Command<'_>) {
@@ -162,7 +135,23 @@ impl Heart {
     }
 }
 
-fn asker(to: ReplyTo, after: LogIndex) -> ReadContext {
+impl Driver for Leader {
+    fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
+        (&mut self.node, &NOW, &mut self.out)
+    }
+
+    fn on_polled(&mut self) {
+        for reply in &self.out.replies {
+            let response = self.out.response(&reply.answer, self.node.members());
+            match self.shapes.pop_front() {
+                Some(shape) => encode(&mut self.replies, Version::Resp2, shape, &response),
+                None => encode_response(&mut self.replies, reply.to.tag, &response),
+            }
+        }
+    }
+}
+
+fn context(to: ReplyTo, after: LogIndex) -> ReadContext {
     ReadContext { to, after, hash: None, options: Options::default() }
 }
 
@@ -175,9 +164,9 @@ enum Protocol {
 #[derive(Clone, Copy)]
 enum Work {
     Get,
-    /// A value of so many bytes.
+    /// A value of this many bytes.
     Set(usize),
-    /// The same in a session, with a sequence of its own.
+    /// Like `Set`, in the session with this id.
     SetInSession(usize, u64),
 }
 
@@ -230,29 +219,29 @@ fn requests(protocol: Protocol, work: Work, turn: u32, keys: u32) -> Vec<u8> {
     input
 }
 
-/// How many allocations the turns of such work take, over `keys` keys that are there already.
+/// Counts the allocations of the measured turns, whose requests cycle through `keys` keys.
 fn allocations(protocol: Protocol, keys: u32, work: impl Fn(u32) -> Work) -> u64 {
-    allocations_of(&mut Heart::new(), protocol, keys, work)
+    allocations_of(&mut Leader::new(), protocol, keys, work)
 }
 
 fn allocations_of(
-    heart: &mut Heart,
+    leader: &mut Leader,
     protocol: Protocol,
     keys: u32,
     work: impl Fn(u32) -> Work,
 ) -> u64 {
     for turn in 0..KEYS / REQUESTS_PER_TURN {
-        heart.binary_turn(&requests(Protocol::Binary, Work::Set(100), turn, KEYS));
+        leader.binary_turn(&requests(Protocol::Binary, Work::Set(100), turn, KEYS));
     }
     let mut measured = 0;
     for turn in 0..WARM_UP_TURNS + TURNS {
         let input = requests(protocol, work(turn), turn, keys);
         let before = crate::counting::allocations();
         match protocol {
-            Protocol::Binary => heart.binary_turn(&input),
-            Protocol::Resp => heart.resp_turn(&input),
+            Protocol::Binary => leader.binary_turn(&input),
+            Protocol::Resp => leader.resp_turn(&input),
         }
-        assert!(!heart.replies.is_empty());
+        assert!(!leader.replies.is_empty());
         if turn >= WARM_UP_TURNS {
             measured += crate::counting::allocations() - before;
         }
@@ -277,24 +266,24 @@ fn a_set_of_the_same_length_allocates_nothing_but_its_share_of_a_batch() {
     }
 }
 
-/// Its outcome goes where that of an older one was, once the window is full.
+/// Once the window is full, each outcome replaces an older one.
 #[test]
 fn a_set_in_a_session_allocates_no_more() {
-    let mut heart = Heart::new();
+    let mut leader = Leader::new();
     let window = 8 * REQUESTS_PER_TURN;
     let to = ReplyTo::new(1, 0);
-    heart.write(to, &Command::new(Op::OpenSession { window }));
-    let session = heart.last_write.0;
+    leader.write(to, &Command::new(Op::OpenSession { window }));
+    let session = leader.last_write.0;
     let work = |_| Work::SetInSession(100, session);
-    let counted = allocations_of(&mut heart, Protocol::Binary, KEYS, work);
+    let counted = allocations_of(&mut leader, Protocol::Binary, KEYS, work);
     assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
-    assert_eq!(heart.node.sessions().in_order()[0].1.outcomes.len(), window as usize);
+    assert_eq!(leader.node.sessions().in_order()[0].1.outcomes.len(), window as usize);
 }
 
 #[test]
 fn a_set_of_another_length_allocates_one_item() {
     for protocol in [Protocol::Binary, Protocol::Resp] {
-        // All keys in a row get the one length, then the other.
+        // The length alternates with each pass over the keys.
         let length = |turn: u32| 90 + (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
         let counted = allocations(protocol, KEYS, |turn| Work::Set(length(turn)));
         let most = REQUESTS + SHARE_OF_BATCHES_MAX;

@@ -13,20 +13,19 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use kvorum::core::{
-    Instant, NextSegment, Node, NodeConfig, Now, Options, Output, RaftRole, ReadContext,
-    ReadOutcome, Record, Recovery, Refusal, ReplyTo, WriteOutcome,
+    Instant, NextSegment, Node, Now, Options, Output, RaftRole, ReadContext, ReadOutcome, Record,
+    Refusal, ReplyTo, WriteOutcome,
 };
 use kvorum::wal::LogState;
-use kvorum_protocol::{
-    Batch, Command, KeyList, Limits, LogIndex, Lsn, MemberList, NodeId, Op, PairList, Read,
-    Response,
-};
+use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Lsn, Op, PairList, Read, Response};
 use proptest::prelude::*;
+
+use crate::support::replica::driver::{Driver, lone_config, start};
 
 const CONNECTIONS: usize = 3;
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"longer key", b""];
 
-/// A value this long makes `poll` speak in portions when it is read a few times.
+/// A value this long makes `poll` return its replies in several parts when it is read a few times.
 const HUGE_BYTES: usize = 1500 << 10;
 
 #[derive(Clone, Debug)]
@@ -68,15 +67,15 @@ enum Step {
     },
     Poll,
     Seal,
-    /// So many of the records on their way become durable.
+    /// This many of the written records become durable.
     Durable {
         records: usize,
     },
-    Room {
+    Capacity {
         bytes: u64,
         next: NextSegment,
     },
-    /// So many of the records that were not known to be durable survive.
+    /// This many of the records that were not known to be durable survive.
     Crash {
         kept: usize,
     },
@@ -108,14 +107,14 @@ fn step() -> impl Strategy<Value = Step> {
         10 => Just(Step::Seal),
         12 => (0usize..4).prop_map(|records| Step::Durable { records }),
         1 => (0u64..40_000, next_segment)
-            .prop_map(|(bytes, next)| Step::Room { bytes, next }),
+            .prop_map(|(bytes, next)| Step::Capacity { bytes, next }),
         1 => (0usize..4).prop_map(|kept| Step::Crash { kept }),
     ]
 }
 
 type State = BTreeMap<Vec<u8>, (LogIndex, Rc<[u8]>)>;
 
-/// What the log says: the state after each index, and how many keys the entry there deleted.
+/// The state after each log index, and the number of keys that its entry deleted.
 struct Model {
     states: Vec<State>,
     deleted: Vec<u32>,
@@ -140,7 +139,7 @@ impl Model {
         let mut deleted = 0;
         match op {
             Op::Noop | Op::Membership(_) | Op::OpenSession { .. } | Op::Raise { .. } => {}
-            Op::Call(_) | Op::Transaction(_) | Op::Remove(_) => unreachable!("nobody asks for it"),
+            Op::Call(_) | Op::Transaction(_) | Op::Remove(_) => unreachable!("not generated"),
             Op::Set { key, value } => {
                 state.insert(key.to_vec(), (index, Rc::from(*value)));
             }
@@ -158,7 +157,7 @@ impl Model {
         self.deleted.push(deleted);
     }
 
-    /// A crash took what was behind `index`.
+    /// Drops the entries after `index`, which a crash has lost.
     fn truncate(&mut self, index: LogIndex) {
         let len = usize::try_from(index.0).unwrap() + 1;
         self.states.truncate(len);
@@ -201,7 +200,7 @@ impl Model {
     }
 }
 
-/// A read, as the model remembers it; keys by their number.
+/// A read, with its keys as indexes into [`KEYS`].
 #[derive(Clone, Debug)]
 enum Question {
     Get(usize),
@@ -210,7 +209,7 @@ enum Question {
     Length(usize),
 }
 
-/// A request whose answer is due.
+/// A request that awaits its reply.
 #[derive(Debug)]
 enum Waiting {
     Write(LogIndex),
@@ -222,27 +221,27 @@ struct World {
     now: Now,
     out: Output,
     model: Model,
-    /// What the disk holds or is on its way there.
+    /// The written records, durable or not.
     records: Vec<(Lsn, Record)>,
-    /// What recovery makes of them; a record that it would refuse is an error.
+    /// Checks that recovery would accept the records.
     log: LogState,
     durable: Lsn,
     /// Commands that were admitted and are not sealed.
     open: BTreeMap<LogIndex, Vec<u8>>,
     waiting: BTreeMap<u32, Waiting>,
     next_tag: u32,
-    /// Of each connection.
+    /// The last write of each connection.
     last_write: [LogIndex; CONNECTIONS],
     /// The highest index of an answered write, over all crashes.
     acknowledged: LogIndex,
-    /// Makes every value another.
+    /// A counter that makes each value unique.
     writes: u64,
 }
 
 impl World {
     fn new() -> World {
         World {
-            node: start(&[]),
+            node: start(lone_config(), &[]),
             now: Now { monotonic: Instant(0), wall_ms: 1000 },
             out: Output::default(),
             model: Model::new(),
@@ -288,12 +287,10 @@ impl World {
             Step::Length { connection, key } => self.read(*connection, Question::Length(*key)),
             Step::Tick { ms } => self.tick(*ms),
             Step::WallJump { ms } => self.now.wall_ms = *ms,
-            Step::Poll => {
-                self.poll();
-            }
-            Step::Seal => self.seal(),
+            Step::Poll => _ = self.poll(),
+            Step::Seal => _ = self.seal(),
             Step::Durable { records } => self.make_durable(*records),
-            Step::Room { bytes, next } => {
+            Step::Capacity { bytes, next } => {
                 self.node.set_log_capacity(self.written(), *bytes, *next);
             }
             Step::Crash { kept } => self.crash(*kept),
@@ -347,10 +344,10 @@ impl World {
             Question::GetMany(many) => Read::GetMany(list(many, &mut keys)),
             Question::Count(many) => Read::Exists(list(many, &mut keys)),
         };
-        let asker = ReadContext { to, after, hash: None, options: Options::default() };
+        let context = ReadContext { to, after, hash: None, options: Options::default() };
         let (is_ready, applied) = (self.node.is_ready(), self.node.applied());
         let durable = self.durable_index();
-        match self.node.read(&self.now, &asker, &read, &mut scratch) {
+        match self.node.read(&self.now, &context, &read, &mut scratch) {
             Ok(ReadOutcome::Ready(response, _)) => {
                 assert!(applied >= after, "a connection reads its own writes");
                 assert!(applied >= self.acknowledged, "a read sees every answered write");
@@ -359,7 +356,7 @@ impl World {
             }
             Ok(ReadOutcome::Waiting { .. }) => {
                 let RaftRole::Leader { first_index } = self.node.status().role else {
-                    panic!("a lone node asks nobody");
+                    panic!("a single node forwards no read");
                 };
                 // Nothing is answered before the no-op of the term is committed.
                 let after = if is_ready { after } else { after.max(first_index) };
@@ -397,15 +394,58 @@ impl World {
         self.waiting.clear();
         self.last_write = Default::default();
         self.out = Output::default();
-        self.node = start(&self.records);
+        self.node = start(lone_config(), &self.records);
         assert_eq!(self.node.applied(), self.model.last());
         self.check_state();
     }
 
-    // Speech
+    /// Makes all records durable without advancing time, and checks that no request remains.
+    fn settle(&mut self) {
+        self.tick(0);
+        self.make_durable(self.records.len());
+        self.run_until_idle();
+        assert!(self.waiting.is_empty(), "without an answer: {:?}", self.waiting);
+        assert!(self.node.is_ready());
+        assert_eq!(self.node.applied(), self.model.last());
+        self.check_state();
+    }
 
-    fn poll(&mut self) -> bool {
-        let more = self.node.poll(&mut self.out);
+    // Queries
+
+    fn leads(&self) -> bool {
+        self.node.status().leader.is_some()
+    }
+
+    fn written(&self) -> Lsn {
+        self.records.last().map_or(Lsn(0), |(lsn, _)| *lsn)
+    }
+
+    /// Returns the last index that is sure to survive a crash.
+    fn durable_index(&self) -> LogIndex {
+        let durable = self.records.iter().rev().filter(|(lsn, _)| *lsn <= self.durable);
+        let mut batches = durable.filter_map(|(_, record)| match record {
+            Record::Batch(batch) => Some(batch.header().last_index()),
+            _ => None,
+        });
+        batches.next().unwrap_or(LogIndex(0))
+    }
+
+    /// Checks that the node's whole state equals the model's.
+    fn check_state(&self) {
+        let state = self.model.at(self.node.applied());
+        assert_eq!(self.node.store().len(), state.len());
+        for (key, (version, value)) in state {
+            assert_eq!(self.node.store().get(key), Some((*version, value.as_ref())));
+        }
+    }
+}
+
+impl Driver for World {
+    fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
+        (&mut self.node, &self.now, &mut self.out)
+    }
+
+    fn on_polled(&mut self) {
         for reply in &self.out.replies {
             let due = self.waiting.remove(&reply.to.tag);
             let due = due.expect("only what is due is answered, and once");
@@ -427,12 +467,9 @@ impl World {
                 }
             }
         }
-        self.out.clear();
-        more
     }
 
-    fn seal(&mut self) {
-        self.node.seal(&self.now, &mut self.out);
+    fn on_sealed(&mut self) {
         for (lsn, record) in self.out.records.drain(..) {
             assert_eq!(lsn.0, self.records.len() as u64 + 1, "positions have no gap");
             follow(&mut self.log, &record);
@@ -452,50 +489,8 @@ impl World {
         assert!(!self.node.has_records());
     }
 
-    /// The disk keeps up, and no timer runs: then nothing is left open.
-    fn settle(&mut self) {
-        self.tick(0);
-        loop {
-            while self.poll() {}
-            self.seal();
-            if self.written() == self.durable {
-                break;
-            }
-            self.make_durable(usize::MAX >> 1);
-        }
-        assert!(self.waiting.is_empty(), "without an answer: {:?}", self.waiting);
-        assert!(self.node.is_ready());
-        assert_eq!(self.node.applied(), self.model.last());
-        self.check_state();
-    }
-
-    // Looks
-
-    fn leads(&self) -> bool {
-        self.node.status().leader.is_some()
-    }
-
-    fn written(&self) -> Lsn {
-        self.records.last().map_or(Lsn(0), |(lsn, _)| *lsn)
-    }
-
-    /// The index up to which the disk would give the log back.
-    fn durable_index(&self) -> LogIndex {
-        let durable = self.records.iter().rev().filter(|(lsn, _)| *lsn <= self.durable);
-        let mut batches = durable.filter_map(|(_, record)| match record {
-            Record::Batch(batch) => Some(batch.header().last_index()),
-            _ => None,
-        });
-        batches.next().unwrap_or(LogIndex(0))
-    }
-
-    /// The whole state of the node is the model's.
-    fn check_state(&self) {
-        let state = self.model.at(self.node.applied());
-        assert_eq!(self.node.store().len(), state.len());
-        for (key, (version, value)) in state {
-            assert_eq!(self.node.store().get(key), Some((*version, value.as_ref())));
-        }
+    fn on_durable(&mut self, lsn: Lsn) {
+        self.durable = lsn;
     }
 }
 
@@ -509,45 +504,17 @@ fn follow(log: &mut LogState, record: &Record) {
         Record::Batch(batch) => log.batch(batch.header()),
         Record::TermVote { term, voted_for } => log.term_vote(*term, *voted_for),
         Record::Truncate { .. } | Record::Install { .. } => {
-            panic!("a lone voter takes nothing back")
+            panic!("a single voter never truncates its log")
         }
     };
     continues.expect("a record that can come next");
-}
-
-/// A lone voter that has read this log.
-pub fn start(records: &[(Lsn, Record)]) -> Node {
-    let members = MemberList::lone(NodeId(1), "localhost:6379").unwrap();
-    let config = NodeConfig {
-        quorum_timeout: Duration::from_secs(2),
-        ..NodeConfig::new(NodeId(1), members)
-    };
-    start_with(config, records)
-}
-
-/// Like [`start`], with another configuration.
-pub fn start_with(config: NodeConfig, records: &[(Lsn, Record)]) -> Node {
-    let mut recovery = Recovery::new(1).of(NodeId(1));
-    for (lsn, record) in records {
-        match record {
-            Record::Batch(batch) => {
-                let batch = Batch::decode(batch.bytes().clone()).expect("sealed batches are sound");
-                recovery.batch(*lsn, batch.header(), batch.bytes()).unwrap();
-            }
-            Record::TermVote { term, voted_for } => recovery.term_vote(*lsn, *term, *voted_for),
-            Record::Truncate { .. } | Record::Install { .. } => {
-                panic!("a lone voter takes nothing back")
-            }
-        }
-    }
-    Node::new(config, recovery, 1 << 40)
 }
 
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(1000))]
 
     #[test]
-    fn every_history_keeps_the_promises(steps in prop::collection::vec(step(), 1..250)) {
+    fn every_history_matches_the_model(steps in prop::collection::vec(step(), 1..250)) {
         let mut world = World::new();
         world.settle();
         for step in &steps {

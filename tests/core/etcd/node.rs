@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum::core::{Instant, NodeConfig, Now, Options, Output, ReplyTo, WriteOutcome};
+use kvorum::core::{Instant, NodeConfig, Now, Options, ReplyTo, WriteOutcome};
 use kvorum_etcd::View;
 use kvorum_protocol::{Command, Op};
 
@@ -75,17 +75,15 @@ fn the_slow_log_gets_no_keys_or_values() {
     let mut world = World::new();
     world.node.time_writes(Instant::default);
     world.node.set_slow_threshold(Some(Duration::ZERO));
-    let (mut scratch, mut out, now) = (Vec::new(), Output::default(), Now::default());
+    let (mut scratch, now) = (Vec::new(), Now::default());
     let secret = Write::Put(put("k", "secret")).command(&mut scratch);
     for command in [secret, Command::new(Op::Set { key: b"k", value: b"v" })] {
         let outcome = world.node.write(&now, ReplyTo::new(1, 1), &command, &Options::default());
         let WriteOutcome::Waiting(index) = outcome else { panic!("{outcome:?}") };
         world.node.time_entry(index);
-        world.node.seal(&now, &mut out);
-        world.node.durable(out.records.last().unwrap().0);
-        while world.node.poll(&mut out) {}
+        world.settle();
     }
-    assert_eq!(out.timed.iter().map(|it| it.slow.is_some()).collect::<Vec<_>>(), [false, true]);
+    assert_eq!(world.timed.iter().map(|it| it.slow.is_some()).collect::<Vec<_>>(), [false, true]);
 }
 
 #[test]

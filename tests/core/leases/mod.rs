@@ -7,50 +7,67 @@ mod upgrade;
 
 use std::time::Duration;
 
-use kvorum::core::{Node, NodeConfig, Now, Options, Output, Record, ReplyTo, WriteOutcome};
+use kvorum::core::{
+    Node, NodeConfig, Now, Options, Output, Record, ReplyTo, TimedWrite, WriteOutcome,
+};
 use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};
 use kvorum_protocol::{Command, LogIndex, Lsn, Op};
 
-use super::model::{start, start_with};
+use crate::support::replica::driver::{Driver, lone_config, start};
 
 /// A lone node with a disk that keeps everything.
 pub struct World {
     pub node: Node,
     now: Now,
     records: Vec<(Lsn, Record)>,
+    out: Output,
+    /// The bytes of the last reply.
+    reply: Option<Vec<u8>>,
+    /// The writes whose duration the node has measured.
+    pub timed: Vec<TimedWrite>,
+}
+
+impl Driver for World {
+    fn parts(&mut self) -> (&mut Node, &Now, &mut Output) {
+        (&mut self.node, &self.now, &mut self.out)
+    }
+
+    fn on_polled(&mut self) {
+        if !self.out.replies.is_empty() {
+            self.reply = Some(self.out.values.bytes.clone());
+        }
+        self.timed.append(&mut self.out.timed);
+    }
+
+    fn on_sealed(&mut self) {
+        self.records.append(&mut self.out.records);
+    }
 }
 
 impl World {
     pub fn new() -> World {
         let now = Now { wall_ms: 1_700_000_000_000, ..Now::default() };
-        let mut world = World { node: start(&[]), now, records: Vec::new() };
+        let (node, out) = (start(lone_config(), &[]), Output::default());
+        let mut world = World { node, now, records: vec![], out, reply: None, timed: vec![] };
         world.settle();
         assert!(world.node.is_ready());
         world
     }
 
-    /// Lets the node do all that it can do now; answers what was written to be read.
-    pub fn settle(&mut self) -> Vec<Vec<u8>> {
-        let (mut out, mut said) = (Output::default(), Vec::new());
+    /// Runs the timers and all pending work. Returns the last reply.
+    pub fn settle(&mut self) -> Option<Vec<u8>> {
         self.node.tick(&self.now);
-        loop {
-            while self.node.poll(&mut out) {}
-            said.extend(out.replies.iter().map(|_| out.values.bytes.clone()));
-            self.node.seal(&self.now, &mut out);
-            let Some((last, _)) = out.records.last() else { return said };
-            self.node.durable(*last);
-            self.records.append(&mut out.records);
-            out.clear();
-        }
+        self.run_until_idle();
+        self.reply.take()
     }
 
-    /// Time passes without the node.
+    /// Advances time without running the node.
     pub fn skip(&mut self, ms: u64) {
         self.now.monotonic = self.now.monotonic.after(Duration::from_millis(ms));
         self.now.wall_ms += ms;
     }
 
-    /// Time passes, and the node does its work whenever it has asked for that.
+    /// Advances time, and runs the node at each of its deadlines.
     pub fn run(&mut self, ms: u64) {
         let end = self.now.monotonic.after(Duration::from_millis(ms));
         while self.now.monotonic < end {
@@ -67,7 +84,7 @@ impl World {
 
     /// Restarts the node with another configuration.
     pub fn restart_with(&mut self, config: NodeConfig) {
-        self.node = start_with(config, &self.records);
+        self.node = start(config, &self.records);
         self.settle();
         assert!(self.node.is_ready());
     }
@@ -80,10 +97,10 @@ impl World {
         let to = ReplyTo::new(0, 0);
         let outcome = self.node.write(&self.now, to, &Command::new(op), &Options::default());
         assert!(matches!(outcome, WriteOutcome::Waiting(_)), "{outcome:?}");
-        self.settle().pop().expect("an answer")
+        self.settle().expect("an answer")
     }
 
-    /// Runs a command that may write; answers its neutral reply, line ends as spaces.
+    /// Runs a command that may write. Returns its neutral reply, line ends as spaces.
     fn say(&mut self, line: &str) -> String {
         let mut bytes = Vec::new();
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
@@ -119,7 +136,7 @@ impl World {
         id
     }
 
-    /// Locks `k`, or waits for it; answers the lease, and the token if there is one.
+    /// Locks `k`, or waits for it. Returns the lease, and the token if there is one.
     fn lock(&mut self, value: &str) -> (u64, u64) {
         let reply = self.say(&format!("LOCK k 1000 {value}"));
         let numbers: Vec<u64> =
@@ -138,7 +155,7 @@ impl World {
 }
 
 #[test]
-fn a_lease_ends_with_its_keys_when_nobody_renews_it() {
+fn a_lease_expires_with_its_keys_unless_it_is_renewed() {
     let mut world = World::new();
     let id = world.lease();
     assert_eq!(world.say(&format!("LEASE SET {id} other value")), "+OK");
@@ -146,7 +163,7 @@ fn a_lease_ends_with_its_keys_when_nobody_renews_it() {
         world.run(700);
         assert_eq!(world.say(&format!("LEASE KEEPALIVE {id} 999")), "*2 :1000 :0");
     }
-    // Whoever writes it without the lease keeps it.
+    // Writing a key without its lease detaches the key.
     assert_eq!(world.say("SET other kept"), "+OK");
     world.run(950);
     assert!(world.has("with-lease"));
@@ -157,7 +174,7 @@ fn a_lease_ends_with_its_keys_when_nobody_renews_it() {
 }
 
 #[test]
-fn an_outage_ends_no_lease() {
+fn an_outage_expires_no_lease() {
     let mut world = World::new();
     let id = world.lease();
     world.run(900);
@@ -172,9 +189,9 @@ fn an_outage_ends_no_lease() {
     assert!(!world.has("with-lease"), "time counts again");
 }
 
-/// A machine that sleeps, and a clock that is set, end none either.
+/// Covers a suspended machine and a change of the wall clock.
 #[test]
-fn a_leap_of_time_ends_no_lease() {
+fn a_clock_jump_expires_no_lease() {
     for sleeps in [true, false] {
         let mut world = World::new();
         world.lease();
@@ -191,7 +208,7 @@ fn a_leap_of_time_ends_no_lease() {
 }
 
 #[test]
-fn whoever_waits_is_next_however_the_key_goes() {
+fn the_first_waiter_gets_the_lock_however_its_key_is_removed() {
     for way in ["REVOKE", "DEL k", "GETDEL k", "FLUSHDB", "FLUSHALL", "RENAME k other", "MOVE k 1"]
     {
         let mut world = World::new();
@@ -213,7 +230,7 @@ fn whoever_waits_is_next_however_the_key_goes() {
 }
 
 #[test]
-fn a_lock_goes_on_when_its_holder_is_gone() {
+fn a_lock_passes_to_the_next_waiter_when_its_holder_is_gone() {
     let mut world = World::new();
     world.lock("first");
     let (second, _) = world.lock("second");
@@ -225,7 +242,7 @@ fn a_lock_goes_on_when_its_holder_is_gone() {
     }
     assert_eq!(world.value("k").as_deref(), Some("third"));
     assert_eq!(world.say(&format!("LEASE REVOKE {second}")), ":0");
-    // Its own deadline ends it, too; then nobody is left.
+    // Its own TTL also releases the lock, and no waiter remains.
     let (fourth, _) = world.lock("fourth");
     world.say("PEXPIRE k 100");
     world.run(200);
@@ -234,9 +251,9 @@ fn a_lock_goes_on_when_its_holder_is_gone() {
     assert!(!world.has("k"));
 }
 
-/// Only what is gone at the end of an entry is given away.
+/// A lock passes on only if its key is absent at the end of an entry.
 #[test]
-fn a_key_that_is_replaced_at_once_is_not_given_away() {
+fn a_key_that_is_replaced_at_once_does_not_pass_to_a_waiter() {
     let mut world = World::new();
     world.lock("first");
     let (second, _) = world.lock("second");
@@ -250,7 +267,7 @@ fn a_key_that_is_replaced_at_once_is_not_given_away() {
 }
 
 #[test]
-fn a_hundred_wait_in_turn() {
+fn a_hundred_waiters_get_the_lock_in_order() {
     let mut world = World::new();
     let locks: Vec<_> = (0..100).map(|number| world.lock(&number.to_string()).0).collect();
     for (number, lease) in locks.iter().enumerate() {
@@ -262,7 +279,7 @@ fn a_hundred_wait_in_turn() {
 }
 
 #[test]
-fn bounds_have_words() {
+fn exceeding_a_limit_returns_an_error() {
     let mut world = World::new();
     let id = world.lease();
     let long = format!("LOCK k 1000 {}", "v".repeat(4097));
