@@ -2,10 +2,8 @@
 //!
 //! Once per turn, after applying, [`Watchers`] reads each new entry of the node's history once for
 //! all live watches. An [`Index`] finds the watches that match a key, and `progress` schedules
-//! periodic progress notifications. `handover` decides what a move of slots means for a watch.
+//! periodic progress notifications.
 
-mod change;
-mod handover;
 mod index;
 mod progress;
 mod watchers;

@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
 use kvorum_protocol::peer::wire;
@@ -12,13 +13,13 @@ use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION};
 use kvorum_protocol::{LogIndex, NodeId};
 use mio::net::TcpStream;
 use mio::{Interest, Token};
+use socket2::{SockRef, TcpKeepalive};
 
 use super::link::{Caller, End, Link, Origin, Stage};
 use super::peers::{PENDING_HANDSHAKES_MAX, Peers};
 use super::resolve::Resolver;
 use super::roster::{Changes, list_members};
 use super::route::{DialState, LANES, Route, lane_index};
-use super::socket::prepare;
 use crate::listener::Accepted;
 use kvorum_core::{Instant, Node, Now};
 
@@ -572,9 +573,37 @@ impl Peers {
 
 /// Refuses a peer that could not apply the log. Its version is still recorded, for the status.
 fn check_cluster_version(theirs: &Introduction, node: &mut Node) -> Result<(), Rejection> {
-    if theirs.cluster_version >= node.cluster_version() {
+    if Rules::of(theirs.cluster_version).includes(node.cluster_version()) {
         return Ok(());
     }
     node.met(theirs.from, theirs.cluster_version);
     Err(Rejection::cluster_version(theirs, node.cluster_version()))
+}
+
+/// `TCP_USER_TIMEOUT`: how long sent bytes may stay unacknowledged. Without it, a connection would
+/// wait after a partition for TCP's retransmission backoff, which grows to minutes, while a new
+/// connection works at once.
+///
+/// It also overrides the keepalive probe count: an idle connection ends once this time has passed
+/// and one probe is unanswered (tcp(7)). So it must leave time for several probes.
+const UNACKNOWLEDGED_MAX: Duration = Duration::from_secs(4);
+
+/// TCP keepalive: the idle time before the first probe, and the interval between probes.
+const KEEPALIVE: Duration = Duration::from_secs(1);
+
+/// Unanswered probes after which an idle connection is dropped.
+const PROBES: u32 = 3;
+
+const _: () = assert!(UNACKNOWLEDGED_MAX.as_secs() >= KEEPALIVE.as_secs() * (1 + PROBES as u64));
+
+/// Configures a peer socket to send small messages at once, and to detect a dead connection.
+///
+/// # Errors
+/// setsockopt(2) fails.
+fn prepare(stream: &TcpStream) -> io::Result<()> {
+    stream.set_nodelay(true)?;
+    let socket = SockRef::from(stream);
+    socket.set_tcp_user_timeout(Some(UNACKNOWLEDGED_MAX))?;
+    let probes = TcpKeepalive::new().with_time(KEEPALIVE).with_interval(KEEPALIVE);
+    socket.set_tcp_keepalive(&probes.with_retries(PROBES))
 }

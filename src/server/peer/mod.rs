@@ -11,7 +11,6 @@ mod keepalive;
 mod known;
 mod known_file;
 mod link;
-mod log_throttle;
 mod moves;
 mod outbox;
 mod peers;
@@ -21,7 +20,6 @@ mod roster;
 mod route;
 mod secret_file;
 mod security;
-mod socket;
 
 pub use keepalive::SharedLinks;
 pub use known_file::{KnownError, load as load_known};
