@@ -5,8 +5,6 @@ use std::path::PathBuf;
 
 use kvorum_protocol::{MembershipError, NodeId, Quorum};
 
-use super::redacted;
-
 /// The origin of a configured value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Origin {
@@ -111,40 +109,62 @@ pub enum ConfigError {
 }
 
 /// A conflict between settings.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Conflict {
     /// The member list does not name this node.
+    #[error(
+        "no member or learner has this node's id {id}; set --id to a listed id, or add this node \
+         to the list"
+    )]
     OwnIdMissing {
         /// This node.
         id: NodeId,
     },
     /// The voters and learners do not form a valid member list.
+    #[error("{0}")]
     Members(MembershipError),
     /// A client address occurs twice among the voters and learners.
+    #[error("{address} is listed twice; each node needs its own client and peer addresses")]
     DuplicateAddress {
         /// The address.
         address: String,
     },
     /// Learners are listed without any voter.
+    #[error("a learner needs the list of voters; add the same --member flags as on the voters")]
     LearnersWithoutVoters,
     /// `--join` is combined with a member list, which a joining node gets from the cluster.
+    #[error(
+        "a joining node receives the member list from the cluster; remove --member and --learner"
+    )]
     JoinWithMembers,
     /// An eviction policy is set without a memory limit.
+    #[error("eviction requires a memory limit; set --memory-max")]
     EvictWithoutMax,
     /// Auditing of reads is enabled without an audit log file.
+    #[error("auditing reads requires an audit log; set --audit-log-file")]
     AuditReadsWithoutFile,
     /// A setting refines another, which is not set.
+    #[error(
+        "this setting has no effect without --{}; set both or neither",
+        .required.replace('_', "-")
+    )]
     NoEffectWithout {
         /// The name of the other setting.
         required: &'static str,
     },
     /// Peer TLS, which is mutual, lacks the certificate, key or CA file.
+    #[error("peer TLS is mutual; set --tls-cert-file, --tls-key-file and --tls-ca-cert-file")]
     PeerTlsWithoutFiles,
     /// TLS needs a certificate and the key that belongs to it.
+    #[error(
+        "TLS needs both --tls-cert-file and --tls-key-file; `kvorum certificates new` creates them"
+    )]
     TlsWithoutFiles,
     /// Client certificates are required without a CA file.
+    #[error("verifying client certificates requires a CA; set --tls-ca-cert-file")]
     ClientCertWithoutAuthority,
     /// A quorum asks for more voters than there are.
+    #[error("{key} {quorum} exceeds the number of voters ({voters}); lower it")]
     QuorumTooLarge {
         /// Its name in the file.
         key: &'static str,
@@ -154,6 +174,10 @@ pub enum Conflict {
         voters: usize,
     },
     /// The heartbeat interval is not shorter than the election timeout.
+    #[error(
+        "the heartbeat interval ({heartbeat_ms} ms) must be shorter than the election timeout \
+         ({election_timeout_ms} ms); one sixth of it is typical"
+    )]
     HeartbeatTooSlow {
         /// As configured, or by default.
         heartbeat_ms: u64,
@@ -161,11 +185,13 @@ pub enum Conflict {
         election_timeout_ms: u64,
     },
     /// Clients and peers cannot be served on one port.
+    #[error("{address} cannot serve both clients and peers; use two ports")]
     SameListen {
         /// The address.
         address: String,
     },
     /// An additional port has the address of another port.
+    #[error("{address} is already used by this node; choose another port for {purpose}")]
     AddressInUse {
         /// The address.
         address: String,
@@ -173,11 +199,16 @@ pub enum Conflict {
         purpose: &'static str,
     },
     /// An address is advertised for a port that is not open.
+    #[error("the advertised port is not open; set --{}", .listen.replace('_', "-"))]
     AdvertiseWithoutPort {
         /// The name in the file of the setting that opens the port.
         listen: &'static str,
     },
     /// The peer port is reachable from other machines without authentication.
+    #[error(
+        "the peer address {address} is reachable from other machines, so peers must authenticate; \
+         give all nodes the same --cluster-secret-file, or --peer-tls required"
+    )]
     OpenPeerPort {
         /// The address.
         address: String,
@@ -187,75 +218,6 @@ pub enum Conflict {
 impl Conflict {
     pub(super) fn at(self, origin: Option<&Origin>) -> ConfigError {
         ConfigError::Conflict { origin: origin.cloned(), conflict: self }
-    }
-}
-
-impl fmt::Display for Conflict {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Conflict::OwnIdMissing { id } => write!(
-                f,
-                "no member or learner has this node's id {id}; set --id to a listed id, or add \
-                 this node to the list"
-            ),
-            Conflict::Members(error) => error.fmt(f),
-            Conflict::DuplicateAddress { address } => write!(
-                f,
-                "{address} is listed twice; each node needs its own client and peer addresses"
-            ),
-            Conflict::LearnersWithoutVoters => f.write_str(
-                "a learner needs the list of voters; add the same --member flags as on the voters",
-            ),
-            Conflict::EvictWithoutMax => {
-                f.write_str("eviction requires a memory limit; set --memory-max")
-            }
-            Conflict::NoEffectWithout { required } => {
-                let flag = required.replace('_', "-");
-                write!(f, "this setting has no effect without --{flag}; set both or neither")
-            }
-            Conflict::AuditReadsWithoutFile => {
-                f.write_str("auditing reads requires an audit log; set --audit-log-file")
-            }
-            Conflict::PeerTlsWithoutFiles => f.write_str(
-                "peer TLS is mutual; set --tls-cert-file, --tls-key-file and \
-                 --tls-ca-cert-file",
-            ),
-            Conflict::TlsWithoutFiles => f.write_str(
-                "TLS needs both --tls-cert-file and --tls-key-file; `kvorum certificates new` \
-                 creates them",
-            ),
-            Conflict::ClientCertWithoutAuthority => {
-                f.write_str("verifying client certificates requires a CA; set --tls-ca-cert-file")
-            }
-            Conflict::JoinWithMembers => f.write_str(
-                "a joining node receives the member list from the cluster; remove --member and \
-                 --learner",
-            ),
-            Conflict::QuorumTooLarge { key, quorum, voters } => {
-                write!(f, "{key} {quorum} exceeds the number of voters ({voters}); lower it")
-            }
-            Conflict::HeartbeatTooSlow { heartbeat_ms, election_timeout_ms } => write!(
-                f,
-                "the heartbeat interval ({heartbeat_ms} ms) must be shorter than the election \
-                 timeout ({election_timeout_ms} ms); one sixth of it is typical"
-            ),
-            Conflict::SameListen { address } => {
-                write!(f, "{address} cannot serve both clients and peers; use two ports")
-            }
-            Conflict::AddressInUse { address, purpose } => write!(
-                f,
-                "{address} is already used by this node; choose another port for {purpose}"
-            ),
-            Conflict::AdvertiseWithoutPort { listen } => {
-                write!(f, "the advertised port is not open; set --{}", listen.replace('_', "-"))
-            }
-            Conflict::OpenPeerPort { address } => write!(
-                f,
-                "the peer address {address} is reachable from other machines, so peers must \
-                 authenticate; give all nodes the same --cluster-secret-file, or --peer-tls \
-                 required"
-            ),
-        }
     }
 }
 
@@ -306,3 +268,17 @@ fn shown(value: &str) -> String {
 }
 
 impl std::error::Error for ConfigError {}
+
+/// Returns the text to show instead of `value`, if that may be a URL or address with a password.
+/// Everything after the scheme is hidden, because a malformed URL has no reliable structure.
+#[must_use]
+pub fn redacted(value: &str) -> Option<String> {
+    let has_credentials = value.split_once(':').is_some_and(|(_, rest)| rest.contains('@'));
+    match value.split_once("://") {
+        Some((scheme, _)) if scheme.bytes().all(|byte| byte.is_ascii_alphabetic()) => {
+            let is_redis = scheme.to_ascii_lowercase().starts_with("redis");
+            (is_redis || has_credentials).then(|| format!("{scheme}://***"))
+        }
+        _ => has_credentials.then(|| "***".to_owned()),
+    }
+}

@@ -41,19 +41,36 @@ pub struct SettingFlags {
     pub etcd_txn_ops_max: Option<String>,
 }
 
+/// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
+macro_rules! fields {
+    ($flags:expr, $type:ident without $skipped:ident: $($name:ident)*) => {{
+        let $type { $skipped: _, $($name),* } = $flags;
+        [$((stringify!($name), $name.as_slice())),*]
+    }};
+}
+
 impl SettingFlags {
-    /// Returns each setting's name in the file, and its values on the command line.
+    /// Returns each setting's name in the file, and the values of its flag.
     pub(super) fn words(&self) -> Vec<(&'static str, &[String])> {
-        let mut words = self.base.words();
-        words.extend([
-            ("hold_cluster_version", self.hold_cluster_version.as_slice()),
-            ("report_role", self.report_role.as_slice()),
-            ("sentinel_anonymous", self.sentinel_anonymous.as_slice()),
-            ("transaction_bytes_max", self.transaction_bytes_max.as_slice()),
-            ("etcd_request_bytes_max", self.etcd_request_bytes_max.as_slice()),
-            ("etcd_txn_ops_max", self.etcd_txn_ops_max.as_slice()),
-        ]);
-        words
+        let base = fields! { &self.base, ServeFlags without config:
+            id data shutdown_delay listen peer_listen advertise peer_advertise resp_listen
+            unix_socket unix_socket_mode cluster_listen cluster_advertise sentinel_listen
+            sentinel_advertise sentinel_name etcd_listen etcd_advertise http_listen console_listen
+            member learner join cluster_secret_file tls_cert_file tls_key_file tls_ca_cert_file
+            peer_tls require_login password_file tls tls_require_client_cert repair_from_peers
+            trace_peers write_quorum read_quorum quorum_timeout_ms follower_writes spread_leaders
+            fsync busy_poll_us heartbeat_ms election_timeout_ms key_bytes_max value_bytes_max
+            connections_max client_output_max memory_max evict notify_keyspace_events history_bytes
+            history_ms etcd_compaction_retention snapshot_log_percent snapshot_log_bytes_min
+            archive_dir archive_retention log_format log_level audit_log_file audit_reads
+            connections_per_address_max requests_per_second_max memory_per_address_max
+            connections_per_user_max requests_per_second_per_user_max memory_per_user_max
+        };
+        let own = fields! { self, SettingFlags without base:
+            hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
+            etcd_request_bytes_max etcd_txn_ops_max
+        };
+        base.into_iter().chain(own).collect()
     }
 }
 
@@ -368,77 +385,4 @@ pub struct ServeFlags {
     /// lowers latency but uses more CPU [default: 500; 0 on one core or under a CPU quota]
     #[arg(long, value_name = "US", help_heading = "Performance")]
     pub busy_poll_us: Option<String>,
-}
-
-impl ServeFlags {
-    fn words(&self) -> Vec<(&'static str, &[String])> {
-        vec![
-            ("id", self.id.as_slice()),
-            ("data", self.data.as_slice()),
-            ("shutdown_delay", self.shutdown_delay.as_slice()),
-            ("listen", self.listen.as_slice()),
-            ("peer_listen", self.peer_listen.as_slice()),
-            ("advertise", self.advertise.as_slice()),
-            ("peer_advertise", self.peer_advertise.as_slice()),
-            ("resp_listen", self.resp_listen.as_slice()),
-            ("unix_socket", self.unix_socket.as_slice()),
-            ("unix_socket_mode", self.unix_socket_mode.as_slice()),
-            ("cluster_listen", self.cluster_listen.as_slice()),
-            ("cluster_advertise", self.cluster_advertise.as_slice()),
-            ("sentinel_listen", self.sentinel_listen.as_slice()),
-            ("sentinel_advertise", self.sentinel_advertise.as_slice()),
-            ("sentinel_name", self.sentinel_name.as_slice()),
-            ("etcd_listen", self.etcd_listen.as_slice()),
-            ("etcd_advertise", self.etcd_advertise.as_slice()),
-            ("http_listen", self.http_listen.as_slice()),
-            ("console_listen", self.console_listen.as_slice()),
-            ("member", &self.member),
-            ("learner", &self.learner),
-            ("join", &self.join),
-            ("cluster_secret_file", self.cluster_secret_file.as_slice()),
-            ("tls_cert_file", self.tls_cert_file.as_slice()),
-            ("tls_key_file", self.tls_key_file.as_slice()),
-            ("tls_ca_cert_file", self.tls_ca_cert_file.as_slice()),
-            ("peer_tls", self.peer_tls.as_slice()),
-            ("require_login", self.require_login.as_slice()),
-            ("password_file", self.password_file.as_slice()),
-            ("tls", self.tls.as_slice()),
-            ("tls_require_client_cert", self.tls_require_client_cert.as_slice()),
-            ("repair_from_peers", self.repair_from_peers.as_slice()),
-            ("trace_peers", self.trace_peers.as_slice()),
-            ("write_quorum", self.write_quorum.as_slice()),
-            ("read_quorum", self.read_quorum.as_slice()),
-            ("quorum_timeout_ms", self.quorum_timeout_ms.as_slice()),
-            ("follower_writes", self.follower_writes.as_slice()),
-            ("spread_leaders", self.spread_leaders.as_slice()),
-            ("fsync", self.fsync.as_slice()),
-            ("busy_poll_us", self.busy_poll_us.as_slice()),
-            ("heartbeat_ms", self.heartbeat_ms.as_slice()),
-            ("election_timeout_ms", self.election_timeout_ms.as_slice()),
-            ("key_bytes_max", self.key_bytes_max.as_slice()),
-            ("value_bytes_max", self.value_bytes_max.as_slice()),
-            ("connections_max", self.connections_max.as_slice()),
-            ("client_output_max", self.client_output_max.as_slice()),
-            ("memory_max", self.memory_max.as_slice()),
-            ("evict", self.evict.as_slice()),
-            ("notify_keyspace_events", self.notify_keyspace_events.as_slice()),
-            ("history_bytes", self.history_bytes.as_slice()),
-            ("history_ms", self.history_ms.as_slice()),
-            ("etcd_compaction_retention", self.etcd_compaction_retention.as_slice()),
-            ("snapshot_log_percent", self.snapshot_log_percent.as_slice()),
-            ("snapshot_log_bytes_min", self.snapshot_log_bytes_min.as_slice()),
-            ("archive_dir", self.archive_dir.as_slice()),
-            ("archive_retention", self.archive_retention.as_slice()),
-            ("log_format", self.log_format.as_slice()),
-            ("log_level", self.log_level.as_slice()),
-            ("audit_log_file", self.audit_log_file.as_slice()),
-            ("audit_reads", self.audit_reads.as_slice()),
-            ("connections_per_address_max", self.connections_per_address_max.as_slice()),
-            ("requests_per_second_max", self.requests_per_second_max.as_slice()),
-            ("memory_per_address_max", self.memory_per_address_max.as_slice()),
-            ("connections_per_user_max", self.connections_per_user_max.as_slice()),
-            ("requests_per_second_per_user_max", self.requests_per_second_per_user_max.as_slice()),
-            ("memory_per_user_max", self.memory_per_user_max.as_slice()),
-        ]
-    }
 }

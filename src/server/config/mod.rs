@@ -7,7 +7,6 @@ mod container;
 mod error;
 mod flags;
 mod raw;
-mod redact;
 mod relaxed;
 mod settings;
 mod suggest;
@@ -21,11 +20,10 @@ use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role,
 use log::LevelFilter;
 
 pub use cgroup::CgroupLimits;
-pub use error::{ConfigError, Origin};
+pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;
 pub use raw::RawConfig;
-pub use redact::redacted;
 pub use relaxed::Relaxed;
 pub use settings::{EtcdSettings, RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};

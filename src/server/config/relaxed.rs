@@ -68,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_below_a_majority_or_not_synced_is_named() {
+    fn quorums_below_a_majority_and_a_relaxed_fsync_are_reported() {
         let mut config = Config::new(&RawConfig::default()).unwrap();
         let words = |config: &Config, voters| {
             config.relaxed(voters).iter().map(Relaxed::word).collect::<Vec<_>>().join(",")

@@ -25,7 +25,7 @@ fn refusal(flags: &[(&str, &str)]) -> String {
     line
 }
 
-/// A file that is gone when this is dropped.
+/// A temporary file.
 fn file(text: &str) -> tempfile::NamedTempFile {
     let file = tempfile::NamedTempFile::new().unwrap();
     std::fs::write(file.path(), text).unwrap();
@@ -40,7 +40,7 @@ fn refusal_of_file(text: &str) -> String {
 }
 
 #[test]
-fn the_defaults_are_those_of_the_contract() {
+fn the_defaults_are_as_documented() {
     let expected = Config {
         id: NodeId(1),
         data: "kvorum-data".into(),
@@ -179,12 +179,12 @@ fn the_file_has_booleans_for_all_switches_and_arrays_for_all_lists() {
 }
 
 #[test]
-fn a_setting_stands_once_in_the_file() {
+fn a_setting_may_occur_only_once_in_the_file() {
     assert_eq!(refusal_of_file("id = 3\nid = 4"), ":2: invalid TOML: duplicate key");
 }
 
 #[test]
-fn a_node_may_be_reached_elsewhere_than_it_listens() {
+fn the_advertised_address_may_differ_from_the_listen_address() {
     let config = config(&[
         ("listen", "0.0.0.0:6379"),
         ("advertise", "db1.example:16379"),
@@ -360,7 +360,7 @@ fn a_file_is_text_in_utf_8() {
 }
 
 #[test]
-fn a_value_without_quotes_is_told_to_have_some() {
+fn the_error_for_an_unquoted_value_suggests_quotes() {
     for (text, expected) in [
         (
             "id = 1\nlisten = 127.0.0.1:6379 # here",
@@ -451,9 +451,8 @@ fn a_learner_finds_its_own_addresses() {
 }
 
 proptest::proptest! {
-    /// Whatever a file holds, it is accepted or refused in one line.
     #[test]
-    fn no_file_is_too_strange(
+    fn any_file_is_accepted_or_refused_in_one_line(
         pieces in proptest::collection::vec(
             proptest::sample::select(vec![
                 "id", "listen", "member", "fsync", " = ", "=", "1", "'a:1'", "\"", "[", "]", "{",

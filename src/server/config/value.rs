@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES};
+use kvorum_protocol::cluster_version::{NEWEST, OLDEST, RELEASES, is_supported};
 use kvorum_protocol::limits::ADDRESS_BYTES_MAX;
 use kvorum_protocol::{Member, NodeId, Notices, Quorum, Role, size};
 use log::LevelFilter;
@@ -42,7 +42,7 @@ pub(super) fn number(word: &str, max: u64) -> Result<u64, String> {
 
 pub(super) fn held_version(word: &str) -> Result<Option<u16>, String> {
     match word.parse() {
-        Ok(version @ OLDEST..=NEWEST) => Ok(Some(version)),
+        Ok(version) if is_supported(version) => Ok(Some(version)),
         _ if word == "none" => Ok(None),
         _ => {
             let releases = RELEASES.iter().map(|(release, it)| format!("{it} for {release}"));

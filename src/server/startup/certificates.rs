@@ -140,7 +140,7 @@ mod tests {
         let mut certificates = Certificates::new(&config).unwrap();
         assert!(certificates.load().unwrap().clients.is_some());
         assert!(certificates.reload_if_changed(false).is_none(), "nothing has changed");
-        assert!(certificates.reload_if_changed(true).is_some(), "somebody has asked");
+        assert!(certificates.reload_if_changed(true).is_some(), "the reload is forced");
         fs::write(&certificate, "half").unwrap();
         assert!(certificates.reload_if_changed(false).is_none(), "it cannot be used");
         renew();

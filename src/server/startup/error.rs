@@ -1,6 +1,5 @@
 //! Every error that prevents a start or stops a node, each as a one-line message.
 
-use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -18,39 +17,59 @@ use kvorum_storage::wal::WalError;
 use kvorum_tls::FileError;
 
 /// Why the server could not start, or had to stop.
-#[derive(Debug)]
+// The messages include their causes, so `r#source` keeps those out of `Error::source`.
+#[derive(Debug, thiserror::Error)]
 pub enum ServeError {
     /// The data directory cannot be used.
+    #[error("{0}")]
     Disk(DiskError),
     /// The log cannot be used.
+    #[error("{0}")]
     Log(WalError),
     /// The snapshots cannot be read.
+    #[error("{0}")]
     Snapshot(SnapshotError),
     /// A snapshot without the log that belongs to it.
+    #[error(
+        "{snapshot}: the snapshot has no log, probably because a restore was interrupted; empty \
+         the directory and run kvorum restore again"
+    )]
     NoLog {
         /// The snapshot.
         snapshot: PathBuf,
     },
     /// No node has ever used the directory.
+    #[error("{directory}: not a kvorum data directory; check --data")]
     NoData {
         /// The directory.
         directory: PathBuf,
     },
     /// The log is damaged, and no other voter can have the lost entries.
+    #[error(
+        "{directory}: the log has lost entries, and the remaining log lists no other voter to \
+         fetch them from; pass the initial member list (kvorum serve --repair-from-peers --member \
+         ...), replace the node (kvorum member remove, then kvorum member add), or, for a single \
+         node, restore a backup (kvorum restore)"
+    )]
     NoOtherVoter {
         /// The data directory.
         directory: PathBuf,
     },
     /// A port cannot be bound.
+    #[error("cannot listen on {address}: {source}; choose another address with {flag}")]
     Listen {
         /// The flag that sets the address.
         flag: &'static str,
         /// The requested address.
         address: String,
         /// The system error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// This node is not in the log's member list.
+    #[error(
+        "{directory}: node {id} is not in the member list of this data directory; start it with \
+         another --data"
+    )]
     NotMember {
         /// The data directory.
         directory: PathBuf,
@@ -58,6 +77,11 @@ pub enum ServeError {
         id: NodeId,
     },
     /// The data directory belongs to another cluster than `--member` describes.
+    #[error(
+        "{directory}: the data directory belongs to another cluster{}; use another --data, or the \
+         --member flags of that cluster",
+        .found.as_ref().map_or(String::new(), with_members)
+    )]
     OtherCluster {
         /// The data directory.
         directory: PathBuf,
@@ -65,10 +89,16 @@ pub enum ServeError {
         found: Option<MemberList>,
     },
     /// The settings conflict with the log's membership.
+    #[error("{0}")]
     Config(ConfigError),
     /// The table of known voters cannot be read.
+    #[error("{0}")]
     Known(KnownError),
     /// The data directory has lost votes or entries that the other members count on.
+    #[error(
+        "{directory}: {refusal}; restore this node's most recent data directory, or replace the \
+         node with a new id (kvorum member remove {id}, then kvorum member add)"
+    )]
     Forgot {
         /// The data directory.
         directory: PathBuf,
@@ -78,6 +108,10 @@ pub enum ServeError {
         refusal: Rejection,
     },
     /// The same entries produced a different state here than on most voters.
+    #[error(
+        "{directory}: {words}; this data directory must not be used again: replace the node with a \
+         new id and an empty --data (kvorum member remove {id}, then kvorum member add)"
+    )]
     Outvoted {
         /// The data directory.
         directory: PathBuf,
@@ -87,6 +121,10 @@ pub enum ServeError {
         words: String,
     },
     /// This node was removed from its cluster.
+    #[error(
+        "{directory}: node {id} was removed from the cluster; to rejoin, use an empty --data and a \
+         new --id (kvorum member add)"
+    )]
     Removed {
         /// The data directory.
         directory: PathBuf,
@@ -94,123 +132,46 @@ pub enum ServeError {
         id: NodeId,
     },
     /// The cluster secret cannot be used.
+    #[error("{0}")]
     Secret(SecretError),
     /// A TLS file cannot be used.
+    #[error("{0}")]
     Tls(FileError),
     /// The peer port would be reachable from other machines without authentication.
+    #[error(
+        "the peer port {address} is reachable from other machines and has no authentication; give \
+         all nodes the same --cluster-secret-file, or --peer-tls required"
+    )]
     OpenPeerPort {
         /// The address.
         address: String,
     },
     /// The join file or the audit log cannot be used.
+    #[error("cannot access {path}: {source}; {}", advice(.source))]
     File {
         /// The file.
         path: PathBuf,
         /// The system error.
-        source: io::Error,
+        r#source: io::Error,
     },
     /// The disk did not complete the last writes during shutdown.
+    #[error(
+        "stopped before the last log writes completed: the disk did not respond for {patience:?}; \
+         no acknowledged write depends on this node's copy of them"
+    )]
     LogStuck {
         /// How long the node waited.
         patience: Duration,
     },
     /// A system call that the server needs has failed.
+    #[error("cannot {action}: {source}")]
     System {
         /// The action that failed.
         action: &'static str,
         /// The system error.
-        source: io::Error,
+        r#source: io::Error,
     },
 }
-
-impl fmt::Display for ServeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ServeError::Disk(error) => error.fmt(f),
-            ServeError::Log(error) => error.fmt(f),
-            ServeError::Snapshot(error) => error.fmt(f),
-            ServeError::NoLog { snapshot } => write!(
-                f,
-                "{}: the snapshot has no log, probably because a restore was interrupted; empty \
-                 the directory and run kvorum restore again",
-                snapshot.display()
-            ),
-            ServeError::NoData { directory } => {
-                write!(f, "{}: not a kvorum data directory; check --data", directory.display())
-            }
-            ServeError::NoOtherVoter { directory } => write!(
-                f,
-                "{}: the log has lost entries, and the remaining log lists no other voter to \
-                 fetch them from; pass the initial member list (kvorum serve --repair-from-peers \
-                 --member ...), replace the node (kvorum member remove, then kvorum member add), \
-                 or, for a single node, restore a backup (kvorum restore)",
-                directory.display()
-            ),
-            ServeError::Config(error) => error.fmt(f),
-            ServeError::Listen { flag, address, source } => {
-                write!(
-                    f,
-                    "cannot listen on {address}: {source}; choose another address with {flag}"
-                )
-            }
-            ServeError::NotMember { directory, id } => write!(
-                f,
-                "{}: node {id} is not in the member list of this data directory; start it with \
-                 another --data",
-                directory.display()
-            ),
-            ServeError::Removed { directory, id } => write!(
-                f,
-                "{}: node {id} was removed from the cluster; to rejoin, use an empty --data and a \
-                 new --id (kvorum member add)",
-                directory.display()
-            ),
-            ServeError::OtherCluster { directory, found } => {
-                write!(
-                    f,
-                    "{}: the data directory belongs to another cluster",
-                    directory.display()
-                )?;
-                if let Some(found) = found {
-                    write!(f, ", with the members {}", list_members(found))?;
-                }
-                write!(f, "; use another --data, or the --member flags of that cluster")
-            }
-            ServeError::Known(error) => error.fmt(f),
-            ServeError::Forgot { directory, id, refusal } => write!(
-                f,
-                "{}: {refusal}; restore this node's most recent data directory, or replace the \
-                 node with a new id (kvorum member remove {id}, then kvorum member add)",
-                directory.display()
-            ),
-            ServeError::Outvoted { directory, id, words } => write!(
-                f,
-                "{}: {words}; this data directory must not be used again: replace the node with a \
-                 new id and an empty --data (kvorum member remove {id}, then kvorum member add)",
-                directory.display()
-            ),
-            ServeError::Secret(error) => error.fmt(f),
-            ServeError::Tls(error) => error.fmt(f),
-            ServeError::OpenPeerPort { address } => write!(
-                f,
-                "the peer port {address} is reachable from other machines and has no \
-                 authentication; give all nodes the same --cluster-secret-file, or --peer-tls \
-                 required"
-            ),
-            ServeError::File { path, source } => {
-                write!(f, "cannot access {}: {source}; {}", path.display(), advice(source))
-            }
-            ServeError::LogStuck { patience } => write!(
-                f,
-                "stopped before the last log writes completed: the disk did not respond for \
-                 {patience:?}; no acknowledged write depends on this node's copy of them"
-            ),
-            ServeError::System { action, source } => write!(f, "cannot {action}: {source}"),
-        }
-    }
-}
-
-impl std::error::Error for ServeError {}
 
 impl ServeError {
     /// Returns a function that wraps the I/O error of `action`.
@@ -239,4 +200,8 @@ impl ServeError {
             Fatal::Poll(source) => ServeError::System { action: "wait for events", source },
         }
     }
+}
+
+fn with_members(members: &MemberList) -> String {
+    format!(", with the members {}", list_members(members))
 }
