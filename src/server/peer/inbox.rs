@@ -130,7 +130,7 @@ mod tests {
         stream
     }
 
-    /// Two ends, neither of which waits.
+    /// Returns a pair of non-blocking sockets.
     fn connection() -> (UnixStream, Stream<UnixStream>) {
         let (sender, receiver) = UnixStream::pair().unwrap();
         [&sender, &receiver].iter().for_each(|end| end.set_nonblocking(true).unwrap());
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_of_every_size_come_out_whole_however_they_come_in() {
+    fn frames_of_every_size_are_reassembled_from_any_fragments() {
         let stream = stream();
         for piece in [7, 1000, 64 << 10, 1 << 20] {
             let (mut sender, mut socket) = connection();

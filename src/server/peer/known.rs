@@ -240,7 +240,7 @@ mod tests {
         }
     }
 
-    /// Whether a voter or learner is let in; if so, what it says is learnt.
+    /// Whether a voter or learner is accepted; if so, its state is recorded.
     fn lets_in(known: &mut Known, theirs: &Introduction) -> bool {
         match known.authorize(OWN, theirs, &members()) {
             Ok(()) => {
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_with_another_directory_is_not_let_in() {
+    fn a_voter_with_another_directory_is_rejected() {
         let mut known = Known::default();
         assert!(lets_in(&mut known, &introduction(2, 100, 5, 1)));
         assert!(lets_in(&mut known, &introduction(2, 100, 5, 2)));
@@ -264,13 +264,13 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_remembers_less_is_not_let_in() {
+    fn a_voter_with_an_older_state_is_rejected() {
         let mut known = Known::default();
         assert!(lets_in(&mut known, &introduction(2, 100, 5, 1)));
         assert!(known.learn_term(NodeId(2), Term(6)));
         assert!(!known.learn_term(NodeId(2), Term(4)));
         assert!(!lets_in(&mut known, &introduction(2, 100, 5, 2)));
-        // The same process has only said it in another order.
+        // The messages of one process were only reordered.
         assert!(lets_in(&mut known, &introduction(2, 100, 5, 1)));
         assert!(!lets_in(&mut known, &introduction(2, 100, 5, 2)));
         assert!(lets_in(&mut known, &introduction(2, 100, 6, 2)));
@@ -278,30 +278,30 @@ mod tests {
     }
 
     #[test]
-    fn a_voter_that_has_lost_what_it_has_acknowledged_is_not_let_in() {
+    fn a_voter_that_has_lost_acknowledged_entries_is_rejected() {
         let mut known = Known::default();
         let at = |term, durable, boot| Introduction {
             durable: LogIndex(durable),
             ..introduction(2, 100, term, boot)
         };
         assert!(lets_in(&mut known, &at(5, 10, 1)));
-        // What it says in an introduction is no promise: another leader may cut it off.
+        // An introduction acknowledges nothing: another leader may truncate those entries.
         assert!(lets_in(&mut known, &at(5, 8, 2)));
         known.learn_durable(NodeId(2), Term(5), LogIndex(9));
         known.learn_durable(NodeId(2), Term(5), LogIndex(7));
         known.learn_durable(NodeId(2), Term(4), LogIndex(99));
         assert!(!lets_in(&mut known, &at(5, 8, 3)));
-        // The same process has only said it in another order.
+        // The messages of one process were only reordered.
         assert!(lets_in(&mut known, &at(5, 8, 2)));
         assert!(lets_in(&mut known, &at(5, 9, 3)));
-        // The leader of a later term has cut off what nobody had decided.
+        // The leader of a later term has truncated uncommitted entries.
         assert!(lets_in(&mut known, &at(6, 3, 4)));
         known.learn_durable(NodeId(3), Term(5), LogIndex(9));
         assert_eq!(known.incarnations(), [(NodeId(2), 100)]);
     }
 
     #[test]
-    fn what_others_know_counts_until_the_voter_is_met() {
+    fn reports_of_other_members_apply_until_the_voter_connects() {
         let mut known = Known::default();
         let of_others = vec![(OWN, 1), (NodeId(3), 300), (NodeId(8), 800), (NodeId(9), 900)];
         let gossip = Introduction { known: of_others, ..introduction(2, 100, 5, 1) };
@@ -314,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_holds_what_a_voter_says_of_itself() {
+    fn the_table_records_the_state_that_a_voter_reports() {
         let known = Known::of([(NodeId(2), 100, Term(5))]);
         assert!(known.holds(&introduction(2, 100, 5, 1)));
         assert!(known.holds(&introduction(2, 100, 4, 1)));
@@ -324,14 +324,14 @@ mod tests {
     }
 
     #[test]
-    fn a_learner_may_come_with_anything() {
+    fn a_learner_is_accepted_with_any_state() {
         let mut known = Known::default();
         assert!(lets_in(&mut known, &introduction(9, 900, 5, 1)));
         assert!(lets_in(&mut known, &introduction(9, 901, 0, 2)));
     }
 
     #[test]
-    fn a_learner_that_becomes_a_voter_has_to_stay_what_it_is() {
+    fn a_promoted_learner_must_keep_its_data_directory() {
         let nine = NodeId(9);
         let voters = members().changed(&Change::Promote(nine)).unwrap();
         let mut known = Known::default();
@@ -342,7 +342,7 @@ mod tests {
         assert_eq!(connected.incarnations(), [(nine, 901)]);
         assert!(connected.authorize(OWN, &introduction(9, 901, 0, 3), &voters).is_ok());
         assert!(connected.authorize(OWN, &introduction(9, 902, 0, 3), &voters).is_err());
-        // Who is away may have come to others with another directory before it was promoted.
+        // A disconnected learner may have changed its directory before its promotion.
         assert!(!known.promote(nine, false));
         assert!(known.authorize(OWN, &introduction(9, 902, 0, 3), &voters).is_ok());
         assert!(connected.forget(nine));
@@ -351,7 +351,7 @@ mod tests {
     }
 
     #[test]
-    fn the_table_survives_and_no_flipped_bit_or_lost_byte_passes() {
+    fn the_table_round_trips_and_corruption_is_detected() {
         let mut known = Known::default();
         assert_eq!(Known::decode(known.encode(0).as_bytes()), Some((0, known.clone())));
         known = Known::of([(NodeId(2), 7, Term(3)), (NodeId(3), 8, Term(4))]);

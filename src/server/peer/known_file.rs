@@ -208,12 +208,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_written_is_read_back_and_the_newest_counts() {
+    fn the_newest_written_table_is_loaded() {
         let temp = tempfile::tempdir().unwrap();
         let disk = open(temp.path());
         assert_eq!(load(&*disk).unwrap(), Known::default());
         for start in 0..3 {
-            // Each time a file that is there is gone on with.
+            // Each round continues the existing file.
             let mut file = File::open(&*disk).unwrap();
             for term in start * 10..start * 10 + 3 {
                 file.write(&table(term)).unwrap();
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_a_crash_has_torn_leaves_the_version_before() {
+    fn a_torn_write_leaves_the_previous_version() {
         let temp = tempfile::tempdir().unwrap();
         let disk = open(temp.path());
         let mut file = File::open(&*disk).unwrap();
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_is_named() {
+    fn corruption_is_reported() {
         let temp = tempfile::tempdir().unwrap();
         let disk = open(temp.path());
         File::open(&*disk).unwrap();

@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn sends_in_any_portions_and_forgets_nothing() {
+    fn partial_writes_lose_no_bytes() {
         let mut expected = Vec::new();
         for message in messages() {
             for batch in wire::encode(&message, &mut expected) {

@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn pauses_grow_to_half_a_second_and_a_break_ends_them() {
+    fn the_backoff_grows_to_half_a_second_and_a_disconnect_resets_it() {
         let mut route = route();
         assert_eq!(route.deadline(), Instant::default());
         let dial = route.dial(Lane::Bulk);
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[test]
-    fn an_older_version_is_spoken_on_one_connection() {
+    fn an_older_version_is_used_for_one_connection() {
         let mut route = route();
         let dial = route.dial(Lane::Bulk);
         for end in [Dial::failed, Dial::broke] {
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn all_places_have_their_turn_and_the_one_that_works_comes_first() {
+    fn all_addresses_are_tried_and_the_working_one_comes_first() {
         let mut route = route();
         assert!(route.is_only_address(Lane::Bulk));
         route.configured = Some("c:1".into());
@@ -314,7 +314,7 @@ mod tests {
             route.dial(Lane::Bulk).failed(ms(0));
         }
         assert_eq!(dialed, ["s:1", "c:1", "b:1", "s:1"]);
-        // Of a name with two addresses the second one comes when all places have had a turn.
+        // A name's second address is tried after all other names.
         let second = route.turn(Lane::Bulk, 2);
         assert_eq!((second, route.turn(Lane::Control, 2)), (1, 0));
         route.reached = Some("c:1".into());
@@ -326,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn both_lanes_together_are_the_way() {
+    fn a_route_needs_both_lanes() {
         let mut route = route();
         route.dial(Lane::Control).state = DialState::Open(7);
         assert_eq!((route.open_link(Lane::Control), route.is_open()), (Some(7), false));

@@ -277,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn nobody_waits_for_a_disk_that_is_stuck() {
+    fn a_stuck_disk_does_not_block_the_caller() {
         let poll = Poll::new().unwrap();
         let waker = Arc::new(Waker::new(poll.registry(), Token(0)).unwrap());
         let (begun, begins) = channel();

@@ -92,7 +92,7 @@ impl LogThread {
             log,
             shared: theirs,
             waker,
-            told: None,
+            reported: None,
             times: Arc::clone(&times),
             window: Window::new(window_max),
             busy_poll: BusyPoll::default(),
@@ -180,7 +180,7 @@ struct LogLoop {
     log: GroupWriter,
     shared: Arc<Shared>,
     waker: Arc<Waker>,
-    told: Option<LogStatus>,
+    reported: Option<LogStatus>,
     times: Arc<SyncTimes>,
     window: Window,
     busy_poll: BusyPoll,
@@ -260,8 +260,8 @@ impl LogLoop {
     /// Sends the log's status to the reactor, if it has changed.
     fn publish_status(&mut self) {
         let status = self.log.status();
-        if self.told != Some(status) {
-            self.told = Some(status);
+        if self.reported != Some(status) {
+            self.reported = Some(status);
             self.shared.post(&self.waker, |mailbox| mailbox.status = Some(Ok(status)));
         }
     }
@@ -313,7 +313,7 @@ mod tests {
     const PATIENCE: Duration = Duration::from_secs(60);
 
     #[test]
-    fn what_is_synced_is_marked_when_nothing_follows() {
+    fn an_idle_log_marks_its_synced_records() {
         for fsync in [Fsync::Always, Fsync::EveryMs(20)] {
             let temp = tempfile::tempdir().unwrap();
             let disk = Arc::new(FileDisk::open(temp.path(), false).unwrap());
