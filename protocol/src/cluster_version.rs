@@ -165,6 +165,8 @@ rules! {
         import_is_read_only,
         /// `IMPORT PRUNE` exists, and held hashes keep their version and database for it.
         prunes_imports,
+        /// `CHANGES` exists, and the state holds the position of a followed export.
+        follows_exports,
         /// Groups exchange the extended steps, which repair a store and check its functions.
         repairs_shards,
         /// The lease IDs of a sharded store stay below 2^53.
@@ -241,7 +243,7 @@ pub fn announcement(out: &mut Vec<u8>) -> Transaction<'_> {
 pub fn announced(transaction: Transaction<'_>) -> Option<u16> {
     let mut words = transaction.calls(false).next()?.iter();
     let version = words.next().filter(|name| *name == ANNOUNCEMENT).and(words.next())?;
-    str::from_utf8(version).ok()?.parse().ok().filter(|version| *version >= ETCD)
+    str::from_utf8(version).ok()?.parse().ok().filter(|it| Rules::of(*it).has_etcd)
 }
 
 #[cfg(test)]

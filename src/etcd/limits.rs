@@ -1,7 +1,7 @@
 //! The limits of the etcd keyspace. Those of writes decide the outcome of log entries, so they can
 //! only change with a cluster version.
 
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 
 /// The default limit on an encoded request, as in etcd.
 pub const REQUEST_BYTES_MAX: usize = 1536 << 10;
@@ -36,7 +36,11 @@ impl Limits {
     /// Returns the part of these limits that a cluster version supports.
     #[must_use]
     pub fn in_version(self, cluster_version: u16) -> Limits {
-        let max = if cluster_version < RELEASE_0_1_3 { Limits::DEFAULT } else { Limits::MAX };
+        let max = if Rules::of(cluster_version).raises_etcd_limits {
+            Limits::MAX
+        } else {
+            Limits::DEFAULT
+        };
         Limits {
             request_bytes: self.request_bytes.min(max.request_bytes),
             txn_ops: self.txn_ops.min(max.txn_ops),

@@ -1,6 +1,6 @@
 //! The requests that change the keyspace, and their form in a log entry and in its reply.
 
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{Command, Op};
 use prost::Message;
@@ -122,7 +122,7 @@ impl Write {
         require(message.len() <= limits.message_bytes(), Error::RequestTooLarge)?;
         let write = Write::decode_message(name, message).ok_or(Error::Malformed)?;
         let is_newer = matches!(write, Write::Enter(_) | Write::Withdraw(_));
-        require(cluster_version >= RELEASE_0_1_3 || !is_newer, Error::Malformed)?;
+        require(Rules::of(cluster_version).counts_etcd_locks || !is_newer, Error::Malformed)?;
         write.check(limits).map(|()| write)
     }
 }

@@ -14,7 +14,7 @@ use kvorum_collections::CollectionRef;
 use kvorum_commands::keyspace::KeyCount;
 use kvorum_commands::{FOLLOWED_PREFIX, HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::LogTimeMs;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, SETTINGS};
 
 use crate::State;
@@ -51,7 +51,7 @@ fn has_followed_position(store: &Store) -> bool {
 /// Returns whether only the import of a followed Redis may change keys and functions.
 #[inline(always)]
 pub(super) fn is_read_only(store: &Store, cluster_version: u16) -> bool {
-    is_following(store) && cluster_version >= RELEASE_0_1_3
+    is_following(store) && Rules::of(cluster_version).import_is_read_only
 }
 
 impl State {
@@ -98,7 +98,7 @@ impl KeyspaceWriter<'_> {
         let (written, hash) = (item.version(), self.store.hash_in(db_index, &name));
         let held = (db_index, &*name);
         self.store.put_collection(hash, self.version, held, Some(LONG_AGO), copy.as_ref());
-        if self.metadata.version >= RELEASE_0_1_3 {
+        if self.metadata.rules().prunes_imports {
             // `IMPORT PRUNE` needs the version of the last write.
             self.store.suspend_expiry();
             self.store.set_created(self.version, db_index, &name, written);
@@ -113,8 +113,8 @@ impl KeyspaceWriter<'_> {
         }
         let name = [key, HELD_HASH_SUFFIX].concat();
         let selected = self.db_index()..self.db_index() + 1;
-        for db_index in if self.metadata.version >= RELEASE_0_1_3 { selected } else { 0..DATABASES }
-        {
+        let databases = if self.metadata.rules().prunes_imports { selected } else { 0..DATABASES };
+        for db_index in databases {
             let item = self.store.has_items(db_index).then(|| self.store.item(db_index, &name));
             let item = item.flatten().filter(|item| item.deadline() == Some(LONG_AGO));
             let Some(copy) = item.and_then(Item::collection).and_then(CollectionRef::hash) else {

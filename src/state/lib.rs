@@ -27,6 +27,7 @@ pub use kvorum_etcd::counts_repetitions;
 use std::cell::Cell;
 
 use kvorum_commands::reach::Target;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::resp::{Args, Slice};
 use kvorum_protocol::{Event, LogIndex, LogTimeMs, Read, Request, cluster_version};
 use kvorum_scripting::Scripts;
@@ -38,7 +39,6 @@ use crate::replies::Replies;
 use crate::sessions::{SessionBounds, Sessions};
 use crate::shards::{Route, route};
 use crate::store::{HashSecret, Item, KeyHash, Store};
-use kvorum_crash::inject_bug;
 
 /// The state machine. Only [`apply`](crate::apply::apply) changes its replicated
 /// parts.
@@ -94,7 +94,7 @@ impl State {
         bounds: SessionBounds,
     ) -> State {
         let mut store = Store::new(secret);
-        if metadata.version > cluster_version::OLDEST {
+        if metadata.rules().has_commands {
             store.keep_creation();
         }
         State {

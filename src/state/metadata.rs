@@ -53,7 +53,7 @@ impl StateMetadata {
     /// from cluster version 2 on.
     #[must_use]
     pub fn hash(&self, contents: u64) -> u64 {
-        if self.version == cluster_version::OLDEST {
+        if !self.rules().has_commands {
             return contents;
         }
         let order = self.places.iter().fold(0, |order, db_index| order << 4 | u64::from(*db_index));
@@ -75,7 +75,7 @@ impl StateMetadata {
         let (version, rest) = bytes.split_first_chunk::<2>().expect("it is longer");
         let (places, zeros) = rest.split_first_chunk().expect("it is longer");
         let version = u16::from_le_bytes(*version);
-        if version <= cluster_version::OLDEST || version > cluster_version::NEWEST {
+        if !Rules::of(version).has_commands || !cluster_version::is_supported(version) {
             return Err(DecodeError::Invalid("cluster version"));
         }
         let mut sorted = *places;

@@ -341,7 +341,7 @@ fn decode_raise(rest: &[u8]) -> Result<Op<'_>, DecodeError> {
     let (version, secret) = rest.split_first_chunk().ok_or(DecodeError::Truncated)?;
     let secret = secret.try_into().map_err(|_| DecodeError::Truncated)?;
     let version = u16::from_le_bytes(*version);
-    if !(cluster_version::OLDEST..=cluster_version::NEWEST).contains(&version) {
+    if !cluster_version::is_supported(version) {
         return Err(DecodeError::Invalid("cluster version"));
     }
     Ok(Op::Raise { version, secret })

@@ -15,7 +15,7 @@
 
 use super::message::Lane;
 use super::{VERSION, VERSION_MIN};
-use crate::cluster_version;
+use crate::cluster_version::{self, Rules};
 use crate::error::DecodeError;
 use crate::limits::{LOG_INDEX_MAX, MEMBERS_MAX, TERM_MAX};
 use crate::membership::is_address;
@@ -142,7 +142,7 @@ impl Introduction {
             }
             _ => return Err(DecodeError::Invalid("version")),
         };
-        if cluster_version < cluster_version::OLDEST {
+        if !Rules::of(cluster_version).includes(cluster_version::OLDEST) {
             return Err(DecodeError::Invalid("cluster version"));
         }
         let (address, known) =

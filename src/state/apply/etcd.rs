@@ -1,7 +1,7 @@
 //! Applies the entries of the etcd keyspace.
 
 use kvorum_etcd::{Error, Write};
-use kvorum_protocol::cluster_version::ETCD;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 
 use super::{Entry, Parts, memory};
@@ -15,7 +15,8 @@ const REQUEST_KEYS: u64 = 8;
 #[inline(never)]
 pub(super) fn apply(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
     let version = parts.metadata.version;
-    match if version >= ETCD { Write::decode(call, version) } else { Err(Error::NotCapable) } {
+    let has_etcd = Rules::of(version).has_etcd;
+    match if has_etcd { Write::decode(call, version) } else { Err(Error::NotCapable) } {
         Ok(write) => {
             let is_full = write.may_grow() && memory::refuses_growth(parts, entry);
             let Parts { store, metadata, history, scripts, reply, .. } = parts;

@@ -12,7 +12,6 @@ use std::collections::BTreeSet;
 use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Op;
 use kvorum_protocol::batch::WhenFull;
-use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::command::{Reason, Removed};
 
 use super::{Entry, Parts, remove};
@@ -44,7 +43,7 @@ pub(super) fn refuses_growth(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
 #[inline]
 fn reached_limit(parts: &Parts<'_>, entry: &Entry<'_>) -> Option<(WhenFull, u64)> {
     let is_reached =
-        |limit| parts.metadata.version >= HARDENED && parts.store.data_bytes() >= limit;
+        |limit| parts.metadata.rules().checks_memory_on_apply && parts.store.data_bytes() >= limit;
     entry.memory_limit.get().filter(|(_, limit)| is_reached(*limit))
 }
 

@@ -10,7 +10,8 @@ mod slots;
 
 use kvorum_commands::keyspace::KeyspaceMut;
 use kvorum_commands::{Pop, conflicts_with_import, delete_one, run, run_slice, run_transaction};
-use kvorum_protocol::cluster_version::{FORWARDING, HARDENED};
+use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::resp::{Args, Slice};
@@ -26,7 +27,6 @@ use crate::outcome::{Applied, Outcome};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
 use crate::store::{HashSecret, Store};
-use kvorum_crash::inject_bug;
 
 pub use ahead::{Entry, for_each_entry};
 use ahead::{LOOKAHEAD, Prefetcher};
@@ -56,7 +56,7 @@ fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
     let version = entry.index;
     inject_bug!(return seeded::apply(state, time, entry));
     if let Some(name) = entry.command.session
-        && !(name.is_forwarded() && state.metadata.version >= FORWARDING)
+        && !(name.is_forwarded() && state.metadata.rules().forwards_writes)
     {
         return apply_once(state, time, entry, name);
     }
@@ -307,7 +307,8 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             Applied::Nothing
         }
         Op::Raise { version, secret } => {
-            let upgrades_locks = parts.metadata.version < HARDENED && version >= HARDENED;
+            let upgrades_locks =
+                !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
             parts.metadata.version = parts.metadata.version.max(version);
             parts.store.keep_creation();
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
@@ -349,7 +350,7 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
         *parts.ended += parts.writer(index).expire_lease(removed) as u64;
         return;
     }
-    let evicts_any = parts.metadata.version < HARDENED;
+    let evicts_any = !parts.metadata.rules().rechecks_evictions;
     let has_gone = parts.store.remove_if(db_index, key, |store, item| {
         item.version() == version
             && !store.is_frozen(db_index, key)

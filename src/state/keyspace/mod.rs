@@ -12,7 +12,6 @@ use kvorum_commands::HELD_HASH_SUFFIX;
 use kvorum_commands::keyspace::{
     Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
 };
-use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD};
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::StepError;
@@ -144,7 +143,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// Records an event for the database that is currently mapped to a store index.
     pub(super) fn note_at(&mut self, db_index: u8, what: What<'_>) {
         let is_held_hash = matches!(what, What::Expired(key) | What::Evicted(key)
-            if self.metadata.version >= ETCD && key.ends_with(HELD_HASH_SUFFIX));
+            if self.metadata.rules().has_import && key.ends_with(HELD_HASH_SUFFIX));
         if !is_held_hash && let Some(database) = self.metadata.database_at(db_index) {
             self.note(database, what);
         }
@@ -274,7 +273,7 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn random(&self) -> u64 {
-        if self.metadata.version < COLLECTIONS {
+        if !self.metadata.rules().seeds_random {
             return 0;
         }
         self.drawn.update(|drawn| drawn + 1);

@@ -11,8 +11,6 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_commands::keyspace::Keyspace as _;
-use kvorum_protocol::cluster_version::HARDENED;
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
 use super::terms;
@@ -70,7 +68,7 @@ impl KeyspaceWriter<'_> {
     fn acquire(&mut self, id: LogIndex, Lock { db_index, key, value }: Lock<'_>) {
         let token = self.version;
         let lock =
-            (self.cluster_version() >= HARDENED).then_some(Lock { db_index, key, value: b"" });
+            (self.metadata.rules().protects_locks).then_some(Lock { db_index, key, value: b"" });
         self.amend(id, |terms| Terms { token, lock, ..terms }.encode());
         self.store.put(self.version, db_index, key, None, value);
         if self.store.take_lapse() {
@@ -85,7 +83,7 @@ impl KeyspaceWriter<'_> {
     /// Exchanges the locks of two places that `SWAPDB` exchanges, so that each lock stays under its
     /// database number. A key with the name of a lock in the other database stays too.
     pub(crate) fn keep_locks(&mut self, places: [u8; 2]) {
-        if self.cluster_version() < HARDENED || places[0] == places[1] {
+        if !self.metadata.rules().protects_locks || places[0] == places[1] {
             return;
         }
         let locks = places.into_iter().flat_map(|db_index| self.store.locks_at(db_index));

@@ -18,8 +18,7 @@
 mod locks;
 
 use kvorum_commands::acl::DEFAULT;
-use kvorum_commands::keyspace::{Keyspace as _, Lease, LeaseOwner, Leases};
-use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_3};
+use kvorum_commands::keyspace::{Lease, LeaseOwner, Leases};
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::shards::lease_id;
@@ -93,7 +92,7 @@ impl KeyspaceWriter<'_> {
             return;
         }
         let (time, mut outages) = (self.store.time(), outages(self.store));
-        if self.cluster_version() >= HARDENED {
+        if self.metadata.rules().pauses_leases {
             let paused_ms = time.0.saturating_sub(since.max(outages.resumed_at).0);
             outages.paused_ms = outages.paused_ms.saturating_add(paused_ms);
             outages.resumed_at = time;
@@ -107,7 +106,7 @@ impl KeyspaceWriter<'_> {
     /// has passed. Returns the number of keys that expired.
     pub fn expire_lease(&mut self, named: &Removed<'_>) -> usize {
         if let Some(since) = named.paused_since()
-            && self.cluster_version() >= HARDENED
+            && self.metadata.rules().pauses_leases
         {
             self.record_outage(since);
         }
@@ -148,7 +147,9 @@ impl KeyspaceWriter<'_> {
     fn new_lease_id(&self, slot: Option<u16>) -> Option<LogIndex> {
         let id = match slot {
             None => self.version,
-            Some(slot) if self.cluster_version() < RELEASE_0_1_3 => lease_id(self.version, slot),
+            Some(slot) if !self.metadata.rules().has_short_lease_ids => {
+                lease_id(self.version, slot)
+            }
             // The ids wrap around, and skip those that earlier entries have granted.
             Some(slot) => (self.version.0..)
                 .map(|index| lease_id(LogIndex(index % IDS_PER_SLOT), slot))
@@ -179,7 +180,7 @@ impl KeyspaceWriter<'_> {
 impl Leases for KeyspaceWriter<'_> {
     fn grant(&mut self, ttl_ms: u64, slot: Option<u16>) -> Option<LogIndex> {
         let id = self.new_lease_id(slot)?;
-        let user = (self.cluster_version() >= HARDENED).then_some(DEFAULT.as_bytes());
+        let user = (self.metadata.rules().leases_have_owners).then_some(DEFAULT.as_bytes());
         let (deadline, value) = self.started(Terms { ttl_ms, user, ..Terms::default() });
         self.put_lease(id, deadline, &value);
         self.granted = id;

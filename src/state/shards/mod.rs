@@ -17,8 +17,8 @@ mod target;
 use std::collections::BTreeSet;
 
 use kvorum_commands::deleted_libraries;
-use kvorum_commands::keyspace::Keyspace as _;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Message as _, Publications, ROOT, Record, Step, StepError,
@@ -29,7 +29,6 @@ use crate::import::is_holding;
 use crate::keyspace::KeyspaceWriter;
 use crate::shards::extension::{Extension, ExtraEnvelope, ExtraStep, MALFORMED};
 use crate::store::Store;
-use kvorum_crash::inject_bug;
 
 pub use route::{Route, route};
 
@@ -41,6 +40,11 @@ type Stepped = Result<Vec<u8>, StepError>;
 
 fn refused<T>(cause: impl Into<String>) -> Result<T, StepError> {
     Err(StepError::Refused(cause.into()))
+}
+
+/// Converts the cluster version in a step, whose encoding has no 16-bit integers.
+fn sent_version(version: u32) -> u16 {
+    version.try_into().unwrap_or(u16::MAX)
 }
 
 /// Epochs stay below this, so that the numbers of later moves cannot overflow.
@@ -133,7 +137,7 @@ impl KeyspaceWriter<'_> {
 
     /// Whether the cluster version allows the [extension](crate::shards::extension).
     fn is_extended(&self) -> bool {
-        self.cluster_version() >= RELEASE_0_1_3
+        self.metadata.rules().repairs_shards
     }
 
     /// Changes the extension of the stored record.
@@ -194,7 +198,7 @@ impl KeyspaceWriter<'_> {
         }
         self.merge_map(&mut record, &map);
         self.take_orphaned_copies(&mut record, &map);
-        if extra.cluster_version >= RELEASE_0_1_3.into() && sender != own {
+        if Rules::of(sent_version(extra.cluster_version)).repairs_shards && sender != own {
             self.note_upgraded(&record.map, sender);
         }
         if let Some(verdict) = verdict {

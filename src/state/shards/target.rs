@@ -1,7 +1,8 @@
 //! The steps of a move at its target.
 
-use kvorum_commands::keyspace::{Keyspace as _, KeyspaceMut as _};
+use kvorum_commands::keyspace::KeyspaceMut as _;
 use kvorum_commands::{libraries_version, load_command, receive_library, run};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, LEASES};
@@ -11,14 +12,13 @@ use kvorum_protocol::shards::{
     Record, StepError, slot_of_lease,
 };
 
-use super::{MALFORMED, Stepped, refused};
+use super::{MALFORMED, Stepped, refused, sent_version};
 use crate::keyspace::KeyspaceWriter;
 use crate::leases::outages;
 use crate::shards::extension::{BACKUP_SOURCE, HeldCopy};
 use crate::shards::items::MovedItem;
 use crate::store::leases::{Lock, Terms};
 use crate::store::{EncodedItem, Fields, Form, slot_of};
-use kvorum_crash::inject_bug;
 
 fn restart<T>(cause: &str) -> Result<T, StepError> {
     Err(StepError::Restart(cause.into()))
@@ -53,7 +53,7 @@ impl KeyspaceWriter<'_> {
         if !is_foreign || attempt.number <= map.epoch_of(&slots) || is_busy {
             return refused("it owns some of the slots, or takes part in another move");
         }
-        if cluster_version > self.cluster_version().into() {
+        if !self.metadata.rules().includes(sent_version(cluster_version)) {
             return refused("it runs an older release than the source; upgrade all its members");
         }
         if self.is_importing() {

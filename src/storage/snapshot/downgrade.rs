@@ -18,9 +18,7 @@ use kvorum_commands::changes::EXPORT_RECORD;
 use kvorum_core::state::digest::{self, Sum};
 use kvorum_core::state::store::EncodedItem;
 use kvorum_core::state::store::leases::id_of;
-use kvorum_protocol::cluster_version::{
-    self, COLLECTIONS, HARDENED, RELEASE_0_1_3, SHARDS, STREAMS,
-};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{DATABASES, ETCD, FUNCTIONS, LEASES, LIBRARY, SETTINGS, USERS};
 use kvorum_protocol::shards::slot_of_lease;
 
@@ -112,19 +110,20 @@ impl<'a> Downgrade<'a> {
 
 /// Whether a cluster version can store an item.
 fn can_store(version: u16, item: &EncodedItem<'_>) -> bool {
+    let rules = Rules::of(version);
     let needs_slots = match item.fields.database {
-        LEASES => version >= HARDENED && id_of(item.key).and_then(slot_of_lease).is_some(),
+        LEASES => rules.leases_have_owners && id_of(item.key).and_then(slot_of_lease).is_some(),
         _ => record_in(item).is_some_and(|record| record.map.is_split()),
     };
     let is_released = |part| matches!(part, Part::Pending(pending) if pending.is_released());
     let has_released = || item.piece().into_iter().flat_map(Piece::stream_parts).any(is_released);
     match item.fields.form.kind() {
-        _ if needs_slots => version >= SHARDS,
-        Some(kvorum_collections::Kind::Stream) if has_released() => version >= RELEASE_0_1_3,
-        Some(kvorum_collections::Kind::Stream) => version >= STREAMS,
-        Some(kvorum_collections::Kind::Array) => version >= RELEASE_0_1_3,
-        Some(_) => version >= COLLECTIONS,
-        None => version >= cluster_version::ETCD || item.fields.database != ETCD,
+        _ if needs_slots => rules.has_shards,
+        Some(kvorum_collections::Kind::Stream) if has_released() => rules.has_xnack,
+        Some(kvorum_collections::Kind::Stream) => rules.has_streams,
+        Some(kvorum_collections::Kind::Array) => rules.has_arrays,
+        Some(_) => rules.has_collections,
+        None => rules.has_etcd || item.fields.database != ETCD,
     }
 }
 
@@ -132,14 +131,17 @@ fn kept_items<'a>(
     chunk: &Chunk<'a>,
     version: u16,
 ) -> impl Iterator<Item = EncodedItem<'a>> + use<'a> {
-    let items = items(chunk).filter(move |item| version >= SHARDS || record_in(item).is_none());
+    let rules = Rules::of(version);
+    let items = items(chunk).filter(move |item| rules.has_shards || record_in(item).is_none());
     let items = items.filter_map(move |item| match item.fields.database {
-        SETTINGS if version < RELEASE_0_1_3 => former_setting(item),
-        ETCD if version < RELEASE_0_1_3 && kvorum_core::state::counts_repetitions(item.key) => None,
+        SETTINGS if !rules.follows_exports => former_setting(item),
+        ETCD if !rules.counts_etcd_locks && kvorum_core::state::counts_repetitions(item.key) => {
+            None
+        }
         _ => Some(item),
     });
     items.filter(move |item| {
-        version >= HARDENED
+        rules.leases_have_owners
             || matches!(item.fields.database, ..DATABASES | LIBRARY | FUNCTIONS | USERS)
                 && item.fields.lease.is_none()
     })

@@ -8,7 +8,7 @@ use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
 use kvorum_core::state::store::SHARDS;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
-use kvorum_protocol::{ClusterId, DecodeError, LogIndex, cluster_version};
+use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
 use super::MAGIC;
 
@@ -207,11 +207,11 @@ pub enum HeadBody {
 impl HeadBody {
     /// Appends the body for this cluster's snapshot.
     pub fn encode(cluster: ClusterId, head: &SnapshotHead, out: &mut Vec<u8>) {
-        let is_oldest = head.metadata.version == cluster_version::OLDEST;
-        let version = if is_oldest { FORMAT_OF_OLDEST } else { FORMAT_VERSION };
+        let has_metadata = head.metadata.rules().has_commands;
+        let version = if has_metadata { FORMAT_VERSION } else { FORMAT_OF_OLDEST };
         out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&cluster.0.to_le_bytes());
-        if !is_oldest {
+        if has_metadata {
             head.metadata.encode(out);
         }
         head.encode(out);

@@ -5,7 +5,7 @@
 //! name, so the guard has such a name. Their error advises moving the file away, so the name also
 //! warns against that.
 
-use kvorum_protocol::cluster_version::{RELEASES, SHARDS, first_release};
+use kvorum_protocol::cluster_version::{RELEASES, Rules, first_release};
 
 use super::error::WalError;
 use super::reader::io_error;
@@ -19,7 +19,8 @@ const PREFIX: &str = "segment-DO-NOT-REMOVE-needs-kvorum-";
 /// # Errors
 /// An I/O operation failed.
 pub fn guard(disk: &dyn Disk, cluster_version: u16) -> Result<(), WalError> {
-    let Some(release) = first_release(cluster_version).filter(|_| cluster_version > SHARDS) else {
+    let is_needed = Rules::of(cluster_version).guards_data_directory;
+    let Some(release) = first_release(cluster_version).filter(|_| is_needed) else {
         return Ok(());
     };
     let name = format!("{PREFIX}{release}");

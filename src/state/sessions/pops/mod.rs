@@ -10,7 +10,7 @@
 
 use kvorum_collections::ELEMENT_BYTES_MAX;
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::{Known, Session};
@@ -43,7 +43,7 @@ impl Session {
     /// Whether the session keeps the replies of its pops under a cluster version.
     #[must_use]
     pub fn keeps_pops(&self, cluster_version: u16) -> bool {
-        self.window == 1 && cluster_version >= STREAMS
+        self.window == 1 && Rules::of(cluster_version).sessions_keep_pops
     }
 }
 

@@ -33,7 +33,6 @@ use kvorum_commands::ExportOptions;
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::store::leases::id_of;
 use kvorum_core::state::store::{EncodedItem, Form};
-use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -223,7 +222,7 @@ impl<'a> Export<'a> {
         let (metadata, time) = (reader.head().metadata, reader.head().end.time);
         let time = time.max(now.unwrap_or_default());
         let (mut leases, mut totals, mut slots) = (HashMap::new(), VecDeque::new(), None);
-        if options.includes_leased || options.includes_totals || metadata.version >= SHARDS {
+        if options.includes_leased || options.includes_totals || metadata.rules().has_shards {
             // A lease or the slot map can come after the keys, and no piece states a total.
             let mut first_pass = reader.reopen()?;
             while let Some(chunk) = first_pass.next_chunk()? {
