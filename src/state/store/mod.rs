@@ -28,6 +28,7 @@ pub use slots::{SlotState, slot_of};
 pub use usage::Measure;
 pub use walk::WalkSlice;
 
+use bucket::Shard;
 use databases::Database;
 use deadlines::Deadlines;
 use field_expiry::FieldExpiry;
@@ -38,11 +39,11 @@ use leases::Leases;
 use moving::Tracker;
 use order::Orders;
 use rekeying::Former;
-use shard::Shard;
 use slots::Sharding;
 use usage::Usage;
 use walk::Walk;
 
+mod bucket;
 mod census;
 mod collections;
 mod databases;
@@ -65,7 +66,6 @@ mod prefetch;
 mod recount;
 mod rekeying;
 mod scan;
-mod shard;
 mod size_class;
 mod slots;
 mod usage;

@@ -17,11 +17,11 @@
 
 mod backup;
 mod copy;
-mod downgrade;
 mod error;
 mod export;
 mod incoming;
 mod layout;
+mod legacy;
 mod load;
 mod part;
 mod reader;
@@ -37,11 +37,11 @@ use kvorum_protocol::LogIndex;
 
 pub use backup::{GROUPS_MAGIC, Section, Verified, encode_table, sections, verify_backup};
 pub use copy::copy;
-pub use downgrade::Downgrade;
 pub use error::SnapshotError;
 pub use export::{Export, Line, items};
 pub use incoming::Incoming;
 pub use layout::{Fault, snapshot_name};
+pub use legacy::Downgrade;
 pub use load::{load, load_observed};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
