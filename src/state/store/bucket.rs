@@ -1,4 +1,4 @@
-//! One shard of the store: a small open-addressing hash table. A lookup reads one cache line, whose
+//! One bucket of the store: a small open-addressing hash table. A lookup reads one cache line, whose
 //! address depends only on the hash, so it can be prefetched while further requests are decoded.
 //!
 //! ```text
@@ -11,33 +11,33 @@
 //! The lowest bits of a hash select the group, and the highest are the tag. An item whose group is
 //! full goes to a later one, and increments the overflow count of each group that it passes. A
 //! search ends at a group with a zero count, so removals need no tombstones. An item stays in its
-//! *bucket* until the table is resized; snapshot walks rely on that.
+//! *cell* until the table is resized; snapshot walks rely on that.
 
 use super::hasher::KeyHash;
 use super::item::{Item, prefetch};
 
-const GROUP_BUCKETS: usize = 7;
+const GROUP_CELLS: usize = 7;
 
 /// The table grows when its groups have this many items on average.
 const GROUP_ITEMS_MAX: usize = 6;
 
-/// The tag of an empty bucket. No hash has this tag.
+/// The tag of an empty cell. No hash has this tag.
 const EMPTY: u8 = 0;
 
 #[derive(Default)]
 #[repr(C, align(64))]
 struct Group {
     /// Invariant: `EMPTY` exactly where there is no item.
-    tags: [u8; GROUP_BUCKETS],
+    tags: [u8; GROUP_CELLS],
     /// How many items have passed this group to a later one. Once at `u8::MAX`, it stays there.
     overflow: u8,
-    items: [Option<Item>; GROUP_BUCKETS],
+    items: [Option<Item>; GROUP_CELLS],
 }
 
 const _: () = assert!(size_of::<Group>() == 64);
 
 impl Group {
-    /// The buckets with this tag. All tags are compared at once, as the bytes of one word.
+    /// The cells with this tag. All tags are compared at once, as the bytes of one word.
     #[inline]
     fn tagged(&self, tag: u8) -> impl Iterator<Item = usize> + use<> {
         const ONES: u64 = 0x0001_0101_0101_0101;
@@ -48,9 +48,9 @@ impl Group {
         // The highest bit of each byte that is zero.
         let mut equal = !(((differences & LOW_BITS) + LOW_BITS) | differences) & (0x80 * ONES);
         std::iter::from_fn(move || {
-            let bucket = equal.trailing_zeros() as usize / 8;
+            let cell = equal.trailing_zeros() as usize / 8;
             equal &= equal.wrapping_sub(1);
-            (bucket < GROUP_BUCKETS).then_some(bucket)
+            (cell < GROUP_CELLS).then_some(cell)
         })
     }
 }
@@ -62,14 +62,14 @@ fn tag_of(hash: KeyHash) -> u8 {
 
 /// Items by the hashes of their keys.
 #[derive(Default)]
-pub(super) struct Shard {
+pub(super) struct Bucket {
     /// The length is zero or a power of two.
     groups: Box<[Group]>,
     /// Invariant: at most `capacity()`.
     len: usize,
 }
 
-impl Shard {
+impl Bucket {
     #[inline]
     pub(super) fn len(&self) -> usize {
         self.len
@@ -90,15 +90,15 @@ impl Shard {
         size_of_val(&*self.groups)
     }
 
-    /// How many buckets there are, with or without an item.
-    pub(super) fn buckets(&self) -> usize {
-        self.groups.len() * GROUP_BUCKETS
+    /// How many cells there are, with or without an item.
+    pub(super) fn cells(&self) -> usize {
+        self.groups.len() * GROUP_CELLS
     }
 
-    /// The item in a bucket.
+    /// The item in a cell.
     #[inline]
-    pub(super) fn at(&self, bucket: usize) -> Option<&Item> {
-        self.groups[bucket / GROUP_BUCKETS].items[bucket % GROUP_BUCKETS].as_ref()
+    pub(super) fn at(&self, cell: usize) -> Option<&Item> {
+        self.groups[cell / GROUP_CELLS].items[cell % GROUP_CELLS].as_ref()
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Item> {
@@ -121,15 +121,15 @@ impl Shard {
         (0..count).map(move |step| first.wrapping_add(step.wrapping_mul(stride)) & (count - 1))
     }
 
-    /// Returns the group and bucket of the first item with the tag of `hash` that satisfies
+    /// Returns the group and cell of the first item with the tag of `hash` that satisfies
     /// `is_it`.
     #[inline]
     fn locate(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<(usize, usize)> {
         for number in self.probe(hash) {
             let group = &self.groups[number];
-            for bucket in group.tagged(tag_of(hash)) {
-                if group.items[bucket].as_ref().is_some_and(&is_it) {
-                    return Some((number, bucket));
+            for cell in group.tagged(tag_of(hash)) {
+                if group.items[cell].as_ref().is_some_and(&is_it) {
+                    return Some((number, cell));
                 }
             }
             if group.overflow == 0 {
@@ -150,28 +150,24 @@ impl Shard {
     /// Returns the first item that may have this hash and satisfies `is_it`.
     #[inline]
     pub(super) fn find(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<&Item> {
-        let (group, bucket) = self.locate(hash, is_it)?;
-        self.groups[group].items[bucket].as_ref()
+        let (group, cell) = self.locate(hash, is_it)?;
+        self.groups[group].items[cell].as_ref()
     }
 
-    /// As [`find`](Shard::find), to change anything but the key.
+    /// As [`find`](Bucket::find), to change anything but the key.
     #[inline]
     pub(super) fn find_mut(
         &mut self,
         hash: KeyHash,
         is_it: impl Fn(&Item) -> bool,
     ) -> Option<&mut Item> {
-        let (group, bucket) = self.locate(hash, is_it)?;
-        self.groups[group].items[bucket].as_mut()
+        let (group, cell) = self.locate(hash, is_it)?;
+        self.groups[group].items[cell].as_mut()
     }
 
-    /// Returns the bucket of the item that [`find`](Shard::find) returns.
-    pub(super) fn find_bucket(
-        &self,
-        hash: KeyHash,
-        is_it: impl Fn(&Item) -> bool,
-    ) -> Option<usize> {
-        self.locate(hash, is_it).map(|(group, bucket)| group * GROUP_BUCKETS + bucket)
+    /// Returns the cell of the item that [`find`](Bucket::find) returns.
+    pub(super) fn find_cell(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<usize> {
+        self.locate(hash, is_it).map(|(group, cell)| group * GROUP_CELLS + cell)
     }
 
     /// All items that may have this hash.
@@ -181,21 +177,21 @@ impl Shard {
         let groups =
             groups.take_while(move |group| std::mem::replace(&mut goes_on, group.overflow > 0));
         groups.flat_map(move |group| {
-            group.tagged(tag_of(hash)).filter_map(|bucket| group.items[bucket].as_ref())
+            group.tagged(tag_of(hash)).filter_map(|cell| group.items[cell].as_ref())
         })
     }
 
     /// Removes the item with this hash that satisfies `is_it`.
     pub(super) fn remove(&mut self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<Item> {
-        let (number, bucket) = self.locate(hash, is_it)?;
+        let (number, cell) = self.locate(hash, is_it)?;
         for passed in self.probe(hash).take_while(|passed| *passed != number) {
             let overflow = &mut self.groups[passed].overflow;
             *overflow -= u8::from(*overflow < u8::MAX);
         }
         self.len -= 1;
         let group = &mut self.groups[number];
-        group.tags[bucket] = EMPTY;
-        group.items[bucket].take()
+        group.tags[cell] = EMPTY;
+        group.items[cell].take()
     }
 
     /// Adds the item of a key that is not in the table. A full table grows and rehashes all its
@@ -212,14 +208,14 @@ impl Shard {
     fn insert_new(&mut self, hash: KeyHash, item: Item) {
         for number in self.probe(hash) {
             let group = &mut self.groups[number];
-            if let Some(bucket) = group.tagged(EMPTY).next() {
-                (group.tags[bucket], group.items[bucket]) = (tag_of(hash), Some(item));
+            if let Some(cell) = group.tagged(EMPTY).next() {
+                (group.tags[cell], group.items[cell]) = (tag_of(hash), Some(item));
                 self.len += 1;
                 return;
             }
             group.overflow = group.overflow.saturating_add(1);
         }
-        unreachable!("a table has more buckets than items");
+        unreachable!("a table has more cells than items");
     }
 
     /// Resizes to the smallest table that holds `capacity` items.
@@ -233,7 +229,7 @@ impl Shard {
         // Most keys are not cached. Prefetch them so that their cache misses overlap.
         self.iter().for_each(Item::prefetch_key);
         let groups = (0..count).map(|_| Group::default()).collect();
-        let former = std::mem::replace(self, Shard { groups, len: 0 });
+        let former = std::mem::replace(self, Bucket { groups, len: 0 });
         former.into_items().for_each(|item| self.insert_new(hash_of(&item), item));
     }
 }
@@ -264,31 +260,31 @@ mod tests {
             mask in proptest::sample::select(vec![u64::MAX, 0xff << 56, 0xff, 3 << 56 | 3, 0]),
         ) {
             let hash = |number: u64| KeyHash(number.wrapping_mul(0x9e37_79b9_7f4a_7c15) & mask);
-            let (mut shard, mut model) = (Shard::default(), BTreeSet::new());
+            let (mut bucket, mut model) = (Bucket::default(), BTreeSet::new());
             for number in toggled {
-                let was_there = shard.remove(hash(number), is(number)).is_some();
+                let was_there = bucket.remove(hash(number), is(number)).is_some();
                 prop_assert_eq!(was_there, model.remove(&number));
                 if !was_there {
-                    shard.insert(hash(number), item(number), |item| hash(item.version().0));
+                    bucket.insert(hash(number), item(number), |item| hash(item.version().0));
                     model.insert(number);
                 }
             }
-            prop_assert_eq!((shard.len(), shard.iter().count()), (model.len(), model.len()));
+            prop_assert_eq!((bucket.len(), bucket.iter().count()), (model.len(), model.len()));
             for number in model {
-                let bucket = shard.find_bucket(hash(number), is(number)).unwrap();
-                prop_assert!(shard.at(bucket).is_some_and(is(number)));
-                prop_assert!(shard.candidates(hash(number)).any(is(number)));
-                shard.remove(hash(number), is(number));
+                let cell = bucket.find_cell(hash(number), is(number)).unwrap();
+                prop_assert!(bucket.at(cell).is_some_and(is(number)));
+                prop_assert!(bucket.candidates(hash(number)).any(is(number)));
+                bucket.remove(hash(number), is(number));
             }
-            prop_assert!(shard.groups.iter().all(|group| group.overflow == 0));
+            prop_assert!(bucket.groups.iter().all(|group| group.overflow == 0));
         }
     }
 
     #[test]
     fn more_items_than_a_group_counts_are_found_behind_it() {
-        let (mut shard, hash) = (Shard::default(), KeyHash(5));
-        (0..600).for_each(|number| shard.insert(hash, item(number), |_| hash));
-        assert!((0..600).all(|number| shard.remove(hash, is(number)).is_some()));
-        assert!(shard.is_empty());
+        let (mut bucket, hash) = (Bucket::default(), KeyHash(5));
+        (0..600).for_each(|number| bucket.insert(hash, item(number), |_| hash));
+        assert!((0..600).all(|number| bucket.remove(hash, is(number)).is_some()));
+        assert!(bucket.is_empty());
     }
 }

@@ -8,7 +8,7 @@ use kvorum_protocol::shards::{SLOTS, Totals};
 
 use super::databases::data_bytes_of;
 use super::slots::{SlotState, slot_of};
-use super::{Item, KeyHash, shard_of};
+use super::{Item, KeyHash, bucket_of};
 
 /// The counts of some items of one database.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,7 +76,7 @@ pub(super) struct Census {
     states: Box<[SlotState]>,
     /// By store index. Only the clients' databases and that of the leases have slots.
     databases: [Database; LEASES as usize + 1],
-    /// The number of parts of the table that are counted.
+    /// The number of buckets that are counted.
     pub(super) counted: usize,
 }
 
@@ -113,7 +113,7 @@ impl Census {
     /// Accounts for an inserted item.
     #[inline(never)]
     pub(super) fn insert(&mut self, hash: KeyHash, item: &Item) {
-        if shard_of(hash) < self.counted {
+        if bucket_of(hash) < self.counted {
             self.add(item);
         }
     }
@@ -121,7 +121,7 @@ impl Census {
     /// Accounts for a removed item.
     #[inline(never)]
     pub(super) fn remove(&mut self, hash: KeyHash, item: &Item) {
-        if shard_of(hash) < self.counted {
+        if bucket_of(hash) < self.counted {
             self.update(item, |count| count.subtract(Count::of(item)));
         }
     }
@@ -129,7 +129,7 @@ impl Census {
     /// Accounts for an item whose value has changed in size from `before` to `after`.
     #[inline(never)]
     pub(super) fn resize(&mut self, hash: KeyHash, item: &Item, before: u64, after: u64) {
-        if before != after && shard_of(hash) < self.counted {
+        if before != after && bucket_of(hash) < self.counted {
             self.update(item, |count| count.bytes = count.bytes + after - before);
         }
     }

@@ -4,7 +4,7 @@ use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Item, Store, shard_of};
+use super::{Fields, Item, Store, bucket_of};
 
 impl Store {
     /// Stores a collection in place of any value. Returns whether it replaced a string.
@@ -81,7 +81,7 @@ impl Store {
         change: &mut dyn FnMut(&mut Collection),
     ) -> Option<bool> {
         let needs_pre_image = self.watches_changes();
-        let item = self.shards[shard_of(hash)].find_mut(hash, |item| item.is(database, key))?;
+        let item = self.buckets[bucket_of(hash)].find_mut(hash, |item| item.is(database, key))?;
         let large = item.large()?;
         let totals = &mut self.databases[usize::from(database)];
         let exists = item.version() >= totals.flushed

@@ -5,7 +5,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{DATABASES, LEASES};
 
 use super::item::Item;
-use super::{Shard, Store};
+use super::{Bucket, Store};
 use crate::digest::{self, Sum};
 
 /// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
@@ -139,7 +139,7 @@ impl Store {
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
         if has_written || self.field_expiry.last_entry == version {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;
-            let items = self.shards.iter().flat_map(Shard::iter).filter(is_new);
+            let items = self.buckets.iter().flat_map(Bucket::iter).filter(is_new);
             let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();
             for key in keys {
                 self.take(self.hasher.hash_in(database, &key), database, &key);

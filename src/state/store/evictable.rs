@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_protocol::limits::DATABASES;
 
 use super::databases::data_bytes_of;
-use super::{Item, Shard, Store};
+use super::{Bucket, Item, Store};
 
 impl Store {
     /// Returns whether an item may be evicted. A key of a lease may not, which covers locks, and
@@ -35,8 +35,8 @@ impl Store {
         goal_bytes: u64,
         rank: impl Fn(&Item) -> Option<u64>,
     ) -> Vec<&Item> {
-        let former = self.former.iter().flat_map(|former| former.shards.iter());
-        let items = self.shards.iter().chain(former).flat_map(Shard::iter);
+        let former = self.former.iter().flat_map(|former| former.buckets.iter());
+        let items = self.buckets.iter().chain(former).flat_map(Bucket::iter);
         let (mut chosen, mut bytes) = (BTreeMap::new(), 0);
         for item in items.filter(|item| self.is_evictable(item)) {
             let Some(rank) = rank(item) else { continue };

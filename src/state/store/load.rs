@@ -1,4 +1,4 @@
-//! Loads an empty store in parallel. Each loader owns a contiguous range of shards.
+//! Loads an empty store in parallel. Each loader owns a contiguous range of buckets.
 
 use kvorum_collections::{CollectionRef, Large};
 use kvorum_protocol::LogTimeMs;
@@ -8,16 +8,16 @@ use super::databases::Database;
 use super::field_expiry::FieldExpiry;
 use super::hasher::{KeyHash, KeyHasher};
 use super::leases::Leases;
-use super::{EncodedItem, Fields, Form, Item, SHARDS, Shard, Store, shard_of};
+use super::{BUCKETS, Bucket, EncodedItem, Fields, Form, Item, Store, bucket_of};
 
-/// Fills a range of shards. Its result must be passed to [`Store::take_in`], which updates the
+/// Fills a range of buckets. Its result must be passed to [`Store::take_in`], which updates the
 /// store's counters and indexes.
-pub struct ShardLoader<'a> {
+pub struct BucketLoader<'a> {
     hasher: &'a KeyHasher,
-    first_shard: usize,
-    shards: &'a mut [Shard],
-    /// The initial capacity of each shard.
-    keys_per_shard: usize,
+    first_bucket: usize,
+    buckets: &'a mut [Bucket],
+    /// The initial capacity of each bucket.
+    keys_per_bucket: usize,
     loaded: Loaded,
 }
 
@@ -38,16 +38,16 @@ impl Store {
     ///
     /// # Panics
     /// When the store is not empty.
-    pub fn loaders(&mut self, count: usize, keys: usize) -> Vec<ShardLoader<'_>> {
+    pub fn loaders(&mut self, count: usize, keys: usize) -> Vec<BucketLoader<'_>> {
         assert!(self.is_empty() && self.orders.is_empty(), "only an empty store is loaded");
-        let each = SHARDS.div_ceil(count.clamp(1, SHARDS));
+        let each = BUCKETS.div_ceil(count.clamp(1, BUCKETS));
         let firsts = (0..).step_by(each);
-        let parts = firsts.zip(self.shards.chunks_mut(each));
-        let loader = |(first_shard, shards)| ShardLoader {
+        let parts = firsts.zip(self.buckets.chunks_mut(each));
+        let loader = |(first_bucket, buckets)| BucketLoader {
             hasher: &self.hasher,
-            first_shard,
-            shards,
-            keys_per_shard: keys / SHARDS,
+            first_bucket,
+            buckets,
+            keys_per_bucket: keys / BUCKETS,
             loaded: Loaded::default(),
         };
         parts.map(loader).collect()
@@ -107,19 +107,19 @@ impl Loaded {
     }
 }
 
-impl ShardLoader<'_> {
-    /// Inserts an item, unless it belongs to another loader's shard. Returns false for a
+impl BucketLoader<'_> {
+    /// Inserts an item, unless it belongs to another loader's bucket. Returns false for a
     /// duplicate key or element, and for a continuation that continues nothing.
     #[inline]
     #[must_use]
     pub fn insert_own(&mut self, item: &EncodedItem<'_>) -> bool {
         let hash = self.hasher.hash_in(item.fields.database, item.key);
-        let own = shard_of(hash).checked_sub(self.first_shard);
-        let Some(shard) = own.and_then(|own| self.shards.get_mut(own)) else { return true };
-        if shard.capacity() == 0 {
-            shard.resize(self.keys_per_shard, |item| self.hasher.hash_of(item));
+        let own = bucket_of(hash).checked_sub(self.first_bucket);
+        let Some(bucket) = own.and_then(|own| self.buckets.get_mut(own)) else { return true };
+        if bucket.capacity() == 0 {
+            bucket.resize(self.keys_per_bucket, |item| self.hasher.hash_of(item));
         }
-        if let Some(found) = shard.find_mut(hash, |found| found.is(item.fields.database, item.key))
+        if let Some(found) = bucket.find_mut(hash, |found| found.is(item.fields.database, item.key))
         {
             return self.loaded.extend(found, item);
         }
@@ -129,13 +129,13 @@ impl ShardLoader<'_> {
             self.loaded.leases.insert(hash, &item);
         }
         self.loaded.deadlines.extend(item.own_deadline().map(|deadline| (deadline, hash)));
-        shard.insert(hash, item, |item| self.hasher.hash_of(item));
+        bucket.insert(hash, item, |item| self.hasher.hash_of(item));
         true
     }
 
     /// Finishes loading and returns the result.
     pub fn finish(self) -> Loaded {
-        let table_bytes = self.shards.iter().map(Shard::bytes).sum();
+        let table_bytes = self.buckets.iter().map(Bucket::bytes).sum();
         Loaded { table_bytes, ..self.loaded }
     }
 }
@@ -166,7 +166,7 @@ mod tests {
         }
         assert_eq!(loaded.len(), keys.len());
         assert_eq!(loaded.digest(), loaded.digest_from_scratch());
-        let tables: usize = loaded.shards.iter().map(Shard::bytes).sum();
+        let tables: usize = loaded.buckets.iter().map(Bucket::bytes).sum();
         assert_eq!(loaded.bytes(), keys.len() * (12_usize + 4 + 10).next_multiple_of(8) + tables);
     }
 

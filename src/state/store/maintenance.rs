@@ -5,7 +5,7 @@ use kvorum_protocol::LogTimeMs;
 
 use super::hasher::KeyHash;
 use super::item::Item;
-use super::{SHARDS, Store};
+use super::{BUCKETS, Store};
 
 /// Approximate number of items that one call processes.
 const ITEMS_SOFT: usize = 2048;
@@ -37,20 +37,20 @@ impl Store {
         let mut items = 0;
         while items < ITEMS_SOFT && self.table_needs_maintenance() {
             if self.former.is_some() {
-                items += 1 + self.len() / SHARDS;
+                items += 1 + self.len() / BUCKETS;
                 self.move_over();
             } else if self.orders.needs_maintenance() {
                 // Indexing a key costs as much as moving several.
                 items += 1 + 4 * self.put_in_order();
             } else if self.is_counting() {
-                items += 1 + self.count_next_shard();
-            } else if let Some(shard) = self.sweeping {
-                items += 1 + self.shards[shard].len();
-                self.sweep(shard);
-                self.sweeping = Some(shard + 1).filter(|next| *next < SHARDS);
-            } else if let Some(shard) = self.defragmenting {
-                items += 1 + self.defragment(shard);
-                self.defragmenting = Some(shard + 1).filter(|next| *next < SHARDS);
+                items += 1 + self.count_next_bucket();
+            } else if let Some(bucket) = self.sweeping {
+                items += 1 + self.buckets[bucket].len();
+                self.sweep(bucket);
+                self.sweeping = Some(bucket + 1).filter(|next| *next < BUCKETS);
+            } else if let Some(bucket) = self.defragmenting {
+                items += 1 + self.defragment(bucket);
+                self.defragmenting = Some(bucket + 1).filter(|next| *next < BUCKETS);
             }
         }
     }
@@ -61,13 +61,13 @@ impl Store {
         self.defragmenting.get_or_insert(0);
     }
 
-    /// Copies the small items of a shard. Returns the work done, in items of typical size.
+    /// Copies the small items of a bucket. Returns the work done, in items of typical size.
     /// Not inlined, because `benches/instructions` excludes it by name.
     #[inline(never)]
-    fn defragment(&mut self, shard: usize) -> usize {
-        let mut work = self.shards[shard].len();
-        self.shards[shard].iter().for_each(Item::prefetch);
-        for item in self.shards[shard].iter_mut() {
+    fn defragment(&mut self, bucket: usize) -> usize {
+        let mut work = self.buckets[bucket].len();
+        self.buckets[bucket].iter().for_each(Item::prefetch);
+        for item in self.buckets[bucket].iter_mut() {
             if item.value().len() <= DEFRAGMENTED_BYTES_MAX {
                 work += item.value().len() / 256;
                 self.item_bytes -= item.bytes();
@@ -78,17 +78,17 @@ impl Store {
         work
     }
 
-    fn sweep(&mut self, shard: usize) {
-        self.shards[shard].iter().for_each(Item::prefetch_key);
-        if !self.shards[shard].iter().any(|item| self.is_flushed(item)) {
+    fn sweep(&mut self, bucket: usize) {
+        self.buckets[bucket].iter().for_each(Item::prefetch_key);
+        if !self.buckets[bucket].iter().any(|item| self.is_flushed(item)) {
             return;
         }
-        let (former, hasher) = (std::mem::take(&mut self.shards[shard]), self.hasher);
+        let (former, hasher) = (std::mem::take(&mut self.buckets[bucket]), self.hasher);
         self.table_bytes -= former.bytes();
         let (gone, kept): (Vec<_>, Vec<_>) =
             former.into_items().partition(|item| self.is_flushed(item));
         gone.into_iter().for_each(|item| self.forget(hasher.hash_of(&item), &item));
-        let (table, hash_of) = (&mut self.shards[shard], |item: &Item| hasher.hash_of(item));
+        let (table, hash_of) = (&mut self.buckets[bucket], |item: &Item| hasher.hash_of(item));
         table.resize(kept.len(), hash_of);
         kept.into_iter().for_each(|item| table.insert(hash_of(&item), item, hash_of));
         self.table_bytes += table.bytes();

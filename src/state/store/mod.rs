@@ -1,10 +1,10 @@
-//! The in-memory key-value table: a hash table split into many small shards.
+//! The in-memory key-value table: a hash table split into many small buckets.
 //!
-//! Growing one large table would stall the node (0.2 to 1 s at ten million keys). With `SHARDS`
+//! Growing one large table would stall the node (0.2 to 1 s at ten million keys). With `BUCKETS`
 //! small tables, an insert grows at most one, which holds a few thousand of ten million keys.
-//! Snapshots are written and loaded shard by shard.
+//! Snapshots are written and loaded bucket by bucket.
 //!
-//! The hash function is keyed with a secret, so clients cannot aim keys at one shard.
+//! The hash function is keyed with a secret, so clients cannot aim keys at one bucket.
 //!
 //! A key has *expired* if its deadline is not after the state's log time. It is invisible, but its
 //! item stays until a log entry removes it, so that all nodes hold the same items. A key that was
@@ -18,17 +18,18 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use crate::digest::{self, Sum};
 use crate::shards::published::Published;
 
+pub use BUCKETS as SHARDS;
 pub use encoded::EncodedItem;
 pub use fields::{Fields, Form};
 pub use hasher::{HashSecret, KeyHash};
 pub use item::{Item, SharedItem, VERSION_END};
-pub use load::{Loaded, ShardLoader};
+pub use load::{BucketLoader, Loaded};
 pub use moving::{Name, name_of};
 pub use slots::{SlotState, slot_of};
 pub use usage::Measure;
 pub use walk::WalkSlice;
 
-use bucket::Shard;
+use bucket::Bucket;
 use databases::Database;
 use deadlines::Deadlines;
 use field_expiry::FieldExpiry;
@@ -72,14 +73,14 @@ mod usage;
 mod walk;
 mod writes;
 
-/// Number of shards.
-pub const SHARDS: usize = 1 << 12;
+/// Number of buckets.
+pub const BUCKETS: usize = 1 << 12;
 
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
-    shards: Box<[Shard]>,
+    buckets: Box<[Bucket]>,
     hasher: KeyHasher,
-    /// The shards of the previous secret, while rehashing is in progress.
+    /// The buckets of the previous secret, while rehashing is in progress.
     former: Option<Box<Former>>,
     /// The last entry that was applied, or is applied now.
     applied: LogIndex,
@@ -109,11 +110,11 @@ pub struct Store {
     pub etcd: kvorum_etcd::Keyspace,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
-    /// Sum of `bytes` of all shards.
+    /// Sum of `bytes` of all buckets.
     table_bytes: usize,
-    /// The next shard to sweep for flushed items, while any may remain.
+    /// The next bucket to sweep for flushed items, while any may remain.
     sweeping: Option<usize>,
-    /// The next shard to defragment.
+    /// The next bucket to defragment.
     defragmenting: Option<usize>,
     /// The snapshot walk in progress, if any.
     walk: Option<Walk>,
@@ -145,7 +146,7 @@ impl Store {
     #[must_use]
     pub fn new(secret: impl Into<HashSecret>) -> Store {
         Store {
-            shards: empty_shards(),
+            buckets: empty_buckets(),
             hasher: KeyHasher::new(secret.into()),
             former: None,
             applied: LogIndex(0),
@@ -219,8 +220,8 @@ impl Store {
     #[must_use]
     pub fn digest_from_scratch(&self) -> Sum {
         let mut sum = Sum::default();
-        let former = self.former.iter().flat_map(|former| former.shards.iter());
-        let items = self.shards.iter().chain(former).flat_map(Shard::iter);
+        let former = self.former.iter().flat_map(|former| former.buckets.iter());
+        let items = self.buckets.iter().chain(former).flat_map(Bucket::iter);
         items.filter(|item| !self.is_flushed(item)).for_each(|item| sum.add(item.term()));
         sum
     }
@@ -306,7 +307,7 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
-        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
+        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
         let item = match found {
             None if self.former.is_some() => self.find_in_former(database, key)?,
             found => found?,
@@ -348,8 +349,8 @@ impl Store {
         if self.watches_changes() {
             self.before_change(hash, 0, key);
         }
-        let shard = &mut self.shards[shard_of(hash)];
-        let Some(item) = shard.find_mut(hash, |item| item.is(0, key)) else {
+        let bucket = &mut self.buckets[bucket_of(hash)];
+        let Some(item) = bucket.find_mut(hash, |item| item.is(0, key)) else {
             self.insert(hash, Item::new(version, &Fields::plain(version), key, value));
             return;
         };
@@ -399,7 +400,7 @@ impl Store {
         goes: impl FnOnce(&Store, &Item) -> bool,
     ) -> bool {
         let hash = self.hasher.hash_in(database, key);
-        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
+        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
         let in_former = || self.find_in_former(database, key);
         let found = found.or_else(in_former);
         if !found.is_some_and(|item| !self.is_flushed(item) && goes(self, item)) {
@@ -420,8 +421,8 @@ impl Store {
 
     /// Like `take`, for callers that have already called [`before_change`](Store::before_change).
     fn take_out(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
-        let shard = &mut self.shards[shard_of(hash)];
-        let item = shard.remove(hash, |item| item.is(database, key))?;
+        let bucket = &mut self.buckets[bucket_of(hash)];
+        let item = bucket.remove(hash, |item| item.is(database, key))?;
         let exists = self.exists(&item);
         self.has_lapsed = !exists && !self.is_flushed(&item);
         self.removed_kind = item.form().kind();
@@ -478,17 +479,17 @@ impl Store {
         if item.has_to_do_with_leases() {
             self.leases.insert(hash, &item);
         }
-        let number = shard_of(hash);
-        let shard = &mut self.shards[number];
-        let grows = shard.len() == shard.capacity();
+        let number = bucket_of(hash);
+        let bucket = &mut self.buckets[number];
+        let grows = bucket.len() == bucket.capacity();
         if grows && let Some(walk) = &mut self.walk {
-            walk.leave(number, shard);
+            walk.leave(number, bucket);
         }
-        let bytes_before = if grows { shard.bytes() } else { 0 };
+        let bytes_before = if grows { bucket.bytes() } else { 0 };
         let hasher = &self.hasher;
-        shard.insert(hash, item, |item| hasher.hash_of(item));
+        bucket.insert(hash, item, |item| hasher.hash_of(item));
         if grows {
-            self.table_bytes = self.table_bytes + shard.bytes() - bytes_before;
+            self.table_bytes = self.table_bytes + bucket.bytes() - bytes_before;
         }
     }
 
@@ -524,14 +525,14 @@ impl Item {
     }
 }
 
-fn empty_shards() -> Box<[Shard]> {
-    (0..SHARDS).map(|_| Shard::default()).collect()
+fn empty_buckets() -> Box<[Bucket]> {
+    (0..BUCKETS).map(|_| Bucket::default()).collect()
 }
 
-/// Selects the shard by the middle bits, because shards use the lowest and highest bits themselves.
+/// Selects the bucket by the middle bits, because buckets use the lowest and highest bits themselves.
 #[inline]
-fn shard_of(hash: KeyHash) -> usize {
-    (hash.0 >> 32) as usize & (SHARDS - 1)
+fn bucket_of(hash: KeyHash) -> usize {
+    (hash.0 >> 32) as usize & (BUCKETS - 1)
 }
 
 #[cfg(test)]

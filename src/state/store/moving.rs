@@ -11,7 +11,7 @@ use kvorum_protocol::shards::{SlotSet, slot_of_lease};
 
 use super::leases::OUTAGES;
 use super::slots::slot_of;
-use super::{Fields, Item, KeyHash, SHARDS, Store, shard_of};
+use super::{BUCKETS, Fields, Item, KeyHash, Store, bucket_of};
 
 /// The most memory for the names of changed keys. Beyond it, a move or an export starts again.
 pub(super) const CHANGED_BYTES_MAX: usize = 256 << 20;
@@ -31,7 +31,7 @@ pub fn name_of(database: u8, key: &[u8]) -> Name {
 /// the replicated state.
 pub struct Tracker {
     slots: SlotSet,
-    /// The number of parts of the table that are visited.
+    /// The number of buckets that are visited.
     visited: usize,
     changed: BTreeSet<Name>,
     changed_bytes: usize,
@@ -54,12 +54,12 @@ impl Tracker {
 
     /// Returns the share of the table that is visited, from 0 to 100.
     pub fn percent(&self) -> u32 {
-        u32::try_from(100 * self.visited / SHARDS).expect("at most 100")
+        u32::try_from(100 * self.visited / BUCKETS).expect("at most 100")
     }
 
     /// Whether the whole table is visited.
     pub fn has_visited_all(&self) -> bool {
-        self.visited == SHARDS
+        self.visited == BUCKETS
     }
 
     /// Returns the number of changed items.
@@ -104,13 +104,13 @@ impl Store {
                     tracker.note(LEASES, &id.0.to_be_bytes());
                 }
             }
-        } else if shard_of(hash) < tracker.visited && tracker.covers(database, key) {
+        } else if bucket_of(hash) < tracker.visited && tracker.covers(database, key) {
             tracker.note(database, key);
         }
         self.tracker.take_if(|tracker| tracker.changed_bytes > CHANGED_BYTES_MAX);
     }
 
-    /// Returns the tracked items in the next part of the table that is not visited, and the number
+    /// Returns the tracked items in the next bucket that is not visited, and the number
     /// of all its items. The caller then [marks it as visited](Store::mark_visited).
     pub fn unvisited(&self) -> Option<(impl Iterator<Item = &Item>, usize)> {
         let tracker = self.tracker.as_ref()?;
@@ -118,22 +118,22 @@ impl Store {
         Some((items.filter(|item| tracker.covers(item.database(), item.key())), count))
     }
 
-    /// Tracks the changes in one more part of the table.
+    /// Tracks the changes in one more bucket.
     pub fn mark_visited(&mut self) {
         self.tracker.iter_mut().for_each(|tracker| tracker.visited += 1);
     }
 
-    /// Returns the items in one part of the table, and their number. Expired ones are included.
+    /// Returns the items in one bucket, and their number. Expired ones are included.
     pub fn items_in(&self, part: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let shard = self.shards.get(part)?;
-        shard.iter().for_each(Item::prefetch_key);
-        Some((shard.iter().filter(|item| !self.is_flushed(item)), shard.len()))
+        let bucket = self.buckets.get(part)?;
+        bucket.iter().for_each(Item::prefetch_key);
+        Some((bucket.iter().filter(|item| !self.is_flushed(item)), bucket.len()))
     }
 
     /// Returns an item even if it has expired. The store must be settled.
     pub fn stored_item(&self, database: u8, key: &[u8]) -> Option<&Item> {
         let hash = self.hash_in(database, key);
-        let found = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
+        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
         found.filter(|item| !self.is_flushed(item))
     }
 

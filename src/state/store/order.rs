@@ -1,15 +1,15 @@
 //! Ordered key indexes, for commands that list keys.
 //!
-//! A database gets an index on the first request. The index is built a few shards at a time in the
+//! A database gets an index on the first request. The index is built a few buckets at a time in the
 //! background ([`maintenance`](super::maintenance)) and receives inserts and removals meanwhile, so
-//! each shard is scanned only once. Without such requests, the only cost is checking whether an
+//! each bucket is scanned only once. Without such requests, the only cost is checking whether an
 //! index exists.
 
 use std::ops::ControlFlow;
 
 use super::item::Item;
 use super::key_set::KeySet;
-use super::{SHARDS, Store};
+use super::{BUCKETS, Store};
 
 /// A store with at most this many items is indexed immediately.
 const ITEMS_AT_ONCE: usize = 2048;
@@ -28,10 +28,10 @@ pub(super) struct Orders {
 
 struct Index {
     database: u8,
-    /// The keys of unflushed items. Complete for the shards before `next_shard`.
+    /// The keys of unflushed items. Complete for the buckets before `next_bucket`.
     keys: KeySet,
-    /// `SHARDS` when the index is complete.
-    next_shard: usize,
+    /// `BUCKETS` when the index is complete.
+    next_bucket: usize,
 }
 
 impl Orders {
@@ -44,7 +44,7 @@ impl Orders {
     /// Returns the index of a database, if it is complete.
     fn complete(&self, database: u8) -> Option<&KeySet> {
         let index = self.indexes.iter().find(|index| index.database == database)?;
-        (index.next_shard == SHARDS).then_some(&index.keys)
+        (index.next_bucket == BUCKETS).then_some(&index.keys)
     }
 
     fn of(&mut self, database: u8) -> Option<&mut Index> {
@@ -77,24 +77,24 @@ impl Orders {
     /// Empties the index of a flushed database.
     pub(super) fn flush(&mut self, database: u8) {
         if let Some(index) = self.of(database) {
-            index.next_shard = SHARDS;
+            index.next_bucket = BUCKETS;
             let keys = std::mem::take(&mut index.keys);
             self.flushed.push(keys);
         }
     }
 
-    /// Restarts incomplete indexes before rehashing, which may move items into shards already
+    /// Restarts incomplete indexes before rehashing, which may move items into buckets already
     /// scanned.
     pub(super) fn begin_again(&mut self) {
-        for index in self.indexes.iter_mut().filter(|index| index.next_shard < SHARDS) {
-            index.next_shard = 0;
+        for index in self.indexes.iter_mut().filter(|index| index.next_bucket < BUCKETS) {
+            index.next_bucket = 0;
         }
     }
 
     /// Whether there is anything to do for [`Store::put_in_order`].
     #[inline]
     pub(super) fn needs_maintenance(&self) -> bool {
-        !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_shard < SHARDS)
+        !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_bucket < BUCKETS)
     }
 
     /// Returns the approximate allocated bytes.
@@ -109,7 +109,7 @@ impl Store {
     /// proportional to its result. If not, starts building it.
     pub fn order(&mut self, database: u8) -> bool {
         if self.orders.of(database).is_none() {
-            let index = Index { database, keys: KeySet::default(), next_shard: 0 };
+            let index = Index { database, keys: KeySet::default(), next_bucket: 0 };
             self.orders.indexes.push(index);
             let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
             while is_small && self.is_settled() && self.orders.needs_maintenance() {
@@ -119,7 +119,7 @@ impl Store {
         self.orders.complete(database).is_some()
     }
 
-    /// Indexes the next shard, or frees part of a flushed index. Returns the number of keys
+    /// Indexes the next bucket, or frees part of a flushed index. Returns the number of keys
     /// processed.
     ///
     /// # Panics
@@ -127,23 +127,23 @@ impl Store {
     pub(super) fn put_in_order(&mut self) -> usize {
         assert!(self.is_settled(), "items stand in two tables");
         let mut indexes = self.orders.indexes.iter_mut();
-        let Some(index) = indexes.find(|index| index.next_shard < SHARDS) else {
+        let Some(index) = indexes.find(|index| index.next_bucket < BUCKETS) else {
             let removed = self.orders.flushed.last_mut().map_or(0, KeySet::remove_some);
             if removed == 0 {
                 self.orders.flushed.pop();
             }
             return removed;
         };
-        let shard = &self.shards[index.next_shard];
-        shard.iter().for_each(Item::prefetch_key);
+        let bucket = &self.buckets[index.next_bucket];
+        bucket.iter().for_each(Item::prefetch_key);
         let flushed = self.databases[usize::from(index.database)].flushed;
-        for item in shard.iter() {
+        for item in bucket.iter() {
             if item.database() == index.database && item.version() >= flushed {
                 index.keys.insert(item.key());
             }
         }
-        index.next_shard += 1;
-        shard.len()
+        index.next_bucket += 1;
+        bucket.len()
     }
 
     /// Calls `each`, in key order and until it breaks, with the items of a database whose keys

@@ -7,7 +7,7 @@ use kvorum_collections::Descent;
 
 use super::hasher::KeyHash;
 use super::item::prefetch;
-use super::{Store, shard_of};
+use super::{Store, bucket_of};
 
 /// The number of lookups whose cache misses overlap.
 const PREFETCHED_TOGETHER: usize = 16;
@@ -25,7 +25,7 @@ impl Store {
     /// Prefetches the table's cache lines for already hashed keys.
     #[inline]
     pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
-        hashes.into_iter().for_each(|hash| self.shards[shard_of(hash)].prefetch(hash));
+        hashes.into_iter().for_each(|hash| self.buckets[bucket_of(hash)].prefetch(hash));
     }
 
     /// Prefetches the items of keys. This speeds up a run of lookups because their cache misses
@@ -33,7 +33,7 @@ impl Store {
     #[inline]
     pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
         for hash in hashes {
-            if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
+            if let Some(item) = self.buckets[bucket_of(hash)].find(hash, |_| true) {
                 item.prefetch();
             }
         }
@@ -62,7 +62,7 @@ impl Store {
     /// Prefetches a long value whose item is already cached.
     #[inline]
     pub fn prefetch_value(&self, hash: KeyHash) {
-        if let Some(item) = self.shards[shard_of(hash)].find(hash, |_| true) {
+        if let Some(item) = self.buckets[bucket_of(hash)].find(hash, |_| true) {
             item.prefetch_value();
         }
     }
@@ -72,7 +72,7 @@ impl Store {
     #[inline]
     pub fn prefetch_elements<'a>(&self, elements: impl Iterator<Item = (KeyHash, &'a [u8])>) {
         let mut descents = elements.filter_map(|(hash, name)| {
-            self.shards[shard_of(hash)].find(hash, |_| true)?.large()?.descend(name)
+            self.buckets[bucket_of(hash)].find(hash, |_| true)?.large()?.descend(name)
         });
         if let Some(first) = descents.next() {
             descend_together(first, &mut descents);

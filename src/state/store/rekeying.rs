@@ -6,22 +6,22 @@
 
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::Item;
-use super::{SHARDS, Shard, Store, empty_shards, shard_of};
+use super::{BUCKETS, Bucket, Store, bucket_of, empty_buckets};
 
-/// The shards of the previous secret.
+/// The buckets of the previous secret.
 pub(super) struct Former {
-    pub(super) shards: Box<[Shard]>,
+    pub(super) buckets: Box<[Bucket]>,
     hasher: KeyHasher,
-    /// The first shard that may hold any item.
+    /// The first bucket that may hold any item.
     next: usize,
-    /// The bytes allocated for these shards.
+    /// The bytes allocated for these buckets.
     pub(super) table_bytes: usize,
 }
 
 impl Former {
     /// The items whose key may have this hash under the former secret.
     pub(super) fn with_hash(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
-        self.shards[shard_of(hash)].candidates(hash)
+        self.buckets[bucket_of(hash)].candidates(hash)
     }
 }
 
@@ -51,11 +51,11 @@ impl Store {
             return;
         }
         self.orders.begin_again();
-        // Flushed items may move to shards that the sweep has passed.
+        // Flushed items may move to buckets that the sweep has passed.
         self.sweeping = self.sweeping.map(|_| 0);
-        let shards = std::mem::replace(&mut self.shards, empty_shards());
-        let table_bytes = shards.iter().map(Shard::bytes).sum();
-        self.former = Some(Box::new(Former { shards, hasher, next: 0, table_bytes }));
+        let buckets = std::mem::replace(&mut self.buckets, empty_buckets());
+        let table_bytes = buckets.iter().map(Bucket::bytes).sum();
+        self.former = Some(Box::new(Former { buckets, hasher, next: 0, table_bytes }));
     }
 
     /// Whether no rehashing is in progress.
@@ -69,16 +69,16 @@ impl Store {
         while self.move_over() {}
     }
 
-    /// Rehashes the next shard, and returns whether more remain.
+    /// Rehashes the next bucket, and returns whether more remain.
     pub(super) fn move_over(&mut self) -> bool {
         let Some(mut former) = self.former.take() else { return false };
-        let items = std::mem::take(&mut former.shards[former.next]);
+        let items = std::mem::take(&mut former.buckets[former.next]);
         items.iter().for_each(Item::prefetch_key);
         for item in items.into_items() {
             self.move_item(&former.hasher, item);
         }
         former.next += 1;
-        if former.next == SHARDS {
+        if former.next == BUCKETS {
             self.table_bytes -= former.table_bytes;
             return false;
         }
@@ -90,15 +90,15 @@ impl Store {
     pub(super) fn find_in_former(&self, database: u8, key: &[u8]) -> Option<&Item> {
         let former = self.former.as_ref()?;
         let hash = former.hasher.hash_in(database, key);
-        former.shards[shard_of(hash)].find(hash, |item| item.is(database, key))
+        former.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key))
     }
 
     /// Moves the item of one key, if it has not moved yet.
     pub(super) fn bring_over(&mut self, database: u8, key: &[u8]) {
         let Some(former) = &mut self.former else { return };
         let (hasher, hash) = (former.hasher, former.hasher.hash_in(database, key));
-        let shard = &mut former.shards[shard_of(hash)];
-        if let Some(item) = shard.remove(hash, |item| item.is(database, key)) {
+        let bucket = &mut former.buckets[bucket_of(hash)];
+        if let Some(item) = bucket.remove(hash, |item| item.is(database, key)) {
             self.move_item(&hasher, item);
         }
     }

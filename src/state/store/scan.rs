@@ -1,6 +1,6 @@
 //! Cursor-based iteration for `SCAN`, which tolerates writes between calls.
 //!
-//! A key's *position* depends only on its hash: the shard number, then further hash bits. Each call
+//! A key's *position* depends only on its hash: the bucket number, then further hash bits. Each call
 //! covers the whole range of positions from its cursor to the next. A key that exists throughout
 //! the scan is therefore returned, however the tables change or grow. All nodes of a cluster share
 //! the hash secret, so the next call may go to another node.
@@ -8,7 +8,7 @@
 //! ```text
 //!  63        48 47              40 39                    28 27                  0
 //! +------------+------------------+------------------------+---------------------+
-//! | 0          | mark of secret   | shard                  | more of the hash    |
+//! | 0          | mark of secret   | bucket                  | more of the hash    |
 //! +------------+------------------+------------------------+---------------------+
 //! ```
 //!
@@ -16,15 +16,15 @@
 
 use super::hasher::KeyHash;
 use super::item::Item;
-use super::{SHARDS, Shard, Store};
+use super::{BUCKETS, Bucket, Store};
 
 /// Bits of the position in a cursor. The cursor's upper 16 bits are reserved.
 const POSITION_BITS: u32 = 40;
 
-/// Bits of the position within one shard.
-const SHARD_BITS: u32 = POSITION_BITS - SHARDS.trailing_zeros();
+/// Bits of the position within one bucket.
+const BUCKET_BITS: u32 = POSITION_BITS - BUCKETS.trailing_zeros();
 
-/// Maximum number of ranges per shard. Each range scans the whole shard, so there are few, even if
+/// Maximum number of ranges per bucket. Each range scans the whole bucket, so there are few, even if
 /// a call then returns more keys than requested.
 const PARTS_MAX: usize = 8;
 
@@ -51,13 +51,13 @@ impl Store {
         let is_known = cursor & !(END - 1) == mark;
         let (mut position, mut found) = (if is_known { cursor - mark } else { 0 }, 0);
         while position < END && found < count {
-            let number = usize::try_from(position >> SHARD_BITS).expect("below SHARDS");
-            let shard = &self.shards[number];
-            let parts = (shard.len() / count.max(1)).next_power_of_two().min(PARTS_MAX);
-            let part = (1 << SHARD_BITS) / parts as u64;
+            let number = usize::try_from(position >> BUCKET_BITS).expect("below BUCKETS");
+            let bucket = &self.buckets[number];
+            let parts = (bucket.len() / count.max(1)).next_power_of_two().min(PARTS_MAX);
+            let part = (1 << BUCKET_BITS) / parts as u64;
             let end = (position / part + 1) * part;
-            shard.iter().for_each(Item::prefetch_key);
-            for item in shard.iter() {
+            bucket.iter().for_each(Item::prefetch_key);
+            for item in bucket.iter() {
                 let is_asked = self.exists_in(database, item)
                     && (position..end).contains(&self.position(item));
                 if is_asked {
@@ -72,7 +72,7 @@ impl Store {
 
     fn position(&self, item: &Item) -> u64 {
         let hash = self.hasher.hash_of(item);
-        // The bits that choose the shard come first.
+        // The bits that choose the bucket come first.
         hash.0.rotate_left(20) >> (64 - POSITION_BITS)
     }
 
@@ -81,8 +81,8 @@ impl Store {
         if !self.has_items(database) {
             return;
         }
-        let former = self.former.iter().flat_map(|former| former.shards.iter());
-        let items = self.shards.iter().chain(former).flat_map(Shard::iter);
+        let former = self.former.iter().flat_map(|former| former.buckets.iter());
+        let items = self.buckets.iter().chain(former).flat_map(Bucket::iter);
         items.filter(|item| self.exists_in(database, item)).for_each(each);
     }
 
@@ -90,19 +90,19 @@ impl Store {
         item.database() == database && self.exists(item) && self.is_visible(item)
     }
 
-    /// Returns each shard once, starting at the one that the random value `random` selects.
-    fn shards_from(&self, random: u64) -> impl Iterator<Item = &Shard> {
-        let first = usize::try_from(random % SHARDS as u64).expect("below SHARDS");
-        self.shards[first..].iter().chain(&self.shards[..first])
+    /// Returns each bucket once, starting at the one that the random value `random` selects.
+    fn buckets_from(&self, random: u64) -> impl Iterator<Item = &Bucket> {
+        let first = usize::try_from(random % BUCKETS as u64).expect("below BUCKETS");
+        self.buckets[first..].iter().chain(&self.buckets[..first])
     }
 
     /// Returns all items in table order, starting at the position that `random` selects.
     pub fn some(&self, random: u64) -> impl Iterator<Item = &Item> {
-        let shards = self.shards_from(random).filter(|shard| !shard.is_empty());
-        shards.flat_map(move |shard| {
-            let start = usize::try_from(random >> 16).unwrap_or(0) % shard.buckets();
-            let buckets = (start..shard.buckets()).chain(0..start);
-            buckets.filter_map(|bucket| shard.at(bucket))
+        let buckets = self.buckets_from(random).filter(|bucket| !bucket.is_empty());
+        buckets.flat_map(move |bucket| {
+            let start = usize::try_from(random >> 16).unwrap_or(0) % bucket.cells();
+            let cells = (start..bucket.cells()).chain(0..start);
+            cells.filter_map(|cell| bucket.at(cell))
         })
     }
 
@@ -120,12 +120,12 @@ impl Store {
             return None;
         }
         let exists = |item: &&Item| self.exists_in(database, item);
-        let former = self.former.iter().flat_map(|former| former.shards.iter());
-        for shard in self.shards_from(random).chain(former) {
-            let there = shard.iter().filter(exists).count();
+        let former = self.former.iter().flat_map(|former| former.buckets.iter());
+        for bucket in self.buckets_from(random).chain(former) {
+            let there = bucket.iter().filter(exists).count();
             if there > 0 {
                 let which = usize::try_from((random >> 16) % there as u64).expect("below a count");
-                return shard.iter().filter(exists).nth(which);
+                return bucket.iter().filter(exists).nth(which);
             }
         }
         None

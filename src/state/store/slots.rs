@@ -15,7 +15,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Census;
 use super::leases::id_of;
-use super::{Item, SHARDS, Shard, Store};
+use super::{BUCKETS, Bucket, Item, Store};
 use crate::shards::extension::{Extension, HeldCopy, encode_extended};
 
 /// The most frozen items that one call of [`Store::skip_frozen`] passes in each index.
@@ -259,29 +259,29 @@ impl Store {
     /// Whether maintenance has yet to count the keys of each slot.
     #[inline]
     pub fn is_counting(&self) -> bool {
-        self.sharding.as_ref().is_some_and(|sharding| sharding.census.counted < SHARDS)
+        self.sharding.as_ref().is_some_and(|sharding| sharding.census.counted < BUCKETS)
     }
 
-    /// Counts the items of the next part of the table, and returns their number.
-    pub(super) fn count_next_shard(&mut self) -> usize {
+    /// Counts the items of the next bucket, and returns their number.
+    pub(super) fn count_next_bucket(&mut self) -> usize {
         let Some(mut sharding) = self.sharding.take() else { return 0 };
-        let shard = &self.shards[sharding.census.counted];
-        shard.iter().for_each(Item::prefetch_key);
-        let items = shard.iter().filter(|item| !self.is_flushed(item));
+        let bucket = &self.buckets[sharding.census.counted];
+        bucket.iter().for_each(Item::prefetch_key);
+        let items = bucket.iter().filter(|item| !self.is_flushed(item));
         items.for_each(|item| sharding.census.add(item));
         sharding.census.counted += 1;
-        if sharding.census.counted == SHARDS {
-            let former = self.former.iter().flat_map(|it| it.shards.iter()).flat_map(Shard::iter);
+        if sharding.census.counted == BUCKETS {
+            let former = self.former.iter().flat_map(|it| it.buckets.iter()).flat_map(Bucket::iter);
             former.filter(|item| !self.is_flushed(item)).for_each(|item| sharding.census.add(item));
         }
         self.sharding = Some(sharding);
-        shard.len()
+        bucket.len()
     }
 
     /// Finishes the count at once.
     pub(super) fn complete_census(&mut self) {
         while self.is_counting() {
-            self.count_next_shard();
+            self.count_next_bucket();
         }
     }
 

@@ -38,7 +38,7 @@ proptest! {
         let mut other = Store::new(8);
         model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
         prop_assert_eq!(store.digest(), other.digest());
-        let tables: usize = store.shards.iter().map(Shard::bytes).sum();
+        let tables: usize = store.buckets.iter().map(Bucket::bytes).sum();
         prop_assert_eq!(store.table_bytes, tables);
     }
 }
@@ -55,6 +55,6 @@ fn growth_keeps_every_key() {
         store.prefetch([hash]);
         assert_eq!(store.get(&n.to_le_bytes()), Some((LogIndex(n + 1), &b"v"[..])));
     }
-    let tables: usize = store.shards.iter().map(Shard::bytes).sum();
+    let tables: usize = store.buckets.iter().map(Bucket::bytes).sum();
     assert_eq!(store.table_bytes, tables);
 }

@@ -5,7 +5,7 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Form, Item, Store, shard_of};
+use super::{Fields, Form, Item, Store, bucket_of};
 
 impl Store {
     /// Stores a value in any database, with or without a deadline.
@@ -60,8 +60,8 @@ impl Store {
             // Lease items also need their indexes updated.
             return false;
         }
-        let shard = &mut self.shards[shard_of(hash)];
-        let Some(item) = shard.find_mut(hash, |item| item.is(database, key)) else {
+        let bucket = &mut self.buckets[bucket_of(hash)];
+        let Some(item) = bucket.find_mut(hash, |item| item.is(database, key)) else {
             return false;
         };
         let (flushed, former) = (self.databases[usize::from(database)].flushed, item.deadline());

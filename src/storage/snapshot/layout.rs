@@ -6,7 +6,7 @@ use kvorum_core::SnapshotHead;
 use kvorum_core::snapshot::{u32_at, u64_at};
 use kvorum_core::state::metadata::StateMetadata;
 use kvorum_core::state::sessions::{ALL_SESSIONS_BYTES_MAX, SESSION_BYTES_MAX};
-use kvorum_core::state::store::SHARDS;
+use kvorum_core::state::store::BUCKETS;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
@@ -61,7 +61,7 @@ pub enum Kind {
     Head,
     /// Sessions.
     Sessions,
-    /// Keys and values from a range of shards, as older versions wrote them. Read like `Strays`.
+    /// Keys and values from a range of buckets, as older versions wrote them. Read like `Strays`.
     Items,
     /// Keys and values.
     Strays,
@@ -94,10 +94,10 @@ pub struct ChunkHeader {
     pub body_bytes: u32,
     /// The type of the body.
     pub kind: Kind,
-    /// The first shard whose items the chunk may hold; 0 unless the kind is [`Kind::Items`].
-    pub first_shard: u16,
-    /// The last shard whose items the chunk may hold.
-    pub last_shard: u16,
+    /// The first bucket whose items the chunk may hold; 0 unless the kind is [`Kind::Items`].
+    pub first_bucket: u16,
+    /// The last bucket whose items the chunk may hold.
+    pub last_bucket: u16,
     /// How many items or sessions there are.
     pub items: u32,
 }
@@ -123,8 +123,8 @@ pub enum Fault {
     TrailingBytes,
     /// Its kind is not known.
     Kind(u8),
-    /// The shard range is invalid or out of order.
-    Shards,
+    /// The bucket range is invalid or out of order.
+    Buckets,
     /// The head chunk is missing or repeated, or a chunk follows the last one.
     Order,
     /// The body is invalid for the chunk's kind.
@@ -149,8 +149,8 @@ impl ChunkHeader {
         bytes[12..16].copy_from_slice(&self.body_crc.to_le_bytes());
         bytes[16..20].copy_from_slice(&self.body_bytes.to_le_bytes());
         bytes[20..24].copy_from_slice(&self.items.to_le_bytes());
-        bytes[24..26].copy_from_slice(&self.first_shard.to_le_bytes());
-        bytes[26..28].copy_from_slice(&self.last_shard.to_le_bytes());
+        bytes[24..26].copy_from_slice(&self.first_bucket.to_le_bytes());
+        bytes[26..28].copy_from_slice(&self.last_bucket.to_le_bytes());
         bytes[28] = self.kind.number();
         let crc = crc32fast::hash(&bytes[8..]);
         bytes[4..8].copy_from_slice(&crc.to_le_bytes());
@@ -176,8 +176,8 @@ impl ChunkHeader {
             body_crc: u32_at(bytes, 12),
             body_bytes: u32_at(bytes, 16),
             kind: kind.ok_or(Fault::Kind(number))?,
-            first_shard: u16::from_le_bytes([bytes[24], bytes[25]]),
-            last_shard: u16::from_le_bytes([bytes[26], bytes[27]]),
+            first_bucket: u16::from_le_bytes([bytes[24], bytes[25]]),
+            last_bucket: u16::from_le_bytes([bytes[26], bytes[27]]),
             items: u32_at(bytes, 20),
         };
         if bytes[29..] != [0; 3] {
@@ -186,10 +186,10 @@ impl ChunkHeader {
         if header.body_bytes as usize > BODY_BYTES_MAX {
             return Err(Fault::Length);
         }
-        let (first, last) = (header.first_shard, header.last_shard);
-        let in_range = first <= last && usize::from(last) < SHARDS;
+        let (first, last) = (header.first_bucket, header.last_bucket);
+        let in_range = first <= last && usize::from(last) < BUCKETS;
         if !in_range || (kind != Some(Kind::Items) && last != 0) {
-            return Err(Fault::Shards);
+            return Err(Fault::Buckets);
         }
         Ok((header, crc))
     }
@@ -294,7 +294,7 @@ impl fmt::Display for Fault {
                 f.write_str("unexpected or truncated data after the last chunk")
             }
             Fault::Kind(kind) => write!(f, "unknown chunk kind {kind}"),
-            Fault::Shards => f.write_str("the chunk's shard range is out of order"),
+            Fault::Buckets => f.write_str("the chunk's shard range is out of order"),
             Fault::Order => f.write_str("the chunk is out of order"),
             Fault::Body(error) => error.fmt(f),
             Fault::TooNew => {
@@ -317,8 +317,8 @@ mod tests {
             body_crc: 2,
             body_bytes: 3,
             kind: Kind::Items,
-            first_shard: 4,
-            last_shard: 4095,
+            first_bucket: 4,
+            last_bucket: 4095,
             items: 6,
         }
     }
@@ -337,9 +337,12 @@ mod tests {
     #[test]
     fn headers_that_contradict_themselves_are_refused() {
         let fault = |header: ChunkHeader| ChunkHeader::decode(&header.encode().0).unwrap_err();
-        assert_eq!(fault(ChunkHeader { first_shard: 9, last_shard: 8, ..header() }), Fault::Shards);
-        assert_eq!(fault(ChunkHeader { last_shard: 4096, ..header() }), Fault::Shards);
-        assert_eq!(fault(ChunkHeader { kind: Kind::Strays, ..header() }), Fault::Shards);
+        assert_eq!(
+            fault(ChunkHeader { first_bucket: 9, last_bucket: 8, ..header() }),
+            Fault::Buckets
+        );
+        assert_eq!(fault(ChunkHeader { last_bucket: 4096, ..header() }), Fault::Buckets);
+        assert_eq!(fault(ChunkHeader { kind: Kind::Strays, ..header() }), Fault::Buckets);
         assert_eq!(fault(ChunkHeader { body_bytes: u32::MAX, ..header() }), Fault::Length);
     }
 

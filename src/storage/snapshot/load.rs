@@ -1,12 +1,12 @@
 //! Loads a snapshot into an empty state in parallel. Each thread fills a range of the store's
-//! shards.
+//! buckets.
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use kvorum_core::state::State;
-use kvorum_core::state::store::{HashSecret, Loaded, ShardLoader};
+use kvorum_core::state::store::{BucketLoader, HashSecret, Loaded};
 use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::{ClusterId, DecodeError, LogIndex};
 
@@ -193,7 +193,7 @@ impl<'a> Source<'a> {
         // The first fault stops all threads, since the load has failed.
         let stopped = AtomicBool::new(false);
         let results: Vec<Result<Loaded, Stop>> = thread::scope(|scope| {
-            let load = |loader| self.load_shards(loader, head, locations, &stopped);
+            let load = |loader| self.load_buckets(loader, head, locations, &stopped);
             let running: Vec<_> =
                 loaders.into_iter().map(|loader| scope.spawn(move || load(loader))).collect();
             let joined = running.into_iter().map(thread::ScopedJoinHandle::join);
@@ -214,10 +214,10 @@ impl<'a> Source<'a> {
         first.map_or(Ok(()), |(_, error)| Err(error))
     }
 
-    /// Fills one loader's shards with their items from all chunks.
-    fn load_shards(
+    /// Fills one loader's buckets with their items from all chunks.
+    fn load_buckets(
         &self,
-        mut loader: ShardLoader<'_>,
+        mut loader: BucketLoader<'_>,
         head: &SnapshotHead,
         locations: &[ChunkLocation],
         stopped: &AtomicBool,
@@ -241,7 +241,7 @@ impl<'a> Source<'a> {
     fn load_chunk(
         &self,
         location: &ChunkLocation,
-        loader: &mut ShardLoader<'_>,
+        loader: &mut BucketLoader<'_>,
         head: &SnapshotHead,
     ) -> Result<(), SnapshotError> {
         let body = self.body(location)?;

@@ -103,8 +103,8 @@ pub struct Sequence {
     extent: Range<u64>,
     /// Where the next chunk starts, its number, and the header checksum of the one before.
     next: (u64, u64, u32),
-    /// The last shard of the latest `Items` chunk.
-    last_shard: u16,
+    /// The last bucket of the latest `Items` chunk.
+    last_bucket: u16,
     /// The totals of the chunks so far.
     totals: Totals,
     has_ended: bool,
@@ -121,7 +121,7 @@ impl Sequence {
     #[must_use]
     pub fn within(extent: Range<u64>) -> Sequence {
         let (next, totals) = ((extent.start, 0, 0), Totals::default());
-        Sequence { extent, next, last_shard: 0, totals, has_ended: false }
+        Sequence { extent, next, last_bucket: 0, totals, has_ended: false }
     }
 
     /// Returns the part of the file that the snapshot takes.
@@ -182,8 +182,8 @@ impl Sequence {
             return Err(Fault::Cut);
         }
         match header.kind {
-            Kind::Items if header.first_shard < self.last_shard => return Err(Fault::Shards),
-            Kind::Items => self.last_shard = header.last_shard,
+            Kind::Items if header.first_bucket < self.last_bucket => return Err(Fault::Buckets),
+            Kind::Items => self.last_bucket = header.last_bucket,
             Kind::End if end < self.extent.end => return Err(Fault::TrailingBytes),
             Kind::End => self.has_ended = true,
             Kind::Head | Kind::Sessions | Kind::Strays => {}

@@ -199,8 +199,8 @@ impl Chunk {
             body_crc: crc32fast::hash(body),
             body_bytes: u32::try_from(body.len()).expect("bounded by BODY_BYTES_MAX"),
             kind: self.kind,
-            first_shard: 0,
-            last_shard: 0,
+            first_bucket: 0,
+            last_bucket: 0,
             items: self.items,
         };
         let (bytes, crc) = header.encode();

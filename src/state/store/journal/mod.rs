@@ -13,7 +13,7 @@ use kvorum_protocol::limits::{DATABASES, FUNCTIONS, SETTINGS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::moving::{CHANGED_BYTES_MAX, NAME_BYTES};
-use super::{KeyHash, Store, shard_of};
+use super::{KeyHash, Store, bucket_of};
 use crate::metadata::StateMetadata;
 use session::Session;
 
@@ -84,7 +84,7 @@ impl Store {
             return self.note_replaced(database);
         }
         let Some(journal) = &mut self.journal else { return };
-        let item = self.shards[shard_of(hash)].find(hash, |item| item.is(database, key));
+        let item = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
         let version = item.map_or(self.applied, super::Item::version);
         let mut noted = (version, database, Some(key.into()));
         if version > journal.after && journal.changes.remove(&noted) {

@@ -12,7 +12,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::deadlines::Deadlines;
 use super::hasher::KeyHash;
-use super::{Fields, Item, Name, Store, name_of, shard_of};
+use super::{Fields, Item, Name, Store, bucket_of, name_of};
 
 pub use directory::Directory;
 pub(super) use records::are_sound;
@@ -345,6 +345,6 @@ impl Store {
     /// Returns the items whose key may have this hash, and possibly others.
     pub(super) fn items_with(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
         let former = self.former.iter().flat_map(move |former| former.with_hash(hash));
-        self.shards[shard_of(hash)].candidates(hash).chain(former)
+        self.buckets[bucket_of(hash)].candidates(hash).chain(former)
     }
 }

@@ -1,16 +1,16 @@
 //! Walks the items as of the snapshot index (the *cut*), one slice at a time, while later entries
 //! change the store.
 //!
-//! A walk visits every bucket of every shard once, and skips items whose version is after the cut.
+//! A walk visits every cell of every bucket once, and skips items whose version is after the cut.
 //! Before an unvisited item is changed or removed, its pre-image is copied aside as a *stray*.
 //! Every item of the cut is therefore written exactly once, in a slice or as a stray, and no newer
 //! item is.
 //!
-//! Growing a shard moves its items to other buckets. If the walk is in the middle of that shard,
+//! Growing a bucket moves its items to other cells. If the walk is in the middle of that bucket,
 //! its unvisited items become strays first.
 //!
 //! A large collection is never copied. The walk keeps a reference to it, which later writes leave
-//! unchanged, and writes it piece by piece before it visits further buckets.
+//! unchanged, and writes it piece by piece before it visits further cells.
 
 use std::collections::VecDeque;
 
@@ -19,9 +19,9 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DB_SLOTS;
 
 use crate::store::garbage::Discarded;
-use crate::store::{EncodedItem, Form, Item, KeyHash, SHARDS, Shard, Store, shard_of};
+use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, bucket_of};
 
-/// Number of buckets prefetched together, so that their cache misses overlap.
+/// Number of cells prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
 
 /// Size of the buffers for strays, unless an item is larger.
@@ -44,10 +44,10 @@ pub(super) struct Walk {
     cut: LogIndex,
     /// Per database: items with earlier versions were flushed before the cut.
     flushed: [LogIndex; DB_SLOTS],
-    /// The current shard; `SHARDS` when the walk is complete.
-    shard: usize,
-    /// The next bucket to visit in that shard.
+    /// The current bucket; `BUCKETS` when the walk is complete.
     bucket: usize,
+    /// The next cell to visit in that bucket.
+    cell: usize,
     /// Buffers of encoded strays, each with its item count. Separate buffers avoid reallocation.
     strays: VecDeque<(u32, Vec<u8>)>,
     /// Sum of the pieces' capacities.
@@ -61,7 +61,7 @@ pub(super) struct Walk {
 pub struct WalkSlice {
     /// How many keys were appended. The continuations of large collections do not count.
     pub items: u32,
-    /// All buckets and large collections are done. Only strays may remain.
+    /// All cells and large collections are done. Only strays may remain.
     pub is_last: bool,
 }
 
@@ -75,17 +75,17 @@ impl Store {
         assert!(self.is_settled(), "items stand in two tables");
         let flushed = self.databases.map(|database| database.flushed);
         let (strays, large) = (VecDeque::new(), VecDeque::new());
-        self.walk = Some(Walk { cut, flushed, shard: 0, bucket: 0, strays, stray_bytes: 0, large });
+        self.walk = Some(Walk { cut, flushed, bucket: 0, cell: 0, strays, stray_bytes: 0, large });
     }
 
     /// Appends the next items to `out`, each as an [`EncodedItem`]. Visits at
-    /// most `buckets_max` buckets, and stops once `bytes_max` bytes are reached.
+    /// most `cells_max` cells, and stops once `bytes_max` bytes are reached.
     ///
     /// # Panics
     /// When no walk is in progress.
-    pub fn walk(&mut self, buckets_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
+    pub fn walk(&mut self, cells_max: usize, bytes_max: usize, out: &mut Vec<u8>) -> WalkSlice {
         let walk = self.walk.as_mut().expect("a walk is in progress");
-        let (mut items, mut left) = (0, buckets_max);
+        let (mut items, mut left) = (0, cells_max);
         let out_end = out.len().saturating_add(bytes_max);
         while !walk.is_complete() && left > 0 && out.len() < out_end {
             if !walk.large.is_empty() {
@@ -93,17 +93,17 @@ impl Store {
                 left -= 1;
                 continue;
             }
-            let shard = &self.shards[walk.shard];
-            let start = walk.bucket;
-            let end = shard.buckets().min(start.saturating_add(left.min(LOOKAHEAD)));
-            (start..end).filter_map(|bucket| shard.at(bucket)).for_each(Item::prefetch);
-            while walk.bucket < end && out.len() < out_end {
-                items += walk.pass(shard, out);
+            let bucket = &self.buckets[walk.bucket];
+            let start = walk.cell;
+            let end = bucket.cells().min(start.saturating_add(left.min(LOOKAHEAD)));
+            (start..end).filter_map(|cell| bucket.at(cell)).for_each(Item::prefetch);
+            while walk.cell < end && out.len() < out_end {
+                items += walk.pass(bucket, out);
             }
-            // An empty shard costs time too.
-            left -= (walk.bucket - start).max(1);
-            if walk.bucket == shard.buckets() {
-                walk.next_shard();
+            // An empty bucket costs time too.
+            left -= (walk.cell - start).max(1);
+            if walk.cell == bucket.cells() {
+                walk.next_bucket();
             }
         }
         WalkSlice { items, is_last: walk.is_complete() }
@@ -141,23 +141,23 @@ impl Store {
     /// yet.
     pub(super) fn keep_for_walk(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
         let walk = self.walk.as_mut().expect("a walk is in progress");
-        let number = shard_of(hash);
-        if number < walk.shard {
+        let number = bucket_of(hash);
+        if number < walk.bucket {
             return;
         }
-        let shard = &self.shards[number];
-        let found = shard.find_bucket(hash, |item| item.is(database, key));
-        if let Some(bucket) = found
-            && (number > walk.shard || bucket >= walk.bucket)
+        let bucket = &self.buckets[number];
+        let found = bucket.find_cell(hash, |item| item.is(database, key));
+        if let Some(cell) = found
+            && (number > walk.bucket || cell >= walk.cell)
         {
-            walk.keep(shard.at(bucket).expect("it was found there"));
+            walk.keep(bucket.at(cell).expect("it was found there"));
         }
     }
 }
 
 impl Walk {
     fn is_complete(&self) -> bool {
-        self.shard == SHARDS && self.large.is_empty()
+        self.bucket == BUCKETS && self.large.is_empty()
     }
 
     /// Appends the next piece of the first large collection, and returns the number of keys that
@@ -195,11 +195,11 @@ impl Walk {
         (self.flushed[usize::from(item.database())]..=self.cut).contains(&item.version())
     }
 
-    /// Visits one bucket, and returns the number of items appended.
+    /// Visits one cell, and returns the number of items appended.
     #[inline]
-    fn pass(&mut self, shard: &Shard, out: &mut Vec<u8>) -> u32 {
-        let item = shard.at(self.bucket).filter(|item| self.wants(item) && !self.defers(item));
-        self.bucket += 1;
+    fn pass(&mut self, bucket: &Bucket, out: &mut Vec<u8>) -> u32 {
+        let item = bucket.at(self.cell).filter(|item| self.wants(item) && !self.defers(item));
+        self.cell += 1;
         if let Some(item) = item {
             item.encoded().encode(out);
         }
@@ -222,25 +222,25 @@ impl Walk {
         *items += 1;
     }
 
-    /// Saves the unvisited items of the current shard as strays, and moves to the next shard.
-    fn keep_rest(&mut self, shard: &Shard) {
-        for bucket in self.bucket..shard.buckets() {
-            if let Some(item) = shard.at(bucket) {
+    /// Saves the unvisited items of the current bucket as strays, and moves to the next bucket.
+    fn keep_rest(&mut self, bucket: &Bucket) {
+        for cell in self.cell..bucket.cells() {
+            if let Some(item) = bucket.at(cell) {
                 self.keep(item);
             }
         }
-        self.next_shard();
+        self.next_bucket();
     }
 
-    /// Prepares for the growth of shard `number`, which moves its items.
-    pub(super) fn leave(&mut self, number: usize, shard: &Shard) {
-        if number == self.shard {
-            self.keep_rest(shard);
+    /// Prepares for the growth of bucket `number`, which moves its items.
+    pub(super) fn leave(&mut self, number: usize, bucket: &Bucket) {
+        if number == self.bucket {
+            self.keep_rest(bucket);
         }
     }
 
-    fn next_shard(&mut self) {
-        (self.shard, self.bucket) = (self.shard + 1, 0);
+    fn next_bucket(&mut self) {
+        (self.bucket, self.cell) = (self.bucket + 1, 0);
     }
 }
 

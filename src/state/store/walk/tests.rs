@@ -10,26 +10,26 @@ use crate::store::EncodedItem;
 
 const SEED: u64 = 7;
 
-/// The shards that the tests fill: the first, two neighbours, the last.
-const FILLED: [usize; 4] = [0, 1300, 1301, SHARDS - 1];
+/// The buckets that the tests fill: the first, two neighbours, the last.
+const FILLED: [usize; 4] = [0, 1300, 1301, BUCKETS - 1];
 
-const KEYS_PER_SHARD: usize = 240;
+const KEYS_PER_BUCKET: usize = 240;
 
-/// Keys of these shards: few shards with many keys are what growth in the middle of a walk needs.
+/// Keys of these buckets: few buckets with many keys are what growth in the middle of a walk needs.
 static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let store = Store::new(SEED);
-    let mut by_shard = FILLED.map(|shard| (shard, Vec::new()));
+    let mut by_bucket = FILLED.map(|bucket| (bucket, Vec::new()));
     for number in 0u32.. {
         let key = number.to_le_bytes().to_vec();
-        let shard = shard_of(store.hash(&key));
-        if let Some((_, keys)) = by_shard.iter_mut().find(|(filled, _)| *filled == shard) {
+        let bucket = bucket_of(store.hash(&key));
+        if let Some((_, keys)) = by_bucket.iter_mut().find(|(filled, _)| *filled == bucket) {
             keys.push(key);
         }
-        if by_shard.iter().all(|(_, keys)| keys.len() >= KEYS_PER_SHARD) {
+        if by_bucket.iter().all(|(_, keys)| keys.len() >= KEYS_PER_BUCKET) {
             break;
         }
     }
-    by_shard.into_iter().flat_map(|(_, keys)| keys.into_iter().take(KEYS_PER_SHARD)).collect()
+    by_bucket.into_iter().flat_map(|(_, keys)| keys.into_iter().take(KEYS_PER_BUCKET)).collect()
 });
 
 type Model = BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)>;
@@ -81,13 +81,13 @@ impl Walked {
         self.cut = Some(self.model.clone());
     }
 
-    fn slice(&mut self, buckets_max: usize, bytes_max: usize) {
+    fn slice(&mut self, cells_max: usize, bytes_max: usize) {
         let mut out = b"what was there".to_vec();
-        let slice = self.store.walk(buckets_max, bytes_max, &mut out);
+        let slice = self.store.walk(cells_max, bytes_max, &mut out);
         let out = out.strip_prefix(b"what was there").unwrap();
         self.is_through = slice.is_last;
         let lengths = self.found(out, slice.items);
-        assert!(lengths.len() <= buckets_max);
+        assert!(lengths.len() <= cells_max);
         let before_last: usize = lengths.iter().rev().skip(1).sum();
         assert!(lengths.is_empty() || before_last < bytes_max);
     }
@@ -128,7 +128,7 @@ impl Walked {
         assert_eq!(self.store.len(), self.model.len());
         let item = |key: &Vec<u8>| self.store.item(0, key).map_or(0, Item::bytes);
         let items: usize = self.model.keys().map(item).sum();
-        let tables: usize = self.store.shards.iter().map(Shard::bytes).sum();
+        let tables: usize = self.store.buckets.iter().map(Bucket::bytes).sum();
         assert_eq!(self.store.bytes(), items + tables);
         (self.found, self.is_through) = (Model::new(), false);
     }
@@ -157,7 +157,7 @@ enum Step {
         count: usize,
     },
     Slice {
-        buckets_max: usize,
+        cells_max: usize,
         bytes_max: usize,
     },
     TakeStrays,
@@ -165,8 +165,8 @@ enum Step {
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let key = || 0..FILLED.len() * KEYS_PER_SHARD;
-    let buckets_max = prop_oneof![4 => 1usize..60, 1 => 1000usize..2000, 1 => Just(usize::MAX)];
+    let key = || 0..FILLED.len() * KEYS_PER_BUCKET;
+    let cells_max = prop_oneof![4 => 1usize..60, 1 => 1000usize..2000, 1 => Just(usize::MAX)];
     let bytes_max = prop_oneof![3 => 1usize..2000, 1 => Just(usize::MAX)];
     prop_oneof![
         8 => (key(), 0usize..40).prop_map(|(key, value_len)| Step::Set { key, value_len }),
@@ -174,8 +174,8 @@ fn step() -> impl Strategy<Value = Step> {
         2 => (key(), 1usize..100).prop_map(|(key, count)| Step::SetRun { key, count }),
         2 => (key(), 1usize..100).prop_map(|(key, count)| Step::PutRun { key, count }),
         2 => (key(), 1usize..100).prop_map(|(key, count)| Step::DeleteRun { key, count }),
-        4 => (buckets_max, bytes_max)
-            .prop_map(|(buckets_max, bytes_max)| Step::Slice { buckets_max, bytes_max }),
+        4 => (cells_max, bytes_max)
+            .prop_map(|(cells_max, bytes_max)| Step::Slice { cells_max, bytes_max }),
         1 => Just(Step::TakeStrays),
         1 => Just(Step::End),
     ]
@@ -184,7 +184,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #[test]
     fn every_item_of_the_cut_is_handed_out_once_and_nothing_newer(
-        filled in 0..=FILLED.len() * KEYS_PER_SHARD,
+        filled in 0..=FILLED.len() * KEYS_PER_BUCKET,
         steps in proptest::collection::vec(step(), 0..200),
     ) {
         let mut walked = Walked::new();
@@ -206,7 +206,7 @@ proptest! {
                 Step::DeleteRun { key, count } => {
                     run(key, count).iter().for_each(|key| walked.delete(key));
                 }
-                Step::Slice { buckets_max, bytes_max } => walked.slice(buckets_max, bytes_max),
+                Step::Slice { cells_max, bytes_max } => walked.slice(cells_max, bytes_max),
                 Step::TakeStrays => walked.take_strays(),
                 Step::End => {
                     walked.end();
@@ -219,18 +219,18 @@ proptest! {
 }
 
 /// Returns the position of a key's item.
-fn bucket_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
+fn cell_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
     let hash = store.hash(key);
-    let shard = &store.shards[shard_of(hash)];
-    (shard.buckets(), shard.find_bucket(hash, |item| item.key() == key))
+    let bucket = &store.buckets[bucket_of(hash)];
+    (bucket.cells(), bucket.find_cell(hash, |item| item.key() == key))
 }
 
-/// A walk would miss an item that moves to a visited bucket, even a displaced item.
+/// A walk would miss an item that moves to a visited cell, even a displaced item.
 #[test]
 fn no_item_moves_unless_its_table_grows() {
     const KEPT: usize = 20;
     // Many, and some to come later.
-    let (filled, later) = KEYS[..KEYS_PER_SHARD].split_at(224);
+    let (filled, later) = KEYS[..KEYS_PER_BUCKET].split_at(224);
     let (removed, kept) = filled.split_at(224 - KEPT);
     for passed in [1, 50, 100, 200, 255] {
         let mut walked = Walked::new();
@@ -239,7 +239,7 @@ fn no_item_moves_unless_its_table_grows() {
         walked.slice(passed, usize::MAX);
         removed.iter().for_each(|key| walked.delete(key));
         let places = |walked: &Walked| -> Vec<_> {
-            kept.iter().map(|key| bucket_of(&walked.store, key)).collect()
+            kept.iter().map(|key| cell_of(&walked.store, key)).collect()
         };
         let before = places(&walked);
         for key in removed.iter().chain(later) {
@@ -253,15 +253,15 @@ fn no_item_moves_unless_its_table_grows() {
 
 #[test]
 fn growth_in_the_middle_hands_out_the_rest_first() {
-    let keys = &KEYS[..KEYS_PER_SHARD];
+    let keys = &KEYS[..KEYS_PER_BUCKET];
     let mut walked = Walked::new();
     let mut grown = 0;
     for (count, key) in keys.iter().enumerate() {
-        let buckets = walked.store.shards[0].buckets();
+        let cells = walked.store.buckets[0].cells();
         walked.begin();
         walked.slice(count / 2 + 1, usize::MAX);
         walked.set(key, 9);
-        if walked.store.shards[0].buckets() > buckets && count > 3 {
+        if walked.store.buckets[0].cells() > cells && count > 3 {
             assert!(walked.store.stray_bytes() > 0);
             grown += 1;
         }
@@ -274,7 +274,7 @@ fn growth_in_the_middle_hands_out_the_rest_first() {
 fn an_empty_store_is_walked_in_no_items() {
     let mut walked = Walked::new();
     walked.begin();
-    walked.slice(SHARDS - 1, 1);
+    walked.slice(BUCKETS - 1, 1);
     assert!(!walked.is_through);
     walked.slice(1, 1);
     assert!(walked.is_through);
