@@ -1,18 +1,20 @@
 //! Decoding errors and request error codes.
 
-use std::fmt;
-
 /// Malformed bytes from the network or the disk. The caller closes the connection or rejects the
 /// file; the error is never a reason to stop the process.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DecodeError {
     /// The input is shorter than its length fields declare.
+    #[error("the data ends too early")]
     Truncated,
     /// Bytes are left over inside a structure of known length.
+    #[error("bytes are left over after the data")]
     TrailingBytes,
     /// The checksum does not match the bytes.
+    #[error("the checksum does not match")]
     Checksum,
     /// A length is over its limit; `limit` is in bytes.
+    #[error("{what} is over the limit of {limit}")]
     TooLarge {
         /// The item that was too large: `"key"`, `"value"`, `"request"`, ...
         what: &'static str,
@@ -20,8 +22,10 @@ pub enum DecodeError {
         limit: usize,
     },
     /// A fixed field holds a value that has no meaning.
+    #[error("{0} is not valid")]
     Invalid(&'static str),
     /// The operation is not known to this version.
+    #[error("opcode {0:#04x} is not known")]
     UnknownOpcode(u8),
 }
 
@@ -39,23 +43,6 @@ impl DecodeError {
         }
     }
 }
-
-impl fmt::Display for DecodeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DecodeError::Truncated => f.write_str("the data ends too early"),
-            DecodeError::TrailingBytes => f.write_str("bytes are left over after the data"),
-            DecodeError::Checksum => f.write_str("the checksum does not match"),
-            DecodeError::TooLarge { what, limit } => {
-                write!(f, "{what} is over the limit of {limit}")
-            }
-            DecodeError::Invalid(what) => write!(f, "{what} is not valid"),
-            DecodeError::UnknownOpcode(op) => write!(f, "opcode {op:#04x} is not known"),
-        }
-    }
-}
-
-impl std::error::Error for DecodeError {}
 
 /// Why a request failed, as every protocol reports it. The text protocol prints [`word`].
 ///

@@ -86,8 +86,6 @@ mod sorted_set;
 pub mod stream;
 mod tree;
 
-use std::fmt;
-
 pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
 pub use changes::Changes;
 pub use collection::{Collection, CollectionRef};
@@ -149,7 +147,8 @@ impl Kind {
 }
 
 /// The reason why bytes are not a valid collection, piece or chunk of changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("invalid collection: {0}")]
 pub struct Invalid(&'static str);
 
 impl Invalid {
@@ -165,14 +164,6 @@ impl Invalid {
     const IN_USE: Self = Self("a change removes an element that others refer to");
     const KIND: Self = Self("its pieces have different types");
 }
-
-impl fmt::Display for Invalid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "invalid collection: {}", self.0)
-    }
-}
-
-impl std::error::Error for Invalid {}
 
 #[cfg(test)]
 mod tests;

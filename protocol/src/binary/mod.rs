@@ -30,8 +30,6 @@
 mod request;
 mod response;
 
-use std::fmt;
-
 use crate::error::{DecodeError, ErrorCode};
 
 pub use request::{RequestFrame, RequestHead, decode_request, encode_request, opcode};
@@ -57,29 +55,18 @@ const CRC_BYTES: usize = 4;
 const VERSION_AT: usize = 6;
 
 /// Why the first bytes of a connection are not a supported preface.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PrefaceError {
     /// The peer uses another protocol; close the connection.
+    #[error("this is not the kvorum binary protocol")]
     NotKvorum,
     /// The peer uses another protocol version. A server replies with its own [`PREFACE`], so that
     /// the client can report the version, and closes the connection.
+    #[error(
+        "the peer uses version {0} of the binary protocol, but this side uses version {VERSION}"
+    )]
     Version(u8),
 }
-
-impl fmt::Display for PrefaceError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            PrefaceError::NotKvorum => f.write_str("this is not the kvorum binary protocol"),
-            PrefaceError::Version(theirs) => write!(
-                f,
-                "the peer uses version {theirs} of the binary protocol, but this side uses \
-                 version {VERSION}"
-            ),
-        }
-    }
-}
-
-impl std::error::Error for PrefaceError {}
 
 /// Checks the preface at the start of a connection and returns its length, or `None` if it is
 /// incomplete.
@@ -102,11 +89,13 @@ pub fn decode_preface(input: &[u8]) -> Result<Option<usize>, PrefaceError> {
 
 /// A fatal framing error: the connection must be closed. A server may report it in a final response
 /// with [`CONNECTION_ID`] and [`FrameError::code`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The length is below that of the smallest frame.
+    #[error("a frame length of {0} is too small for any frame")]
     TooShort(u32),
     /// The length is over the limit.
+    #[error("a frame length of {length} is over the limit of {limit}")]
     TooLong {
         /// The declared length, in bytes.
         length: u32,
@@ -114,10 +103,13 @@ pub enum FrameError {
         limit: usize,
     },
     /// The frame is corrupt, so its id is unreliable too.
+    #[error("frame checksum mismatch")]
     Checksum,
     /// A request carries [`CONNECTION_ID`].
+    #[error("request id {CONNECTION_ID} is reserved for the connection")]
     ReservedId,
     /// An intact response that this version cannot decode. Occurs only in clients.
+    #[error("invalid response: {0}")]
     Response(DecodeError),
 }
 
@@ -134,26 +126,6 @@ impl FrameError {
         }
     }
 }
-
-impl fmt::Display for FrameError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            FrameError::TooShort(length) => {
-                write!(f, "a frame length of {length} is too small for any frame")
-            }
-            FrameError::TooLong { length, limit } => {
-                write!(f, "a frame length of {length} is over the limit of {limit}")
-            }
-            FrameError::Checksum => f.write_str("frame checksum mismatch"),
-            FrameError::ReservedId => {
-                write!(f, "request id {CONNECTION_ID} is reserved for the connection")
-            }
-            FrameError::Response(error) => write!(f, "invalid response: {error}"),
-        }
-    }
-}
-
-impl std::error::Error for FrameError {}
 
 /// Returns the frame at the start of `input` without its checksum, or `None` if it is incomplete.
 /// The length field is checked against the bounds before waiting for the body.

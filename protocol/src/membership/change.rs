@@ -68,13 +68,16 @@ impl fmt::Display for Change {
 }
 
 /// Why a membership change is invalid.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     /// The id to be added is a member's.
+    #[error("member {0} exists already")]
     Exists(NodeId),
     /// The id to be added was once a member's.
+    #[error("node {0} was a member before, and an id is never used again: choose a new one")]
     Retired(NodeId),
     /// An address of the node to be added is this member's.
+    #[error("{address} is an address of member {by}")]
     Taken {
         /// The address.
         address: String,
@@ -82,47 +85,27 @@ pub enum ChangeError {
         by: NodeId,
     },
     /// The sole member has no peer address.
+    #[error(
+        "member {0} is a single node without a peer address, so no node can join it; restart it \
+         with --listen and --peer-listen, then try again"
+    )]
     Unreachable(NodeId),
     /// No member has this id.
+    #[error("there is no member {0}")]
     Unknown(NodeId),
     /// The member to be promoted is a voter.
+    #[error("member {0} is a voter already")]
     IsVoter(NodeId),
     /// The member to be demoted is a learner.
+    #[error("member {0} is a learner already")]
     IsLearner(NodeId),
     /// The change would leave no voter.
+    #[error("member {0} is the only voter: promote another one first")]
     LastVoter(NodeId),
     /// The list would break another rule.
+    #[error("{0}")]
     List(MembershipError),
 }
-
-impl fmt::Display for ChangeError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ChangeError::Exists(id) => write!(f, "member {id} exists already"),
-            ChangeError::Retired(id) => write!(
-                f,
-                "node {id} was a member before, and an id is never used again: choose a new one"
-            ),
-            ChangeError::Taken { address, by } => {
-                write!(f, "{address} is an address of member {by}")
-            }
-            ChangeError::Unreachable(id) => write!(
-                f,
-                "member {id} is a single node without a peer address, so no node can join it; \
-                 restart it with --listen and --peer-listen, then try again"
-            ),
-            ChangeError::Unknown(id) => write!(f, "there is no member {id}"),
-            ChangeError::IsVoter(id) => write!(f, "member {id} is a voter already"),
-            ChangeError::IsLearner(id) => write!(f, "member {id} is a learner already"),
-            ChangeError::LastVoter(id) => {
-                write!(f, "member {id} is the only voter: promote another one first")
-            }
-            ChangeError::List(error) => error.fmt(f),
-        }
-    }
-}
-
-impl std::error::Error for ChangeError {}
 
 impl MemberList {
     /// Returns the list after `change`.

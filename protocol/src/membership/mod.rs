@@ -106,64 +106,39 @@ pub(crate) fn is_address(text: &str) -> bool {
 }
 
 /// Why a member or member list is invalid.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MembershipError {
     /// Not of the form `ID=CLIENT/PEER`.
+    #[error("expected ID=CLIENT/PEER, such as 1=127.0.0.1:6381/127.0.0.1:7381")]
     Shape,
     /// Not of the form `add ID=CLIENT/PEER`, `remove ID`, `promote ID` or `demote ID`.
+    #[error("expected add ID=CLIENT/PEER, remove ID, promote ID or demote ID")]
     Change,
     /// An id that is not a number from 1 to 65535.
+    #[error("the id of a member is a number from 1 to 65535")]
     Id,
     /// A client or peer address of this member that is not `host:port`.
+    #[error(
+        "the addresses of member {0} must be host:port, in at most {ADDRESS_BYTES_MAX} printable \
+         ASCII characters"
+    )]
     Address(NodeId),
     /// This id appears twice.
+    #[error("member {0} is named twice")]
     DuplicateId(NodeId),
     /// Another member has the same peer address as this one.
+    #[error("member {0} has the peer address of another member")]
     DuplicatePeer(NodeId),
     /// This member has no peer address, and it is not alone.
+    #[error("member {0} needs a peer address, because the cluster has several members")]
     NoPeer(NodeId),
     /// No voter, or more than [`VOTERS_MAX`].
+    #[error("a cluster has 1 to {VOTERS_MAX} voters, not {0}")]
     Voters(usize),
     /// More than [`MEMBERS_MAX`] members.
+    #[error("a cluster has at most {MEMBERS_MAX} members, not {0}")]
     Members(usize),
 }
-
-impl fmt::Display for MembershipError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            MembershipError::Shape => {
-                f.write_str("expected ID=CLIENT/PEER, such as 1=127.0.0.1:6381/127.0.0.1:7381")
-            }
-            MembershipError::Change => {
-                f.write_str("expected add ID=CLIENT/PEER, remove ID, promote ID or demote ID")
-            }
-            MembershipError::Id => f.write_str("the id of a member is a number from 1 to 65535"),
-            MembershipError::Address(id) => write!(
-                f,
-                "the addresses of member {id} must be host:port, in at most {ADDRESS_BYTES_MAX} \
-                 printable ASCII characters"
-            ),
-            MembershipError::DuplicateId(id) => write!(f, "member {id} is named twice"),
-            MembershipError::DuplicatePeer(id) => {
-                write!(f, "member {id} has the peer address of another member")
-            }
-            MembershipError::NoPeer(id) => {
-                write!(
-                    f,
-                    "member {id} needs a peer address, because the cluster has several members"
-                )
-            }
-            MembershipError::Voters(count) => {
-                write!(f, "a cluster has 1 to {VOTERS_MAX} voters, not {count}")
-            }
-            MembershipError::Members(count) => {
-                write!(f, "a cluster has at most {MEMBERS_MAX} members, not {count}")
-            }
-        }
-    }
-}
-
-impl std::error::Error for MembershipError {}
 
 /// The members of a cluster, in ascending order of their ids: at least one voter, every id and
 /// every peer address once, and peer addresses wherever there is more than one member.

@@ -104,26 +104,15 @@ impl fmt::Display for LineError<'_> {
 impl std::error::Error for LineError<'_> {}
 
 /// Why nothing more can be read from a connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StreamError {
     /// The line is over this many bytes: answer with [`encode_stream_error`] and close.
+    #[error("the line is over the limit of {0} bytes; closing")]
     LineTooLong(usize),
     /// An HTTP request, sent by mistake or in a cross-protocol attack: close without a reply.
+    #[error("this is HTTP")]
     Http,
 }
-
-impl fmt::Display for StreamError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            StreamError::LineTooLong(limit) => {
-                write!(f, "the line is over the limit of {limit} bytes; closing")
-            }
-            StreamError::Http => f.write_str("this is HTTP"),
-        }
-    }
-}
-
-impl std::error::Error for StreamError {}
 
 /// A parsed line or its error, and the bytes consumed, including the line ending.
 pub type ParsedLine<'a> = (Result<Line<'a>, LineError<'a>>, usize);

@@ -8,8 +8,6 @@ mod fields;
 #[cfg(test)]
 mod tests;
 
-use std::fmt;
-
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Deserializer, Value, json};
@@ -24,16 +22,9 @@ pub trait Json: Serialize + DeserializeOwned + Default {}
 impl<M: Serialize + DeserializeOwned + Default> Json for M {}
 
 /// The reason that a body is not a valid request.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
 pub struct Error(String);
-
-impl fmt::Display for Error {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
-    }
-}
-
-impl std::error::Error for Error {}
 
 /// An error may quote the input, so its text is cut to this length.
 const ERROR_CHARACTERS_MAX: usize = 200;

@@ -1,6 +1,5 @@
 //! The `Disk` implementation for a real directory, guarded by a lock file.
 
-use std::fmt;
 use std::fs::{self, DirBuilder, File, Metadata, OpenOptions, TryLockError};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
@@ -34,14 +33,19 @@ enum Access {
 }
 
 /// An error opening a data directory.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum DiskError {
     /// Another process holds the lock.
+    #[error(
+        "data directory {directory} is in use by another process; stop that process, or use \
+         another directory with --data"
+    )]
     Locked {
         /// The directory.
         directory: PathBuf,
     },
     /// The directory cannot be created, opened or locked.
+    #[error("cannot {action} {path}: {source}; {}", advice(source))]
     Io {
         /// The failed operation, such as `"open"`.
         action: &'static str,
@@ -50,31 +54,6 @@ pub enum DiskError {
         /// The OS error.
         source: io::Error,
     },
-}
-
-impl fmt::Display for DiskError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            DiskError::Locked { directory } => write!(
-                f,
-                "data directory {} is in use by another process; stop that process, or use \
-                 another directory with --data",
-                directory.display()
-            ),
-            DiskError::Io { action, path, source } => {
-                write!(f, "cannot {action} {}: {source}; {}", path.display(), advice(source))
-            }
-        }
-    }
-}
-
-impl std::error::Error for DiskError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            DiskError::Locked { .. } => None,
-            DiskError::Io { source, .. } => Some(source),
-        }
-    }
 }
 
 impl FileDisk {

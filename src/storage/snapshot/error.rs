@@ -1,6 +1,5 @@
 //! Snapshot errors. Each message is one line that names the file and the remedy.
 
-use std::fmt;
 use std::io;
 use std::path::PathBuf;
 
@@ -10,9 +9,10 @@ use super::layout::{FORMAT_VERSION, Fault};
 use crate::disk::advice;
 
 /// An error writing or reading a snapshot. It does not affect other snapshots or the log.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     /// An I/O operation failed.
+    #[error("cannot {action} {path}: {source}; {}", advice(source))]
     Io {
         /// The failed operation, such as `"write"`.
         action: &'static str,
@@ -22,11 +22,19 @@ pub enum SnapshotError {
         source: io::Error,
     },
     /// The file is not a snapshot.
+    #[error(
+        "{path} is not a kvorum snapshot, or is truncated; check the path, or load a file of etcd \
+         or Redis with `kvorum import`"
+    )]
     NotSnapshot {
         /// The file.
         path: PathBuf,
     },
     /// The file is corrupt.
+    #[error(
+        "{path} is corrupt at offset {offset} (chunk {chunk}): {fault}; use another backup or \
+         snapshot. If it is in a node's data directory, the node can copy the data from its peers"
+    )]
     Corrupt {
         /// The file.
         path: PathBuf,
@@ -38,6 +46,7 @@ pub enum SnapshotError {
         fault: Fault,
     },
     /// The table of a backup of several groups is corrupt, or does not match the file.
+    #[error("{path}: {fault}; use another backup")]
     Table {
         /// The file.
         path: PathBuf,
@@ -45,6 +54,10 @@ pub enum SnapshotError {
         fault: &'static str,
     },
     /// The groups of a backup do not own each slot exactly once.
+    #[error(
+        "{path}: group {group} is missing or does not match the root's slot map; use another \
+         backup"
+    )]
     Ownership {
         /// The file.
         path: PathBuf,
@@ -52,6 +65,10 @@ pub enum SnapshotError {
         group: u32,
     },
     /// A file of another version of the format.
+    #[error(
+        "{path} has format version {found}, but this release reads versions up to \
+         {FORMAT_VERSION}; use the kvorum release that wrote it"
+    )]
     Version {
         /// The file.
         path: PathBuf,
@@ -59,6 +76,11 @@ pub enum SnapshotError {
         found: u32,
     },
     /// The snapshot belongs to another cluster.
+    #[error(
+        "{path} belongs to cluster {:016x}, not to {:016x}; move it out of the directory",
+        found.0,
+        expected.0
+    )]
     OtherCluster {
         /// The file.
         path: PathBuf,
@@ -68,6 +90,9 @@ pub enum SnapshotError {
         expected: ClusterId,
     },
     /// The snapshot's index differs from the one in its name or announced by its sender.
+    #[error(
+        "{path} is the snapshot at index {found}, not at {expected}; move it out of the directory"
+    )]
     OtherIndex {
         /// The file.
         path: PathBuf,
@@ -77,6 +102,10 @@ pub enum SnapshotError {
         expected: LogIndex,
     },
     /// A part of an incoming snapshot is not contiguous with the bytes received so far.
+    #[error(
+        "{path}: received a part at offset {found}, but expected offset {expected}; resend from \
+         there"
+    )]
     Gap {
         /// The file.
         path: PathBuf,
@@ -97,70 +126,5 @@ impl SnapshotError {
                 | SnapshotError::Corrupt { .. }
                 | SnapshotError::OtherIndex { .. }
         )
-    }
-}
-
-impl fmt::Display for SnapshotError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            SnapshotError::Io { action, path, source } => {
-                let advice = advice(source);
-                write!(f, "cannot {action} {}: {source}; {advice}", path.display())
-            }
-            SnapshotError::NotSnapshot { path } => {
-                let remedy = "check the path, or load a file of etcd or Redis with `kvorum import`";
-                write!(f, "{} is not a kvorum snapshot, or is truncated; {remedy}", path.display())
-            }
-            SnapshotError::Corrupt { path, chunk, offset, fault } => write!(
-                f,
-                "{} is corrupt at offset {offset} (chunk {chunk}): {fault}; use another backup \
-                 or snapshot. If it is in a node's data directory, the node can copy the data \
-                 from its peers",
-                path.display()
-            ),
-            SnapshotError::Table { path, fault } => {
-                write!(f, "{}: {fault}; use another backup", path.display())
-            }
-            SnapshotError::Ownership { path, group } => write!(
-                f,
-                "{}: group {group} is missing or does not match the root's slot map; use another \
-                 backup",
-                path.display()
-            ),
-            SnapshotError::Version { path, found } => write!(
-                f,
-                "{} has format version {found}, but this release reads versions up to \
-                 {FORMAT_VERSION}; use the kvorum release that wrote it",
-                path.display()
-            ),
-            SnapshotError::OtherCluster { path, found, expected } => write!(
-                f,
-                "{} belongs to cluster {:016x}, not to {:016x}; move it out of the directory",
-                path.display(),
-                found.0,
-                expected.0
-            ),
-            SnapshotError::OtherIndex { path, found, expected } => write!(
-                f,
-                "{} is the snapshot at index {found}, not at {expected}; move it out of the \
-                 directory",
-                path.display()
-            ),
-            SnapshotError::Gap { path, found, expected } => write!(
-                f,
-                "{}: received a part at offset {found}, but expected offset {expected}; resend \
-                 from there",
-                path.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for SnapshotError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            SnapshotError::Io { source, .. } => Some(source),
-            _ => None,
-        }
     }
 }

@@ -12,10 +12,11 @@ use super::state::Discontinuity;
 use crate::disk::advice;
 
 /// An error opening, writing or reading the log.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
 pub enum WalError {
     /// An I/O operation failed. This is fatal for the writer, because unsynced data may or may not
     /// be on disk.
+    #[error("cannot {action} {path}: {source}; {}{}", advice(source), restart_advice(action))]
     Io {
         /// The failed operation, such as `"sync"`.
         action: &'static str,
@@ -26,6 +27,7 @@ pub enum WalError {
     },
     /// The disk is full. The records stay staged, a partial write has no effect, and the write can
     /// be retried once there is space.
+    #[error("cannot allocate space for {path}: {source}; {}", advice(source))]
     NoSpace {
         /// The segment that could not be created or written.
         path: PathBuf,
@@ -34,18 +36,26 @@ pub enum WalError {
     },
     /// The active segment's path no longer refers to it: the file or its directory was removed or
     /// replaced.
+    #[error(
+        "data directory {} was removed or replaced while the node was running ({path} no longer \
+         exists), so new writes would be lost on exit; {LOST}",
+        path.parent().unwrap_or(path).display()
+    )]
     Lost {
         /// The segment.
         path: PathBuf,
     },
     /// The dump cannot be written to the output.
+    #[error("cannot write the output: {source}")]
     Output {
         /// The OS error.
         source: io::Error,
     },
     /// The writer stopped after an earlier fatal error.
+    #[error("the log was stopped by an earlier error")]
     Stopped,
     /// Durable data is corrupt.
+    #[error("{}; {}", self.finding(), self.remedy())]
     Corrupt {
         /// The segment.
         path: PathBuf,
@@ -59,6 +69,7 @@ pub enum WalError {
         fault: Fault,
     },
     /// A record has valid checksums but cannot be interpreted.
+    #[error("{}; {}", self.finding(), self.remedy())]
     InvalidRecord {
         /// The segment.
         path: PathBuf,
@@ -70,6 +81,11 @@ pub enum WalError {
         defect: RecordDefect,
     },
     /// A file of another version of the format.
+    #[error(
+        "{path} has format version {found}, but this release reads version {}; use the kvorum \
+         release that wrote it",
+        super::layout::FORMAT_VERSION
+    )]
     Version {
         /// The file.
         path: PathBuf,
@@ -77,6 +93,10 @@ pub enum WalError {
         found: u32,
     },
     /// The end of the log is damaged, so the node's latest vote and acknowledgements are unknown.
+    #[error(
+        "{path} is damaged at offset {offset} ({fault}) and cannot be repaired, because the \
+         node's last vote and acknowledged entries are not recorded after that offset; {REPLACE}"
+    )]
     EndLost {
         /// The last segment.
         path: PathBuf,
@@ -86,36 +106,52 @@ pub enum WalError {
         fault: Fault,
     },
     /// The file that describes a pending repair is corrupt.
+    #[error("{path}, the plan of an interrupted repair, is damaged; {REPLACE}")]
     PlanDamaged {
         /// The file.
         path: PathBuf,
     },
     /// The directory contains no log.
+    #[error("{directory}: not a kvorum data directory; check the path")]
     NoLog {
         /// The directory.
         directory: PathBuf,
     },
     /// A required file is missing.
+    #[error("{}; {}", self.finding(), self.remedy())]
     Missing {
         /// The file.
         path: PathBuf,
     },
     /// A file has a malformed segment name.
+    #[error(
+        "{path} has a malformed log segment name; restore its name if it is a segment, or else \
+         move it out of the directory"
+    )]
     MalformedName {
         /// The file.
         path: PathBuf,
     },
     /// The directory needs a later release.
+    #[error(
+        "{guard}: this release cannot read the cluster version of the directory; nothing was \
+         changed; start the release in that file's name, or a later one"
+    )]
     LaterRelease {
         /// The guard file, which names that release.
         guard: PathBuf,
     },
     /// The identity file is corrupt.
+    #[error("{path} is damaged; {REPLACE}")]
     IdentityDamaged {
         /// The file.
         path: PathBuf,
     },
     /// The directory belongs to another node.
+    #[error(
+        "{path} belongs to node {found}, not to node {expected}; start with --id {found}, or with \
+         another --data"
+    )]
     OtherNode {
         /// The identity file.
         path: PathBuf,
@@ -125,6 +161,12 @@ pub enum WalError {
         expected: NodeId,
     },
     /// The directory belongs to another cluster.
+    #[error(
+        "{path} belongs to cluster {:016x}, but the --member list identifies cluster {:016x}; \
+         pass the directory's initial member list, omit --member, or use another --data",
+        found.0,
+        expected.0
+    )]
     OtherCluster {
         /// The identity file.
         path: PathBuf,
@@ -134,6 +176,10 @@ pub enum WalError {
         expected: ClusterId,
     },
     /// A segment came from another directory.
+    #[error(
+        "{path} belongs to another data directory; move it out of this one, or restore the \
+         directory"
+    )]
     ForeignSegment {
         /// The segment.
         path: PathBuf,
@@ -186,7 +232,25 @@ pub enum RecordDefect {
     Replay(ReplayError),
 }
 
+fn restart_advice(action: &str) -> &'static str {
+    match action {
+        "write" | "sync" => ", then restart; data synced earlier is safe",
+        _ => "",
+    }
+}
+
 impl WalError {
+    /// Returns the remedy for a corrupt, invalid or missing part of the log.
+    fn remedy(&self) -> &'static str {
+        match self {
+            WalError::InvalidRecord { .. } if !self.is_damage() => {
+                "use the kvorum release that wrote it"
+            }
+            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => REPLACE,
+            _ => RESTORE,
+        }
+    }
+
     /// Returns whether the process must stop. Other errors can be retried later.
     #[must_use]
     pub fn is_fatal(&self) -> bool {
@@ -235,115 +299,6 @@ const LOST: &str = "move it back if it was moved; otherwise replace the node wit
 const REPLACE: &str = "restore this node's most recent data directory, or replace the node with a \
     new id (kvorum member remove, then kvorum member add); if no other member is left, run kvorum \
     restore to create a new cluster from the intact data";
-
-impl fmt::Display for WalError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            WalError::Io { action, path, source } => {
-                let after = match *action {
-                    "write" | "sync" => ", then restart; data synced earlier is safe",
-                    _ => "",
-                };
-                let advice = advice(source);
-                write!(f, "cannot {action} {}: {source}; {advice}{after}", path.display())
-            }
-            WalError::NoSpace { path, source } => {
-                let advice = advice(source);
-                write!(f, "cannot allocate space for {}: {source}; {advice}", path.display())
-            }
-            WalError::Lost { path } => {
-                let directory = path.parent().unwrap_or(path);
-                write!(
-                    f,
-                    "data directory {} was removed or replaced while the node was running ({} no \
-                     longer exists), so new writes would be lost on exit; {LOST}",
-                    directory.display(),
-                    path.display()
-                )
-            }
-            WalError::Output { source } => write!(f, "cannot write the output: {source}"),
-            WalError::Stopped => f.write_str("the log was stopped by an earlier error"),
-            WalError::Corrupt { .. } => write!(f, "{}; {RESTORE}", self.finding()),
-            WalError::InvalidRecord { .. } => {
-                let way =
-                    if self.is_damage() { RESTORE } else { "use the kvorum release that wrote it" };
-                write!(f, "{}; {way}", self.finding())
-            }
-            WalError::Version { path, found } => write!(
-                f,
-                "{} has format version {found}, but this release reads version {}; use the kvorum \
-                 release that wrote it",
-                path.display(),
-                super::layout::FORMAT_VERSION
-            ),
-            WalError::EndLost { path, offset, fault } => write!(
-                f,
-                "{} is damaged at offset {offset} ({fault}) and cannot be repaired, because the \
-                 node's last vote and acknowledged entries are not recorded after that offset; \
-                 {REPLACE}",
-                path.display()
-            ),
-            WalError::PlanDamaged { path } => write!(
-                f,
-                "{}, the plan of an interrupted repair, is damaged; {REPLACE}",
-                path.display()
-            ),
-            WalError::NoLog { directory } => {
-                write!(f, "{}: not a kvorum data directory; check the path", directory.display())
-            }
-            WalError::Missing { path } if path.ends_with(IDENTITY_NAME) => {
-                write!(f, "{}; {REPLACE}", self.finding())
-            }
-            WalError::Missing { .. } => write!(f, "{}; {RESTORE}", self.finding()),
-            WalError::LaterRelease { guard } => write!(
-                f,
-                "{}: this release cannot read the cluster version of the directory; nothing was \
-                 changed; start the release in that file's name, or a later one",
-                guard.display()
-            ),
-            WalError::MalformedName { path } => write!(
-                f,
-                "{} has a malformed log segment name; restore its name if it is a segment, or \
-                 else move it out of the directory",
-                path.display()
-            ),
-            WalError::IdentityDamaged { path } => {
-                write!(f, "{} is damaged; {REPLACE}", path.display())
-            }
-            WalError::OtherNode { path, found, expected } => write!(
-                f,
-                "{} belongs to node {found}, not to node {expected}; start with --id {found}, or \
-                 with another --data",
-                path.display()
-            ),
-            WalError::OtherCluster { path, found, expected } => write!(
-                f,
-                "{} belongs to cluster {:016x}, but the --member list identifies cluster {:016x}; \
-                 pass the directory's initial member list, omit --member, or use another --data",
-                path.display(),
-                found.0,
-                expected.0
-            ),
-            WalError::ForeignSegment { path } => write!(
-                f,
-                "{} belongs to another data directory; move it out of this one, or restore the \
-                 directory",
-                path.display()
-            ),
-        }
-    }
-}
-
-impl std::error::Error for WalError {
-    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
-        match self {
-            WalError::Io { source, .. }
-            | WalError::NoSpace { source, .. }
-            | WalError::Output { source } => Some(source),
-            _ => None,
-        }
-    }
-}
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

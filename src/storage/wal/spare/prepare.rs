@@ -1,6 +1,5 @@
 //! Creates a segment by zero-filling a new file or recycling a released segment.
 
-use std::fmt;
 use std::io;
 
 use crate::disk::{AlignedBuffer, Disk, DiskFile};
@@ -27,20 +26,12 @@ pub struct Released {
 }
 
 /// The free-space check failed, so no write was attempted.
-#[derive(Debug)]
+#[derive(Debug, thiserror::Error)]
+#[error("{free_bytes} bytes are free, {needed_bytes} are needed")]
 pub struct TooLittleSpace {
     free_bytes: u64,
     needed_bytes: u64,
 }
-
-impl fmt::Display for TooLittleSpace {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let TooLittleSpace { free_bytes, needed_bytes } = self;
-        write!(f, "{free_bytes} bytes are free, {needed_bytes} are needed")
-    }
-}
-
-impl std::error::Error for TooLittleSpace {}
 
 /// Durably creates the segment `sequence`, with a zeroed header block.
 pub fn prepare(
