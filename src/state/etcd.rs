@@ -40,10 +40,10 @@ impl State {
     #[must_use]
     pub fn index_etcd(&mut self) -> bool {
         let (mut names, mut leases) = (Vec::new(), Vec::new());
-        self.store.each(ETCD, |item| names.push(item.key()));
+        self.store.database(ETCD).each(|item| names.push(item.key()));
         // Each search passes over all items, which a cluster without etcd clients is spared.
         if !names.is_empty() {
-            self.store.each(LEASES, |item| leases.extend(etcd_id_of(item.key())));
+            self.store.database(LEASES).each(|item| leases.extend(etcd_id_of(item.key())));
         }
         let keyspace = Keyspace::load(self, names, leases);
         keyspace.map(|keyspace| self.store.etcd = keyspace).is_some()
@@ -52,7 +52,7 @@ impl State {
     /// Advances the etcd revision by `margin`, for a restore.
     pub fn advance_etcd_revision(&mut self, margin: u64) {
         let mut restore = Restore::default();
-        self.store.each(ETCD, |item| restore.read(item.key(), item.value()));
+        self.store.database(ETCD).each(|item| restore.read(item.key(), item.value()));
         if let Some(head) = restore.head(margin) {
             self.store.put(self.store.applied(), ETCD, Restore::HEAD, None, &head);
             assert!(self.index_etcd(), "only the head has changed");

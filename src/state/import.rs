@@ -29,7 +29,8 @@ const DEADLINE_FIELD: &[u8] = HELD_HASH_SUFFIX;
 
 /// Returns whether expired keys are held at `time`, which is not before the store's log time.
 pub fn is_holding(store: &Store, time: LogTimeMs) -> bool {
-    let record = store.has_items(SETTINGS).then(|| store.item(SETTINGS, IMPORT_RECORD)).flatten();
+    let record =
+        store.databases.has_items(SETTINGS).then(|| store.item(SETTINGS, IMPORT_RECORD)).flatten();
     record.and_then(Item::deadline).is_some_and(|deadline| deadline > time)
 }
 
@@ -37,7 +38,7 @@ pub fn is_holding(store: &Store, time: LogTimeMs) -> bool {
 #[inline(always)]
 pub fn is_following(store: &Store) -> bool {
     // The record is the only setting with a TTL.
-    store.count_with_expired(SETTINGS).1 > 0 && has_followed_position(store)
+    store.database(SETTINGS).count_with_expired().1 > 0 && has_followed_position(store)
 }
 
 #[inline(never)]
@@ -61,8 +62,8 @@ impl State {
     pub fn reported_count(&self, database: u8) -> KeyCount {
         let db_index = self.metadata.db_index(database);
         let (keys, with_deadline) = match is_holding(&self.store, self.store.time()) {
-            true => self.store.count_with_expired(db_index),
-            false => self.store.count(db_index),
+            true => self.store.database(db_index).count_with_expired(),
+            false => self.store.database(db_index).count(),
         };
         KeyCount { keys, with_deadline }
     }
@@ -72,7 +73,7 @@ impl KeyspaceWriter<'_> {
     /// Removes the recorded positions when a client other than an import replaces a database. An
     /// import that resumed from them would leave the keys before them missing.
     pub(super) fn invalidate_imports(&mut self) {
-        if self.store.suspended_at().is_none() && is_holding(self.store, self.store.time()) {
+        if self.store.clock.suspended_at().is_none() && is_holding(self.store, self.store.time()) {
             self.store.remove(SETTINGS, IMPORT_RECORD);
         }
     }
@@ -88,34 +89,36 @@ impl KeyspaceWriter<'_> {
             self.store.remove(SETTINGS, IMPORT_RECORD);
             return;
         }
-        self.store.suspend_expiry();
+        self.store.clock.suspend_expiry();
         let is_held = self.store.item(db_index, &name).is_some();
-        self.store.resume_expiry();
+        self.store.clock.resume_expiry();
         let Some(item) = self.store.item(db_index, key).filter(|_| !is_held) else { return };
         let Some(mut copy) = item.collection().map(|hash| hash.to_owned()) else { return };
         let deadline = item.deadline().map(|deadline| deadline.0.to_le_bytes());
         copy.hash_mut().insert(DEADLINE_FIELD, deadline.as_ref().map_or(&[], |it| it), None);
-        let (written, hash) = (item.version(), self.store.hash_in(db_index, &name));
+        let (written, hash) = (item.version(), self.store.table.hash_in(db_index, &name));
         let held = (db_index, &*name);
         self.store.put_collection(hash, self.version, held, Some(LONG_AGO), copy.as_ref());
         if self.metadata.rules().prunes_imports {
             // `IMPORT PRUNE` needs the version of the last write.
-            self.store.suspend_expiry();
-            self.store.set_created(self.version, db_index, &name, written);
-            self.store.resume_expiry();
+            self.store.clock.suspend_expiry();
+            self.store
+                .update_fields(self.version, db_index, &name, |fields| fields.created = written);
+            self.store.clock.resume_expiry();
         }
     }
 
     /// Replaces `key` with its held copy. Below cluster version 9, it does so in each database.
     pub(super) fn restore_held_hashes(&mut self, key: &[u8]) {
-        if self.store.first_deadline().is_none_or(|first| first > LONG_AGO) {
+        if self.store.deadlines.first().is_none_or(|first| first > LONG_AGO) {
             return;
         }
         let name = [key, HELD_HASH_SUFFIX].concat();
         let selected = self.db_index()..self.db_index() + 1;
         let databases = if self.metadata.rules().prunes_imports { selected } else { 0..DATABASES };
         for db_index in databases {
-            let item = self.store.has_items(db_index).then(|| self.store.item(db_index, &name));
+            let item =
+                self.store.databases.has_items(db_index).then(|| self.store.item(db_index, &name));
             let item = item.flatten().filter(|item| item.deadline() == Some(LONG_AGO));
             let Some(copy) = item.and_then(Item::collection).and_then(CollectionRef::hash) else {
                 continue;
@@ -125,7 +128,7 @@ impl KeyspaceWriter<'_> {
             let mut copy = CollectionRef::from(copy).to_owned();
             self.store.remove(db_index, &name);
             copy.hash_mut().remove(DEADLINE_FIELD);
-            let hash = self.store.hash_in(db_index, key);
+            let hash = self.store.table.hash_in(db_index, key);
             self.store.put_collection(hash, self.version, (db_index, key), deadline, copy.as_ref());
             self.has_written = true;
         }

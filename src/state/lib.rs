@@ -94,11 +94,9 @@ impl State {
         bounds: SessionBounds,
     ) -> State {
         let mut store = Store::new(secret);
-        if metadata.rules().has_commands {
-            store.keep_creation();
-        }
+        store.keeps_creation = metadata.rules().has_commands;
         State {
-            random: Cell::new(store.hash(b"chance").as_number()),
+            random: Cell::new(store.table.hash(b"chance").as_number()),
             store,
             sessions: Sessions::new(bounds),
             metadata,
@@ -121,7 +119,7 @@ impl State {
     /// The state hash, which is kept up to date with every change.
     #[must_use]
     pub fn hash(&self) -> u64 {
-        self.metadata.hash(digest::state(self.store.digest(), self.sessions.digest()))
+        self.metadata.hash(digest::state(self.store.databases.digest(), self.sessions.digest()))
     }
 
     /// Recomputes the state hash by scanning the whole state. It differs from [`hash`](State::hash)
@@ -151,10 +149,10 @@ impl State {
     #[inline]
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<(LogIndex, &[u8])> {
-        self.get_hashed(self.store.hash(key), key)
+        self.get_hashed(self.store.table.hash(key), key)
     }
 
-    /// Like `get`, with the key's [`Store::hash`] precomputed.
+    /// Like `get`, with the key's [`store::Table::hash`] precomputed.
     #[inline]
     #[must_use]
     pub fn get_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<(LogIndex, &[u8])> {
@@ -170,13 +168,13 @@ impl State {
         inject_bug!(self, EndsWithoutEntry && self.is_due(key), return None);
         let db_index = self.metadata.places[0];
         self.store.read(
-            if db_index == 0 { hash } else { self.store.hash_in(db_index, key) },
+            if db_index == 0 { hash } else { self.store.table.hash_in(db_index, key) },
             db_index,
             key,
         )
     }
 
-    /// Returns the item of a key in database 0, given the key's [`Store::hash`].
+    /// Returns the item of a key in database 0, given the key's [`store::Table::hash`].
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, key: &[u8]) -> Option<&Item> {

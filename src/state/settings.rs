@@ -9,7 +9,7 @@ use kvorum_protocol::resp::parse_integer;
 use crate::store::{Item, Store};
 
 fn item<'a>(store: &'a Store, name: &str) -> Option<&'a Item> {
-    store.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?
+    store.databases.has_items(SETTINGS).then(|| store.item(SETTINGS, name.as_bytes()))?
 }
 
 fn value<'a>(store: &'a Store, name: &str) -> Option<&'a [u8]> {

@@ -60,7 +60,7 @@ impl Prefetcher {
     /// Hashes a key in its database and queues it for prefetching.
     #[inline]
     pub(super) fn announce(&mut self, store: &Store, key: Option<(u8, &[u8])>) -> Option<KeyHash> {
-        let hash = key.map(|(database, key)| store.hash_in(database, key));
+        let hash = key.map(|(database, key)| store.table.hash_in(database, key));
         self.fresh[self.count] = hash;
         self.count += 1;
         if self.count == BURST {
@@ -71,8 +71,8 @@ impl Prefetcher {
 
     #[inline(never)]
     fn burst(&mut self, store: &Store) {
-        store.prefetch_lines(self.fresh.iter().flatten().copied());
-        store.prefetch(self.lined.iter().flatten().copied());
+        store.table.prefetch_lines(self.fresh.iter().flatten().copied());
+        store.table.prefetch(self.lined.iter().flatten().copied());
         (self.lined, self.count) = (std::mem::take(&mut self.fresh), 0);
     }
 
@@ -149,7 +149,7 @@ pub fn for_each_entry<'a, S>(
         }
         if prefetcher.has_elements && applied.is_multiple_of(BURST) {
             let upcoming = &ring[applied % LOOKAHEAD..][..BURST.min(decoded - applied)];
-            store.prefetch_elements(upcoming.iter().filter_map(Entry::element));
+            store.table.prefetch_elements(upcoming.iter().filter_map(Entry::element));
         }
         each(state, &ring[applied % LOOKAHEAD])?;
         applied += 1;

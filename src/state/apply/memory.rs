@@ -1,11 +1,11 @@
 //! The memory limit while an entry is applied.
 //!
 //! The leader cannot know how much a command such as COPY or EVAL will store. So it records its
-//! limit in each batch, and every node compares that with [`Store::data_bytes`] before it runs a
+//! limit in each batch, and every node compares that with [`data_bytes`] before it runs a
 //! command. Plain SETs are not compared: the leader has counted their size, and may have
 //! acknowledged them already.
 //!
-//! [`Store::data_bytes`]: crate::store::Store::data_bytes
+//! [`data_bytes`]: crate::store::Databases::data_bytes
 
 use std::collections::BTreeSet;
 
@@ -42,8 +42,9 @@ pub(super) fn refuses_growth(parts: &mut Parts<'_>, entry: &Entry<'_>) -> bool {
 
 #[inline]
 fn reached_limit(parts: &Parts<'_>, entry: &Entry<'_>) -> Option<(WhenFull, u64)> {
-    let is_reached =
-        |limit| parts.metadata.rules().checks_memory_on_apply && parts.store.data_bytes() >= limit;
+    let is_reached = |limit| {
+        parts.metadata.rules().checks_memory_on_apply && parts.store.databases.data_bytes() >= limit
+    };
     entry.memory_limit.get().filter(|(_, limit)| is_reached(*limit))
 }
 
@@ -57,7 +58,7 @@ fn refuses_at_limit(
     if need > MemoryNeed::None && when_full != WhenFull::Refuse {
         evict(parts, entry, when_full, limit - limit / FREED_PART);
     }
-    parts.store.is_full = parts.store.data_bytes() >= limit;
+    parts.store.is_full = parts.store.databases.data_bytes() >= limit;
     parts.store.is_full && need == MemoryNeed::Always
 }
 
@@ -75,7 +76,10 @@ fn evict(parts: &mut Parts<'_>, entry: &Entry<'_>, when_full: WhenFull, target_b
         WhenFull::EvictVolatile => item.deadline().map(|deadline| deadline.0),
         WhenFull::EvictAny | WhenFull::Refuse => Some(item.version().0),
     };
-    let victims = parts.store.lowest_ranked(parts.store.data_bytes() - target_bytes + 1, rank);
+    let victims = parts
+        .store
+        .eviction()
+        .lowest_ranked(parts.store.databases.data_bytes() - target_bytes + 1, rank);
     let owned = |item: &Item| (item.database(), item.version(), item.key().to_vec());
     for (database, version, key) in victims.into_iter().map(owned).collect::<Vec<_>>() {
         remove(parts, entry.index, Reason::Evicted, &Removed { database, version, key: &key });

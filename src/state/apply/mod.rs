@@ -35,8 +35,8 @@ use ahead::{LOOKAHEAD, Prefetcher};
 /// outcome is meaningless while [`State::slice`] is midway.
 #[inline(always)]
 pub fn apply(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
-    state.store.advance(entry.index, time);
-    if state.store.has_expired_fields(state.store.time()) && !state.slice.is_midway() {
+    state.store.clock.advance(entry.index, time);
+    if state.store.field_expiry.has_expired(state.store.time()) && !state.slice.is_midway() {
         return execute_after_field_expiry(state, time, entry);
     }
     execute(state, time, entry)
@@ -218,7 +218,7 @@ impl<'a> Parts<'a> {
     /// Passes the locks that the entry has freed to their waiters, once the entry is complete.
     #[inline]
     fn hand_over_locks(&mut self, index: LogIndex) {
-        if self.store.has_vacated() && !self.slice.is_midway() {
+        if self.store.leases.has_vacated() && !self.slice.is_midway() {
             self.writer(index).hand_over();
         }
     }
@@ -310,7 +310,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             let upgrades_locks =
                 !parts.metadata.rules().protects_locks && Rules::of(version).protects_locks;
             parts.metadata.version = parts.metadata.version.max(version);
-            parts.store.keep_creation();
+            parts.store.keeps_creation = true;
             parts.store.rekey(HashSecret(u128::from_le_bytes(*secret)));
             if upgrades_locks {
                 parts.writer(index).upgrade_locks();
@@ -324,7 +324,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 
 /// Applies the first entry of a term. The cluster may have had no leader since the entry before.
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
-    let since = parts.store.previous_time();
+    let since = parts.store.clock.previous_time();
     parts.writer(index).record_outage(since);
     parts.writer(index).lift_fence();
     Applied::Nothing
@@ -353,11 +353,11 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
     let evicts_any = !parts.metadata.rules().rechecks_evictions;
     let has_gone = parts.store.remove_if(db_index, key, |store, item| {
         item.version() == version
-            && !store.is_frozen(db_index, key)
+            && !store.slots.is_frozen(db_index, key)
             && match reason {
                 // An import may have started after the leader selected the key.
-                Reason::Ended => store.is_due(item) && !is_holding(store, store.time()),
-                Reason::Evicted => evicts_any || store.is_evictable(item),
+                Reason::Ended => store.clock.is_due(item) && !is_holding(store, store.time()),
+                Reason::Evicted => evicts_any || store.eviction().is_evictable(item),
             }
     });
     if !has_gone {

@@ -1,17 +1,17 @@
 //! Checks that the group of a sharded store owns the keys of an entry. The leader has checked that
 //! too, but a move may have been committed between then and the entry.
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::Request;
 
 use super::{Entry, Parts};
 use crate::outcome::Applied;
 use crate::shards::{Route, route};
-use kvorum_crash::inject_bug;
 
 /// Returns the outcome of an entry that this group must not execute.
 #[inline(always)]
 pub(super) fn refusal(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
-    if parts.store.is_sharded() { check(parts, entry) } else { None }
+    if parts.store.slots.is_sharded() { check(parts, entry) } else { None }
 }
 
 #[inline(never)]

@@ -74,7 +74,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// Records an event for watchers: a new string, or the removal that the store has just made.
     fn note(&mut self, database: u8, what: What<'_>) {
         let is_removal = matches!(what, What::Deleted(_) | What::Expired(_) | What::Evicted(_));
-        self.note_typed(database, what, self.store.removed_kind().filter(|_| is_removal));
+        self.note_typed(database, what, self.store.removed_kind.filter(|_| is_removal));
     }
 
     /// Records an event about a string or a collection. Internal databases cannot be watched.
@@ -95,7 +95,7 @@ impl<'a> KeyspaceWriter<'a> {
         let time = self.store.time();
         while let Some((db_index, key)) = self.store.take_hash_with_expired_fields() {
             self.hold_hash(db_index, &key);
-            let (hash, name) = (self.store.hash_in(db_index, &key), (db_index, &*key));
+            let (hash, name) = (self.store.table.hash_in(db_index, &key), (db_index, &*key));
             let mut expire = |fields: &mut Collection| _ = fields.hash_mut().remove_expired(time.0);
             let exists =
                 self.store.update_collection(hash, self.version, name, Kind::Hash, &mut expire);
@@ -197,7 +197,7 @@ impl<'a> KeyspaceWriter<'a> {
 
 impl Keyspace for KeyspaceWriter<'_> {
     fn time(&self) -> LogTimeMs {
-        self.store.suspended_at().unwrap_or(self.store.time())
+        self.store.clock.suspended_at().unwrap_or(self.store.time())
     }
 
     fn expiry_time(&self) -> LogTimeMs {
@@ -240,7 +240,8 @@ impl Keyspace for KeyspaceWriter<'_> {
         each: &mut dyn FnMut(&[u8], &Found<'_>),
     ) -> Option<u64> {
         let mut items = Vec::new();
-        let next = self.store.scan(self.db_index(), cursor, count, |item| items.push(item));
+        let next =
+            self.store.database(self.db_index()).scan(cursor, count, |item| items.push(item));
         items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
         items.iter().for_each(|item| each(item.key(), &found(item)));
         next
@@ -257,14 +258,14 @@ impl Keyspace for KeyspaceWriter<'_> {
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
         let mut keys = Vec::new();
-        self.store.each(self.db_index(), |item| keys.push(item.key()));
+        self.store.database(self.db_index()).each(|item| keys.push(item.key()));
         keys.sort_unstable();
         keys.into_iter().for_each(each);
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
         let mut first: Option<&[u8]> = None;
-        self.store.each(self.db_index(), |item| {
+        self.store.database(self.db_index()).each(|item| {
             if first.is_none_or(|first| item.key() < first) {
                 first = Some(item.key());
             }
@@ -294,7 +295,7 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {
-        self.store.is_sharded().then_some(&*self.store)
+        self.store.slots.is_sharded().then_some(&*self.store)
     }
 
     fn key_set(&self) -> u8 {
@@ -405,7 +406,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn has_locks(&self, database: u8) -> bool {
-        self.store.locks_at(self.metadata.db_index(database)).next().is_some()
+        self.store.leases.locks_at(self.metadata.db_index(database)).next().is_some()
     }
 
     fn is_notified(&self, class: Class) -> bool {
@@ -427,7 +428,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
 
     fn publish(&mut self, channel: &[u8], message: &[u8], is_sharded: bool) {
         self.history.note_message(self.version, channel, message, is_sharded);
-        if !is_sharded && self.store.is_sharded() {
+        if !is_sharded && self.store.slots.is_sharded() {
             self.store.published.note(self.version, channel, message);
         }
     }
@@ -441,7 +442,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn is_read_only(&self) -> bool {
-        self.store.suspended_at().is_none() && is_read_only(self.store, self.metadata.version)
+        self.store.clock.suspended_at().is_none() && is_read_only(self.store, self.metadata.version)
     }
 
     fn reload_settings(&mut self) {
@@ -451,11 +452,11 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn suspend_expiry(&mut self) {
-        self.store.suspend_expiry();
+        self.store.clock.suspend_expiry();
     }
 
     fn resume_expiry(&mut self) {
-        self.store.resume_expiry();
+        self.store.clock.resume_expiry();
         self.expire_fields();
     }
 
@@ -464,7 +465,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn leases(&mut self) -> Option<&mut dyn Leases> {
-        self.store.suspended_at().is_none().then_some(self)
+        self.store.clock.suspended_at().is_none().then_some(self)
     }
 
     fn evaluate_mut(&mut self, script: &Script<'_>, reply: &mut Vec<u8>) -> bool {

@@ -46,7 +46,7 @@ pub(super) fn hash_of(
 ) -> KeyHash {
     match (announced, db_index) {
         (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => hash,
-        _ => store.hash_in(db_index, key),
+        _ => store.table.hash_in(db_index, key),
     }
 }
 
@@ -107,7 +107,7 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn count(&self, database: u8) -> KeyCount {
-        let (keys, with_deadline) = self.store.count(self.metadata.db_index(database));
+        let (keys, with_deadline) = self.store.database(self.metadata.db_index(database)).count();
         KeyCount { keys, with_deadline }
     }
 
@@ -117,7 +117,9 @@ impl Keyspace for KeyspaceReader<'_> {
         count: usize,
         each: &mut dyn FnMut(&[u8], &Found<'_>),
     ) -> Option<u64> {
-        self.store.scan(self.db_index(), cursor, count, |item| each(item.key(), &found(item)))
+        self.store
+            .database(self.db_index())
+            .scan(cursor, count, |item| each(item.key(), &found(item)))
     }
 
     fn range(
@@ -126,15 +128,17 @@ impl Keyspace for KeyspaceReader<'_> {
         after: Option<&[u8]>,
         each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
     ) {
-        self.store.range(self.db_index(), prefix, after, |item| each(item.key(), &found(item)));
+        self.store
+            .database(self.db_index())
+            .range(prefix, after, |item| each(item.key(), &found(item)));
     }
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
-        self.store.each(self.db_index(), |item| each(item.key()));
+        self.store.database(self.db_index()).each(|item| each(item.key()));
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {
-        self.store.any(self.db_index(), self.random()).map(|item| item.key().into())
+        self.store.database(self.db_index()).any(self.random()).map(|item| item.key().into())
     }
 
     fn random(&self) -> u64 {
@@ -144,7 +148,7 @@ impl Keyspace for KeyspaceReader<'_> {
     fn usage(&self, key: &[u8]) -> Option<KeyUsage> {
         // The views of a log entry have no random number generator.
         self.random?;
-        self.store.usage_of(self.store.item(self.db_index(), key)?)
+        self.store.eviction().usage_of(self.store.item(self.db_index(), key)?)
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
@@ -176,7 +180,7 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {
-        self.store.is_sharded().then_some(self.store)
+        self.store.slots.is_sharded().then_some(self.store)
     }
 
     fn key_set(&self) -> u8 {

@@ -24,7 +24,7 @@ impl KeyspaceWriter<'_> {
         self.revoke_stale_holder(lock.db_index, key);
         self.has_written = true;
         let is_free = self.store.item(lock.db_index, key).is_none()
-            && self.store.next_waiting(lock.db_index, key).is_none();
+            && self.store.leases.next_waiting(lock.db_index, key).is_none();
         if is_free {
             self.acquire(id, lock);
         } else {
@@ -35,16 +35,16 @@ impl KeyspaceWriter<'_> {
 
     /// Gives the locks whose key this entry has removed to their first waiters.
     pub fn hand_over(&mut self) {
-        while self.store.has_vacated() {
-            for name in self.store.take_vacated() {
+        while self.store.leases.has_vacated() {
+            for name in self.store.leases.take_vacated() {
                 let (db_index, key) = (name[0], &name[1..]);
                 // The source of a move hands its locks over, and sends the result.
-                if !self.store.shows(key) {
+                if !self.store.slots.shows(key) {
                     continue;
                 }
                 self.revoke_stale_holder(db_index, key);
                 if self.store.item(db_index, key).is_none()
-                    && let Some(id) = self.store.next_waiting(db_index, key)
+                    && let Some(id) = self.store.leases.next_waiting(db_index, key)
                 {
                     let lock = self.store.lease(id).and_then(|item| terms(item).lock);
                     let value = lock.expect("a waiter names its lock").value.to_vec();
@@ -56,7 +56,7 @@ impl KeyspaceWriter<'_> {
 
     /// Revokes the lease that holds a lock if the key it created no longer exists.
     fn revoke_stale_holder(&mut self, db_index: u8, key: &[u8]) {
-        let Some(id) = self.store.holder(db_index, key) else { return };
+        let Some(id) = self.store.leases.holder(db_index, key) else { return };
         let token = self.store.lease(id).map(|lease| terms(lease).token);
         let item = self.store.item(db_index, key).filter(|item| item.lease() == Some(id));
         if item.map(|item| item.created()) != token {
@@ -86,7 +86,7 @@ impl KeyspaceWriter<'_> {
         if !self.metadata.rules().protects_locks || places[0] == places[1] {
             return;
         }
-        let locks = places.into_iter().flat_map(|db_index| self.store.locks_at(db_index));
+        let locks = places.into_iter().flat_map(|db_index| self.store.leases.locks_at(db_index));
         let (keys, ids): (BTreeSet<Box<[u8]>>, Vec<LogIndex>) =
             locks.map(|(key, id)| (key.into(), id)).unzip();
         let other = |db_index| if db_index == places[0] { places[1] } else { places[0] };
@@ -105,14 +105,14 @@ impl KeyspaceWriter<'_> {
     /// Writes the name of its lock into each holder's lease when cluster version 4 begins. Older
     /// versions identify the lock only as the leased key that the token's entry created.
     pub fn upgrade_locks(&mut self) {
-        let leases = self.store.due_leases(LogTimeMs(u64::MAX));
+        let leases = self.store.expiry().due_leases(LogTimeMs(u64::MAX));
         let holders = leases.filter(|lease| terms(lease).is_holder());
         let locks = holders.filter_map(|lease| {
             let (id, token) = (id_of(lease.key())?, terms(lease).token);
             let is_lock = |(db_index, key): &(u8, Box<[u8]>)| {
                 self.store.item(*db_index, key).is_some_and(|item| item.created() == token)
             };
-            Some((id, self.store.lease_keys(id).into_iter().find(is_lock)?))
+            Some((id, self.store.leased_keys().of(id).into_iter().find(is_lock)?))
         });
         for (id, (db_index, key)) in locks.collect::<Vec<_>>() {
             let lock = Some(Lock { db_index, key: &key, value: b"" });

@@ -68,7 +68,7 @@ pub fn look(store: &Store, id: LogIndex, time: LogTimeMs) -> Option<Lease<'_>> {
         ttl_ms: terms.ttl_ms,
         token: terms.token,
         left_ms: end.0.saturating_sub(time.0),
-        keys: store.lease_key_count(id),
+        keys: store.leased_keys().count(id),
         waits_for: terms.lock.filter(|_| !terms.is_holder()).map(|lock| lock.key),
     })
 }
@@ -81,14 +81,14 @@ pub fn owner(store: &Store, id: LogIndex) -> Option<LeaseOwner<'_>> {
 /// Returns the keys of a lease, and the key that it waits for.
 pub fn keys(store: &Store, id: LogIndex) -> Vec<Box<[u8]>> {
     let lock = store.lease(id).and_then(|item| terms(item).lock);
-    let attached = store.lease_keys(id).into_iter().map(|(_, key)| key);
+    let attached = store.leased_keys().of(id).into_iter().map(|(_, key)| key);
     attached.chain(lock.map(|lock| lock.key.into())).collect()
 }
 
 impl KeyspaceWriter<'_> {
     /// Records that no lease could be renewed from `since` until this entry.
     pub fn record_outage(&mut self, since: LogTimeMs) {
-        if !self.store.has_leases() {
+        if !self.store.databases.has_leases() {
             return;
         }
         let (time, mut outages) = (self.store.time(), outages(self.store));
@@ -111,7 +111,7 @@ impl KeyspaceWriter<'_> {
             self.record_outage(since);
         }
         let item = self.store.item(LEASES, named.key).filter(|_| named.key != OUTAGES);
-        let Some(item) = item.filter(|_| !self.store.is_frozen(LEASES, named.key)) else {
+        let Some(item) = item.filter(|_| !self.store.slots.is_frozen(LEASES, named.key)) else {
             return 0;
         };
         let (end, terms) = expiry(self.store, item);
@@ -130,7 +130,7 @@ impl KeyspaceWriter<'_> {
     /// Removes a lease and its keys, and returns the number of keys.
     fn end_lease(&mut self, id: LogIndex, has_expired: bool) -> usize {
         self.store.remove(LEASES, &id.0.to_be_bytes());
-        let keys = self.store.lease_keys(id);
+        let keys = self.store.leased_keys().of(id);
         for (db_index, key) in &keys {
             self.store.remove(*db_index, key);
             if self.store.take_lapse() || has_expired {
@@ -207,11 +207,11 @@ impl Leases for KeyspaceWriter<'_> {
     }
 
     fn has_capacity(&self, id: LogIndex, keys: usize) -> bool {
-        self.store.lease_has_capacity(id, keys)
+        self.store.leased_keys().has_capacity(id, keys)
     }
 
     fn holder(&self, key: &[u8]) -> Option<LogIndex> {
-        self.store.holder_of(self.store.item(self.db_index(), key)?)
+        self.store.leases.holder_of(self.store.item(self.db_index(), key)?)
     }
 
     fn attach(&mut self, id: LogIndex, key: &[u8]) -> bool {

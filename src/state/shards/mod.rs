@@ -55,7 +55,7 @@ const ONLY_ROOT: &str = "only group 1 schedules moves and removes groups";
 /// Whether a cluster has data, and therefore cannot join a store.
 pub fn holds_data(store: &Store) -> bool {
     store.keys() > 0
-        || store.counts_leases()
+        || store.leases.has_any()
         || store.etcd.is_used()
         || is_holding(store, store.time())
 }
@@ -74,7 +74,8 @@ impl KeyspaceWriter<'_> {
             None if extra.step.is_none() => return refused(MALFORMED),
             step => step,
         };
-        let record = self.store.record().filter(|it| (it.map.store, it.map.own) == (store, to));
+        let record =
+            self.store.slots.record().filter(|it| (it.map.store, it.map.own) == (store, to));
         let Some(mut record) = record.cloned() else {
             return refused(format!("this cluster is not group {to} of the sender's store"));
         };
@@ -142,9 +143,11 @@ impl KeyspaceWriter<'_> {
 
     /// Changes the extension of the stored record.
     fn amend_extension(&mut self, change: impl FnOnce(&mut Extension)) {
-        let mut extension = self.store.extension().clone();
+        let mut extension = self.store.slots.extension().clone();
         change(&mut extension);
-        if let Some(record) = self.store.record().filter(|_| extension != *self.store.extension()) {
+        if let Some(record) =
+            self.store.slots.record().filter(|_| extension != *self.store.slots.extension())
+        {
             self.store.put_record(self.version, record.clone(), extension);
         }
     }
@@ -153,7 +156,7 @@ impl KeyspaceWriter<'_> {
         if record.encoded_len() > RECORD_BYTES_MAX {
             return refused(format!("the map is over the limit of {RECORD_BYTES_MAX} bytes"));
         }
-        self.store.put_record(self.version, record, self.store.extension().clone());
+        self.store.put_record(self.version, record, self.store.slots.extension().clone());
         Ok(Vec::new())
     }
 
@@ -162,7 +165,7 @@ impl KeyspaceWriter<'_> {
     }
 
     fn join(&mut self, Invitation { map, secret }: Invitation) -> Stepped {
-        if let Some(own) = self.store.record().map(|record| &record.map) {
+        if let Some(own) = self.store.slots.record().map(|record| &record.map) {
             return match (own.store == map.store, own.own) {
                 (true, number) if number == map.own => Ok(Vec::new()),
                 (true, number) => refused(format!("the cluster is already group {number}")),
@@ -228,9 +231,9 @@ impl KeyspaceWriter<'_> {
         }
         // The search passes over the whole table.
         let names: BTreeSet<&[u8]> = users.iter().map(|user| &user.name[..]).collect();
-        if self.store.count(USERS).0 > names.len() {
+        if self.store.database(USERS).count().0 > names.len() {
             let mut all: Vec<Box<[u8]>> = Vec::new();
-            self.store.each(USERS, |item| all.push(item.key().into()));
+            self.store.database(USERS).each(|item| all.push(item.key().into()));
             for name in all.iter().filter(|name| !names.contains(&name[..])) {
                 self.store.remove(USERS, name);
             }

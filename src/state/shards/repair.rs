@@ -6,6 +6,7 @@
 //! until the target confirms it, and the keys until the outcome is known.
 
 use kvorum_commands::keyspace::Leases as _;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::shards::{
     Attempt, Map, Message as _, MoveState, Phase, ROOT, Record, SlotSet, StepError, Verdict,
 };
@@ -16,7 +17,6 @@ use super::{EPOCH_END, MALFORMED, Stepped, refused};
 use crate::keyspace::KeyspaceWriter;
 use crate::shards::extension::{BACKUP_SOURCE, HeldCopy, is_complete};
 use crate::store::SlotState;
-use kvorum_crash::inject_bug;
 
 const PURGING: &str = "it is deleting the keys of an unfinished move";
 
@@ -81,7 +81,7 @@ impl KeyspaceWriter<'_> {
     /// Takes the slots that a source has given, according to `other`, before it was removed.
     pub(super) fn take_orphaned_copies(&mut self, record: &mut Record, other: &Map) {
         let own = record.map.own;
-        for copy in self.store.extension().copies.clone() {
+        for copy in self.store.slots.extension().copies.clone() {
             let is_given = other.claims.iter().any(|it| (it.group, it.epoch) == (own, copy.number));
             let is_orphaned = is_complete(&record.map) && record.map.removed.contains(&copy.peer);
             if copy.is_arrival && is_given && is_orphaned {
@@ -93,7 +93,7 @@ impl KeyspaceWriter<'_> {
 
     /// Renews the leases of slots that no group has served for an unknown time.
     pub(super) fn renew_leases(&mut self, slots: &SlotSet) {
-        self.store.leases_in(slots).into_iter().for_each(|id| _ = self.renew(id));
+        self.store.leases.in_slots(slots).into_iter().for_each(|id| _ = self.renew(id));
     }
 
     fn release_outdated(&mut self, map: &Map) {
@@ -165,18 +165,18 @@ impl KeyspaceWriter<'_> {
         let is_from_backup = record.arrival.as_ref().is_some_and(|it| it.source == BACKUP_SOURCE);
         if is_from_backup && record.last_attempt.number != changes.epoch() {
             // The command that has sent these keys was interrupted.
-            let stored = self.store.record().cloned().unwrap_or_default();
+            let stored = self.store.slots.record().cloned().unwrap_or_default();
             self.save(Record { arrival: None, ..stored })?;
             return Err(StepError::Retry(PURGING.into()));
         }
         let refill = record.arrival.take_if(|_| is_from_backup);
         let is_refilled = |slot| refill.as_ref().is_some_and(|it| it.slots.contains(slot));
-        let is_partial = |slot: &u16| match self.store.slot_state(*slot) {
+        let is_partial = |slot: &u16| match self.store.slots.state(*slot) {
             SlotState::Foreign => true,
             _ => record.arrival.as_ref().is_some_and(|it| it.slots.contains(*slot)),
         };
         let partial =
-            self.store.totals(gained.iter().filter(|it| !is_refilled(*it) && is_partial(it)));
+            self.store.slots.totals(gained.iter().filter(|it| !is_refilled(*it) && is_partial(it)));
         if partial.keys + partial.leases > 0 {
             return Err(StepError::Retry(PURGING.into()));
         }

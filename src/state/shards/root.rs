@@ -34,7 +34,7 @@ pub(super) fn fail(order: &mut Move, cause: &str) {
 
 impl KeyspaceWriter<'_> {
     pub(super) fn reserve(&mut self, proposal: Invitation) -> Stepped {
-        let mut record = match (self.store.record(), &proposal.map.groups[..]) {
+        let mut record = match (self.store.slots.record(), &proposal.map.groups[..]) {
             (Some(record), _) => record.clone(),
             (None, [root]) if proposal.secret.len() >= SECRET_BYTES_MIN => Record {
                 map: Map::new(proposal.map.store, root.clone()),
@@ -99,7 +99,7 @@ impl KeyspaceWriter<'_> {
     /// Whether later moves of its groups must wait for a move. A target below cluster version 9
     /// cannot set a cancelled move aside, and would drop keys that it may have been given.
     fn is_blocking(&self, order: &Move) -> bool {
-        let upgraded = &self.store.extension().upgraded;
+        let upgraded = &self.store.slots.extension().upgraded;
         let can_wait =
             self.is_extended() && order.target == ROOT || upgraded.contains(&order.target);
         order.is_open() && !(can_wait && order.state() == MoveState::Cancelling)
@@ -172,7 +172,7 @@ impl KeyspaceWriter<'_> {
             waiting.for_each(|it| fail(it, "an earlier move of the plan has failed"));
             return;
         }
-        if self.is_extended() && order.target == ROOT && self.store.awaits_any(&order.slots) {
+        if self.is_extended() && order.target == ROOT && self.store.slots.awaits_any(&order.slots) {
             // The source has set the cancelled move aside. It ends with its `Take`.
             return;
         }

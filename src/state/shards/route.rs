@@ -41,9 +41,12 @@ pub fn route(
 #[inline]
 fn route_of(store: &Store, target: Target, writes: bool) -> Route {
     let Target::Slot(slot) = target else {
-        return store.record().map_or(Route::Serve, |record| route_in_group(store, record, target));
+        return store
+            .slots
+            .record()
+            .map_or(Route::Serve, |record| route_in_group(store, record, target));
     };
-    match store.slot_state(slot) {
+    match store.slots.state(slot) {
         SlotState::Fenced if writes => Route::Fenced,
         // The target serves no write before the entry that ends the fence is committed here.
         SlotState::Served | SlotState::Fenced => Route::Serve,
@@ -55,7 +58,7 @@ fn route_of(store: &Store, target: Target, writes: bool) -> Route {
 #[cold]
 fn route_in_group(store: &Store, record: &Record, target: Target) -> Route {
     let Record { map, departure, arrival, .. } = record;
-    let awaits_outcome = store.extension().awaits_outcome();
+    let awaits_outcome = store.slots.extension().awaits_outcome();
     let is_handing_over = departure.as_ref().is_some_and(|it| it.phase() == Phase::Fenced)
         || arrival.as_ref().is_some_and(|it| it.is_ready);
     let has_others = map.groups.iter().any(|group| group.number != map.own);
@@ -80,16 +83,16 @@ fn route_in_group(store: &Store, record: &Record, target: Target) -> Route {
 
 impl ShardGroup for Store {
     fn map(&self) -> &Map {
-        &self.record().expect("only a sharded store is used as a group").map
+        &self.slots.record().expect("only a sharded store is used as a group").map
     }
 
     fn usage(&self) -> Option<SlotUsage> {
-        if self.is_counting() {
+        if self.slots.is_counting() {
             return None;
         }
         let slots = self.map().slots_of(self.map().own);
-        let totals = slots.iter().map(|slot| self.totals(std::iter::once(slot))).collect();
-        Some(SlotUsage { slots, totals, pinned: self.pinned_slots() })
+        let totals = slots.iter().map(|slot| self.slots.totals(std::iter::once(slot))).collect();
+        Some(SlotUsage { slots, totals, pinned: self.leased_keys().pinned_slots() })
     }
 
     fn serves(&self, target: Target, writes: bool) -> bool {

@@ -24,7 +24,8 @@ impl KeyspaceWriter<'_> {
     /// root then replaces it.
     pub(super) fn merge_map(&mut self, record: &mut Record, other: &Map) {
         record.map.merge(other);
-        let before = self.store.record().filter(|it| it.map.own == ROOT && self.is_extended());
+        let before =
+            self.store.slots.record().filter(|it| it.map.own == ROOT && self.is_extended());
         if before.is_some_and(|before| has_shrunk(&before.map, &record.map)) {
             self.amend_extension(|it| it.is_rotation_due = true);
         }
@@ -40,7 +41,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn get_secret(&self, record: Record) -> Vec<u8> {
-        let version = self.store.extension().secret_version;
+        let version = self.store.slots.extension().secret_version;
         Secret { version, text: record.secret }.encode_to_vec()
     }
 
@@ -48,7 +49,7 @@ impl KeyspaceWriter<'_> {
         if secret.text.len() < SECRET_BYTES_MIN {
             return refused(MALFORMED);
         }
-        if secret.version < self.store.extension().secret_version {
+        if secret.version < self.store.slots.extension().secret_version {
             return Ok(Vec::new());
         }
         let former = std::mem::replace(&mut record.secret, secret.text);
@@ -66,7 +67,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn forget_secrets(&mut self, version: u64) {
-        if version == self.store.extension().secret_version {
+        if version == self.store.slots.extension().secret_version {
             self.amend_extension(|it| {
                 it.former_secrets.clear();
                 it.confirmed_secret_version = version;

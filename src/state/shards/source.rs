@@ -44,7 +44,7 @@ impl KeyspaceWriter<'_> {
         }
         self.make_way(record, number);
         // The root counts a cancelled move as done once it is committed, which precedes `Take`.
-        if !is_cancelled && self.is_extended() && self.store.awaits_any(&order.slots) {
+        if !is_cancelled && self.is_extended() && self.store.slots.awaits_any(&order.slots) {
             return Err(StepError::Retry("it has yet to take the slots from their source".into()));
         }
         if !is_cancelled && (record.departure.is_some() || record.arrival.is_some()) {
@@ -92,7 +92,7 @@ impl KeyspaceWriter<'_> {
 
     /// Lifts the fence, if any. A new leader has no record of the pieces already sent.
     pub(crate) fn lift_fence(&mut self) {
-        let Some(record) = self.store.record() else { return };
+        let Some(record) = self.store.slots.record() else { return };
         if let Some(departure) = record.departure.as_ref().filter(|it| it.phase() == Phase::Fenced)
         {
             _ = self.lift(record.clone(), departure.order.number);
@@ -148,7 +148,7 @@ impl KeyspaceWriter<'_> {
     /// Deletes leftovers, without events: no client could see them.
     pub(super) fn purge(&mut self, purge: &Purge) -> Stepped {
         for (database, key) in purge.names.iter().filter_map(|name| name.split_first()) {
-            if self.store.is_leftover(*database, key) {
+            if self.store.slots.is_leftover(*database, key) {
                 self.store.remove_if(*database, key, |_, _| true);
             }
         }

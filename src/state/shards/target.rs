@@ -18,7 +18,7 @@ use crate::leases::outages;
 use crate::shards::extension::{BACKUP_SOURCE, HeldCopy};
 use crate::shards::items::MovedItem;
 use crate::store::leases::{Lock, Terms};
-use crate::store::{EncodedItem, Fields, Form, slot_of};
+use crate::store::{EncodedItem, Fields, Form, Receiver, slot_of};
 
 fn restart<T>(cause: &str) -> Result<T, StepError> {
     Err(StepError::Restart(cause.into()))
@@ -64,10 +64,10 @@ impl KeyspaceWriter<'_> {
         let overlaps = |copy: &HeldCopy| copy.slots.iter().any(|slot| slots.contains(slot));
         self.amend_extension(|it| it.copies.retain(|copy| !overlaps(copy)));
         record.arrival = None;
-        if self.store.record() != Some(&record) {
+        if self.store.slots.record() != Some(&record) {
             self.save(record.clone())?;
         }
-        if self.store.leftovers() > 0 {
+        if self.store.slots.leftovers() > 0 {
             return Err(StepError::Retry("it is deleting the keys of an earlier attempt".into()));
         }
         if source != BACKUP_SOURCE || !self.is_extended() {
@@ -88,7 +88,7 @@ impl KeyspaceWriter<'_> {
             BACKUP_SOURCE => !map.removed.contains(&it.group),
             _ => it.group == map.own,
         };
-        let awaits_slots = self.store.extension().awaits_outcome();
+        let awaits_slots = self.store.slots.extension().awaits_outcome();
         self.is_extended() && !map.claims.iter().any(has_later) && !awaits_slots
     }
 
@@ -114,7 +114,7 @@ impl KeyspaceWriter<'_> {
             true => self.receive_all(&record.map, arrival, items),
             false => restart("a piece is missing"),
         };
-        let is_complete = |totals| totals == self.store.totals(arrival.slots.iter());
+        let is_complete = |totals| totals == self.store.slots.totals(arrival.slots.iter());
         let checked = received.and_then(|()| match piece.totals.is_none_or(is_complete) {
             true => Ok(()),
             false => restart("its counts of keys differ from those of the source"),
@@ -153,9 +153,9 @@ impl KeyspaceWriter<'_> {
             }
             let slot = slot_of(database, key).filter(|slot| slots.contains(*slot));
             // A key that has expired here may not have at the source, which can still change it.
-            self.store.suspend_expiry();
+            self.store.clock.suspend_expiry();
             let received = slot.and_then(|slot| self.receive(slot, &item));
-            self.store.resume_expiry();
+            self.store.clock.resume_expiry();
             received.map_or_else(|| restart(MALFORMED), Ok)?;
         }
         Ok(())
@@ -190,27 +190,27 @@ impl KeyspaceWriter<'_> {
         if !is_new || fields.lease.is_some_and(|id| slot_of_lease(id) != Some(slot)) {
             return None;
         }
-        let (store, name) = (&mut *self.store, (&fields, key));
+        let (mut receiver, name) = (Receiver { store: self.store, version }, (&fields, key));
         match (moved, fields.form) {
             (MovedItem::Whole(item), _) if database == LEASES => self.receive_lease(slot, item),
             _ if database >= DATABASES => None,
             (MovedItem::Whole(_), Form::String | Form::Packed(_)) => {
-                store.receive(version, &fields, key, item.value);
+                receiver.put(&fields, key, item.value);
                 Some(())
             }
             (MovedItem::Whole(_), Form::Large(kind) | Form::Continuation(kind)) => {
                 let (piece, base) = (item.piece()?, (kind, !item.is_key()));
-                store.receive_large(version, name, base, |large| large.extend(piece)).ok()
+                receiver.put_large(name, base, |large| large.extend(piece)).ok()
             }
             (&MovedItem::Part { total, at, .. }, Form::String) => {
                 if at == 0 {
-                    store.receive(version, &fields, key, &vec![0; total]);
+                    receiver.put(&fields, key, &vec![0; total]);
                 }
-                store.receive_part(version, (database, key), at, item.value).then_some(())
+                receiver.put_part((database, key), at, item.value).then_some(())
             }
             (&MovedItem::Changes(kind, _), Form::String) => {
                 let base = (kind, true);
-                store.receive_large(version, name, base, |it| it.apply_changes(item.value)).ok()
+                receiver.put_large(name, base, |it| it.apply_changes(item.value)).ok()
             }
             _ => None,
         }
@@ -227,13 +227,14 @@ impl KeyspaceWriter<'_> {
             terms.lock.map(|it| Lock { db_index: self.metadata.db_index(it.db_index), ..it });
         let paused_ms = outages(self.store).paused_ms;
         let value = Terms { paused_ms, has_used_grace: false, lock, ..terms }.encode();
-        self.store.receive(self.version, &item.fields, item.key, &value);
+        let mut receiver = Receiver { store: self.store, version: self.version };
+        receiver.put(&item.fields, item.key, &value);
         Some(())
     }
 
     pub(super) fn take_slots(&mut self, mut record: Record, handover: &Handover) -> Stepped {
         let number = handover.order.number;
-        let mut copies = self.store.extension().all_copies(&record).into_iter();
+        let mut copies = self.store.slots.extension().all_copies(&record).into_iter();
         let Some(copy) = copies.find(|copy| copy.is_arrival && copy.number == number) else {
             return match number <= record.last_taken {
                 true => Ok(Vec::new()),
@@ -290,7 +291,7 @@ impl KeyspaceWriter<'_> {
     /// Drops the open attempt and the copies, because a flush is about to remove some keys.
     pub(crate) fn drop_arrival(&mut self) {
         self.amend_extension(|it| it.copies.clear());
-        if let Some(record) = self.store.record().filter(|record| record.arrival.is_some()) {
+        if let Some(record) = self.store.slots.record().filter(|record| record.arrival.is_some()) {
             _ = self.save(Record { arrival: None, ..record.clone() });
         }
     }

@@ -1,5 +1,6 @@
-//! One bucket of the store: a small open-addressing hash table. A lookup reads one cache line, whose
-//! address depends only on the hash, so it can be prefetched while further requests are decoded.
+//! One bucket of the store: a small open-addressing hash table. A lookup reads one cache line,
+//! whose address depends only on the hash, so it can be prefetched while further requests are
+//! decoded.
 //!
 //! ```text
 //!  0              7          8                                64

@@ -4,7 +4,7 @@ use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Item, Store, bucket_of};
+use super::{Fields, Item, Store};
 
 impl Store {
     /// Stores a collection in place of any value. Returns whether it replaced a string.
@@ -81,11 +81,11 @@ impl Store {
         change: &mut dyn FnMut(&mut Collection),
     ) -> Option<bool> {
         let needs_pre_image = self.watches_changes();
-        let item = self.buckets[bucket_of(hash)].find_mut(hash, |item| item.is(database, key))?;
+        let item = self.table.find_mut(hash, database, key)?;
         let large = item.large()?;
-        let totals = &mut self.databases[usize::from(database)];
+        let totals = &mut self.databases[database];
         let exists = item.version() >= totals.flushed
-            && item.deadline().is_none_or(|deadline| deadline > self.time);
+            && item.deadline().is_none_or(|deadline| deadline > self.clock.time);
         let keeps_fields = self.keeps_creation && item.has_creation();
         if !exists || !keeps_fields || needs_pre_image || self.leases.may_be_lock(item) {
             return None;
@@ -108,7 +108,7 @@ impl Store {
         item.set_version(version);
 
         totals.update_large(item.key(), (former_version, former_summary), (version, summary));
-        if let Some(sharding) = &mut self.sharding {
+        if let Some(sharding) = &mut self.slots.sharding {
             sharding.census.resize(hash, item, former_summary.bytes, summary.bytes);
         }
         if deadline != former_deadline {
@@ -118,12 +118,5 @@ impl Store {
             self.take(hash, database, key);
         }
         Some(!is_empty)
-    }
-
-    /// Returns the type of the key that was removed or replaced last, or `None` for a string.
-    #[inline]
-    #[must_use]
-    pub fn removed_kind(&self) -> Option<Kind> {
-        self.removed_kind
     }
 }

@@ -1,18 +1,20 @@
 //! Per-database counters, and flushing.
 
+use std::ops::{Index, IndexMut};
+
 use kvorum_collections::Summary;
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::limits::{DATABASES, LEASES};
+use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
 
 use super::item::Item;
 use super::{Bucket, Store};
 use crate::digest::{self, Sum};
 
-/// What a key and its TTL each count in [`Store::data_bytes`] beyond the name and the value. The
-/// outcome of log entries depends on it, so it can only change with a cluster version.
+/// What a key and its TTL each count in [`Databases::data_bytes`] beyond the name and the value.
+/// The outcome of log entries depends on it, so it can only change with a cluster version.
 const OVERHEAD_BYTES: usize = 32;
 
-/// Returns an item's part of [`Store::data_bytes`].
+/// Returns an item's part of [`Databases::data_bytes`].
 #[inline]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
     let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
@@ -22,12 +24,12 @@ pub(super) fn data_bytes_of(item: &Item) -> u64 {
 
 /// One database.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Database {
+pub struct Database {
     /// Number of items, including expired ones and excluding flushed ones.
     pub(super) keys: usize,
     /// How many of them have a deadline.
     pub(super) deadlines: usize,
-    /// Their part of [`Store::data_bytes`].
+    /// Their part of [`Databases::data_bytes`].
     data_bytes: u64,
     /// Their part in the state hash.
     pub(super) digest: Sum,
@@ -84,77 +86,94 @@ impl Database {
     }
 }
 
-impl Store {
+/// The counters of all databases, by store index.
+#[derive(Default)]
+pub struct Databases(pub(super) [Database; DB_SLOTS]);
+
+impl Index<u8> for Databases {
+    type Output = Database;
+
+    #[inline]
+    fn index(&self, database: u8) -> &Database {
+        &self.0[usize::from(database)]
+    }
+}
+
+impl IndexMut<u8> for Databases {
+    #[inline]
+    fn index_mut(&mut self, database: u8) -> &mut Database {
+        &mut self.0[usize::from(database)]
+    }
+}
+
+impl Databases {
     /// Returns the size of the data. Unlike [`bytes`](Store::bytes), it follows from the applied
     /// entries alone, so it is the same on every node.
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
-        self.databases.iter().map(|database| database.data_bytes).sum()
+        self.0.iter().map(|database| database.data_bytes).sum()
     }
 
-    /// Returns the part of [`data_bytes`](Store::data_bytes) that the keys of clients take.
+    /// Returns the part of [`data_bytes`](Databases::data_bytes) that the keys of clients take.
     pub fn key_bytes(&self) -> u64 {
-        self.databases[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
+        self.0[..DATABASES.into()].iter().map(|database| database.data_bytes).sum()
     }
 
     /// Returns a fingerprint of a database that changes with its keys and values.
     #[inline]
     #[must_use]
-    pub fn print_of(&self, database: u8) -> u64 {
-        self.databases[usize::from(database)].digest.print()
+    pub fn fingerprint(&self, database: u8) -> u64 {
+        self[database].digest.print()
     }
 
     /// Whether a database has any item, even an expired one.
     #[inline]
     #[must_use]
     pub fn has_items(&self, database: u8) -> bool {
-        self.databases[usize::from(database)].keys > 0
+        self[database].keys > 0
     }
 
-    /// Like [`count`](Store::count), but includes the expired keys that are not removed yet.
+    /// The part of all items in the state hash.
     #[must_use]
-    pub fn count_with_expired(&self, database: u8) -> (usize, usize) {
-        let Database { keys, deadlines, .. } = self.databases[usize::from(database)];
-        let hidden =
-            self.sharding.as_ref().map(|it| it.census.hidden(database)).unwrap_or_default();
-        (keys - hidden.items, deadlines - hidden.deadlines)
+    pub fn digest(&self) -> Sum {
+        self.0.iter().fold(Sum::default(), |sum, database| sum.and(database.digest))
     }
 
-    /// How many keys exist in a database, and how many of them have a deadline.
+    /// Whether an item was flushed with its database and awaits sweeping.
+    #[inline]
+    pub(super) fn is_flushed(&self, item: &Item) -> bool {
+        item.version() < self[item.database()].flushed
+    }
+
+    /// Whether there is a lease or a record of outages.
     #[must_use]
-    pub fn count(&self, database: u8) -> (usize, usize) {
-        let (keys, deadlines) = self.count_with_expired(database);
-        if deadlines == 0 || database == LEASES {
-            return (keys, deadlines);
-        }
-        // Few keys are expired at any time, unless an import holds them.
-        let is_counted = |item: &&Item| item.database() == database && self.is_visible(item);
-        let due = self.due_items(self.time).filter(is_counted).count();
-        (keys - due, deadlines - due)
+    pub fn has_leases(&self) -> bool {
+        self[LEASES].keys > 0
     }
+}
 
+impl Store {
     /// Removes all keys of a database in constant time, for the entry at `version`. The items
     /// become invisible and are swept incrementally. If the same entry `has_written` before, all
     /// items are scanned, because its writes before and after the flush have the same version.
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
         if has_written || self.field_expiry.last_entry == version {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;
-            let items = self.buckets.iter().flat_map(Bucket::iter).filter(is_new);
+            let items = self.table.buckets.iter().flat_map(Bucket::iter).filter(is_new);
             let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();
             for key in keys {
-                self.take(self.hasher.hash_in(database, &key), database, &key);
+                self.take(self.table.hash_in(database, &key), database, &key);
             }
             self.has_lapsed = false;
         }
-        let Database { keys, .. } = self.databases[usize::from(database)];
+        let Database { keys, .. } = self.databases[database];
         if keys > 0 {
-            self.databases[usize::from(database)] =
-                Database { flushed: version, ..Database::default() };
+            self.databases[database] = Database { flushed: version, ..Database::default() };
             self.sweeping = Some(0);
             self.orders.flush(database);
             self.leases.note_flushed(database);
-            self.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
-            self.tracker.take_if(|_| database < DATABASES);
+            self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.flush(database));
+            self.tracking.tracker.take_if(|_| database < DATABASES);
             self.note_replaced(database);
         }
     }

@@ -1,25 +1,80 @@
-//! The expiry index.
+//! The store's clock, the expiry index, and queries on deadlines.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
 
-use kvorum_protocol::LogTimeMs;
+use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
+use super::{Item, Store};
 
 /// Memory per entry: two words in B-tree nodes that are three quarters full.
 const ENTRY_BYTES: usize = 24;
+
+/// The position of a store in the log, whose time decides expiry.
+#[derive(Default)]
+pub struct Clock {
+    /// The last entry that was applied, or is applied now.
+    pub(super) applied: LogIndex,
+    /// Its log time.
+    pub(super) time: LogTimeMs,
+    /// The log time of the entry before it.
+    previous_time: LogTimeMs,
+    /// See [`Clock::suspended_at`].
+    suspended_at: Option<LogTimeMs>,
+}
+
+impl Clock {
+    /// Returns the log time of the entry before the one that is being applied.
+    #[must_use]
+    pub fn previous_time(&self) -> LogTimeMs {
+        self.previous_time
+    }
+
+    /// Sets the index and log time of the entry about to be applied.
+    #[inline]
+    pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
+        self.applied = index;
+        self.previous_time = self.time;
+        self.time = self.time.max(time);
+    }
+
+    /// Sets the store's time to 0 within an entry, so that expired keys exist again.
+    pub(crate) fn suspend_expiry(&mut self) {
+        self.suspended_at.get_or_insert(std::mem::take(&mut self.time));
+    }
+
+    /// Returns to the log time of the entry.
+    pub(crate) fn resume_expiry(&mut self) {
+        self.time = self.suspended_at.take().unwrap_or(self.time);
+    }
+
+    /// Returns the log time of the entry while expiry is suspended.
+    #[inline]
+    pub(crate) fn suspended_at(&self) -> Option<LogTimeMs> {
+        self.suspended_at
+    }
+
+    /// Whether an item has expired at the state's log time and awaits removal. Never true for a
+    /// lease, which lasts until an entry removes it.
+    #[inline]
+    #[must_use]
+    pub fn is_due(&self, item: &Item) -> bool {
+        item.own_deadline().is_some_and(|deadline| deadline <= self.time)
+    }
+}
 
 /// The deadlines of all items, sorted. Items are identified by key hash, so two keys with the same
 /// hash and deadline share an entry, and the second is only removed when it is written again. It
 /// still expires on time, because every access checks the deadline.
 #[derive(Debug, Default)]
-pub(super) struct Deadlines {
+pub struct Deadlines {
     entries: BTreeSet<(LogTimeMs, KeyHash)>,
     /// The entries up to this one are those of frozen items, which must not be removed.
     skipped: Option<(LogTimeMs, KeyHash)>,
     /// Number of insertions since the counter was last taken.
-    pub(super) inserted: usize,
+    inserted: usize,
 }
 
 impl Deadlines {
@@ -48,7 +103,7 @@ impl Deadlines {
 
     /// Returns the earliest deadline that is not skipped.
     #[inline]
-    pub(super) fn first_unskipped(&self) -> Option<LogTimeMs> {
+    pub fn first_unskipped(&self) -> Option<LogTimeMs> {
         match self.skipped {
             None => self.first(),
             Some(_) => self.unskipped(LogTimeMs(u64::MAX)).next().map(|(deadline, _)| deadline),
@@ -73,7 +128,7 @@ impl Deadlines {
     }
 
     /// Returns the earliest deadline.
-    pub(super) fn first(&self) -> Option<LogTimeMs> {
+    pub fn first(&self) -> Option<LogTimeMs> {
         self.entries.first().map(|(deadline, _)| *deadline)
     }
 
@@ -97,5 +152,96 @@ impl Deadlines {
     /// Returns the approximate allocated bytes.
     pub(super) fn bytes(&self) -> usize {
         self.entries.len() * ENTRY_BYTES
+    }
+
+    /// How many deadlines were set since the last call.
+    #[inline]
+    pub fn take_inserted(&mut self) -> usize {
+        std::mem::take(&mut self.inserted)
+    }
+}
+
+/// Finds the keys, hash fields and leases that expire.
+#[derive(Clone, Copy)]
+pub struct Expiry<'a> {
+    pub(super) store: &'a Store,
+}
+
+impl<'a> Expiry<'a> {
+    /// Whether any key or hash field has a TTL.
+    #[inline]
+    #[must_use]
+    pub fn has_deadlines(self) -> bool {
+        !self.store.deadlines.is_empty() || self.store.field_expiry.bytes() > 0
+    }
+
+    /// Whether a key or a hash field expires after the state's log time and no later than `time`.
+    #[inline]
+    #[must_use]
+    pub fn ends_by(self, time: LogTimeMs) -> bool {
+        self.store.deadlines.next_after(self.store.time()).is_some_and(|deadline| deadline <= time)
+            || self.store.field_expiry.has_expired(time)
+    }
+
+    /// Returns the items that have expired at `time` and are not removed yet, earliest first.
+    pub fn due_items(self, time: LogTimeMs) -> impl Iterator<Item = &'a Item> {
+        let due = self.store.table.prefetched(self.store.deadlines.due(time));
+        due.filter_map(move |(deadline, hash)| self.item_with(deadline, hash))
+    }
+
+    /// The items of all keys with a deadline, the earliest first.
+    pub fn ending(self) -> impl Iterator<Item = &'a Item> {
+        self.due_items(LogTimeMs(u64::MAX))
+    }
+
+    fn item_with(self, deadline: LogTimeMs, hash: KeyHash) -> Option<&'a Item> {
+        let is_it = |item: &&Item| {
+            item.own_deadline() == Some(deadline) && !self.store.databases.is_flushed(item)
+        };
+        self.store.table.items_with(hash).find(is_it)
+    }
+
+    /// Returns the keys and the leases that have expired at their `times` and may be removed, each
+    /// earliest first. Frozen ones count towards `visited_max`.
+    pub fn removable(
+        self,
+        times: [Option<LogTimeMs>; 2],
+        visited_max: usize,
+    ) -> [impl Iterator<Item = &'a Item>; 2] {
+        let indexes =
+            [(&self.store.deadlines, times[0], false), (&self.store.leases.ends, times[1], true)];
+        indexes.map(|(index, time, are_leases)| {
+            let due = time.into_iter().flat_map(|time| index.unskipped(time)).take(visited_max);
+            let items =
+                self.store.table.prefetched(due).filter_map(
+                    move |(deadline, hash)| match are_leases {
+                        true => self.lease_with(deadline, hash),
+                        false => self.item_with(deadline, hash),
+                    },
+                );
+            items.filter(move |item| !self.store.slots.is_frozen(item.database(), item.key()))
+        })
+    }
+
+    /// Returns the earliest deadline of a key or a lease, unless that is known to be frozen.
+    #[must_use]
+    pub fn first_end(self) -> Option<LogTimeMs> {
+        let (key, lease) =
+            (self.store.deadlines.first_unskipped(), self.store.leases.ends.first_unskipped());
+        key.into_iter().chain(lease).chain(self.store.field_expiry.first()).min()
+    }
+
+    /// Returns the items of leases whose deadline is not after `time`, the earliest first.
+    pub fn due_leases(self, time: LogTimeMs) -> impl Iterator<Item = &'a Item> {
+        self.store
+            .leases
+            .ends
+            .due(time)
+            .filter_map(move |(deadline, hash)| self.lease_with(deadline, hash))
+    }
+
+    fn lease_with(self, deadline: LogTimeMs, hash: KeyHash) -> Option<&'a Item> {
+        let mut items = self.store.table.items_with(hash);
+        items.find(|item| item.database() == LEASES && item.deadline() == Some(deadline))
     }
 }

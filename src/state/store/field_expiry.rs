@@ -19,7 +19,7 @@ type Entry = (LogTimeMs, u8, Box<[u8]>);
 /// Has an entry for every visible hash with a field TTL. It may also have one for a hash that has
 /// expired or was flushed.
 #[derive(Debug, Default)]
-pub(super) struct FieldExpiry {
+pub struct FieldExpiry {
     entries: BTreeSet<Entry>,
     bytes: usize,
     /// The hidden hashes whose entries were due. They keep their fields until they become visible.
@@ -73,26 +73,26 @@ impl FieldExpiry {
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }
-}
 
-impl Store {
     /// Whether a hash field has expired by `time` and is not removed yet.
     #[inline]
     #[must_use]
-    pub fn has_expired_fields(&self, time: LogTimeMs) -> bool {
-        self.field_expiry.bytes > 0 && self.field_expiry.first().is_some_and(|first| first <= time)
+    pub fn has_expired(&self, time: LogTimeMs) -> bool {
+        self.bytes > 0 && self.first().is_some_and(|first| first <= time)
     }
+}
 
+impl Store {
     /// Takes the next hash with fields that have expired at the state's log time: the store index
     /// of its database, and its key. The caller must remove these fields.
     pub fn take_hash_with_expired_fields(&mut self) -> Option<(u8, Box<[u8]>)> {
-        while self.has_expired_fields(self.time) {
+        while self.field_expiry.has_expired(self.clock.time) {
             let (_, database, key) = self.field_expiry.entries.pop_first()?;
             self.field_expiry.bytes -= ENTRY_BYTES + key.len();
-            if self.is_hidden(database, &key) {
+            if self.slots.is_hidden(database, &key) {
                 self.field_expiry.parked.insert(name_of(database, &key));
             } else if self.item(database, &key).is_some() {
-                self.field_expiry.last_entry = self.applied;
+                self.field_expiry.last_entry = self.clock.applied;
                 return Some((database, key));
             }
         }
@@ -104,7 +104,7 @@ impl Store {
         let mut index = std::mem::take(&mut self.field_expiry);
         for name in std::mem::take(&mut index.parked) {
             match self.item(name[0], &name[1..]) {
-                Some(item) if self.is_visible(item) => index.insert(item),
+                Some(item) if self.slots.is_visible(item) => index.insert(item),
                 Some(_) => _ = index.parked.insert(name),
                 None => {}
             }

@@ -2,8 +2,6 @@
 
 use kvorum_collections::{CollectionRef, Garbage, Large};
 
-use super::Store;
-
 /// The number of tree nodes that one step of maintenance frees.
 const NODES_PER_SLICE: usize = 1024;
 
@@ -16,21 +14,12 @@ const FREED_AT_ONCE_MAX: u64 = 64;
 
 /// The large collections that have left the store.
 #[derive(Default)]
-pub(super) struct Discarded {
+pub struct Discarded {
     /// The latest one. Its item may still be alive and refer to it.
     last: Option<Large>,
     earlier: Vec<Garbage>,
     /// The number of collections freed so far.
     freed: u64,
-}
-
-impl Store {
-    /// Returns how many large collections wait to be freed, and how many have been freed.
-    #[must_use]
-    pub fn lazy_free_counts(&self) -> [u64; 2] {
-        let Discarded { last, earlier, freed } = &self.discarded;
-        [(earlier.len() + usize::from(last.is_some())) as u64, *freed]
-    }
 }
 
 impl Discarded {
@@ -70,5 +59,17 @@ impl Discarded {
     fn free(&mut self, nodes: usize) {
         self.earlier.extend(self.last.take().map(Large::into_garbage));
         self.freed += u64::from(self.earlier.pop_if(|garbage| garbage.free(nodes)).is_some());
+    }
+
+    /// Returns how many large collections wait to be freed, and how many have been freed.
+    #[must_use]
+    pub fn counts(&self) -> [u64; 2] {
+        let Discarded { last, earlier, freed } = self;
+        [(earlier.len() + usize::from(last.is_some())) as u64, *freed]
+    }
+
+    /// Frees a collection in slices, if this is its last reference.
+    pub fn push(&mut self, large: Large) {
+        self.add(Some(&large));
     }
 }

@@ -42,9 +42,9 @@ impl Store {
         assert!(self.is_empty() && self.orders.is_empty(), "only an empty store is loaded");
         let each = BUCKETS.div_ceil(count.clamp(1, BUCKETS));
         let firsts = (0..).step_by(each);
-        let parts = firsts.zip(self.buckets.chunks_mut(each));
+        let parts = firsts.zip(self.table.buckets.chunks_mut(each));
         let loader = |(first_bucket, buckets)| BucketLoader {
-            hasher: &self.hasher,
+            hasher: &self.table.hasher,
             first_bucket,
             buckets,
             keys_per_bucket: keys / BUCKETS,
@@ -55,11 +55,11 @@ impl Store {
 
     /// Merges a loader's result into the store.
     pub fn take_in(&mut self, loaded: Loaded) {
-        for (database, part) in self.databases.iter_mut().zip(&loaded.databases) {
+        for (database, part) in self.databases.0.iter_mut().zip(&loaded.databases) {
             database.take_in(part);
         }
         self.item_bytes += loaded.item_bytes;
-        self.table_bytes += loaded.table_bytes;
+        self.table.bytes += loaded.table_bytes;
         self.deadlines.extend(loaded.deadlines);
         self.leases.take_in(loaded.leases);
         self.field_expiry.merge(loaded.field_expiry);

@@ -1,10 +1,9 @@
-//! The in-memory key-value table: a hash table split into many small buckets.
+//! The in-memory key-value store.
 //!
-//! Growing one large table would stall the node (0.2 to 1 s at ten million keys). With `BUCKETS`
-//! small tables, an insert grows at most one, which holds a few thousand of ten million keys.
-//! Snapshots are written and loaded bucket by bucket.
-//!
-//! The hash function is keyed with a secret, so clients cannot aim keys at one bucket.
+//! [`Store`] reads and writes keys, and keeps its parts consistent: the hash [`Table`], the
+//! counters of the [`Databases`], and the indexes of [`Deadlines`], [`Leases`] and [`Slots`]. Each
+//! part answers its own queries. Queries that join an index with the table belong to a read-only
+//! view: [`DatabaseView`], [`Expiry`], [`Eviction`] or [`LeasedKeys`].
 //!
 //! A key has *expired* if its deadline is not after the state's log time. It is invisible, but its
 //! item stays until a log entry removes it, so that all nodes hold the same items. A key that was
@@ -12,36 +11,35 @@
 //! ([`maintenance`]).
 
 use kvorum_collections::{Kind, Large};
-use kvorum_protocol::limits::{DATABASES, DB_SLOTS};
+use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::digest::{self, Sum};
 use crate::shards::published::Published;
 
 pub use BUCKETS as SHARDS;
+pub use databases::Databases;
+pub use deadlines::{Clock, Deadlines, Expiry};
 pub use encoded::EncodedItem;
+pub use field_expiry::FieldExpiry;
 pub use fields::{Fields, Form};
+pub use garbage::Discarded;
 pub use hasher::{HashSecret, KeyHash};
 pub use item::{Item, SharedItem, VERSION_END};
 pub use load::{BucketLoader, Loaded};
-pub use moving::{Name, name_of};
-pub use slots::{SlotState, slot_of};
-pub use usage::Measure;
+pub(crate) use moving::Receiver;
+pub use moving::{Name, Tracker, Tracking, name_of};
+pub use scan::DatabaseView;
+pub use slots::{SlotState, Slots, slot_of};
+pub use table::{BUCKETS, Table};
+pub use usage::{Eviction, Measure, Usage};
 pub use walk::WalkSlice;
 
 use bucket::Bucket;
-use databases::Database;
-use deadlines::Deadlines;
-use field_expiry::FieldExpiry;
-use garbage::Discarded;
-use hasher::KeyHasher;
 use journal::Journal;
-use leases::Leases;
-use moving::Tracker;
+use leases::{LeasedKeys, Leases};
 use order::Orders;
-use rekeying::Former;
-use slots::Sharding;
-use usage::Usage;
+use table::bucket_of;
 use walk::Walk;
 
 mod bucket;
@@ -49,8 +47,8 @@ mod census;
 mod collections;
 mod databases;
 mod deadlines;
+mod delegates;
 mod encoded;
-mod evictable;
 mod field_expiry;
 mod fields;
 mod garbage;
@@ -63,55 +61,45 @@ mod load;
 pub mod maintenance;
 mod moving;
 mod order;
-mod prefetch;
-mod recount;
 mod rekeying;
 mod scan;
 mod size_class;
 mod slots;
+mod table;
 mod usage;
 mod walk;
 mod writes;
 
-/// Number of buckets.
-pub const BUCKETS: usize = 1 << 12;
-
 /// All keys and values, with the log index that last changed each.
 pub struct Store {
-    buckets: Box<[Bucket]>,
-    hasher: KeyHasher,
-    /// The buckets of the previous secret, while rehashing is in progress.
-    former: Option<Box<Former>>,
-    /// The last entry that was applied, or is applied now.
-    applied: LogIndex,
-    /// Its log time.
-    time: LogTimeMs,
-    /// The log time of the entry before it.
-    previous_time: LogTimeMs,
-    /// See [`Store::suspended_at`].
-    suspended_at: Option<LogTimeMs>,
+    /// The items.
+    pub table: Table,
+    /// The index and the log time of the current entry.
+    pub clock: Clock,
     /// Whether an item keeps the entry that created its key: from cluster version 2 on.
-    keeps_creation: bool,
-    databases: [Database; DB_SLOTS],
+    pub(super) keeps_creation: bool,
+    /// The counters of each database.
+    pub databases: Databases,
     /// Every item with a deadline has an entry here, unless it is a lease.
-    deadlines: Deadlines,
-    field_expiry: FieldExpiry,
-    discarded: Discarded,
-    /// See [`Store::removed_kind`].
-    removed_kind: Option<Kind>,
+    pub deadlines: Deadlines,
+    /// The hashes that have fields with a TTL.
+    pub field_expiry: FieldExpiry,
+    /// The large collections that wait to be freed.
+    pub discarded: Discarded,
+    /// The type of the key that was removed or replaced last, or `None` for a string.
+    pub(super) removed_kind: Option<Kind>,
     /// A buffer for changing packed collections.
     packed: Vec<u8>,
     /// Stands in for a large collection in its item while the collection is changed.
     placeholder: Option<Large>,
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
-    leases: Leases,
+    /// The indexes of leases and locks.
+    pub leases: Leases,
     /// The indexes of the etcd keyspace.
     pub etcd: kvorum_etcd::Keyspace,
     /// Sum of `Item::bytes` of all items.
     item_bytes: usize,
-    /// Sum of `bytes` of all buckets.
-    table_bytes: usize,
     /// The next bucket to sweep for flushed items, while any may remain.
     sweeping: Option<usize>,
     /// The next bucket to defragment.
@@ -123,17 +111,15 @@ pub struct Store {
     /// See [`Store::take_lapse`].
     has_lapsed: bool,
     /// How keys are used, if eviction needs that.
-    usage: Option<Box<Usage>>,
+    pub usage: Usage,
     /// The memory was full when the command that is being applied began.
     pub(super) is_full: bool,
     /// The slots, if the cluster is a group of a sharded store.
-    sharding: Option<Box<Sharding>>,
-    /// See [`Store::slots_generation`].
-    slots_generation: u64,
+    pub slots: Slots,
     /// The changes during a move, at the leader of its source.
-    tracker: Option<Box<Tracker>>,
+    pub tracking: Tracking,
     /// The changes that an export has yet to send.
-    journal: Option<Box<Journal>>,
+    journal: Journal,
     /// The messages that this leader has yet to pass on to the other groups.
     pub published: Published,
     /// The injected bug, if any.
@@ -146,15 +132,10 @@ impl Store {
     #[must_use]
     pub fn new(secret: impl Into<HashSecret>) -> Store {
         Store {
-            buckets: empty_buckets(),
-            hasher: KeyHasher::new(secret.into()),
-            former: None,
-            applied: LogIndex(0),
-            time: LogTimeMs(0),
-            previous_time: LogTimeMs(0),
-            suspended_at: None,
+            table: Table::new(secret.into()),
+            clock: Clock::default(),
             keeps_creation: false,
-            databases: [Database::default(); DB_SLOTS],
+            databases: Databases::default(),
             deadlines: Deadlines::default(),
             field_expiry: FieldExpiry::default(),
             discarded: Discarded::default(),
@@ -165,34 +146,60 @@ impl Store {
             leases: Leases::default(),
             etcd: kvorum_etcd::Keyspace::default(),
             item_bytes: 0,
-            table_bytes: 0,
             sweeping: None,
             defragmenting: None,
             walk: None,
             next_secret: None,
             has_lapsed: false,
-            usage: None,
+            usage: Usage::default(),
             is_full: false,
-            sharding: None,
-            slots_generation: 0,
-            tracker: None,
-            journal: None,
+            slots: Slots::default(),
+            tracking: Tracking::default(),
+            journal: Journal::default(),
             published: Published::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
     }
 
+    /// Returns the database at a store index.
+    #[inline]
+    #[must_use]
+    pub fn database(&self, index: u8) -> DatabaseView<'_> {
+        DatabaseView { store: self, index }
+    }
+
+    /// Returns the queries on deadlines.
+    #[inline]
+    #[must_use]
+    pub fn expiry(&self) -> Expiry<'_> {
+        Expiry { store: self }
+    }
+
+    /// Returns the queries for eviction.
+    #[inline]
+    #[must_use]
+    pub fn eviction(&self) -> Eviction<'_> {
+        Eviction { store: self }
+    }
+
+    /// Returns the queries on the keys of leases.
+    #[inline]
+    #[must_use]
+    pub fn leased_keys(&self) -> LeasedKeys<'_> {
+        LeasedKeys { store: self }
+    }
+
     /// Returns the number of client keys, including expired ones not removed yet.
     #[must_use]
     pub fn keys(&self) -> usize {
-        (0..DATABASES).map(|database| self.count_with_expired(database).0).sum()
+        (0..DATABASES).map(|database| self.database(database).count_with_expired().0).sum()
     }
 
     /// Returns the number of items, including those of internal databases.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.databases.iter().map(|database| database.keys).sum()
+        self.databases.0.iter().map(|database| database.keys).sum()
     }
 
     /// Whether there are none.
@@ -207,22 +214,31 @@ impl Store {
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();
         let indexes = indexes + self.field_expiry.bytes() + self.etcd.index_bytes();
-        self.item_bytes + self.table_bytes + indexes + self.stray_bytes()
+        self.item_bytes + self.table.bytes + indexes + self.stray_bytes()
     }
 
-    /// The part of all items in the state hash.
+    /// Returns what [`bytes`](Store::bytes) should be. It passes over all items.
     #[must_use]
-    pub fn digest(&self) -> Sum {
-        self.databases.iter().fold(Sum::default(), |sum, database| sum.and(database.digest))
+    pub fn bytes_from_scratch(&self) -> usize {
+        let (mut deadlines, mut leases) = (Deadlines::default(), Leases::default());
+        let mut bytes = self.table.buckets.iter().map(Bucket::bytes).sum::<usize>();
+        bytes += self.table.former.as_ref().map_or(0, |former| former.table_bytes);
+        for item in self.table.items() {
+            let hash = self.table.hash_of(item);
+            bytes += item.bytes();
+            item.own_deadline().into_iter().for_each(|deadline| deadlines.insert(deadline, hash));
+            leases.insert(hash, item);
+        }
+        bytes += self.field_expiry.bytes();
+        bytes + deadlines.bytes() + leases.bytes() + self.orders.bytes() + self.stray_bytes()
     }
 
-    /// Recomputes `digest` from all items.
+    /// Recomputes [`Databases::digest`] from all items.
     #[must_use]
     pub fn digest_from_scratch(&self) -> Sum {
         let mut sum = Sum::default();
-        let former = self.former.iter().flat_map(|former| former.buckets.iter());
-        let items = self.buckets.iter().chain(former).flat_map(Bucket::iter);
-        items.filter(|item| !self.is_flushed(item)).for_each(|item| sum.add(item.term()));
+        let items = self.table.items();
+        items.filter(|item| !self.databases.is_flushed(item)).for_each(|item| sum.add(item.term()));
         sum
     }
 
@@ -230,28 +246,14 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn time(&self) -> LogTimeMs {
-        self.time
-    }
-
-    /// Returns the log time of the entry before the one that is being applied.
-    #[must_use]
-    pub fn previous_time(&self) -> LogTimeMs {
-        self.previous_time
+        self.clock.time
     }
 
     /// Returns the index of the entry being applied, or else of the last applied one.
     #[inline]
     #[must_use]
     pub fn applied(&self) -> LogIndex {
-        self.applied
-    }
-
-    /// Sets the index and log time of the entry about to be applied.
-    #[inline]
-    pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
-        self.applied = index;
-        self.previous_time = self.time;
-        self.time = self.time.max(time);
+        self.clock.applied
     }
 
     /// Whether the key just written or removed had expired without an expiry event. Resets the
@@ -262,30 +264,11 @@ impl Store {
         self.has_lapsed && std::mem::take(&mut self.has_lapsed)
     }
 
-    /// Makes items track the entry that created their key from now on.
-    pub fn keep_creation(&mut self) {
-        self.keeps_creation = true;
-    }
-
-    /// Hashes a key of database 0.
-    #[inline]
-    #[must_use]
-    pub fn hash(&self, key: &[u8]) -> KeyHash {
-        self.hasher.hash(key)
-    }
-
-    /// Hashes a key of any database.
-    #[inline]
-    #[must_use]
-    pub fn hash_in(&self, database: u8, key: &[u8]) -> KeyHash {
-        self.hasher.hash_in(database, key)
-    }
-
     /// The string at a key of database 0, with its version.
     #[inline]
     #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<(LogIndex, &[u8])> {
-        self.get_hashed(self.hash(key), key)
+        self.get_hashed(self.table.hash(key), key)
     }
 
     /// As [`get`](Store::get), with the hash that was computed for the prefetch.
@@ -300,16 +283,16 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn item(&self, database: u8, key: &[u8]) -> Option<&Item> {
-        self.item_hashed(self.hasher.hash_in(database, key), database, key)
+        self.item_hashed(self.table.hash_in(database, key), database, key)
     }
 
     /// As [`item`](Store::item), with the hash that was computed for the prefetch.
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
-        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
+        let found = self.table.find(hash, database, key);
         let item = match found {
-            None if self.former.is_some() => self.find_in_former(database, key)?,
+            None if !self.table.is_settled() => self.table.find_in_former(database, key)?,
             found => found?,
         };
         self.exists(item).then_some(item)
@@ -318,27 +301,13 @@ impl Store {
     /// Whether an item is visible: neither expired nor flushed.
     #[inline]
     fn exists(&self, item: &Item) -> bool {
-        !self.is_flushed(item) && !self.is_due(item)
-    }
-
-    /// Whether an item has expired at the state's log time and awaits removal. Never true for a
-    /// lease, which lasts until an entry removes it.
-    #[inline]
-    #[must_use]
-    pub fn is_due(&self, item: &Item) -> bool {
-        item.own_deadline().is_some_and(|deadline| deadline <= self.time)
-    }
-
-    /// Whether an item was flushed with its database and awaits sweeping.
-    #[inline]
-    fn is_flushed(&self, item: &Item) -> bool {
-        item.version() < self.databases[usize::from(item.database())].flushed
+        !self.databases.is_flushed(item) && !self.clock.is_due(item)
     }
 
     /// Stores a value in database 0. `version` is the index of the writing entry.
     #[inline]
     pub fn set(&mut self, version: LogIndex, key: &[u8], value: &[u8]) {
-        let hash = self.hash(key);
+        let hash = self.table.hash(key);
         self.set_hashed(hash, version, key, value);
     }
 
@@ -349,8 +318,7 @@ impl Store {
         if self.watches_changes() {
             self.before_change(hash, 0, key);
         }
-        let bucket = &mut self.buckets[bucket_of(hash)];
-        let Some(item) = bucket.find_mut(hash, |item| item.is(0, key)) else {
+        let Some(item) = self.table.find_mut(hash, 0, key) else {
             self.insert(hash, Item::new(version, &Fields::plain(version), key, value));
             return;
         };
@@ -373,7 +341,7 @@ impl Store {
         database.digest.subtract(digest::fields(print, item.version(), &item.fields()));
         database.digest.add(digest::fields(print, version, &fields));
         database.resize(item, value);
-        if let Some(sharding) = &mut self.sharding {
+        if let Some(sharding) = &mut self.slots.sharding {
             sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
         }
         self.item_bytes -= item.bytes();
@@ -383,13 +351,13 @@ impl Store {
 
     /// Removes a key, and gives its item back if it existed.
     pub fn remove(&mut self, database: u8, key: &[u8]) -> Option<Item> {
-        self.take(self.hasher.hash_in(database, key), database, key)
+        self.take(self.table.hash_in(database, key), database, key)
     }
 
     /// Removes a key of database 0, and returns whether it existed.
     #[inline]
     pub fn delete(&mut self, key: &[u8]) -> bool {
-        self.take(self.hash(key), 0, key).is_some()
+        self.take(self.table.hash(key), 0, key).is_some()
     }
 
     /// Removes a key, even an expired one, if `goes` returns true. Returns whether it was removed.
@@ -399,11 +367,11 @@ impl Store {
         key: &[u8],
         goes: impl FnOnce(&Store, &Item) -> bool,
     ) -> bool {
-        let hash = self.hasher.hash_in(database, key);
-        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
-        let in_former = || self.find_in_former(database, key);
+        let hash = self.table.hash_in(database, key);
+        let found = self.table.find(hash, database, key);
+        let in_former = || self.table.find_in_former(database, key);
         let found = found.or_else(in_former);
-        if !found.is_some_and(|item| !self.is_flushed(item) && goes(self, item)) {
+        if !found.is_some_and(|item| !self.databases.is_flushed(item) && goes(self, item)) {
             return false;
         }
         self.take(hash, database, key);
@@ -421,10 +389,9 @@ impl Store {
 
     /// Like `take`, for callers that have already called [`before_change`](Store::before_change).
     fn take_out(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
-        let bucket = &mut self.buckets[bucket_of(hash)];
-        let item = bucket.remove(hash, |item| item.is(database, key))?;
+        let item = self.table.remove(hash, database, key)?;
         let exists = self.exists(&item);
-        self.has_lapsed = !exists && !self.is_flushed(&item);
+        self.has_lapsed = !exists && !self.databases.is_flushed(&item);
         self.removed_kind = item.form().kind();
         self.leases.note_gone(&item);
         self.forget(hash, &item);
@@ -440,10 +407,10 @@ impl Store {
             self.field_expiry.remove(item);
             self.discarded.add(item.large());
         }
-        if !self.is_flushed(item) {
-            self.databases[usize::from(item.database())].subtract(item);
+        if !self.databases.is_flushed(item) {
+            self.databases[item.database()].subtract(item);
             self.orders.remove(item);
-            self.sharding.iter_mut().for_each(|sharding| sharding.census.remove(hash, item));
+            self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.remove(hash, item));
         }
     }
 
@@ -461,9 +428,9 @@ impl Store {
     #[inline]
     fn insert(&mut self, hash: KeyHash, item: Item) {
         self.item_bytes += item.bytes();
-        self.databases[usize::from(item.database())].add(&item);
+        self.databases[item.database()].add(&item);
         self.orders.insert(&item);
-        self.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));
+        self.slots.sharding.iter_mut().for_each(|sharding| sharding.census.insert(hash, &item));
         if !item.is_string() {
             self.field_expiry.insert(&item);
         }
@@ -480,16 +447,16 @@ impl Store {
             self.leases.insert(hash, &item);
         }
         let number = bucket_of(hash);
-        let bucket = &mut self.buckets[number];
+        let bucket = &mut self.table.buckets[number];
         let grows = bucket.len() == bucket.capacity();
         if grows && let Some(walk) = &mut self.walk {
             walk.leave(number, bucket);
         }
         let bytes_before = if grows { bucket.bytes() } else { 0 };
-        let hasher = &self.hasher;
+        let hasher = &self.table.hasher;
         bucket.insert(hash, item, |item| hasher.hash_of(item));
         if grows {
-            self.table_bytes = self.table_bytes + bucket.bytes() - bytes_before;
+            self.table.bytes = self.table.bytes + bucket.bytes() - bytes_before;
         }
     }
 
@@ -498,21 +465,21 @@ impl Store {
     #[inline]
     fn watches_changes(&self) -> bool {
         self.walk.is_some()
-            || self.former.is_some()
-            || self.tracker.is_some()
-            || self.journal.is_some()
+            || !self.table.is_settled()
+            || self.tracking.tracker.is_some()
+            || self.journal.active.is_some()
     }
 
     /// Prepares for creating, changing or removing a key.
     #[inline(never)]
     fn before_change(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
-        if self.former.is_some() {
-            self.bring_over(database, key);
+        if let Some((before, item)) = self.table.remove_from_former(database, key) {
+            self.move_item(before, item);
         }
-        if self.walk.is_some() {
-            self.keep_for_walk(hash, database, key);
+        if let Some(walk) = &mut self.walk {
+            walk.before_change(&self.table, hash, database, key);
         }
-        self.track(hash, database, key);
+        self.tracking.track(&self.leases, hash, database, key);
         self.note_change(hash, database, key);
     }
 }
@@ -523,16 +490,6 @@ impl Item {
     fn is(&self, database: u8, key: &[u8]) -> bool {
         self.key() == key && self.database() == database
     }
-}
-
-fn empty_buckets() -> Box<[Bucket]> {
-    (0..BUCKETS).map(|_| Bucket::default()).collect()
-}
-
-/// Selects the bucket by the middle bits, because buckets use the lowest and highest bits themselves.
-#[inline]
-fn bucket_of(hash: KeyHash) -> usize {
-    (hash.0 >> 32) as usize & (BUCKETS - 1)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{SlotSet, slot_of_lease};
 
-use super::leases::OUTAGES;
+use super::leases::{Leases, OUTAGES};
 use super::slots::slot_of;
 use super::{BUCKETS, Fields, Item, KeyHash, Store, bucket_of};
 
@@ -68,16 +68,15 @@ impl Tracker {
     }
 }
 
-impl Store {
-    /// Starts to track the items of some slots. The store must be [settled](Store::is_settled).
-    pub fn begin_tracking(&mut self, slots: SlotSet) {
-        assert!(self.is_settled(), "a rehash is in progress");
-        let (changed, changed_bytes) = (BTreeSet::new(), 0);
-        self.tracker = Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
-    }
+/// Holds the [`Tracker`] while this node leads the source of a move.
+#[derive(Default)]
+pub struct Tracking {
+    pub(super) tracker: Option<Box<Tracker>>,
+}
 
+impl Tracking {
     /// Stops tracking.
-    pub fn end_tracking(&mut self) {
+    pub fn end(&mut self) {
         self.tracker = None;
     }
 
@@ -95,11 +94,11 @@ impl Store {
     }
 
     /// Notes that an item is about to change.
-    pub(super) fn track(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
+    pub(super) fn track(&mut self, leases: &Leases, hash: KeyHash, database: u8, key: &[u8]) {
         let Some(tracker) = &mut self.tracker else { return };
         if (database, key) == (LEASES, OUTAGES) {
             // An outage extends the leases without changing their items.
-            for id in &self.leases.ids {
+            for id in &leases.ids {
                 if slot_of_lease(*id).is_some_and(|slot| tracker.slots.contains(slot)) {
                     tracker.note(LEASES, &id.0.to_be_bytes());
                 }
@@ -110,61 +109,70 @@ impl Store {
         self.tracker.take_if(|tracker| tracker.changed_bytes > CHANGED_BYTES_MAX);
     }
 
-    /// Returns the tracked items in the next bucket that is not visited, and the number
-    /// of all its items. The caller then [marks it as visited](Store::mark_visited).
-    pub fn unvisited(&self) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let tracker = self.tracker.as_ref()?;
-        let (items, count) = self.items_in(tracker.visited)?;
-        Some((items.filter(|item| tracker.covers(item.database(), item.key())), count))
-    }
-
     /// Tracks the changes in one more bucket.
     pub fn mark_visited(&mut self) {
         self.tracker.iter_mut().for_each(|tracker| tracker.visited += 1);
     }
+}
+
+impl Store {
+    /// Starts to track the items of some slots. The store must be
+    /// [settled](super::Table::is_settled).
+    pub fn begin_tracking(&mut self, slots: SlotSet) {
+        assert!(self.table.is_settled(), "a rehash is in progress");
+        let (changed, changed_bytes) = (BTreeSet::new(), 0);
+        self.tracking.tracker =
+            Some(Box::new(Tracker { slots, visited: 0, changed, changed_bytes }));
+    }
+
+    /// Returns the tracked items in the next bucket that is not visited, and the number
+    /// of all its items. The caller then [marks it as visited](Tracking::mark_visited).
+    pub fn unvisited(&self) -> Option<(impl Iterator<Item = &Item>, usize)> {
+        let tracker = self.tracking.tracker.as_ref()?;
+        let (items, count) = self.items_in(tracker.visited)?;
+        Some((items.filter(|item| tracker.covers(item.database(), item.key())), count))
+    }
 
     /// Returns the items in one bucket, and their number. Expired ones are included.
     pub fn items_in(&self, part: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let bucket = self.buckets.get(part)?;
+        let bucket = self.table.buckets.get(part)?;
         bucket.iter().for_each(Item::prefetch_key);
-        Some((bucket.iter().filter(|item| !self.is_flushed(item)), bucket.len()))
+        Some((bucket.iter().filter(|item| !self.databases.is_flushed(item)), bucket.len()))
     }
 
     /// Returns an item even if it has expired. The store must be settled.
     pub fn stored_item(&self, database: u8, key: &[u8]) -> Option<&Item> {
-        let hash = self.hash_in(database, key);
-        let found = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
-        found.filter(|item| !self.is_flushed(item))
+        let hash = self.table.hash_in(database, key);
+        let found = self.table.find(hash, database, key);
+        found.filter(|item| !self.databases.is_flushed(item))
     }
+}
 
-    /// Frees a collection in slices, if this is its last reference.
-    pub fn discard(&mut self, large: Large) {
-        self.discarded.add(Some(&large));
-    }
+/// Stores the items that arrive at the target of a move, with the fields that they had.
+pub(crate) struct Receiver<'a> {
+    pub store: &'a mut Store,
+    /// The index of the entry that carries the items.
+    pub version: LogIndex,
+}
 
+impl Receiver<'_> {
     /// Stores a string, a lease or a packed collection with the given fields.
-    pub fn receive(&mut self, version: LogIndex, fields: &Fields, key: &[u8], value: &[u8]) {
-        let hash = self.hash_in(fields.database, key);
-        self.take(hash, fields.database, key);
-        self.insert(hash, Item::new(version, fields, key, value));
+    pub fn put(&mut self, fields: &Fields, key: &[u8], value: &[u8]) {
+        let hash = self.store.table.hash_in(fields.database, key);
+        self.store.take(hash, fields.database, key);
+        self.store.insert(hash, Item::new(self.version, fields, key, value));
     }
 
     /// Overwrites a part of a string and keeps its fields. Returns false if it has no such part.
-    pub(crate) fn receive_part(
-        &mut self,
-        version: LogIndex,
-        (database, key): (u8, &[u8]),
-        at: usize,
-        bytes: &[u8],
-    ) -> bool {
-        let hash = self.hash_in(database, key);
-        let Some(mut item) = self.take(hash, database, key) else { return false };
+    pub fn put_part(&mut self, (database, key): (u8, &[u8]), at: usize, bytes: &[u8]) -> bool {
+        let hash = self.store.table.hash_in(database, key);
+        let Some(mut item) = self.store.take(hash, database, key) else { return false };
         let fields = item.fields();
         let fits = item.is_string() && at + bytes.len() <= item.value().len();
-        if fits && !item.patch(version, &fields, at, bytes) {
-            item = super::writes::longer(&item, version, &fields, at, bytes);
+        if fits && !item.patch(self.version, &fields, at, bytes) {
+            item = super::writes::longer(&item, self.version, &fields, at, bytes);
         }
-        self.insert(hash, item);
+        self.store.insert(hash, item);
         fits
     }
 
@@ -173,19 +181,18 @@ impl Store {
     ///
     /// # Errors
     /// The error of `change`. The key is then absent.
-    pub(crate) fn receive_large(
+    pub fn put_large(
         &mut self,
-        version: LogIndex,
         (fields, key): (&Fields, &[u8]),
         (kind, continues): (Kind, bool),
         change: impl FnOnce(&mut Large) -> Result<(), Invalid>,
     ) -> Result<(), Invalid> {
-        let hash = self.hash_in(fields.database, key);
-        let before = self.take(hash, fields.database, key);
+        let hash = self.store.table.hash_in(fields.database, key);
+        let before = self.store.take(hash, fields.database, key);
         let former = before.as_ref().and_then(Item::large);
         let mut large = match former.filter(|large| continues && large.kind() == kind) {
             Some(large) => {
-                self.discarded.withdraw_last();
+                self.store.discarded.withdraw_last();
                 large.clone()
             }
             None => Large::new(kind),
@@ -195,7 +202,7 @@ impl Store {
         let collection = Collection::Large(large);
         let collection: CollectionRef<'_> = collection.as_ref();
         if !collection.is_empty() {
-            self.insert(hash, Item::of_collection(version, fields, key, collection));
+            self.store.insert(hash, Item::of_collection(self.version, fields, key, collection));
         }
         Ok(())
     }

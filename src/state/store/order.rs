@@ -5,17 +5,12 @@
 //! each bucket is scanned only once. Without such requests, the only cost is checking whether an
 //! index exists.
 
-use std::ops::ControlFlow;
-
 use super::item::Item;
 use super::key_set::KeySet;
-use super::{BUCKETS, Store};
+use super::{BUCKETS, Databases, Store, Table};
 
 /// A store with at most this many items is indexed immediately.
 const ITEMS_AT_ONCE: usize = 2048;
-
-/// Number of a page's items prefetched together, so that their cache misses overlap.
-const LOOKAHEAD: usize = 32;
 
 /// The indexes of a store.
 #[derive(Default)]
@@ -42,7 +37,7 @@ impl Orders {
     }
 
     /// Returns the index of a database, if it is complete.
-    fn complete(&self, database: u8) -> Option<&KeySet> {
+    pub(super) fn complete(&self, database: u8) -> Option<&KeySet> {
         let index = self.indexes.iter().find(|index| index.database == database)?;
         (index.next_bucket == BUCKETS).then_some(&index.keys)
     }
@@ -91,7 +86,7 @@ impl Orders {
         }
     }
 
-    /// Whether there is anything to do for [`Store::put_in_order`].
+    /// Whether there is anything to do for [`Orders::put_in_order`].
     #[inline]
     pub(super) fn needs_maintenance(&self) -> bool {
         !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_bucket < BUCKETS)
@@ -102,41 +97,25 @@ impl Orders {
         let sets = self.indexes.iter().map(|index| &index.keys).chain(&self.flushed);
         sets.map(KeySet::bytes).sum()
     }
-}
-
-impl Store {
-    /// Whether a database has a complete index, so that [`range`](Store::range) takes time
-    /// proportional to its result. If not, starts building it.
-    pub fn order(&mut self, database: u8) -> bool {
-        if self.orders.of(database).is_none() {
-            let index = Index { database, keys: KeySet::default(), next_bucket: 0 };
-            self.orders.indexes.push(index);
-            let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
-            while is_small && self.is_settled() && self.orders.needs_maintenance() {
-                self.put_in_order();
-            }
-        }
-        self.orders.complete(database).is_some()
-    }
 
     /// Indexes the next bucket, or frees part of a flushed index. Returns the number of keys
     /// processed.
     ///
     /// # Panics
-    /// When the store is not [settled](Store::is_settled).
-    pub(super) fn put_in_order(&mut self) -> usize {
-        assert!(self.is_settled(), "items stand in two tables");
-        let mut indexes = self.orders.indexes.iter_mut();
+    /// When the store is not [settled](Table::is_settled).
+    pub(super) fn put_in_order(&mut self, table: &Table, databases: &Databases) -> usize {
+        assert!(table.is_settled(), "items stand in two tables");
+        let mut indexes = self.indexes.iter_mut();
         let Some(index) = indexes.find(|index| index.next_bucket < BUCKETS) else {
-            let removed = self.orders.flushed.last_mut().map_or(0, KeySet::remove_some);
+            let removed = self.flushed.last_mut().map_or(0, KeySet::remove_some);
             if removed == 0 {
-                self.orders.flushed.pop();
+                self.flushed.pop();
             }
             return removed;
         };
-        let bucket = &self.buckets[index.next_bucket];
+        let bucket = &table.buckets[index.next_bucket];
         bucket.iter().for_each(Item::prefetch_key);
-        let flushed = self.databases[usize::from(index.database)].flushed;
+        let flushed = databases[index.database].flushed;
         for item in bucket.iter() {
             if item.database() == index.database && item.version() >= flushed {
                 index.keys.insert(item.key());
@@ -145,48 +124,21 @@ impl Store {
         index.next_bucket += 1;
         bucket.len()
     }
+}
 
-    /// Calls `each`, in key order and until it breaks, with the items of a database whose keys
-    /// start with `prefix` and sort after `after`. Scans all items if there is no
-    /// [index](Store::order).
-    pub fn range<'a>(
-        &'a self,
-        database: u8,
-        prefix: &[u8],
-        after: Option<&[u8]>,
-        mut each: impl FnMut(&'a Item) -> ControlFlow<()>,
-    ) {
-        let is_after = |key: &[u8]| after.is_none_or(|after| key > after);
-        if let Some(keys) = self.orders.complete(database) {
-            let start = after.map_or(prefix, |after| after.max(prefix));
-            let keys = keys.from(start).take_while(|key| key.starts_with(prefix));
-            let keys = keys.filter(|key| is_after(key));
-            let mut keys = keys.map(|key| (self.hasher.hash_in(database, key), key));
-            let mut ahead = Vec::with_capacity(LOOKAHEAD);
-            loop {
-                ahead.extend(keys.by_ref().take(LOOKAHEAD));
-                if ahead.is_empty() {
-                    return;
-                }
-                self.prefetch(ahead.iter().map(|(hash, _)| *hash));
-                for (hash, key) in ahead.drain(..) {
-                    // Expired keys are still in the index, but have no visible item.
-                    let item =
-                        self.item_hashed(hash, database, key).filter(|it| self.is_visible(it));
-                    if item.is_some_and(|item| each(item).is_break()) {
-                        return;
-                    }
-                }
+impl Store {
+    /// Whether a database has a complete index, so that [`range`](super::DatabaseView::range) takes
+    /// time proportional to its result. If not, starts building it.
+    pub fn order(&mut self, database: u8) -> bool {
+        if self.orders.of(database).is_none() {
+            let index = Index { database, keys: KeySet::default(), next_bucket: 0 };
+            self.orders.indexes.push(index);
+            let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
+            while is_small && self.table.is_settled() && self.orders.needs_maintenance() {
+                self.orders.put_in_order(&self.table, &self.databases);
             }
         }
-        let mut items = Vec::new();
-        self.each(database, |item| {
-            if item.key().starts_with(prefix) && is_after(item.key()) {
-                items.push(item);
-            }
-        });
-        items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
-        let _ = items.into_iter().try_for_each(each);
+        self.orders.complete(database).is_some()
     }
 }
 
@@ -200,7 +152,7 @@ mod tests {
 
     fn listed(store: &Store) -> usize {
         let (mut count, mut last) = (0, None);
-        store.range(0, b"", None, |item| {
+        store.database(0).range(b"", None, |item| {
             assert!(last < Some(item.key()));
             last = Some(item.key());
             count += 1;

@@ -1,9 +1,9 @@
-//! Cursor-based iteration for `SCAN`, which tolerates writes between calls.
+//! Counts and lists the keys of a database. The cursor of `SCAN` tolerates writes between calls.
 //!
-//! A key's *position* depends only on its hash: the bucket number, then further hash bits. Each call
-//! covers the whole range of positions from its cursor to the next. A key that exists throughout
-//! the scan is therefore returned, however the tables change or grow. All nodes of a cluster share
-//! the hash secret, so the next call may go to another node.
+//! A key's *position* depends only on its hash: the bucket number, then further hash bits. Each
+//! call covers the whole range of positions from its cursor to the next. A key that exists
+//! throughout the scan is therefore returned, however the tables change or grow. All nodes of a
+//! cluster share the hash secret, so the next call may go to another node.
 //!
 //! ```text
 //!  63        48 47              40 39                    28 27                  0
@@ -14,9 +14,14 @@
 //!
 //! A cursor with the mark of another secret restarts the scan, so no key is missed.
 
+use std::ops::ControlFlow;
+
+use kvorum_protocol::limits::LEASES;
+
+use super::databases::Database;
 use super::hasher::KeyHash;
 use super::item::Item;
-use super::{BUCKETS, Bucket, Store};
+use super::{BUCKETS, Store};
 
 /// Bits of the position in a cursor. The cursor's upper 16 bits are reserved.
 const POSITION_BITS: u32 = 40;
@@ -24,42 +29,46 @@ const POSITION_BITS: u32 = 40;
 /// Bits of the position within one bucket.
 const BUCKET_BITS: u32 = POSITION_BITS - BUCKETS.trailing_zeros();
 
-/// Maximum number of ranges per bucket. Each range scans the whole bucket, so there are few, even if
-/// a call then returns more keys than requested.
+/// Maximum number of ranges per bucket. Each range scans the whole bucket, so there are few, even
+/// if a call then returns more keys than requested.
 const PARTS_MAX: usize = 8;
 
 /// Past the last position.
 const END: u64 = 1 << POSITION_BITS;
 
-impl Store {
-    /// Calls `each` with about `count` items of a database, starting at `cursor`. Returns the next
-    /// cursor, which is 0 at the end, or `None` during rehashing, which changes positions.
-    pub fn scan<'a>(
-        &'a self,
-        database: u8,
-        cursor: u64,
-        count: usize,
-        mut each: impl FnMut(&'a Item),
-    ) -> Option<u64> {
-        if !self.has_items(database) {
+/// Number of a page's items prefetched together, so that their cache misses overlap.
+const LOOKAHEAD: usize = 32;
+
+/// Counts and lists the keys of one database.
+#[derive(Clone, Copy)]
+pub struct DatabaseView<'a> {
+    pub(super) store: &'a Store,
+    pub(super) index: u8,
+}
+
+impl<'a> DatabaseView<'a> {
+    /// Calls `each` with about `count` items of the database, starting at `cursor`. Returns the
+    /// next cursor, which is 0 at the end, or `None` during rehashing, which changes positions.
+    pub fn scan(self, cursor: u64, count: usize, mut each: impl FnMut(&'a Item)) -> Option<u64> {
+        if !self.store.databases.has_items(self.index) {
             return Some(0);
         }
-        if !self.is_settled() {
+        if !self.store.table.is_settled() {
             return None;
         }
-        let mark = self.hasher.mark() << POSITION_BITS;
+        let mark = self.store.table.hasher.mark() << POSITION_BITS;
         let is_known = cursor & !(END - 1) == mark;
         let (mut position, mut found) = (if is_known { cursor - mark } else { 0 }, 0);
         while position < END && found < count {
             let number = usize::try_from(position >> BUCKET_BITS).expect("below BUCKETS");
-            let bucket = &self.buckets[number];
+            let bucket = &self.store.table.buckets[number];
             let parts = (bucket.len() / count.max(1)).next_power_of_two().min(PARTS_MAX);
             let part = (1 << BUCKET_BITS) / parts as u64;
             let end = (position / part + 1) * part;
             bucket.iter().for_each(Item::prefetch_key);
             for item in bucket.iter() {
-                let is_asked = self.exists_in(database, item)
-                    && (position..end).contains(&self.position(item));
+                let is_asked = self.contains(item)
+                    && (position..end).contains(&position_of(self.store.table.hash_of(item)));
                 if is_asked {
                     found += 1;
                     each(item);
@@ -70,58 +79,25 @@ impl Store {
         Some(if position >= END { 0 } else { mark | position })
     }
 
-    fn position(&self, item: &Item) -> u64 {
-        let hash = self.hasher.hash_of(item);
-        // The bits that choose the bucket come first.
-        hash.0.rotate_left(20) >> (64 - POSITION_BITS)
-    }
-
-    /// Calls `each` with the items of all keys of a database.
-    pub fn each<'a>(&'a self, database: u8, each: impl FnMut(&'a Item)) {
-        if !self.has_items(database) {
+    /// Calls `each` with the items of all keys of the database.
+    pub fn each(self, each: impl FnMut(&'a Item)) {
+        if !self.store.databases.has_items(self.index) {
             return;
         }
-        let former = self.former.iter().flat_map(|former| former.buckets.iter());
-        let items = self.buckets.iter().chain(former).flat_map(Bucket::iter);
-        items.filter(|item| self.exists_in(database, item)).for_each(each);
+        let items = self.store.table.items();
+        items.filter(|item| self.contains(item)).for_each(each);
     }
 
-    fn exists_in(&self, database: u8, item: &Item) -> bool {
-        item.database() == database && self.exists(item) && self.is_visible(item)
-    }
-
-    /// Returns each bucket once, starting at the one that the random value `random` selects.
-    fn buckets_from(&self, random: u64) -> impl Iterator<Item = &Bucket> {
-        let first = usize::try_from(random % BUCKETS as u64).expect("below BUCKETS");
-        self.buckets[first..].iter().chain(&self.buckets[..first])
-    }
-
-    /// Returns all items in table order, starting at the position that `random` selects.
-    pub fn some(&self, random: u64) -> impl Iterator<Item = &Item> {
-        let buckets = self.buckets_from(random).filter(|bucket| !bucket.is_empty());
-        buckets.flat_map(move |bucket| {
-            let start = usize::try_from(random >> 16).unwrap_or(0) % bucket.cells();
-            let cells = (start..bucket.cells()).chain(0..start);
-            cells.filter_map(|cell| bucket.at(cell))
-        })
-    }
-
-    /// The hash of an item's key.
-    #[must_use]
-    pub fn hash_of(&self, item: &Item) -> KeyHash {
-        self.hasher.hash_of(item)
-    }
-
-    /// Returns the key of a database that the random value `random` selects, or `None` if it is
+    /// Returns the key of the database that the random value `random` selects, or `None` if it is
     /// empty.
     #[must_use]
-    pub fn any(&self, database: u8, random: u64) -> Option<&Item> {
-        if !self.has_items(database) {
+    pub fn any(self, random: u64) -> Option<&'a Item> {
+        if !self.store.databases.has_items(self.index) {
             return None;
         }
-        let exists = |item: &&Item| self.exists_in(database, item);
-        let former = self.former.iter().flat_map(|former| former.buckets.iter());
-        for bucket in self.buckets_from(random).chain(former) {
+        let exists = |item: &&Item| self.contains(item);
+        let former = self.store.table.former_buckets();
+        for bucket in self.store.table.buckets_from(random).chain(former) {
             let there = bucket.iter().filter(exists).count();
             if there > 0 {
                 let which = usize::try_from((random >> 16) % there as u64).expect("below a count");
@@ -130,4 +106,87 @@ impl Store {
         }
         None
     }
+
+    /// Calls `each`, in key order and until it breaks, with the items of the database whose keys
+    /// start with `prefix` and sort after `after`. Scans all items if there is no
+    /// [index](Store::order).
+    pub fn range(
+        self,
+        prefix: &[u8],
+        after: Option<&[u8]>,
+        mut each: impl FnMut(&'a Item) -> ControlFlow<()>,
+    ) {
+        let is_after = |key: &[u8]| after.is_none_or(|after| key > after);
+        if let Some(keys) = self.store.orders.complete(self.index) {
+            let start = after.map_or(prefix, |after| after.max(prefix));
+            let keys = keys.from(start).take_while(|key| key.starts_with(prefix));
+            let keys = keys.filter(|key| is_after(key));
+            let mut keys = keys.map(|key| (self.store.table.hash_in(self.index, key), key));
+            let mut ahead = Vec::with_capacity(LOOKAHEAD);
+            loop {
+                ahead.extend(keys.by_ref().take(LOOKAHEAD));
+                if ahead.is_empty() {
+                    return;
+                }
+                self.store.table.prefetch(ahead.iter().map(|(hash, _)| *hash));
+                for (hash, key) in ahead.drain(..) {
+                    // Expired keys are still in the index, but have no visible item.
+                    let item = self
+                        .store
+                        .item_hashed(hash, self.index, key)
+                        .filter(|it| self.store.slots.is_visible(it));
+                    if item.is_some_and(|item| each(item).is_break()) {
+                        return;
+                    }
+                }
+            }
+        }
+        let mut items = Vec::new();
+        self.each(|item| {
+            if item.key().starts_with(prefix) && is_after(item.key()) {
+                items.push(item);
+            }
+        });
+        items.sort_unstable_by(|one, other| one.key().cmp(other.key()));
+        let _ = items.into_iter().try_for_each(each);
+    }
+
+    fn contains(self, item: &Item) -> bool {
+        item.database() == self.index
+            && self.store.exists(item)
+            && self.store.slots.is_visible(item)
+    }
+
+    /// How many keys exist in the database, and how many of them have a deadline.
+    #[must_use]
+    pub fn count(self) -> (usize, usize) {
+        let (keys, deadlines) = self.count_with_expired();
+        if deadlines == 0 || self.index == LEASES {
+            return (keys, deadlines);
+        }
+        // Few keys are expired at any time, unless an import holds them.
+        let is_counted =
+            |item: &&Item| item.database() == self.index && self.store.slots.is_visible(item);
+        let due = self.store.expiry().due_items(self.store.clock.time).filter(is_counted).count();
+        (keys - due, deadlines - due)
+    }
+
+    /// Like [`count`](DatabaseView::count), but includes the expired keys that are not removed yet.
+    #[must_use]
+    pub fn count_with_expired(self) -> (usize, usize) {
+        let Database { keys, deadlines, .. } = self.store.databases[self.index];
+        let hidden = self
+            .store
+            .slots
+            .sharding
+            .as_ref()
+            .map(|it| it.census.hidden(self.index))
+            .unwrap_or_default();
+        (keys - hidden.items, deadlines - hidden.deadlines)
+    }
+}
+
+fn position_of(hash: KeyHash) -> u64 {
+    // The bits that choose the bucket come first.
+    hash.0.rotate_left(20) >> (64 - POSITION_BITS)
 }

@@ -15,7 +15,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::census::Census;
 use super::leases::id_of;
-use super::{BUCKETS, Bucket, Item, Store};
+use super::{BUCKETS, Bucket, Databases, Item, Store, Table};
 use crate::shards::extension::{Extension, HeldCopy, encode_extended};
 
 /// The most frozen items that one call of [`Store::skip_frozen`] passes in each index.
@@ -102,7 +102,14 @@ impl<'r> Ownership<'r> {
     }
 }
 
-impl Store {
+/// The state of each slot. Outside a sharded store, every slot is served.
+#[derive(Default)]
+pub struct Slots {
+    pub(super) sharding: Option<Box<Sharding>>,
+    generation: u64,
+}
+
+impl Slots {
     /// Whether the cluster is a group of a sharded store.
     #[inline]
     #[must_use]
@@ -142,26 +149,20 @@ impl Store {
     /// Returns a number that changes when requests that wait for a slot may proceed.
     #[inline]
     #[must_use]
-    pub fn slots_generation(&self) -> u64 {
-        self.slots_generation
-    }
-
-    /// Changes the [generation](Store::slots_generation).
-    pub fn advance_slots_generation(&mut self) {
-        // Start from the applied index, so that a store from a later snapshot has a new number.
-        self.slots_generation = self.slots_generation.max(self.applied.0 << 8) + 1;
+    pub fn generation(&self) -> u64 {
+        self.generation
     }
 
     /// Returns the state of a slot.
     #[inline]
     #[must_use]
-    pub fn slot_state(&self, slot: u16) -> SlotState {
+    pub fn state(&self, slot: u16) -> SlotState {
         self.sharding.as_ref().map_or(SlotState::Served, |it| it.census.state(slot))
     }
 
     /// Whether one of some slots waits for the outcome of a move to this group.
     pub(crate) fn awaits_any(&self, slots: &SlotSet) -> bool {
-        slots.iter().any(|slot| self.slot_state(slot) == SlotState::Awaited)
+        slots.iter().any(|slot| self.state(slot) == SlotState::Awaited)
     }
 
     #[inline]
@@ -207,6 +208,50 @@ impl Store {
         self.sharding.as_ref().map_or(0, |sharding| sharding.census.leftovers())
     }
 
+    /// Whether maintenance has yet to count the keys of each slot.
+    #[inline]
+    pub fn is_counting(&self) -> bool {
+        self.sharding.as_ref().is_some_and(|sharding| sharding.census.counted < BUCKETS)
+    }
+
+    /// Returns the size of some slots, as far as they are counted.
+    #[must_use]
+    pub fn totals(&self, slots: impl Iterator<Item = u16>) -> Totals {
+        self.sharding.as_ref().map(|sharding| sharding.census.totals(slots)).unwrap_or_default()
+    }
+
+    /// Counts the items of the next bucket, and returns their number.
+    pub(super) fn count_next_bucket(&mut self, table: &Table, databases: &Databases) -> usize {
+        let Some(sharding) = &mut self.sharding else { return 0 };
+        let bucket = &table.buckets[sharding.census.counted];
+        bucket.iter().for_each(Item::prefetch_key);
+        let items = bucket.iter().filter(|item| !databases.is_flushed(item));
+        items.for_each(|item| sharding.census.add(item));
+        sharding.census.counted += 1;
+        if sharding.census.counted == BUCKETS {
+            let former = table.former_buckets().flat_map(Bucket::iter);
+            former
+                .filter(|item| !databases.is_flushed(item))
+                .for_each(|item| sharding.census.add(item));
+        }
+        bucket.len()
+    }
+
+    /// Finishes the count at once.
+    pub(super) fn complete_census(&mut self, table: &Table, databases: &Databases) {
+        while self.is_counting() {
+            self.count_next_bucket(table, databases);
+        }
+    }
+}
+
+impl Store {
+    /// Changes the [generation](Slots::generation).
+    pub fn advance_slots_generation(&mut self) {
+        // Start from the applied index, so that a store from a later snapshot has a new number.
+        self.slots.generation = self.slots.generation.max(self.clock.applied.0 << 8) + 1;
+    }
+
     /// Stores the record, for the entry at `version`.
     pub(crate) fn put_record(&mut self, version: LogIndex, record: Record, extension: Extension) {
         self.put(version, SETTINGS, RECORD_KEY, None, &encode_extended(&record, &extension));
@@ -215,8 +260,12 @@ impl Store {
 
     /// Detaches the group from its store, if it has one: see [`Record::restored`].
     pub fn detach(&mut self, version: LogIndex) {
-        if let Some(record) = self.record() {
-            self.put_record(version, record.clone().restored(), self.extension().restored(record));
+        if let Some(record) = self.slots.record() {
+            self.put_record(
+                version,
+                record.clone().restored(),
+                self.slots.extension().restored(record),
+            );
         }
     }
 
@@ -232,23 +281,27 @@ impl Store {
 
     fn adopt_record(&mut self, version: LogIndex, record: Record, extension: Extension) {
         let ownership = Ownership::of(&record, &extension);
-        let has_changed =
-            self.record().is_none_or(|before| Ownership::of(before, self.extension()) != ownership);
+        let has_changed = self
+            .slots
+            .record()
+            .is_none_or(|before| Ownership::of(before, self.slots.extension()) != ownership);
         let states = has_changed.then(|| ownership.states());
-        let changes_owner =
-            |(slot, state): (u16, &SlotState)| state.is_owned() != self.slot_state(slot).is_owned();
+        let changes_owner = |(slot, state): (u16, &SlotState)| {
+            state.is_owned() != self.slots.state(slot).is_owned()
+        };
         if states.as_ref().is_some_and(|states| (0..).zip(states).any(changes_owner)) {
             (0..DATABASES).for_each(|database| self.note_replaced(database));
         }
-        let census = self.sharding.take().map_or_else(Census::default, |before| before.census);
+        let census =
+            self.slots.sharding.take().map_or_else(Census::default, |before| before.census);
         let sharding = Sharding { record, extension, version, census };
-        let sharding = self.sharding.insert(Box::new(sharding));
+        let sharding = self.slots.sharding.insert(Box::new(sharding));
         let Some(states) = states else { return };
         // Entries depend on the counts of frozen slots, so these must be complete on every node.
         let needs_counts = states.iter().any(|state| *state != SlotState::Served);
         sharding.census.set_states(states);
-        if needs_counts || self.former.is_some() {
-            self.complete_census();
+        if needs_counts || !self.table.is_settled() {
+            self.slots.complete_census(&self.table, &self.databases);
         }
         self.advance_slots_generation();
         self.deadlines.rewind();
@@ -256,78 +309,18 @@ impl Store {
         self.unpark_hashes();
     }
 
-    /// Whether maintenance has yet to count the keys of each slot.
-    #[inline]
-    pub fn is_counting(&self) -> bool {
-        self.sharding.as_ref().is_some_and(|sharding| sharding.census.counted < BUCKETS)
-    }
-
-    /// Counts the items of the next bucket, and returns their number.
-    pub(super) fn count_next_bucket(&mut self) -> usize {
-        let Some(mut sharding) = self.sharding.take() else { return 0 };
-        let bucket = &self.buckets[sharding.census.counted];
-        bucket.iter().for_each(Item::prefetch_key);
-        let items = bucket.iter().filter(|item| !self.is_flushed(item));
-        items.for_each(|item| sharding.census.add(item));
-        sharding.census.counted += 1;
-        if sharding.census.counted == BUCKETS {
-            let former = self.former.iter().flat_map(|it| it.buckets.iter()).flat_map(Bucket::iter);
-            former.filter(|item| !self.is_flushed(item)).for_each(|item| sharding.census.add(item));
-        }
-        self.sharding = Some(sharding);
-        bucket.len()
-    }
-
-    /// Finishes the count at once.
-    pub(super) fn complete_census(&mut self) {
-        while self.is_counting() {
-            self.count_next_bucket();
-        }
-    }
-
-    /// Returns the size of some slots, as far as they are counted.
-    #[must_use]
-    pub fn totals(&self, slots: impl Iterator<Item = u16>) -> Totals {
-        self.sharding.as_ref().map(|sharding| sharding.census.totals(slots)).unwrap_or_default()
-    }
-
-    /// Returns the slots in which a lease without a slot has a key or waits for one.
-    pub(crate) fn pinned_slots(&self) -> SlotSet {
-        self.keys_of_root_leases()
-            .chain(self.keys_awaited_by_root_leases())
-            .map(hash_slot)
-            .collect()
-    }
-
-    /// Returns the keys and the leases that have expired at their `times` and may be removed, each
-    /// earliest first. Frozen ones count towards `visited_max`.
-    pub fn removable(
-        &self,
-        times: [Option<LogTimeMs>; 2],
-        visited_max: usize,
-    ) -> [impl Iterator<Item = &Item>; 2] {
-        let indexes = [(&self.deadlines, times[0], false), (&self.leases.ends, times[1], true)];
-        indexes.map(|(index, time, are_leases)| {
-            let due = time.into_iter().flat_map(|time| index.unskipped(time)).take(visited_max);
-            let items = self.prefetched(due).filter_map(move |(deadline, hash)| match are_leases {
-                true => self.lease_with(deadline, hash),
-                false => self.item_with(deadline, hash),
-            });
-            items.filter(|item| !self.is_frozen(item.database(), item.key()))
-        })
-    }
-
     /// Lets the removal of expired keys and leases start after the frozen ones that have expired at
     /// `time`. Otherwise it would visit them again and again while a move is stalled.
     #[inline]
     pub fn skip_frozen(&mut self, time: LogTimeMs) {
-        if !self.is_sharded() {
+        if !self.slots.is_sharded() {
             return;
         }
         let [key, lease] = [&self.deadlines, &self.leases.ends].map(|index| {
             let is_frozen = |(_, hash): &(LogTimeMs, _)| {
-                let mut items = self.items_with(*hash).filter(|item| self.hash_of(item) == *hash);
-                items.any(|item| self.is_frozen(item.database(), item.key()))
+                let mut items =
+                    self.table.items_with(*hash).filter(|item| self.table.hash_of(item) == *hash);
+                items.any(|item| self.slots.is_frozen(item.database(), item.key()))
             };
             index.unskipped(time).take(SKIPPED_MAX).take_while(is_frozen).last()
         });

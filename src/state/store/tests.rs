@@ -28,8 +28,8 @@ proptest! {
             let rounded: usize = sizes().map(size_class::size_class).sum();
             prop_assert_eq!(store.item_bytes, rounded);
             let bytes: usize = sizes().sum();
-            prop_assert_eq!(store.data_bytes(), (bytes + 20 * model.len()) as u64);
-            prop_assert_eq!(store.digest(), store.digest_from_scratch());
+            prop_assert_eq!(store.databases.data_bytes(), (bytes + 20 * model.len()) as u64);
+            prop_assert_eq!(store.databases.digest(), store.digest_from_scratch());
         }
         for (key, (version, value)) in &model {
             prop_assert_eq!(store.get(key), Some((*version, value.as_slice())));
@@ -37,9 +37,9 @@ proptest! {
         // Another table, filled in another order, has the same digest.
         let mut other = Store::new(8);
         model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
-        prop_assert_eq!(store.digest(), other.digest());
-        let tables: usize = store.buckets.iter().map(Bucket::bytes).sum();
-        prop_assert_eq!(store.table_bytes, tables);
+        prop_assert_eq!(store.databases.digest(), other.digest());
+        let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
+        prop_assert_eq!(store.table.bytes, tables);
     }
 }
 
@@ -51,10 +51,10 @@ fn growth_keeps_every_key() {
     }
     assert_eq!(store.len(), 200_000);
     for n in 0..200_000u64 {
-        let hash = store.hash(&n.to_le_bytes());
-        store.prefetch([hash]);
+        let hash = store.table.hash(&n.to_le_bytes());
+        store.table.prefetch([hash]);
         assert_eq!(store.get(&n.to_le_bytes()), Some((LogIndex(n + 1), &b"v"[..])));
     }
-    let tables: usize = store.buckets.iter().map(Bucket::bytes).sum();
-    assert_eq!(store.table_bytes, tables);
+    let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
+    assert_eq!(store.table.bytes, tables);
 }

@@ -1,14 +1,16 @@
-//! How recently or how often keys are used, for `--evict lru` and `lfu`.
+//! Which keys may be evicted, and how they are used, for `--evict lru` and `lfu`.
 //!
-//! This is local to a node, approximate, and costs about a byte per key. No log entry can see it:
+//! Usage is local to a node, approximate, and costs about a byte per key. No log entry can see it:
 //! the leader uses it to choose the keys that it evicts, and `OBJECT` reports it in reads.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
 
 use kvorum_commands::keyspace::KeyUsage;
 use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::limits::{DATABASES, REPORTED_READS_MAX};
 
+use super::databases::data_bytes_of;
 use super::{Item, KeyHash, Store};
 
 /// The LRU clock ticks after as many uses as this fraction of all keys, so its resolution does not
@@ -29,7 +31,7 @@ pub enum Measure {
 }
 
 /// One counter per hash slot. Keys share slots, so an unused key may look used and stay longer.
-pub(super) struct Usage {
+struct Counters {
     measure: Measure,
     /// The length is a power of two.
     slots: Box<[Cell<u8>]>,
@@ -47,12 +49,12 @@ pub(super) struct Usage {
     reads: Option<RefCell<Vec<u8>>>,
 }
 
-impl Usage {
-    fn new(measure: Measure, slots: usize) -> Usage {
+impl Counters {
+    fn new(measure: Measure, slots: usize) -> Counters {
         let (slots, uses_per_tick) = (vec![Cell::new(0); slots].into(), USES_PER_TICK_MIN.into());
         let (uses, tick, now) = (0.into(), 0.into(), LogTimeMs(0));
         let used_at = std::array::from_fn(|_| now.into());
-        Usage { measure, slots, uses, tick, uses_per_tick, now, used_at, reads: None }
+        Counters { measure, slots, uses, tick, uses_per_tick, now, used_at, reads: None }
     }
 
     fn slot(&self, number: usize) -> &Cell<u8> {
@@ -95,36 +97,109 @@ fn low_bits(hash: KeyHash) -> u32 {
     hash.as_number() as u32
 }
 
-impl Store {
+/// The use of keys. It is tracked only if eviction needs it.
+#[derive(Default)]
+pub struct Usage {
+    counters: Option<Box<Counters>>,
+}
+
+impl Usage {
     /// Tracks the use of keys for a memory limit, or stops tracking with `None`. With `reports`,
-    /// reads are also collected for [`take_reads`](Store::take_reads).
-    pub fn track_usage(&mut self, tracking: Option<(Measure, u64)>, reports: bool) {
+    /// reads are also collected for [`take_reads`](Usage::take_reads).
+    pub fn track(&mut self, tracking: Option<(Measure, u64)>, reports: bool) {
         let Some((measure, memory_max)) = tracking else {
-            self.usage = None;
+            self.counters = None;
             return;
         };
         let slots = (memory_max / ITEM_BYTES).clamp(1 << 12, 1 << 27).next_power_of_two();
         let slots = usize::try_from(slots).expect("at most 2^27");
-        self.usage.take_if(|usage| (usage.measure, usage.slots.len()) != (measure, slots));
-        let usage = self.usage.get_or_insert_with(|| Box::new(Usage::new(measure, slots)));
+        self.counters.take_if(|usage| (usage.measure, usage.slots.len()) != (measure, slots));
+        let usage = self.counters.get_or_insert_with(|| Box::new(Counters::new(measure, slots)));
         if usage.reads.is_some() != reports {
             usage.reads = reports.then(RefCell::default);
         }
     }
 
     /// Sets the time of the following uses. No key is idle for longer than since the first call.
-    pub fn set_usage_time(&mut self, now: LogTimeMs) {
-        let Some(usage) = &mut self.usage else { return };
+    pub fn set_time(&mut self, now: LogTimeMs) {
+        let Some(usage) = &mut self.counters else { return };
         if std::mem::replace(&mut usage.now, now) == LogTimeMs(0) {
             usage.used_at.fill(now.into());
         }
     }
 
+    /// Takes the collected reads in the format of a report, if there are at least `count_min`.
+    pub fn take_reads(&mut self, count_min: usize) -> Option<Vec<u8>> {
+        let reads = self.counters.as_mut()?.reads.as_mut()?.get_mut();
+        (reads.len() >= count_min * size_of::<u32>()).then(|| std::mem::take(reads))
+    }
+}
+
+/// Selects and rates the keys that may be evicted.
+#[derive(Clone, Copy)]
+pub struct Eviction<'a> {
+    pub(super) store: &'a Store,
+}
+
+impl<'a> Eviction<'a> {
+    /// Counts the reads that another node has reported.
+    pub fn note_reported_reads(self, report: &[u8]) {
+        let Some(usage) = &self.store.usage.counters else { return };
+        report
+            .as_chunks()
+            .0
+            .iter()
+            .for_each(|hash| usage.note(u32::from_le_bytes(*hash), self.store));
+    }
+
+    /// Returns whether an item may be evicted. A key of a lease may not, which covers locks, and
+    /// neither may a key that a lock waits for: evicting it would give the lock a second holder.
+    #[must_use]
+    pub fn is_evictable(self, item: &Item) -> bool {
+        item.database() < DATABASES
+            && item.lease().is_none()
+            && !self.store.databases.is_flushed(item)
+            && !self.store.slots.is_frozen(item.database(), item.key())
+            && self.store.leases.next_waiting(item.database(), item.key()).is_none()
+    }
+
+    /// Returns whether [maintenance](Store::do_maintenance) is about to free memory without
+    /// eviction.
+    #[must_use]
+    pub fn is_reclaiming(self) -> bool {
+        (!self.store.table.is_settled() || self.store.sweeping.is_some())
+            && self.store.walk.is_none()
+    }
+
+    /// Returns the evictable items of the lowest `rank` that together hold `goal_bytes` of
+    /// [data](super::Databases::data_bytes), or all that have a rank. The result is the same on
+    /// every node, whatever the order of its table, at the cost of a pass over all items.
+    #[must_use]
+    pub fn lowest_ranked(
+        self,
+        goal_bytes: u64,
+        rank: impl Fn(&Item) -> Option<u64>,
+    ) -> Vec<&'a Item> {
+        let items = self.store.table.items();
+        let (mut chosen, mut bytes) = (BTreeMap::new(), 0);
+        for item in items.filter(|item| self.is_evictable(item)) {
+            let Some(rank) = rank(item) else { continue };
+            chosen.insert((rank, item.database(), item.key()), item);
+            bytes += data_bytes_of(item);
+            while let Some(last) = chosen.last_entry()
+                && bytes - data_bytes_of(last.get()) >= goal_bytes
+            {
+                bytes -= data_bytes_of(last.remove());
+            }
+        }
+        chosen.into_values().collect()
+    }
+
     /// Returns the use of an item, if it is tracked.
     #[must_use]
-    pub fn usage_of(&self, item: &Item) -> Option<KeyUsage> {
-        let usage = self.usage.as_ref()?;
-        let counter = usage.slot(low_bits(self.hash_of(item)) as usize).get();
+    pub fn usage_of(self, item: &Item) -> Option<KeyUsage> {
+        let usage = self.store.usage.counters.as_ref()?;
+        let counter = usage.slot(low_bits(self.store.table.hash_of(item)) as usize).get();
         Some(match usage.measure {
             Measure::Recency => {
                 let used_at = usage.used_at[usize::from(counter)].get();
@@ -134,10 +209,23 @@ impl Store {
         })
     }
 
+    /// Rates an item for eviction: the higher the score, the sooner it is evicted.
+    #[must_use]
+    pub fn idleness(self, item: &Item) -> u8 {
+        let Some(usage) = &self.store.usage.counters else { return 0 };
+        let counter = usage.slot(low_bits(self.store.table.hash_of(item)) as usize).get();
+        match usage.measure {
+            Measure::Recency => usage.tick.get().wrapping_sub(counter),
+            Measure::Frequency => u8::MAX - counter,
+        }
+    }
+}
+
+impl Store {
     /// Counts a use of a key by a log entry. Every node applies the entry, so it is not reported.
     #[inline]
     pub fn note_use(&self, hash: KeyHash) {
-        if let Some(usage) = &self.usage {
+        if let Some(usage) = &self.usage.counters {
             usage.note(low_bits(hash), self);
         }
     }
@@ -147,35 +235,12 @@ impl Store {
     #[must_use]
     pub fn read(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
         let item = self.item_hashed(hash, database, key)?;
-        if let Some(usage) = &self.usage
+        if let Some(usage) = &self.usage.counters
             && database < DATABASES
         {
             usage.note_read(low_bits(hash), self);
         }
         Some(item)
-    }
-
-    /// Takes the collected reads in the format of a report, if there are at least `count_min`.
-    pub fn take_reads(&mut self, count_min: usize) -> Option<Vec<u8>> {
-        let reads = self.usage.as_mut()?.reads.as_mut()?.get_mut();
-        (reads.len() >= count_min * size_of::<u32>()).then(|| std::mem::take(reads))
-    }
-
-    /// Counts the reads that another node has reported.
-    pub fn note_reported_reads(&self, report: &[u8]) {
-        let Some(usage) = &self.usage else { return };
-        report.as_chunks().0.iter().for_each(|hash| usage.note(u32::from_le_bytes(*hash), self));
-    }
-
-    /// Rates an item for eviction: the higher the score, the sooner it is evicted.
-    #[must_use]
-    pub fn idleness(&self, item: &Item) -> u8 {
-        let Some(usage) = &self.usage else { return 0 };
-        let counter = usage.slot(low_bits(self.hash_of(item)) as usize).get();
-        match usage.measure {
-            Measure::Recency => usage.tick.get().wrapping_sub(counter),
-            Measure::Frequency => u8::MAX - counter,
-        }
     }
 }
 
@@ -187,18 +252,18 @@ mod tests {
 
     fn store_of_1000_keys(measure: Measure, reports: bool) -> Store {
         let mut store = Store::new(1);
-        store.track_usage(Some((measure, 1 << 20)), reports);
+        store.usage.track(Some((measure, 1 << 20)), reports);
         (0..1000u32).for_each(|key| store.set(LogIndex(1), &key.to_le_bytes(), b"v"));
         store
     }
 
     fn read(store: &Store, key: u32) {
         let key = key.to_le_bytes();
-        assert!(store.read(store.hash(&key), 0, &key).is_some());
+        assert!(store.read(store.table.hash(&key), 0, &key).is_some());
     }
 
     fn idleness(store: &Store, key: u32) -> u32 {
-        store.idleness(store.item(0, &key.to_le_bytes()).unwrap()).into()
+        store.eviction().idleness(store.item(0, &key.to_le_bytes()).unwrap()).into()
     }
 
     #[test]
@@ -212,11 +277,12 @@ mod tests {
     #[test]
     fn the_idle_time_starts_at_the_last_use() {
         let mut store = store_of_1000_keys(Measure::Recency, false);
-        store.set_usage_time(LogTimeMs(1_000));
-        store.set_usage_time(LogTimeMs(5_000));
+        store.usage.set_time(LogTimeMs(1_000));
+        store.usage.set_time(LogTimeMs(5_000));
         (0..100).for_each(|_| read(&store, 1));
-        store.set_usage_time(LogTimeMs(8_000));
-        let usage = |key: u32| store.usage_of(store.item(0, &key.to_le_bytes()).unwrap());
+        store.usage.set_time(LogTimeMs(8_000));
+        let usage =
+            |key: u32| store.eviction().usage_of(store.item(0, &key.to_le_bytes()).unwrap());
         assert_eq!([0, 1].map(usage), [7, 3].map(|idle| Some(KeyUsage::IdleSeconds(idle))));
     }
 

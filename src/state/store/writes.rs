@@ -5,7 +5,7 @@ use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::hasher::KeyHash;
-use super::{Fields, Form, Item, Store, bucket_of};
+use super::{Fields, Form, Item, Store};
 
 impl Store {
     /// Stores a value in any database, with or without a deadline.
@@ -17,7 +17,13 @@ impl Store {
         deadline: Option<LogTimeMs>,
         value: &[u8],
     ) {
-        self.put_hashed(self.hash_in(database, key), version, (database, key), deadline, value);
+        self.put_hashed(
+            self.table.hash_in(database, key),
+            version,
+            (database, key),
+            deadline,
+            value,
+        );
     }
 
     /// As [`put`](Store::put), with the hash that was computed for the prefetch.
@@ -60,13 +66,12 @@ impl Store {
             // Lease items also need their indexes updated.
             return false;
         }
-        let bucket = &mut self.buckets[bucket_of(hash)];
-        let Some(item) = bucket.find_mut(hash, |item| item.is(database, key)) else {
+        let Some(item) = self.table.find_mut(hash, database, key) else {
             return false;
         };
-        let (flushed, former) = (self.databases[usize::from(database)].flushed, item.deadline());
+        let (flushed, former) = (self.databases[database].flushed, item.deadline());
         let exists =
-            item.version() >= flushed && former.is_none_or(|deadline| deadline > self.time);
+            item.version() >= flushed && former.is_none_or(|deadline| deadline > self.clock.time);
         if !exists
             || !item.is_string()
             || item.lease().is_some()
@@ -78,15 +83,15 @@ impl Store {
         let term = item.term();
         let fields = Fields { created, deadline, lease: None, database, form: Form::String };
         if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
-            self.databases[usize::from(database)].resize(item, value);
-            if let Some(sharding) = &mut self.sharding {
+            self.databases[database].resize(item, value);
+            if let Some(sharding) = &mut self.slots.sharding {
                 sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
             }
             self.item_bytes -= item.bytes();
             *item = Item::new(version, &fields, key, value);
             self.item_bytes += item.bytes();
         }
-        let sum = &mut self.databases[usize::from(database)].digest;
+        let sum = &mut self.databases[database].digest;
         sum.subtract(term);
         sum.add(item.term());
         if former != deadline {
@@ -106,7 +111,7 @@ impl Store {
         deadline: Option<LogTimeMs>,
     ) -> Fields {
         let created = before.filter(|_| self.keeps_creation).map_or(version, Item::created);
-        let lease = before.and_then(|before| self.holder_of(before));
+        let lease = before.and_then(|before| self.leases.holder_of(before));
         Fields { created, deadline, lease, database, form: Form::String }
     }
 
@@ -118,27 +123,23 @@ impl Store {
         key: &[u8],
         deadline: Option<LogTimeMs>,
     ) -> bool {
-        self.refit(version, database, key, |fields| fields.deadline = deadline)
+        self.update_fields(version, database, key, |fields| fields.deadline = deadline)
     }
 
     /// Attaches a key to a lease until its next write, and returns whether the key exists.
     pub fn attach(&mut self, version: LogIndex, database: u8, key: &[u8], lease: LogIndex) -> bool {
-        self.refit(version, database, key, |fields| fields.lease = Some(lease))
+        self.update_fields(version, database, key, |fields| fields.lease = Some(lease))
     }
 
-    /// Sets the version at which a key counts as created.
-    pub fn set_created(&mut self, version: LogIndex, database: u8, key: &[u8], created: LogIndex) {
-        self.refit(version, database, key, |fields| fields.created = created);
-    }
-
-    fn refit(
+    /// Changes the fields of a key, and returns whether the key exists.
+    pub(crate) fn update_fields(
         &mut self,
         version: LogIndex,
         database: u8,
         key: &[u8],
         change: impl FnOnce(&mut Fields),
     ) -> bool {
-        let hash = self.hasher.hash_in(database, key);
+        let hash = self.table.hash_in(database, key);
         let Some(before) = self.take(hash, database, key) else { return false };
         let mut fields = self.fields(version, database, Some(&before), before.deadline());
         change(&mut fields);
@@ -157,7 +158,7 @@ impl Store {
         at: usize,
         bytes: &[u8],
     ) -> bool {
-        let hash = self.hasher.hash_in(database, key);
+        let hash = self.table.hash_in(database, key);
         self.note_use(hash);
         let before = self.take(hash, database, key);
         let deadline = before.as_ref().and_then(Item::deadline);

@@ -61,7 +61,7 @@ pub fn load_observed(
     }
     let mut state = State::with_metadata(head.metadata, secret, bounds);
     // Advance the clock first, so that expired keys do not reappear.
-    state.store.advance(head.end.index, head.end.time);
+    state.store.clock.advance(head.end.index, head.end.time);
     source.load_sessions(&head, &locations, &mut state)?;
     source.load_items(&head, &locations, threads, &mut state)?;
     if state.hash() != head.state_hash {

@@ -13,7 +13,7 @@ use kvorum_protocol::limits::{DATABASES, FUNCTIONS, SETTINGS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::moving::{CHANGED_BYTES_MAX, NAME_BYTES};
-use super::{KeyHash, Store, bucket_of};
+use super::{Discarded, KeyHash, Store};
 use crate::metadata::StateMetadata;
 use session::Session;
 
@@ -22,7 +22,7 @@ use session::Session;
 type Noted = (LogIndex, u8, Option<Box<[u8]>>);
 
 /// The changes after an index. A key that changes again loses its earlier place.
-pub(super) struct Journal {
+pub(super) struct ActiveJournal {
     after: LogIndex,
     /// The journal ends at this time, unless the export renews its position.
     deadline: LogTimeMs,
@@ -35,10 +35,40 @@ fn bytes_of((_, _, key): &Noted) -> usize {
     2 * NAME_BYTES + key.as_ref().map_or(0, |key| key.len())
 }
 
-impl Journal {
+impl ActiveJournal {
     fn insert(&mut self, noted: Noted) {
         let bytes = bytes_of(&noted);
         self.bytes += if self.changes.insert(noted) { bytes } else { 0 };
+    }
+}
+
+/// The journal, which is active while an export follows this store.
+#[derive(Default)]
+pub(super) struct Journal {
+    pub(super) active: Option<Box<ActiveJournal>>,
+}
+
+impl Journal {
+    fn end(&mut self, discarded: &mut Discarded) {
+        let session = self.active.take().and_then(|journal| journal.session.into_inner());
+        session.into_iter().flat_map(Session::into_collections).for_each(|it| discarded.push(it));
+    }
+
+    /// Frees in slices the collections that the session no longer needs, or all if it is abandoned.
+    fn discard_for_session(&mut self, time: LogTimeMs, discarded: &mut Discarded) {
+        let Some(session) = self.active.as_mut().map(|it| it.session.get_mut()) else { return };
+        let unused = match session.take_if(|session| session.is_abandoned(time)) {
+            Some(abandoned) => abandoned.into_collections(),
+            None => session.as_mut().map(Session::take_unused).unwrap_or_default(),
+        };
+        unused.into_iter().for_each(|large| discarded.push(large));
+    }
+
+    fn limit(&mut self, time: LogTimeMs, discarded: &mut Discarded) {
+        let is_over = |it: &ActiveJournal| it.bytes > CHANGED_BYTES_MAX || it.deadline <= time;
+        if self.active.as_deref().is_some_and(is_over) {
+            self.end(discarded);
+        }
     }
 }
 
@@ -48,34 +78,19 @@ impl Store {
     pub fn keep_changes(&mut self, index: LogIndex) {
         let record = self.item(SETTINGS, EXPORT_RECORD).map(super::Item::value);
         let Some((deadline, _)) = record.and_then(parse_export_record) else {
-            return self.end_journal();
+            return self.journal.end(&mut self.discarded);
         };
-        let after = self.applied;
-        let journal = self.journal.get_or_insert_with(|| {
+        let after = self.clock.applied;
+        let journal = self.journal.active.get_or_insert_with(|| {
             let (changes, session) = Default::default();
-            Box::new(Journal { after, deadline, changes, bytes: 0, session })
+            Box::new(ActiveJournal { after, deadline, changes, bytes: 0, session })
         });
         (journal.after, journal.deadline) = (journal.after.max(index), deadline);
         while let Some(first) = journal.changes.first().filter(|first| first.0 <= index) {
             journal.bytes -= bytes_of(first);
             journal.changes.pop_first();
         }
-        self.discard_for_session();
-    }
-
-    fn end_journal(&mut self) {
-        let session = self.journal.take().and_then(|journal| journal.session.into_inner());
-        session.into_iter().flat_map(Session::into_collections).for_each(|it| self.discard(it));
-    }
-
-    /// Frees in slices the collections that the session no longer needs, or all if it is abandoned.
-    fn discard_for_session(&mut self) {
-        let Some(session) = self.journal.as_mut().map(|it| it.session.get_mut()) else { return };
-        let unused = match session.take_if(|session| session.is_abandoned(self.time)) {
-            Some(abandoned) => abandoned.into_collections(),
-            None => session.as_mut().map(Session::take_unused).unwrap_or_default(),
-        };
-        unused.into_iter().for_each(|large| self.discard(large));
+        self.journal.discard_for_session(self.clock.time, &mut self.discarded);
     }
 
     /// Notes that an item is about to change.
@@ -83,31 +98,24 @@ impl Store {
         if database >= DATABASES {
             return self.note_replaced(database);
         }
-        let Some(journal) = &mut self.journal else { return };
-        let item = self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key));
-        let version = item.map_or(self.applied, super::Item::version);
+        let Some(journal) = &mut self.journal.active else { return };
+        let item = self.table.find(hash, database, key);
+        let version = item.map_or(self.clock.applied, super::Item::version);
         let mut noted = (version, database, Some(key.into()));
         if version > journal.after && journal.changes.remove(&noted) {
             journal.bytes -= bytes_of(&noted);
         }
-        noted.0 = self.applied;
+        noted.0 = self.clock.applied;
         journal.insert(noted);
-        self.limit_journal();
+        self.journal.limit(self.clock.time, &mut self.discarded);
     }
 
     /// Notes that any item of a database may have changed.
     pub(crate) fn note_replaced(&mut self, database: u8) {
         let is_exported = database < DATABASES || database == FUNCTIONS;
-        if let Some(journal) = self.journal.as_mut().filter(|_| is_exported) {
-            journal.insert((self.applied, database, None));
-            self.limit_journal();
-        }
-    }
-
-    fn limit_journal(&mut self) {
-        let is_over = |it: &Journal| it.bytes > CHANGED_BYTES_MAX || it.deadline <= self.time;
-        if self.journal.as_deref().is_some_and(is_over) {
-            self.end_journal();
+        if let Some(journal) = self.journal.active.as_mut().filter(|_| is_exported) {
+            journal.insert((self.clock.applied, database, None));
+            self.journal.limit(self.clock.time, &mut self.discarded);
         }
     }
 
@@ -118,8 +126,9 @@ impl Store {
         request: &ChangesRequest,
         page: &mut Vec<u8>,
     ) -> Result<Option<RoundEnd>, ChangesRefusal> {
-        let is_kept = |it: &&Journal| (it.after..=self.applied).contains(&request.after);
-        let journal = self.journal.as_deref().filter(is_kept).ok_or(ChangesRefusal::Lost)?;
+        let is_kept =
+            |it: &&ActiveJournal| (it.after..=self.clock.applied).contains(&request.after);
+        let journal = self.journal.active.as_deref().filter(is_kept).ok_or(ChangesRefusal::Lost)?;
         let mut session = journal.session.borrow_mut();
         if request.sequence == 0 {
             *session = Some(Session::new(request.session, session.take()));

@@ -143,7 +143,7 @@ impl Session {
         }
         end.cursor = request.scan.and_then(|(database, cursor)| {
             let db_index = metadata.db_index(database);
-            store.scan(db_index, cursor, ROUND_KEYS, |item| {
+            store.database(db_index).scan(cursor, ROUND_KEYS, |item| {
                 let key = Some(item.key().into());
                 self.tasks.push_back(Task { db_index, key, has_changed: false });
             })
@@ -158,7 +158,7 @@ impl Session {
             self.unused.extend(bases.map(|(_, (base, _))| base));
             return Change::new(Content::Replaced, database, &[]).encode(page);
         };
-        if !store.shows(&key) {
+        if !store.slots.shows(&key) {
             return;
         }
         let item = store.item(task.db_index, &key).filter(|item| item.lease().is_none());

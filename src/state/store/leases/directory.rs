@@ -27,14 +27,15 @@ impl LeaseDirectory for Directory<'_> {
 
     fn next_lease(&self, after: LogIndex) -> Option<LogIndex> {
         let mut ids = self.store.leases.ids.range((Bound::Excluded(after), Bound::Unbounded));
-        ids.find(|id| !self.store.is_hidden(LEASES, &id.0.to_be_bytes())).copied()
+        ids.find(|id| !self.store.slots.is_hidden(LEASES, &id.0.to_be_bytes())).copied()
     }
 
     fn some_keys(&self, id: LogIndex, count: usize) -> Vec<(u8, &[u8])> {
         let hashes = self.store.leases.keys.get(&id).into_iter().flatten().take(count);
         let items = hashes.filter_map(|hash| {
-            let mut own = self.store.items_with(*hash).filter(|item| item.lease() == Some(id));
-            own.find(|item| self.store.hash_of(item) == *hash && self.store.exists(item))
+            let mut own =
+                self.store.table.items_with(*hash).filter(|item| item.lease() == Some(id));
+            own.find(|item| self.store.table.hash_of(item) == *hash && self.store.exists(item))
         });
         let items = items.map(|item| (self.metadata.database_at(item.database()), item.key()));
         items.filter_map(|(database, key)| Some((database?, key))).collect()
@@ -45,14 +46,14 @@ impl LeaseDirectory for Directory<'_> {
         let indexes: [&ByLock; 2] = [&self.store.leases.holders, &self.store.leases.waiters];
         let firsts = indexes.map(|locks| {
             let mut later = locks.range((from.clone(), Bound::Unbounded));
-            later.find(|(name, _)| self.store.shows(&name[1..]))
+            later.find(|(name, _)| self.store.slots.shows(&name[1..]))
         });
         let name = firsts.into_iter().flatten().map(|(name, _)| name).min()?;
         name.strip_prefix(&[self.db_index])
     }
 
     fn holder(&self, key: &[u8]) -> Option<LogIndex> {
-        self.store.holder(self.db_index, key)
+        self.store.leases.holder(self.db_index, key)
     }
 
     fn waiters(&self, key: &[u8], count: usize) -> (usize, Vec<(LogIndex, &[u8])>) {

@@ -7,12 +7,12 @@ mod records;
 use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::limits::{KEYS_PER_LEASE_MAX, LEASES};
-use kvorum_protocol::shards::{SlotSet, slot_of_lease};
+use kvorum_protocol::shards::{SlotSet, hash_slot, slot_of_lease};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::deadlines::Deadlines;
 use super::hasher::KeyHash;
-use super::{Fields, Item, Name, Store, bucket_of, name_of};
+use super::{Fields, Item, Name, Store, name_of};
 
 pub use directory::Directory;
 pub(super) use records::are_sound;
@@ -48,7 +48,7 @@ fn first(leases: &ByLock, db_index: u8, key: &[u8]) -> Option<LogIndex> {
 
 /// The indexes. Keys are named by their hash, as in [`Deadlines`].
 #[derive(Debug, Default)]
-pub(super) struct Leases {
+pub struct Leases {
     /// All leases.
     pub(super) ids: BTreeSet<LogIndex>,
     /// The deadline of each lease.
@@ -141,11 +141,11 @@ impl Leases {
 
     /// Notes that all keys of a database were removed.
     pub(super) fn note_flushed(&mut self, db_index: u8) {
-        let names: Vec<Name> = self.locks_at(db_index).map(|(name, _)| name.clone()).collect();
+        let names: Vec<Name> = self.queues_at(db_index).map(|(name, _)| name.clone()).collect();
         self.vacated.extend(names);
     }
 
-    fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&Name, &BTreeSet<Queued>)> {
+    fn queues_at(&self, db_index: u8) -> impl Iterator<Item = (&Name, &BTreeSet<Queued>)> {
         let names = move || name_of(db_index, b"")..name_of(db_index + 1, b"");
         self.holders.range(names()).chain(self.waiters.range(names()))
     }
@@ -153,6 +153,69 @@ impl Leases {
     /// Returns the approximate memory use.
     pub(super) fn bytes(&self) -> usize {
         self.ids.len() * ID_BYTES + self.ends.bytes() + self.bytes
+    }
+
+    /// Returns the ids of the leases in some slots.
+    pub(crate) fn in_slots(&self, slots: &SlotSet) -> Vec<LogIndex> {
+        let is_in = |id: &LogIndex| slot_of_lease(*id).is_some_and(|slot| slots.contains(slot));
+        self.ids.iter().copied().filter(is_in).collect()
+    }
+
+    /// Whether there is a lease.
+    #[must_use]
+    pub fn has_any(&self) -> bool {
+        !self.ends.is_empty()
+    }
+
+    /// Returns the keys of the locks for which a lease without a slot waits.
+    pub fn keys_awaited_by_root_leases(&self) -> impl Iterator<Item = &[u8]> {
+        let is_root = |lease: &Queued| slot_of_lease(lease.id).is_none();
+        let locks =
+            self.waiters.iter().filter(move |(_, queue)| queue.first().is_some_and(is_root));
+        locks.map(|(name, _)| &name[1..])
+    }
+
+    /// Returns an upper bound of the number of a lease's keys: flushed keys may count.
+    #[must_use]
+    pub fn keys_max(&self, id: LogIndex) -> usize {
+        self.keys.get(&id).map_or(0, BTreeSet::len)
+    }
+
+    /// Returns the lease that holds a lock. Within an entry its key may be gone already.
+    #[must_use]
+    pub fn holder(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
+        first(&self.holders, db_index, key)
+    }
+
+    /// Returns the lease of an item if the item is the key of that lease's lock.
+    #[inline]
+    #[must_use]
+    pub fn holder_of(&self, item: &Item) -> Option<LogIndex> {
+        item.lease().filter(|lease| self.holder(item.database(), item.key()) == Some(*lease))
+    }
+
+    /// Returns the lease that has waited longest for a lock.
+    #[must_use]
+    pub fn next_waiting(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
+        first(&self.waiters, db_index, key)
+    }
+
+    /// Returns the keys of the locks in a database, once per lease that holds or waits for them.
+    pub fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
+        let locks = self.queues_at(db_index);
+        locks.flat_map(|(name, queue)| queue.iter().map(|lease| (&name[1..], lease.id)))
+    }
+
+    /// Whether the current entry has removed or replaced the key of a lock.
+    #[inline]
+    #[must_use]
+    pub fn has_vacated(&self) -> bool {
+        !self.vacated.is_empty()
+    }
+
+    /// Takes the names of these locks: each is a store index followed by a key.
+    pub fn take_vacated(&mut self) -> Vec<Box<[u8]>> {
+        std::mem::take(&mut self.vacated)
     }
 }
 
@@ -190,93 +253,62 @@ impl Item {
     }
 }
 
-impl Store {
-    /// Whether there is a lease or a record of outages.
-    #[must_use]
-    pub fn has_leases(&self) -> bool {
-        self.databases[usize::from(LEASES)].keys > 0
-    }
+/// The keys of leases, found through the hashes in [`Leases`].
+#[derive(Clone, Copy)]
+pub struct LeasedKeys<'a> {
+    pub(super) store: &'a Store,
+}
 
-    /// Returns the item of a lease.
-    #[must_use]
-    pub fn lease(&self, id: LogIndex) -> Option<&Item> {
-        self.item(LEASES, &id.0.to_be_bytes())
-    }
-
-    /// Returns the ids of the leases in some slots.
-    pub(crate) fn leases_in(&self, slots: &SlotSet) -> Vec<LogIndex> {
-        let is_in = |id: &LogIndex| slot_of_lease(*id).is_some_and(|slot| slots.contains(slot));
-        self.leases.ids.iter().copied().filter(is_in).collect()
-    }
-
-    /// Returns the earliest deadline of a key or a lease, unless that is known to be frozen.
-    #[must_use]
-    pub fn first_end(&self) -> Option<LogTimeMs> {
-        let (key, lease) = (self.deadlines.first_unskipped(), self.leases.ends.first_unskipped());
-        key.into_iter().chain(lease).chain(self.field_expiry.first()).min()
-    }
-
-    /// Whether there is a lease.
-    #[must_use]
-    pub fn counts_leases(&self) -> bool {
-        !self.leases.ends.is_empty()
-    }
-
-    /// Returns the items of leases whose deadline is not after `time`, the earliest first.
-    pub fn due_leases(&self, time: LogTimeMs) -> impl Iterator<Item = &Item> {
-        self.leases.ends.due(time).filter_map(|(deadline, hash)| self.lease_with(deadline, hash))
-    }
-
-    pub(super) fn lease_with(&self, deadline: LogTimeMs, hash: KeyHash) -> Option<&Item> {
-        let mut items = self.items_with(hash);
-        items.find(|item| item.database() == LEASES && item.deadline() == Some(deadline))
-    }
-
+impl<'a> LeasedKeys<'a> {
     /// Returns the keys of the leases without a slot, whose ids are the lowest.
-    pub(super) fn keys_of_root_leases(&self) -> impl Iterator<Item = &[u8]> {
-        let leases = self.leases.keys.iter().take_while(|(id, _)| slot_of_lease(**id).is_none());
+    fn of_root_leases(self) -> impl Iterator<Item = &'a [u8]> {
+        let leases =
+            self.store.leases.keys.iter().take_while(|(id, _)| slot_of_lease(**id).is_none());
         leases.flat_map(move |(id, hashes)| {
-            let items = hashes.iter().flat_map(|hash| self.items_with(*hash));
-            items.filter(|item| item.lease() == Some(*id) && !self.is_flushed(item)).map(Item::key)
+            let items = hashes.iter().flat_map(move |hash| self.store.table.items_with(*hash));
+            items
+                .filter(move |item| {
+                    item.lease() == Some(*id) && !self.store.databases.is_flushed(item)
+                })
+                .map(Item::key)
         })
     }
 
-    /// Returns the keys of the locks for which a lease without a slot waits.
-    pub fn keys_awaited_by_root_leases(&self) -> impl Iterator<Item = &[u8]> {
-        let is_root = |lease: &Queued| slot_of_lease(lease.id).is_none();
-        let locks =
-            self.leases.waiters.iter().filter(move |(_, queue)| queue.first().is_some_and(is_root));
-        locks.map(|(name, _)| &name[1..])
-    }
-
-    /// Returns an upper bound of the number of a lease's keys: flushed keys may count.
-    #[must_use]
-    pub fn lease_keys_max(&self, id: LogIndex) -> usize {
-        self.leases.keys.get(&id).map_or(0, BTreeSet::len)
+    /// Returns the slots in which a lease without a slot has a key or waits for one.
+    pub(crate) fn pinned_slots(self) -> SlotSet {
+        self.of_root_leases()
+            .chain(self.store.leases.keys_awaited_by_root_leases())
+            .map(hash_slot)
+            .collect()
     }
 
     /// Returns an upper bound of the number of keys that expire with the item of a lease.
     #[must_use]
-    pub fn keys_ending_with(&self, lease: &Item) -> usize {
+    pub fn ending_with(self, lease: &Item) -> usize {
         match etcd_id_of(lease.key()) {
-            Some(id) => self.etcd.lease_key_count(id),
-            None => id_of(lease.key()).map_or(0, |id| self.lease_keys_max(id)),
+            Some(id) => self.store.etcd.lease_key_count(id),
+            None => id_of(lease.key()).map_or(0, |id| self.store.leases.keys_max(id)),
         }
     }
 
     /// Returns the number of a lease's keys. It is the same on all nodes, however far each has
     /// swept flushed keys, and takes constant time unless a sweep is under way.
     #[must_use]
-    pub fn lease_key_count(&self, id: LogIndex) -> usize {
-        if self.sweeping.is_some() { self.lease_keys(id).len() } else { self.lease_keys_max(id) }
+    pub fn count(self, id: LogIndex) -> usize {
+        if self.store.sweeping.is_some() {
+            self.of(id).len()
+        } else {
+            self.store.leases.keys_max(id)
+        }
     }
 
     /// Returns the places and the keys that belong to a lease, sorted.
     #[must_use]
-    pub fn lease_keys(&self, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
-        let hashes = self.leases.keys.get(&id).into_iter().flatten();
-        let items = hashes.flat_map(|hash| self.items_with(*hash));
-        let own = items.filter(|item| item.lease() == Some(id) && !self.is_flushed(item));
+    pub fn of(self, id: LogIndex) -> Vec<(u8, Box<[u8]>)> {
+        let hashes = self.store.leases.keys.get(&id).into_iter().flatten();
+        let items = hashes.flat_map(|hash| self.store.table.items_with(*hash));
+        let own =
+            items.filter(|item| item.lease() == Some(id) && !self.store.databases.is_flushed(item));
         let mut keys: Vec<_> = own.map(|item| (item.database(), item.key().into())).collect();
         // Two hashes may find the same item.
         keys.sort_unstable();
@@ -286,34 +318,17 @@ impl Store {
 
     /// Whether `more` keys can be added to a lease.
     #[must_use]
-    pub fn lease_has_capacity(&self, id: LogIndex, more: usize) -> bool {
-        self.lease_keys_max(id) + more <= KEYS_PER_LEASE_MAX
-            || self.lease_key_count(id) + more <= KEYS_PER_LEASE_MAX
+    pub fn has_capacity(self, id: LogIndex, more: usize) -> bool {
+        self.store.leases.keys_max(id) + more <= KEYS_PER_LEASE_MAX
+            || self.count(id) + more <= KEYS_PER_LEASE_MAX
     }
+}
 
-    /// Returns the lease that holds a lock. Within an entry its key may be gone already.
+impl Store {
+    /// Returns the item of a lease.
     #[must_use]
-    pub fn holder(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
-        first(&self.leases.holders, db_index, key)
-    }
-
-    /// Returns the lease of an item if the item is the key of that lease's lock.
-    #[inline]
-    #[must_use]
-    pub fn holder_of(&self, item: &Item) -> Option<LogIndex> {
-        item.lease().filter(|lease| self.holder(item.database(), item.key()) == Some(*lease))
-    }
-
-    /// Returns the lease that has waited longest for a lock.
-    #[must_use]
-    pub fn next_waiting(&self, db_index: u8, key: &[u8]) -> Option<LogIndex> {
-        first(&self.leases.waiters, db_index, key)
-    }
-
-    /// Returns the keys of the locks in a database, once per lease that holds or waits for them.
-    pub fn locks_at(&self, db_index: u8) -> impl Iterator<Item = (&[u8], LogIndex)> {
-        let locks = self.leases.locks_at(db_index);
-        locks.flat_map(|(name, queue)| queue.iter().map(|lease| (&name[1..], lease.id)))
+    pub fn lease(&self, id: LogIndex) -> Option<&Item> {
+        self.item(LEASES, &id.0.to_be_bytes())
     }
 
     /// Exchanges the items that one key has in two places. They keep all fields but their version.
@@ -325,26 +340,8 @@ impl Store {
             if let Some(item) = item {
                 let fields = Fields { database, ..item.fields() };
                 let item = item.with_fields(version, &fields);
-                self.insert(self.hash_in(database, key), item);
+                self.insert(self.table.hash_in(database, key), item);
             }
         }
-    }
-
-    /// Whether the current entry has removed or replaced the key of a lock.
-    #[inline]
-    #[must_use]
-    pub fn has_vacated(&self) -> bool {
-        !self.leases.vacated.is_empty()
-    }
-
-    /// Takes the names of these locks: each is a store index followed by a key.
-    pub fn take_vacated(&mut self) -> Vec<Box<[u8]>> {
-        std::mem::take(&mut self.leases.vacated)
-    }
-
-    /// Returns the items whose key may have this hash, and possibly others.
-    pub(super) fn items_with(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
-        let former = self.former.iter().flat_map(move |former| former.with_hash(hash));
-        self.buckets[bucket_of(hash)].candidates(hash).chain(former)
     }
 }

@@ -19,7 +19,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DB_SLOTS;
 
 use crate::store::garbage::Discarded;
-use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, bucket_of};
+use crate::store::{BUCKETS, Bucket, EncodedItem, Form, Item, KeyHash, Store, Table, bucket_of};
 
 /// Number of cells prefetched together, so that their cache misses overlap.
 const LOOKAHEAD: usize = 32;
@@ -69,11 +69,11 @@ impl Store {
     /// Starts a walk of the state as of `cut`, the index of the last entry that changed the store.
     ///
     /// # Panics
-    /// When a walk is in progress, or the store is not [settled](Store::is_settled).
+    /// When a walk is in progress, or the store is not [settled](Table::is_settled).
     pub fn begin_walk(&mut self, cut: LogIndex) {
         assert!(self.walk.is_none(), "one walk at a time");
-        assert!(self.is_settled(), "items stand in two tables");
-        let flushed = self.databases.map(|database| database.flushed);
+        assert!(self.table.is_settled(), "items stand in two tables");
+        let flushed = self.databases.0.map(|database| database.flushed);
         let (strays, large) = (VecDeque::new(), VecDeque::new());
         self.walk = Some(Walk { cut, flushed, bucket: 0, cell: 0, strays, stray_bytes: 0, large });
     }
@@ -93,7 +93,7 @@ impl Store {
                 left -= 1;
                 continue;
             }
-            let bucket = &self.buckets[walk.bucket];
+            let bucket = &self.table.buckets[walk.bucket];
             let start = walk.cell;
             let end = bucket.cells().min(start.saturating_add(left.min(LOOKAHEAD)));
             (start..end).filter_map(|cell| bucket.at(cell)).for_each(Item::prefetch);
@@ -135,23 +135,6 @@ impl Store {
             self.rekey(secret);
         }
         walk
-    }
-
-    /// Saves the pre-image of a key that is about to be written, if the walk has not visited it
-    /// yet.
-    pub(super) fn keep_for_walk(&mut self, hash: KeyHash, database: u8, key: &[u8]) {
-        let walk = self.walk.as_mut().expect("a walk is in progress");
-        let number = bucket_of(hash);
-        if number < walk.bucket {
-            return;
-        }
-        let bucket = &self.buckets[number];
-        let found = bucket.find_cell(hash, |item| item.is(database, key));
-        if let Some(cell) = found
-            && (number > walk.bucket || cell >= walk.cell)
-        {
-            walk.keep(bucket.at(cell).expect("it was found there"));
-        }
     }
 }
 
@@ -241,6 +224,22 @@ impl Walk {
 
     fn next_bucket(&mut self) {
         (self.bucket, self.cell) = (self.bucket + 1, 0);
+    }
+
+    /// Saves the pre-image of a key that is about to be written, if the walk has not visited it
+    /// yet.
+    pub(super) fn before_change(&mut self, table: &Table, hash: KeyHash, database: u8, key: &[u8]) {
+        let number = bucket_of(hash);
+        if number < self.bucket {
+            return;
+        }
+        let bucket = &table.buckets[number];
+        let found = bucket.find_cell(hash, |item| item.is(database, key));
+        if let Some(cell) = found
+            && (number > self.bucket || cell >= self.cell)
+        {
+            self.keep(bucket.at(cell).expect("it was found there"));
+        }
     }
 }
 

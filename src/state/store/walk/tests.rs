@@ -21,7 +21,7 @@ static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
     let mut by_bucket = FILLED.map(|bucket| (bucket, Vec::new()));
     for number in 0u32.. {
         let key = number.to_le_bytes().to_vec();
-        let bucket = bucket_of(store.hash(&key));
+        let bucket = bucket_of(store.table.hash(&key));
         if let Some((_, keys)) = by_bucket.iter_mut().find(|(filled, _)| *filled == bucket) {
             keys.push(key);
         }
@@ -128,7 +128,7 @@ impl Walked {
         assert_eq!(self.store.len(), self.model.len());
         let item = |key: &Vec<u8>| self.store.item(0, key).map_or(0, Item::bytes);
         let items: usize = self.model.keys().map(item).sum();
-        let tables: usize = self.store.buckets.iter().map(Bucket::bytes).sum();
+        let tables: usize = self.store.table.buckets.iter().map(Bucket::bytes).sum();
         assert_eq!(self.store.bytes(), items + tables);
         (self.found, self.is_through) = (Model::new(), false);
     }
@@ -220,8 +220,8 @@ proptest! {
 
 /// Returns the position of a key's item.
 fn cell_of(store: &Store, key: &[u8]) -> (usize, Option<usize>) {
-    let hash = store.hash(key);
-    let bucket = &store.buckets[bucket_of(hash)];
+    let hash = store.table.hash(key);
+    let bucket = &store.table.buckets[bucket_of(hash)];
     (bucket.cells(), bucket.find_cell(hash, |item| item.key() == key))
 }
 
@@ -257,11 +257,11 @@ fn growth_in_the_middle_hands_out_the_rest_first() {
     let mut walked = Walked::new();
     let mut grown = 0;
     for (count, key) in keys.iter().enumerate() {
-        let cells = walked.store.buckets[0].cells();
+        let cells = walked.store.table.buckets[0].cells();
         walked.begin();
         walked.slice(count / 2 + 1, usize::MAX);
         walked.set(key, 9);
-        if walked.store.buckets[0].cells() > cells && count > 3 {
+        if walked.store.table.buckets[0].cells() > cells && count > 3 {
             assert!(walked.store.stray_bytes() > 0);
             grown += 1;
         }

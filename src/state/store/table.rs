@@ -1,0 +1,239 @@
+//! The hash table of the store, which is split into many small buckets.
+//!
+//! Growing one large table would stall the node (0.2 to 1 s at ten million keys). With `BUCKETS`
+//! small tables, an insert grows at most one, which holds a few thousand of ten million keys.
+//! Snapshots are written and loaded bucket by bucket.
+//!
+//! The hash function is keyed with a secret, so clients cannot aim keys at one bucket.
+//!
+//! One lookup waits for several cache misses in a row. The `prefetch` methods take a group of
+//! lookups through each of those misses together, so that the waits overlap.
+
+use kvorum_collections::Descent;
+
+use super::bucket::Bucket;
+use super::hasher::{HashSecret, KeyHash, KeyHasher};
+use super::item::{Item, prefetch};
+
+/// Number of buckets.
+pub const BUCKETS: usize = 1 << 12;
+
+/// The number of lookups whose cache misses overlap.
+const PREFETCHED_TOGETHER: usize = 16;
+
+/// All items by the hashes of their keys, including expired, flushed and hidden items.
+pub struct Table {
+    pub(super) buckets: Box<[Bucket]>,
+    pub(super) hasher: KeyHasher,
+    /// The buckets of the previous secret, while rehashing is in progress.
+    pub(super) former: Option<Box<Former>>,
+    /// Sum of `bytes` of all buckets.
+    pub(super) bytes: usize,
+}
+
+/// The buckets of the previous secret.
+pub(super) struct Former {
+    pub(super) buckets: Box<[Bucket]>,
+    pub(super) hasher: KeyHasher,
+    /// The first bucket that may hold any item.
+    pub(super) next: usize,
+    /// The bytes allocated for these buckets.
+    pub(super) table_bytes: usize,
+}
+
+impl Table {
+    pub(super) fn new(secret: HashSecret) -> Table {
+        Table { buckets: empty_buckets(), hasher: KeyHasher::new(secret), former: None, bytes: 0 }
+    }
+
+    /// Returns the item of a key, unless it has yet to be rehashed.
+    #[inline]
+    pub(super) fn find(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
+        self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key))
+    }
+
+    /// Like `find`, to change anything but the key.
+    #[inline]
+    pub(super) fn find_mut(
+        &mut self,
+        hash: KeyHash,
+        database: u8,
+        key: &[u8],
+    ) -> Option<&mut Item> {
+        self.buckets[bucket_of(hash)].find_mut(hash, |item| item.is(database, key))
+    }
+
+    /// Removes the item that `find` returns.
+    #[inline]
+    pub(super) fn remove(&mut self, hash: KeyHash, database: u8, key: &[u8]) -> Option<Item> {
+        self.buckets[bucket_of(hash)].remove(hash, |item| item.is(database, key))
+    }
+
+    /// Returns all items, including those that have yet to be rehashed.
+    pub(super) fn items(&self) -> impl Iterator<Item = &Item> {
+        self.buckets.iter().chain(self.former_buckets()).flat_map(Bucket::iter)
+    }
+
+    pub(super) fn former_buckets(&self) -> impl Iterator<Item = &Bucket> {
+        self.former.iter().flat_map(|former| former.buckets.iter())
+    }
+
+    /// Hashes a key of database 0.
+    #[inline]
+    #[must_use]
+    pub fn hash(&self, key: &[u8]) -> KeyHash {
+        self.hasher.hash(key)
+    }
+
+    /// Hashes a key of any database.
+    #[inline]
+    #[must_use]
+    pub fn hash_in(&self, database: u8, key: &[u8]) -> KeyHash {
+        self.hasher.hash_in(database, key)
+    }
+
+    /// The hash of an item's key.
+    #[inline]
+    #[must_use]
+    pub fn hash_of(&self, item: &Item) -> KeyHash {
+        self.hasher.hash_of(item)
+    }
+
+    /// Hashes a key that will be looked up soon, and prefetches its cache line of the table.
+    #[inline]
+    #[must_use]
+    pub fn announce(&self, database: u8, key: &[u8]) -> KeyHash {
+        let hash = self.hasher.hash_in(database, key);
+        self.prefetch_lines([hash]);
+        hash
+    }
+
+    /// Prefetches the table's cache lines for already hashed keys.
+    #[inline]
+    pub fn prefetch_lines(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        hashes.into_iter().for_each(|hash| self.buckets[bucket_of(hash)].prefetch(hash));
+    }
+
+    /// Prefetches the items of keys. This speeds up a run of lookups because their cache misses
+    /// overlap, especially if the keys were [announced](Table::announce) first.
+    #[inline]
+    pub fn prefetch(&self, hashes: impl IntoIterator<Item = KeyHash>) {
+        for hash in hashes {
+            if let Some(item) = self.buckets[bucket_of(hash)].find(hash, |_| true) {
+                item.prefetch();
+            }
+        }
+    }
+
+    /// Prefetches both the table lines and the items of already hashed keys.
+    #[inline]
+    pub fn prefetch_all(&self, hashes: impl Iterator<Item = KeyHash> + Clone) {
+        self.prefetch_lines(hashes.clone());
+        self.prefetch(hashes);
+    }
+
+    /// Yields `things` unchanged, prefetching the items of their key hashes in groups.
+    pub fn prefetched<T: Copy>(
+        &self,
+        mut things: impl Iterator<Item = (T, KeyHash)>,
+    ) -> impl Iterator<Item = (T, KeyHash)> {
+        let groups = std::iter::from_fn(move || {
+            let group: [_; PREFETCHED_TOGETHER] = std::array::from_fn(|_| things.next());
+            self.prefetch_all(group.iter().flatten().map(|(_, hash)| *hash));
+            group[0].is_some().then_some(group)
+        });
+        groups.flatten().flatten()
+    }
+
+    /// Prefetches a long value whose item is already cached.
+    #[inline]
+    pub fn prefetch_value(&self, hash: KeyHash) {
+        if let Some(item) = self.buckets[bucket_of(hash)].find(hash, |_| true) {
+            item.prefetch_value();
+        }
+    }
+
+    /// Prefetches fields or members of large collections, given the hashes of their keys and their
+    /// names. The items should be [prefetched](Table::prefetch) already.
+    #[inline]
+    pub fn prefetch_elements<'a>(&self, elements: impl Iterator<Item = (KeyHash, &'a [u8])>) {
+        let mut descents = elements.filter_map(|(hash, name)| {
+            self.buckets[bucket_of(hash)].find(hash, |_| true)?.large()?.descend(name)
+        });
+        if let Some(first) = descents.next() {
+            descend_together(first, &mut descents);
+        }
+    }
+
+    /// Returns each bucket once, starting at the one that the random value `random` selects.
+    pub(super) fn buckets_from(&self, random: u64) -> impl Iterator<Item = &Bucket> {
+        let first = usize::try_from(random % BUCKETS as u64).expect("below BUCKETS");
+        self.buckets[first..].iter().chain(&self.buckets[..first])
+    }
+
+    /// Returns all items in table order, starting at the position that `random` selects.
+    pub fn sample(&self, random: u64) -> impl Iterator<Item = &Item> {
+        let buckets = self.buckets_from(random).filter(|bucket| !bucket.is_empty());
+        buckets.flat_map(move |bucket| {
+            let start = usize::try_from(random >> 16).unwrap_or(0) % bucket.cells();
+            let cells = (start..bucket.cells()).chain(0..start);
+            cells.filter_map(|cell| bucket.at(cell))
+        })
+    }
+
+    /// Whether no rehashing is in progress.
+    #[inline]
+    #[must_use]
+    pub fn is_settled(&self) -> bool {
+        self.former.is_none()
+    }
+
+    #[cold]
+    pub(super) fn find_in_former(&self, database: u8, key: &[u8]) -> Option<&Item> {
+        let former = self.former.as_ref()?;
+        let hash = former.hasher.hash_in(database, key);
+        former.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key))
+    }
+
+    /// Removes the item of a key that has yet to be rehashed, and returns it with its former hash.
+    pub(super) fn remove_from_former(
+        &mut self,
+        database: u8,
+        key: &[u8],
+    ) -> Option<(KeyHash, Item)> {
+        let former = self.former.as_mut()?;
+        let hash = former.hasher.hash_in(database, key);
+        Some((hash, former.buckets[bucket_of(hash)].remove(hash, |item| item.is(database, key))?))
+    }
+
+    /// Returns the items whose key may have this hash, and possibly others.
+    pub(super) fn items_with(&self, hash: KeyHash) -> impl Iterator<Item = &Item> {
+        let former = self
+            .former
+            .iter()
+            .flat_map(move |former| former.buckets[bucket_of(hash)].candidates(hash));
+        self.buckets[bucket_of(hash)].candidates(hash).chain(former)
+    }
+}
+
+pub(super) fn empty_buckets() -> Box<[Bucket]> {
+    (0..BUCKETS).map(|_| Bucket::default()).collect()
+}
+
+/// Selects the bucket by the middle bits, because buckets use the lowest and highest bits
+/// themselves.
+#[inline]
+pub(super) fn bucket_of(hash: KeyHash) -> usize {
+    (hash.0 >> 32) as usize & (BUCKETS - 1)
+}
+
+/// Advances the first [`PREFETCHED_TOGETHER`] descents in turn, until all have reached a leaf.
+#[inline(never)]
+fn descend_together<'a>(first: Descent<'a>, others: impl Iterator<Item = Descent<'a>>) {
+    let (mut descents, mut count) = ([first; PREFETCHED_TOGETHER], 1);
+    for (slot, descent) in descents[1..].iter_mut().zip(others) {
+        (*slot, count) = (descent, count + 1);
+    }
+    // A finished descent repeats its last step, which is cheaper than removing it.
+    while descents[..count].iter_mut().fold(false, |has_more, it| it.step(prefetch) | has_more) {}
+}
