@@ -4,7 +4,7 @@
 //! therefore takes effect only from a given *cluster version* on. A log entry raises the version
 //! once all members run a release that supports it. [`Rules`] names what each version changes.
 
-use crate::command::{Transaction, TransactionBuilder};
+use crate::call::{Transaction, TransactionBuilder};
 
 /// The version of releases that do not report one: values, sessions and membership.
 pub const OLDEST: u16 = 1;

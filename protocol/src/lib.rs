@@ -7,6 +7,7 @@
 
 pub mod batch;
 pub mod binary;
+mod call;
 pub mod catalog;
 pub mod cluster_mark;
 pub mod cluster_version;

@@ -344,3 +344,9 @@ const _: () = assert!(REPLY_BYTES_MAX > VALUE_BYTES_MAX);
 const _: () = assert!(VALUE_BYTES_MAX < 1_000_000_000, "a RESP length has at most nine digits");
 const _: () = assert!((RESP_ARGS_MAX + 1) * RESP_ARG_FRAMING_BYTES_MAX <= RESP_ARGS_BYTES_MAX);
 const _: () = assert!(COMMAND_BYTES_MAX + RESP_ARGS_BYTES_MAX < u32::MAX as usize / 4);
+
+/// The size of an encoded command's header.
+pub(crate) const COMMAND_HEADER_BYTES: usize = 4;
+
+/// The size of the session ID and the sequence number in an encoded command.
+pub(crate) const COMMAND_SESSION_BYTES: usize = 16;

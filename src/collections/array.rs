@@ -5,14 +5,12 @@
 
 use std::ops::{Range, RangeInclusive};
 
+use crate::element::CURSOR;
 use crate::tree::bisect;
 use crate::{Collection, CollectionRef, Element, Kind};
 
 /// The highest index of an array.
 pub const ARRAY_INDEX_MAX: u64 = u64::MAX - 1;
-
-/// The index under which the cursor is stored.
-pub(crate) const CURSOR: u64 = u64::MAX;
 
 /// A read-only array. The default is empty.
 #[derive(Clone, Copy, Debug)]
@@ -119,11 +117,16 @@ impl ArrayMut<'_> {
     }
 }
 
-/// Decodes a record of an array.
-pub(crate) fn decode(record: &[u8]) -> Element<'_> {
-    let Some((index, rest)) = record.split_first_chunk() else { return Element::Indexed(0, &[]) };
-    match u64::from_be_bytes(*index) {
-        CURSOR => Element::Cursor(rest.try_into().map_or(0, u64::from_le_bytes)),
-        index => Element::Indexed(index, rest),
+impl Collection {
+    /// Returns the collection as a mutable array. Panics if it has another kind.
+    pub fn array_mut(&mut self) -> ArrayMut<'_> {
+        ArrayMut(self.expect_kind(Kind::Array))
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the collection as an array, if it is one.
+    pub fn array(self) -> Option<Array<'a>> {
+        (self.kind() == Kind::Array).then_some(Array(self))
     }
 }

@@ -3,17 +3,14 @@
 
 use std::collections::VecDeque;
 
-use crate::element::{Head, take_sized, take_varint};
+use crate::element::{Head, PUT, Queue, REMOVE, take_sized, take_varint};
 use crate::large::decode_main;
 use crate::stream::{Phase, Stream};
-use crate::tree::{Diff, Step, total_len};
+use crate::tree::{Diff, Step};
 use crate::{Element, Invalid, Kind, Large};
 
 /// The work of descending the trees for one step, in bytes of a chunk.
 const STEP_COST: usize = 32;
-
-const PUT: u8 = 0;
-const REMOVE: u8 = 1;
 
 /// Encodes the difference between two large collections chunk by chunk. It keeps both alive.
 pub struct Changes {
@@ -23,28 +20,6 @@ pub struct Changes {
     passes: VecDeque<(Option<Phase>, Diff)>,
     /// Encoded changes that are not in a chunk yet.
     queue: Queue,
-}
-
-/// Encoded changes, in the order in which they apply.
-#[derive(Default)]
-pub(crate) struct Queue(Vec<u8>);
-
-impl Queue {
-    /// Adds a change that stores the concatenation of `parts`.
-    pub(crate) fn put(&mut self, parts: &[&[u8]]) {
-        self.push(PUT, parts);
-    }
-
-    /// Adds a change that removes the element named by the concatenation of `parts`.
-    pub(crate) fn remove(&mut self, parts: &[&[u8]]) {
-        self.push(REMOVE, parts);
-    }
-
-    fn push(&mut self, operation: u8, parts: &[&[u8]]) {
-        self.0.push(operation);
-        self.0.extend_from_slice(Head::varint(total_len(parts) as u64).bytes());
-        parts.iter().for_each(|part| self.0.extend_from_slice(part));
-    }
 }
 
 impl Changes {

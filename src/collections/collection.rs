@@ -4,10 +4,7 @@ use std::ops::Range;
 
 use crate::stream::Stream;
 use crate::tree::{Iter, clamp};
-use crate::{
-    Array, ArrayMut, Element, Hash, HashMut, Kind, Large, List, ListMut, Set, SetMut, SortedSet,
-    SortedSetMut, packed,
-};
+use crate::{Element, Kind, Large, packed};
 
 /// An owned collection. Equality includes the representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,38 +38,13 @@ impl Collection {
         }
     }
 
-    /// Returns the collection as a mutable hash. Panics if it has another kind.
-    pub fn hash_mut(&mut self) -> HashMut<'_> {
-        HashMut(self.expect_kind(Kind::Hash))
-    }
-
-    /// Returns the collection as a mutable set. Panics if it has another kind.
-    pub fn set_mut(&mut self) -> SetMut<'_> {
-        SetMut(self.expect_kind(Kind::Set))
-    }
-
-    /// Returns the collection as a mutable sorted set. Panics if it has another kind.
-    pub fn sorted_set_mut(&mut self) -> SortedSetMut<'_> {
-        SortedSetMut(self.expect_kind(Kind::SortedSet))
-    }
-
-    /// Returns the collection as a mutable list. Panics if it has another kind.
-    pub fn list_mut(&mut self) -> ListMut<'_> {
-        ListMut(self.expect_kind(Kind::List))
-    }
-
-    /// Returns the collection as a mutable array. Panics if it has another kind.
-    pub fn array_mut(&mut self) -> ArrayMut<'_> {
-        ArrayMut(self.expect_kind(Kind::Array))
-    }
-
     /// Returns the collection as a mutable stream, which from then on is not
     /// [empty](CollectionRef::is_empty). Panics if it has another kind.
     pub fn stream_mut(&mut self) -> &mut Stream {
         self.expect_kind(Kind::Stream).make_large().stream_mut()
     }
 
-    fn expect_kind(&mut self, kind: Kind) -> &mut Self {
+    pub(crate) fn expect_kind(&mut self, kind: Kind) -> &mut Self {
         assert_eq!(self.as_ref().kind(), kind, "the caller checks the type of the key");
         self
     }
@@ -191,31 +163,6 @@ impl<'a> CollectionRef<'a> {
     /// Returns the elements in the order of the collection. A stream has none.
     pub fn elements(self) -> impl DoubleEndedIterator<Item = Element<'a>> + ExactSizeIterator {
         self.range(0..self.len())
-    }
-
-    /// Returns the collection as a hash, if it is one.
-    pub fn hash(self) -> Option<Hash<'a>> {
-        (self.kind() == Kind::Hash).then_some(Hash(self))
-    }
-
-    /// Returns the collection as a set, if it is one.
-    pub fn set(self) -> Option<Set<'a>> {
-        (self.kind() == Kind::Set).then_some(Set(self))
-    }
-
-    /// Returns the collection as a sorted set, if it is one.
-    pub fn sorted_set(self) -> Option<SortedSet<'a>> {
-        (self.kind() == Kind::SortedSet).then_some(SortedSet(self))
-    }
-
-    /// Returns the collection as a list, if it is one.
-    pub fn list(self) -> Option<List<'a>> {
-        (self.kind() == Kind::List).then_some(List(self))
-    }
-
-    /// Returns the collection as an array, if it is one.
-    pub fn array(self) -> Option<Array<'a>> {
-        (self.kind() == Kind::Array).then_some(Array(self))
     }
 
     /// Returns the collection as a stream, if it is one.

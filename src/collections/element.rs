@@ -6,7 +6,8 @@ use std::ops::{Add, AddAssign, SubAssign};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::{ELEMENT_BYTES_MAX, Invalid, Kind, array};
+use crate::tree::total_len;
+use crate::{ELEMENT_BYTES_MAX, Invalid, Kind};
 
 /// The largest magnitude of a score that is encoded as an integer.
 const INTEGER_SCORE_MAX: u64 = 1 << 53;
@@ -77,7 +78,7 @@ impl<'a> Element<'a> {
                 Self::Scored(member, score)
             }
             Kind::List | Kind::Stream => Self::Item(record),
-            Kind::Array => array::decode(record),
+            Kind::Array => decode_indexed(record),
         }
     }
 
@@ -116,7 +117,7 @@ impl<'a> Element<'a> {
             }
             Self::Member(_) | Self::Item(_) => Head::default(),
             Self::Indexed(index, _) => Head::default().with_u64(index.swap_bytes()),
-            Self::Cursor(cursor) => Head::default().with_u64(array::CURSOR).with_u64(cursor),
+            Self::Cursor(cursor) => Head::default().with_u64(CURSOR).with_u64(cursor),
         }
     }
 
@@ -153,7 +154,7 @@ impl<'a> Element<'a> {
     pub(crate) fn index(self) -> Option<u64> {
         match self {
             Self::Indexed(index, _) => Some(index),
-            Self::Cursor(_) => Some(array::CURSOR),
+            Self::Cursor(_) => Some(CURSOR),
             _ => None,
         }
     }
@@ -282,4 +283,42 @@ fn take_u64(bytes: &mut &[u8]) -> Option<u64> {
     let (number, rest) = bytes.split_first_chunk()?;
     *bytes = rest;
     Some(u64::from_le_bytes(*number))
+}
+
+/// The index under which an array's cursor is stored.
+pub(crate) const CURSOR: u64 = u64::MAX;
+
+/// Decodes a record of an array.
+fn decode_indexed(record: &[u8]) -> Element<'_> {
+    let Some((index, rest)) = record.split_first_chunk() else { return Element::Indexed(0, &[]) };
+    match u64::from_be_bytes(*index) {
+        CURSOR => Element::Cursor(rest.try_into().map_or(0, u64::from_le_bytes)),
+        index => Element::Indexed(index, rest),
+    }
+}
+
+/// The operations in a [`Queue`].
+pub(crate) const PUT: u8 = 0;
+pub(crate) const REMOVE: u8 = 1;
+
+/// Encoded changes to elements, in the order in which they apply.
+#[derive(Default)]
+pub(crate) struct Queue(pub Vec<u8>);
+
+impl Queue {
+    /// Adds a change that stores the concatenation of `parts`.
+    pub(crate) fn put(&mut self, parts: &[&[u8]]) {
+        self.push(PUT, parts);
+    }
+
+    /// Adds a change that removes the element named by the concatenation of `parts`.
+    pub(crate) fn remove(&mut self, parts: &[&[u8]]) {
+        self.push(REMOVE, parts);
+    }
+
+    fn push(&mut self, operation: u8, parts: &[&[u8]]) {
+        self.0.push(operation);
+        self.0.extend_from_slice(Head::varint(total_len(parts) as u64).bytes());
+        parts.iter().for_each(|part| self.0.extend_from_slice(part));
+    }
 }

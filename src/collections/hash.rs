@@ -118,3 +118,17 @@ impl HashMut<'_> {
 fn field(element: Element<'_>) -> Field<'_> {
     element.field().unwrap_or_default()
 }
+
+impl Collection {
+    /// Returns the collection as a mutable hash. Panics if it has another kind.
+    pub fn hash_mut(&mut self) -> HashMut<'_> {
+        HashMut(self.expect_kind(Kind::Hash))
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the collection as a hash, if it is one.
+    pub fn hash(self) -> Option<Hash<'a>> {
+        (self.kind() == Kind::Hash).then_some(Hash(self))
+    }
+}

@@ -2,14 +2,15 @@
 
 use std::cmp::Ordering;
 use std::fmt;
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::sync::Arc;
 
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::element::Head;
 use crate::stream::Stream;
 use crate::tree::{Descent, Diff, Garbage, Tree, interpolate, prefix, total_len};
-use crate::{Element, Invalid, Kind, Piece, Pieces, Summary};
+use crate::{Element, Invalid, Kind, Piece, Summary};
 
 /// The smallest collection whose searches are worth prefetching. A smaller one that is in constant
 /// use stays in the CPU cache.
@@ -89,7 +90,7 @@ impl Large {
 
     /// Returns the current contents as a sequence of pieces. Later writes do not affect them.
     pub fn pieces(&self) -> Pieces {
-        Pieces::new(self.clone())
+        Pieces { large: self.clone(), rank: 0 }
     }
 
     /// Adds the elements of a piece.
@@ -439,5 +440,40 @@ impl Large {
         }
         assert_eq!((total, indexed), (*summary, index.len()));
         main.verify() + index.verify()
+    }
+}
+
+/// Encodes a large collection piece by piece.
+#[derive(Clone, Debug)]
+pub struct Pieces {
+    large: Large,
+    /// The rank of the next element.
+    rank: usize,
+}
+
+impl Pieces {
+    /// Appends the next piece to `out` and returns true. Once all pieces have been returned, it
+    /// appends nothing and returns false. A piece exceeds `bytes_max` only if it has one element.
+    pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
+        let start = out.len();
+        let first = self.rank;
+        let mut put = |record: &[&[u8]]| {
+            let length = Head::varint(total_len(record) as u64);
+            let written = out.len() - start;
+            if written > 0 && written + length.bytes().len() + total_len(record) > bytes_max {
+                return ControlFlow::Break(());
+            }
+            out.extend_from_slice(length.bytes());
+            record.iter().for_each(|part| out.extend_from_slice(part));
+            self.rank += 1;
+            ControlFlow::Continue(())
+        };
+        _ = match self.large.stream() {
+            Some(stream) => stream.visit_records(first, |tag, contents| put(&[&[tag], contents])),
+            None => self.large.elements(first..self.large.len()).try_for_each(|element| {
+                put(&[element.head().bytes(), element.name(), element.value()])
+            }),
+        };
+        out.len() > start
     }
 }

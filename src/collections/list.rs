@@ -73,3 +73,17 @@ impl ListMut<'_> {
         self.0.remove_range(ranks);
     }
 }
+
+impl Collection {
+    /// Returns the collection as a mutable list. Panics if it has another kind.
+    pub fn list_mut(&mut self) -> ListMut<'_> {
+        ListMut(self.expect_kind(Kind::List))
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the collection as a list, if it is one.
+    pub fn list(self) -> Option<List<'a>> {
+        (self.kind() == Kind::List).then_some(List(self))
+    }
+}

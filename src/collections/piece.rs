@@ -1,50 +1,8 @@
 //! Pieces: the bounded chunks in which a snapshot stores a large collection.
 
-use std::ops::ControlFlow;
-
-use crate::element::{Head, take_sized};
+use crate::element::take_sized;
 use crate::stream::{Part, Record};
-use crate::tree::total_len;
-use crate::{Element, Invalid, Kind, Large, Summary};
-
-/// Encodes a large collection piece by piece.
-#[derive(Clone, Debug)]
-pub struct Pieces {
-    large: Large,
-    /// The rank of the next element.
-    rank: usize,
-}
-
-impl Pieces {
-    pub(crate) fn new(large: Large) -> Self {
-        Self { large, rank: 0 }
-    }
-
-    /// Appends the next piece to `out` and returns true. Once all pieces have been returned, it
-    /// appends nothing and returns false. A piece exceeds `bytes_max` only if it has one element.
-    pub fn next(&mut self, bytes_max: usize, out: &mut Vec<u8>) -> bool {
-        let start = out.len();
-        let first = self.rank;
-        let mut put = |record: &[&[u8]]| {
-            let length = Head::varint(total_len(record) as u64);
-            let written = out.len() - start;
-            if written > 0 && written + length.bytes().len() + total_len(record) > bytes_max {
-                return ControlFlow::Break(());
-            }
-            out.extend_from_slice(length.bytes());
-            record.iter().for_each(|part| out.extend_from_slice(part));
-            self.rank += 1;
-            ControlFlow::Continue(())
-        };
-        _ = match self.large.stream() {
-            Some(stream) => stream.visit_records(first, |tag, contents| put(&[&[tag], contents])),
-            None => self.large.elements(first..self.large.len()).try_for_each(|element| {
-                put(&[element.head().bytes(), element.name(), element.value()])
-            }),
-        };
-        out.len() > start
-    }
-}
+use crate::{Element, Invalid, Kind, Summary};
 
 /// A well-formed piece.
 #[derive(Clone, Copy, Debug)]
@@ -54,7 +12,7 @@ pub struct Piece<'a> {
 }
 
 impl<'a> Piece<'a> {
-    /// Validates untrusted bytes. Duplicates are left to [`Large::extend`].
+    /// Validates untrusted bytes. Duplicates are left to [`crate::Large::extend`].
     ///
     /// # Errors
     ///

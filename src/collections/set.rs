@@ -90,3 +90,17 @@ impl SetMut<'_> {
         self.0.remove(member)
     }
 }
+
+impl Collection {
+    /// Returns the collection as a mutable set. Panics if it has another kind.
+    pub fn set_mut(&mut self) -> SetMut<'_> {
+        SetMut(self.expect_kind(Kind::Set))
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the collection as a set, if it is one.
+    pub fn set(self) -> Option<Set<'a>> {
+        (self.kind() == Kind::Set).then_some(Set(self))
+    }
+}

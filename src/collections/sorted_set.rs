@@ -136,3 +136,17 @@ impl SortedSetMut<'_> {
 fn scored(element: Element<'_>) -> (&[u8], f64) {
     (element.name(), element.score().unwrap_or_default())
 }
+
+impl Collection {
+    /// Returns the collection as a mutable sorted set. Panics if it has another kind.
+    pub fn sorted_set_mut(&mut self) -> SortedSetMut<'_> {
+        SortedSetMut(self.expect_kind(Kind::SortedSet))
+    }
+}
+
+impl<'a> CollectionRef<'a> {
+    /// Returns the collection as a sorted set, if it is one.
+    pub fn sorted_set(self) -> Option<SortedSet<'a>> {
+        (self.kind() == Kind::SortedSet).then_some(SortedSet(self))
+    }
+}

@@ -40,14 +40,12 @@ use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, SessionSequence};
 
 use crate::outcome::{Applied, Outcome};
-use crate::sessions::Session;
-use crate::store::Fields;
 
 /// Number of leading bytes of a value that are hashed. A lookup has already cached them.
 const SAMPLE_BYTES: usize = 16;
 
 /// Odd numbers without a pattern: the first digits of pi, in hexadecimal, made odd.
-const PI: [u64; 4] =
+pub(crate) const PI: [u64; 4] =
     [0x243f_6a88_85a3_08d3, 0x1319_8a2e_0370_7345, 0xa409_3822_299f_31d1, 0x082e_fa98_ec4e_6c89];
 
 /// A sum of terms.
@@ -94,7 +92,7 @@ pub fn state(items: Sum, sessions: Sum) -> u64 {
 
 /// The part of an item's term that depends only on its key.
 #[derive(Clone, Copy, Debug)]
-pub struct KeyPrint(u64);
+pub struct KeyPrint(pub(crate) u64);
 
 /// The part of an item's term that only depends on its key.
 #[inline]
@@ -108,20 +106,6 @@ pub fn item(key: KeyPrint, version: LogIndex, value: &[u8]) -> u64 {
     let start = &value[..value.len().min(SAMPLE_BYTES)];
     let value = print(start) ^ (value.len() as u64).wrapping_mul(PI[3]);
     mix(key.0 ^ version.0.wrapping_mul(PI[1]), value ^ PI[2])
-}
-
-/// Returns the term of an item's optional fields, or 0 if it has none. It does not change when only
-/// the version and value do.
-#[inline]
-pub fn fields(key: KeyPrint, version: LogIndex, fields: &Fields) -> u64 {
-    if *fields == Fields::plain(version) {
-        return 0;
-    }
-    let deadline = fields.deadline.map_or(0, |deadline| deadline.0 ^ PI[0]);
-    let form = u64::from(fields.form.code());
-    let db_index = form << 56 | fields.created.0 << 8 | u64::from(fields.database);
-    let lease = fields.lease.map_or(0, |lease| mix(key.0 ^ lease.0, PI[1]));
-    mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(lease)
 }
 
 /// Returns the term of a large collection's elements, from the sum of their hashes. It is linear in
@@ -158,9 +142,9 @@ fn short(bytes: &[u8]) -> (u64, u64) {
 
 /// The term of a session without its outcomes. Its last log time is that of its last use.
 #[inline]
-pub fn session(id: LogIndex, session: &Session) -> u64 {
-    let shape = mix(id.0 ^ PI[0], session.first ^ PI[1]) ^ u64::from(session.window);
-    mix(shape ^ PI[2], session.last_used.0 ^ PI[3])
+pub fn session(id: LogIndex, window: u32, first: u64, last_used: LogIndex) -> u64 {
+    let shape = mix(id.0 ^ PI[0], first ^ PI[1]) ^ u64::from(window);
+    mix(shape ^ PI[2], last_used.0 ^ PI[3])
 }
 
 /// The term of the outcome that a session stores for a sequence number.

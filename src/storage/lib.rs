@@ -28,8 +28,8 @@ pub mod wal;
 pub use backoff::Backoff;
 pub use fsync::Fsync;
 pub use group_commit::GroupCommit;
-pub use group_writer::{GroupWriter, LogStatus};
-pub use log_queue::{GROUP_BYTES_MAX, Group, LogQueue, LogTail};
+pub use group_writer::{Group, GroupWriter, LogStatus};
+pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{
     SnapshotCounts, SnapshotSizes, Snapshots, SnapshotsConfig, Trigger, log_bytes_min,

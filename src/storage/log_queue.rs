@@ -10,7 +10,7 @@ use std::time::Duration;
 use kvorum_core::{Instant, Node, Now, Output, Record};
 use kvorum_protocol::{LogIndex, Lsn, Term};
 
-use super::LogStatus;
+use super::{Group, LogStatus};
 
 /// How long a batch may grow while the disk is busy and other members wait for it. Several sync
 /// times of a good disk, so that batches are not split needlessly, but well below a heartbeat.
@@ -19,15 +19,6 @@ const GROWTH_MAX: Duration = Duration::from_millis(1);
 /// The server's maximum group size, unless a single record is larger. Larger groups could make a
 /// slow disk appear stuck, and the leader would transfer leadership.
 pub const GROUP_BYTES_MAX: usize = 8 << 20;
-
-/// Records that are written together.
-#[derive(Debug)]
-pub struct Group {
-    /// The records, with consecutive LSNs.
-    pub records: Vec<(Lsn, Record)>,
-    /// The commit index, valid for the log that ends with this group. Records store it as a hint.
-    pub committed: LogIndex,
-}
 
 /// The log's term and last index as of one record. Once that record is durable, a restart recovers
 /// this state or a later one.

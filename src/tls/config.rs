@@ -4,8 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, Ticketer};
+use rustls::crypto::ring::Ticketer;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
@@ -14,7 +13,7 @@ use super::certificate::{Role, Validity, declares, key_type, parse};
 use super::defect::Defect;
 use super::files::{self, Fault, FileError};
 use super::tickets::Tickets;
-use super::trust::Trust;
+use super::trust::{Trust, provider};
 use super::verifier::{Remote, Verifier};
 
 /// The locations of system CA bundles, most common first: Debian and Alpine, Red Hat, SUSE, the
@@ -56,12 +55,6 @@ pub struct ClientFiles {
     pub authority: Option<PathBuf>,
     /// The certificate that is offered when a server asks for one, unless it is server-only.
     pub identity: Option<Identity>,
-}
-
-/// Returns the `ring` crypto provider, which needs only a C compiler to build.
-#[expect(deprecated, reason = "ring's lack of post-quantum algorithms is accepted")]
-pub(super) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(ring::default_provider())
 }
 
 impl ServerFiles {

@@ -14,11 +14,11 @@ use rustls::sign::SingleCertAndKey;
 use rustls::{CertificateError, ClientConfig, Error, ServerConfig};
 
 use super::certificate::Role;
-use super::config::{Identity, provider};
+use super::config::Identity;
 use super::failure::Failure;
 use super::files::{Fault, FileError};
 use super::session::Session;
-use super::trust::Trust;
+use super::trust::{Trust, provider};
 use super::verifier::{Remote, Verifier};
 
 /// The TLS configurations for inbound and outbound peer connections.

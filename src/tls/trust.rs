@@ -10,7 +10,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::WebPkiSupportedAlgorithms;
+use rustls::crypto::{CryptoProvider, WebPkiSupportedAlgorithms, ring};
 use rustls::pki_types::{CertificateDer, ServerName, SignatureVerificationAlgorithm, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::server::{ParsedCertificate, WebPkiClientVerifier};
@@ -19,7 +19,6 @@ use rustls::{CertificateError, DistinguishedName, Error, RootCertStore};
 use x509_parser::prelude::{X509Certificate, X509Version};
 
 use super::certificate::{Role, Validity, common_name, declares, key_type, parse};
-use super::config::provider;
 use super::defect::Defect;
 use super::files::{self, Fault, FileError};
 
@@ -194,4 +193,10 @@ pub(super) fn is_signed(
         public_key_to_spki(&algorithm.public_key_alg_id(), key).as_ref() == info.raw
             && algorithm.verify_signature(key, message, signature).is_ok()
     })
+}
+
+/// Returns the `ring` crypto provider, which needs only a C compiler to build.
+#[expect(deprecated, reason = "ring's lack of post-quantum algorithms is accepted")]
+pub(super) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(ring::default_provider())
 }

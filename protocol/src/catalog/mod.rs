@@ -5,8 +5,8 @@
 #[rustfmt::skip]
 mod entries;
 
+use crate::call::{Call, check_key, check_value};
 use crate::cluster_version::COMMANDS;
-use crate::command::{Call, check_key, check_value};
 use crate::error::DecodeError;
 use crate::limits::Limits;
 

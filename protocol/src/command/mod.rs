@@ -26,20 +26,22 @@
 //! A SET_MANY is one entry and therefore atomic. `(session, sequence)` identifies a client's write
 //! so that retries are deduplicated. Only writes of client data carry these fields.
 
-mod call;
 mod effect;
 mod lists;
 mod removal;
-mod transaction;
 
-pub use call::Call;
+pub use crate::call::{
+    Call, Check, Expected, Transaction, TransactionBuilder, check_key, check_value,
+};
 pub use lists::{KeyList, PairList};
 pub use removal::{Reason, Removal, Removed};
-pub use transaction::{Check, Expected, Transaction, TransactionBuilder};
 
+use crate::call::check_value_bytes;
 use crate::cluster_version;
 use crate::error::DecodeError;
-use crate::limits::{Limits, SESSION_WINDOW_MAX, VALUE_BYTES_MAX};
+use crate::limits::{
+    COMMAND_HEADER_BYTES, COMMAND_SESSION_BYTES, Limits, SESSION_WINDOW_MAX, VALUE_BYTES_MAX,
+};
 
 /// Opcodes shared by the log and the binary protocol.
 pub mod opcode {
@@ -69,9 +71,6 @@ pub mod opcode {
 
 /// Set in `flags` when the session fields are present. No other bit has a meaning yet.
 pub const FLAG_SESSION: u8 = 1;
-
-const HEADER_BYTES: usize = 4;
-const SESSION_BYTES: usize = 16;
 
 /// Identifies one write of one client session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -163,7 +162,7 @@ impl<'a> Command<'a> {
     #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
         let (&[opcode, flags, low, high], rest) =
-            bytes.split_first_chunk::<HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
+            bytes.split_first_chunk::<COMMAND_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
         let (session, rest) = match flags {
             0 => (None, rest),
             FLAG_SESSION => {
@@ -203,8 +202,8 @@ impl<'a> Command<'a> {
     #[inline]
     #[must_use]
     pub fn encoded_len(&self) -> usize {
-        let session = if self.session.is_some() { SESSION_BYTES } else { 0 };
-        HEADER_BYTES
+        let session = if self.session.is_some() { COMMAND_SESSION_BYTES } else { 0 };
+        COMMAND_HEADER_BYTES
             + session
             + match self.op {
                 Op::Noop => 0,
@@ -313,7 +312,7 @@ impl<'a> Command<'a> {
 #[inline]
 pub(crate) fn set_key(bytes: &[u8]) -> Option<&[u8]> {
     let &[opcode::SET, flags, low, high, ref rest @ ..] = bytes else { return None };
-    let start = if flags == FLAG_SESSION { SESSION_BYTES } else { 0 };
+    let start = if flags == FLAG_SESSION { COMMAND_SESSION_BYTES } else { 0 };
     rest.get(start..start + usize::from(u16::from_le_bytes([low, high])))
 }
 
@@ -357,32 +356,6 @@ fn decode_window(rest: &[u8]) -> Result<u32, DecodeError> {
         true => Ok(window),
         false => Err(DecodeError::Invalid("session window")),
     }
-}
-
-/// Compares a key with its limit.
-///
-/// # Errors
-/// [`DecodeError::TooLarge`] for a longer one.
-#[inline]
-pub fn check_key(key: &[u8], limits: &Limits) -> Result<(), DecodeError> {
-    if key.len() <= limits.key_bytes_max {
-        return Ok(());
-    }
-    Err(DecodeError::TooLarge { what: "key", limit: limits.key_bytes_max })
-}
-
-/// Compares a value with its limit.
-///
-/// # Errors
-/// [`DecodeError::TooLarge`] for a longer one.
-#[inline]
-pub fn check_value(value: &[u8], limits: &Limits) -> Result<(), DecodeError> {
-    check_value_bytes(value.len(), limits.value_bytes_max)
-}
-
-#[inline]
-fn check_value_bytes(bytes: usize, limit: usize) -> Result<(), DecodeError> {
-    if bytes <= limit { Ok(()) } else { Err(DecodeError::TooLarge { what: "value", limit }) }
 }
 
 fn take_u64(bytes: &[u8]) -> Result<(u64, &[u8]), DecodeError> {

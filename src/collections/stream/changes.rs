@@ -12,7 +12,7 @@ use super::groups::NAME_AT;
 use super::records::{Tag, number_at};
 use super::{Block, Consumer, Group, Pending, Record, Stream, StreamId};
 use crate::Invalid;
-use crate::changes::Queue;
+use crate::element::Queue;
 use crate::tree::{Diff, KeyOf, Step, Tree};
 
 /// A block starts with its last id, which identifies it.

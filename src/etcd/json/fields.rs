@@ -98,6 +98,8 @@ pub(crate) mod bytes {
 macro_rules! list {
     ($name:ident, $type:ty, $with:tt) => {
         pub(crate) mod $name {
+            use serde::{Deserialize, Deserializer, Serialize, Serializer};
+
             use super::*;
 
             #[derive(Serialize, Deserialize)]
@@ -113,6 +115,6 @@ macro_rules! list {
         }
     };
 }
+pub(crate) use list;
 
-list!(bytes_list, ::bytes::Bytes, "crate::json::bytes");
-list!(filters, i32, "crate::messages::FilterType");
+list!(bytes_list, ::bytes::Bytes, "bytes");

@@ -14,7 +14,7 @@ use serde_json::{Deserializer, Value, json};
 
 use crate::limits::Limits;
 
-pub(crate) use fields::{Enumeration, bytes, bytes_list, filters, integer, is_default, one_of};
+pub(crate) use fields::{Enumeration, bytes, bytes_list, integer, is_default, list, one_of};
 
 /// A message that has a JSON form.
 pub trait Json: Serialize + DeserializeOwned + Default {}

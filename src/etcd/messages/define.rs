@@ -59,7 +59,7 @@ macro_rules! message {
     };
     (@type [repeated enumeration $path:tt] $($field:tt)*) => {
         message!(
-            @field Vec<i32> [enumeration = $path, repeated] ["crate::json::filters"] $($field)*
+            @field Vec<i32> [enumeration = $path, repeated] ["filters"] $($field)*
         );
     };
     (@type [repeated $type:ident] $($field:tt)*) => {

@@ -107,3 +107,5 @@ enumerations! {
         1 Delete "DELETE",
     }
 }
+
+crate::json::list!(filters, i32, "FilterType");

@@ -21,7 +21,7 @@ use kvorum_scripting::Scripts;
 use crate::State;
 use crate::history::History;
 use crate::import::{is_holding, is_read_only};
-use crate::keyspace::KeyspaceWriter;
+use crate::keyspace::{KeyspaceWriter, Steps};
 use crate::metadata::StateMetadata;
 use crate::outcome::{Applied, Outcome};
 use crate::replies::Replies;
@@ -326,7 +326,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
 fn begin_term(parts: &mut Parts<'_>, index: LogIndex) -> Applied {
     let since = parts.store.clock.previous_time();
     parts.writer(index).record_outage(since);
-    parts.writer(index).lift_fence();
+    Steps::of(&mut parts.writer(index)).lift_fence();
     Applied::Nothing
 }
 

@@ -1,31 +1,36 @@
 //! The keyspace as commands see it: a read-only view, and the writer through which they make all
 //! changes.
 
+mod held_hashes;
+mod leases;
+mod locks;
 mod reader;
+mod steps;
 
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
-use kvorum_commands::HELD_HASH_SUFFIX;
 use kvorum_commands::keyspace::{
     Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
 };
+use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::hash::mix;
-use kvorum_protocol::limits::DATABASES;
+use kvorum_protocol::limits::{DATABASES, SETTINGS};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Class, Event, LogIndex, LogTimeMs, What};
 use kvorum_scripting::Scripts;
 
 use crate::history::History;
-use crate::import::is_read_only;
+use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
+use crate::settings;
 use crate::store::{KeyHash, Store};
-use crate::{leases, settings};
 
 pub use reader::KeyspaceReader;
 use reader::{Announced, found, hash_of, next_random};
+pub use steps::Steps;
 
 /// Write access for the commands of one entry. The table's order differs between nodes, so methods
 /// that return several keys sort them.
@@ -193,6 +198,14 @@ impl<'a> KeyspaceWriter<'a> {
         let time = self.time();
         KeyspaceReader::new(self.store, self.metadata, self.scripts, self.database, time, None)
     }
+
+    /// Removes the recorded positions when a client other than an import replaces a database. An
+    /// import that resumed from them would leave the keys before them missing.
+    pub(crate) fn invalidate_imports(&mut self) {
+        if self.store.clock.suspended_at().is_none() && is_holding(self.store, self.store.time()) {
+            self.store.remove(SETTINGS, IMPORT_RECORD);
+        }
+    }
 }
 
 impl Keyspace for KeyspaceWriter<'_> {
@@ -283,15 +296,15 @@ impl Keyspace for KeyspaceWriter<'_> {
     }
 
     fn lease(&self, id: LogIndex) -> Option<Lease<'_>> {
-        leases::look(self.store, id, self.store.time())
+        crate::leases::look(self.store, id, self.store.time())
     }
 
     fn lease_owner(&self, id: LogIndex) -> Option<LeaseOwner<'_>> {
-        leases::owner(self.store, id)
+        crate::leases::owner(self.store, id)
     }
 
     fn lease_keys(&self, id: LogIndex) -> Vec<Box<[u8]>> {
-        leases::keys(self.store, id)
+        crate::leases::keys(self.store, id)
     }
 
     fn group(&self) -> Option<&dyn ShardGroup> {
@@ -380,7 +393,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     fn flush(&mut self, database: u8) {
         self.invalidate_imports();
         if database < DATABASES {
-            self.drop_arrival();
+            Steps::of(self).drop_arrival();
         }
         let db_index = self.metadata.db_index(database);
         self.store.flush(self.version, db_index, self.has_written);
@@ -434,7 +447,7 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn apply_step(&mut self, envelope: &[u8], items: &[u8]) -> Result<Vec<u8>, StepError> {
-        self.step(envelope, items)
+        Steps::of(self).step(envelope, items)
     }
 
     fn is_memory_full(&self) -> bool {

@@ -134,7 +134,7 @@ impl Session {
     #[must_use]
     pub fn digest(&self, id: LogIndex) -> Sum {
         let mut sum = Sum::default();
-        sum.add(digest::session(id, self));
+        sum.add(self.term(id));
         self.terms_of(id, self.outcomes.len()).for_each(|term| sum.add(term));
         self.reply.iter().for_each(|reply| sum.add(pops::term(id, reply)));
         sum
@@ -149,6 +149,12 @@ impl Session {
             self.outcomes.reserve_exact(wanted - self.outcomes.len());
         }
         self.outcomes.resize(len, None);
+    }
+
+    /// Returns its term in the state hash, without its outcomes.
+    #[inline]
+    fn term(&self, id: LogIndex) -> u64 {
+        digest::session(id, self.window, self.first, self.last_used)
     }
 }
 
@@ -332,7 +338,7 @@ impl Sessions {
             Some(walk) => walk.before_use(slot, id, session),
         };
         let outcome_capacity = session.outcomes.capacity();
-        let before = digest::session(id, session);
+        let before = session.term(id);
         let sums = &mut self.sums;
         let at = session.slot(name, &mut sums.digest, at_cut).ok_or(Applied::SequenceTooOld)?;
         sums.outcome_capacity += session.outcomes.capacity() - outcome_capacity;
@@ -342,7 +348,7 @@ impl Sessions {
         }
         (session.last_used, session.last_time) = (index, time);
         sums.digest.subtract(before);
-        sums.digest.add(digest::session(id, session));
+        sums.digest.add(session.term(id));
         Ok(Known { name, session, at, sums })
     }
 

@@ -8,7 +8,7 @@ use kvorum_commands::keyspace::KeyUsage;
 use kvorum_protocol::shards::{Record, Totals};
 
 use super::*;
-use crate::shards::extension::Extension;
+use crate::store::extension::Extension;
 
 impl Store {
     #[inline]

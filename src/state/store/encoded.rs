@@ -135,7 +135,7 @@ impl<'a> EncodedItem<'a> {
     fn term_of_bytes(&self, value: &[u8]) -> u64 {
         let key = digest::key(self.key);
         let term = digest::item(key, self.version, value);
-        term.wrapping_add(digest::fields(key, self.version, &self.fields))
+        term.wrapping_add(self.fields.term(key, self.version))
     }
 
     fn term_of_large(&self, summary: Summary) -> u64 {

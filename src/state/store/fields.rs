@@ -1,8 +1,11 @@
 //! The metadata of a key, and the flags that say which parts of it an item stores.
 
 use kvorum_collections::Kind;
+use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::{LogIndex, LogTimeMs};
+
+use crate::digest::{KeyPrint, PI};
 
 const VALUE_LENGTH_BITS: u32 = 27;
 
@@ -197,5 +200,19 @@ impl Fields {
         if flags.has_database() {
             put(&[self.database, self.form.code(), 0, 0]);
         }
+    }
+
+    /// Returns their term in the state hash, or 0 for a plain item. It does not change when only
+    /// the version and value do.
+    #[inline]
+    pub(super) fn term(&self, key: KeyPrint, version: LogIndex) -> u64 {
+        if *self == Fields::plain(version) {
+            return 0;
+        }
+        let deadline = self.deadline.map_or(0, |deadline| deadline.0 ^ PI[0]);
+        let form = u64::from(self.form.code());
+        let db_index = form << 56 | self.created.0 << 8 | u64::from(self.database);
+        let lease = self.lease.map_or(0, |lease| mix(key.0 ^ lease.0, PI[1]));
+        mix(key.0 ^ deadline, db_index ^ PI[3]).wrapping_add(lease)
     }
 }

@@ -15,7 +15,6 @@ use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::digest::{self, Sum};
-use crate::shards::published::Published;
 
 pub use BUCKETS as SHARDS;
 pub use databases::Databases;
@@ -39,6 +38,7 @@ use bucket::Bucket;
 use journal::Journal;
 use leases::{LeasedKeys, Leases};
 use order::Orders;
+use published::Published;
 use table::bucket_of;
 use walk::Walk;
 
@@ -49,6 +49,7 @@ mod databases;
 mod deadlines;
 mod delegates;
 mod encoded;
+pub mod extension;
 mod field_expiry;
 mod fields;
 mod garbage;
@@ -61,6 +62,7 @@ mod load;
 pub mod maintenance;
 mod moving;
 mod order;
+pub mod published;
 mod rekeying;
 mod scan;
 mod size_class;
@@ -338,8 +340,8 @@ impl Store {
         }
         let created = if self.keeps_creation { item.created() } else { version };
         let fields = Fields { created, ..Fields::plain(version) };
-        database.digest.subtract(digest::fields(print, item.version(), &item.fields()));
-        database.digest.add(digest::fields(print, version, &fields));
+        database.digest.subtract(item.fields().term(print, item.version()));
+        database.digest.add(fields.term(print, version));
         database.resize(item, value);
         if let Some(sharding) = &mut self.slots.sharding {
             sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);

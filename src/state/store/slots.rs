@@ -16,7 +16,7 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::census::Census;
 use super::leases::id_of;
 use super::{BUCKETS, Bucket, Databases, Item, Store, Table};
-use crate::shards::extension::{Extension, HeldCopy, encode_extended};
+use crate::store::extension::{Extension, HeldCopy, encode_extended};
 
 /// The most frozen items that one call of [`Store::skip_frozen`] passes in each index.
 const SKIPPED_MAX: usize = 4096;

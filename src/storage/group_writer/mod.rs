@@ -9,9 +9,17 @@ use std::time::{Duration, Instant};
 use kvorum_core::{NextSegment, Record};
 use kvorum_protocol::{LogIndex, Lsn};
 
-use super::Group;
 use crate::Fsync;
 use crate::wal::{WalError, Writer};
+
+/// Records that are written together.
+#[derive(Debug)]
+pub struct Group {
+    /// The records, with consecutive LSNs.
+    pub records: Vec<(Lsn, Record)>,
+    /// The commit index, valid for the log that ends with this group. Records store it as a hint.
+    pub committed: LogIndex,
+}
 
 /// The status of the log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

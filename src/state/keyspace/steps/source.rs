@@ -6,19 +6,18 @@ use kvorum_protocol::shards::{
 };
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use super::{Stepped, refused};
-use crate::keyspace::KeyspaceWriter;
-use crate::shards::extension::HeldCopy;
+use super::{Stepped, Steps, refused};
+use crate::store::extension::HeldCopy;
 
 /// The failure of a cancelled move.
 pub(super) const CANCELLED: &str = "cancelled by the operator";
 
 const OTHER_PHASE: &str = "the move is in another phase";
 
-impl KeyspaceWriter<'_> {
+impl Steps<'_, '_> {
     fn enter(&self, departure: &mut Departure, phase: Phase) {
         departure.set_phase(phase);
-        (departure.index, departure.time_ms) = (self.version.0, self.store.time().0);
+        (departure.index, departure.time_ms) = (self.keys.version.0, self.keys.store.time().0);
     }
 
     /// Starts, or cancels, the move that the root has ordered.
@@ -44,7 +43,7 @@ impl KeyspaceWriter<'_> {
         }
         self.make_way(record, number);
         // The root counts a cancelled move as done once it is committed, which precedes `Take`.
-        if !is_cancelled && self.is_extended() && self.store.slots.awaits_any(&order.slots) {
+        if !is_cancelled && self.is_extended() && self.keys.store.slots.awaits_any(&order.slots) {
             return Err(StepError::Retry("it has yet to take the slots from their source".into()));
         }
         if !is_cancelled && (record.departure.is_some() || record.arrival.is_some()) {
@@ -62,7 +61,7 @@ impl KeyspaceWriter<'_> {
         } else if self.is_importing() {
             format!("group {source} is following an import; finish the import first")
         } else {
-            let started_ms = self.store.time().0;
+            let started_ms = self.keys.store.time().0;
             let departure = Departure { order, started_ms, ..Departure::default() };
             self.enter(record.departure.insert(departure), Phase::Copying);
             return Ok(());
@@ -92,7 +91,7 @@ impl KeyspaceWriter<'_> {
 
     /// Lifts the fence, if any. A new leader has no record of the pieces already sent.
     pub(crate) fn lift_fence(&mut self) {
-        let Some(record) = self.store.slots.record() else { return };
+        let Some(record) = self.keys.store.slots.record() else { return };
         if let Some(departure) = record.departure.as_ref().filter(|it| it.phase() == Phase::Fenced)
         {
             _ = self.lift(record.clone(), departure.order.number);
@@ -102,7 +101,7 @@ impl KeyspaceWriter<'_> {
     fn leave_uncommitted(&mut self, departure: &mut Departure, phase: Phase) {
         if departure.phase() == Phase::Fenced {
             // The leases of the slots could not be renewed.
-            self.record_outage(LogTimeMs(departure.time_ms));
+            self.keys.record_outage(LogTimeMs(departure.time_ms));
         }
         self.enter(departure, phase);
     }
@@ -112,7 +111,7 @@ impl KeyspaceWriter<'_> {
         let Some(departure) = record.departure.as_mut().filter(is_due) else {
             return refused(OTHER_PHASE);
         };
-        if self.is_extended() && libraries_version(self) > LogIndex(fence) {
+        if self.is_extended() && libraries_version(self.keys) > LogIndex(fence) {
             // The target may not have the change, because the fence holds only the writes to keys.
             let number = departure.order.number;
             return self.lift(record, number);
@@ -129,7 +128,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn note_handover(&mut self, handover: &Handover) {
-        self.history.note_handover(self.version, &handover.encode_to_vec());
+        self.keys.history.note_handover(self.keys.version, &handover.encode_to_vec());
     }
 
     /// Aborts a move, and records the verdict at once, because the target may never reply again.
@@ -148,8 +147,8 @@ impl KeyspaceWriter<'_> {
     /// Deletes leftovers, without events: no client could see them.
     pub(super) fn purge(&mut self, purge: &Purge) -> Stepped {
         for (database, key) in purge.names.iter().filter_map(|name| name.split_first()) {
-            if self.store.slots.is_leftover(*database, key) {
-                self.store.remove_if(*database, key, |_, _| true);
+            if self.keys.store.slots.is_leftover(*database, key) {
+                self.keys.store.remove_if(*database, key, |_, _| true);
             }
         }
         Ok(Vec::new())

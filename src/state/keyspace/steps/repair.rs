@@ -13,14 +13,13 @@ use kvorum_protocol::shards::{
 
 use super::root::fail;
 use super::source::CANCELLED;
-use super::{EPOCH_END, MALFORMED, Stepped, refused};
-use crate::keyspace::KeyspaceWriter;
-use crate::shards::extension::{BACKUP_SOURCE, HeldCopy, is_complete};
+use super::{EPOCH_END, MALFORMED, Stepped, Steps, refused};
 use crate::store::SlotState;
+use crate::store::extension::{BACKUP_SOURCE, HeldCopy, is_complete};
 
 const PURGING: &str = "it is deleting the keys of an unfinished move";
 
-impl KeyspaceWriter<'_> {
+impl Steps<'_, '_> {
     /// Sets aside the moves below `number`.
     pub(super) fn make_way(&mut self, record: &mut Record, number: u64) {
         if !self.is_extended() {
@@ -47,7 +46,7 @@ impl KeyspaceWriter<'_> {
 
     fn set_arrival_aside(&mut self, record: &mut Record) {
         let copy = HeldCopy::of_arrival(record);
-        inject_bug!(self.store, ReadyArrivalDropped, copy = copy.filter(|_| false));
+        inject_bug!(self.keys.store, ReadyArrivalDropped, copy = copy.filter(|_| false));
         if record.arrival.take().is_some() {
             record.last_attempt = Attempt::last_of(record.last_attempt.number);
             self.amend_extension(|it| it.copies.extend(copy));
@@ -81,7 +80,7 @@ impl KeyspaceWriter<'_> {
     /// Takes the slots that a source has given, according to `other`, before it was removed.
     pub(super) fn take_orphaned_copies(&mut self, record: &mut Record, other: &Map) {
         let own = record.map.own;
-        for copy in self.store.slots.extension().copies.clone() {
+        for copy in self.keys.store.slots.extension().copies.clone() {
             let is_given = other.claims.iter().any(|it| (it.group, it.epoch) == (own, copy.number));
             let is_orphaned = is_complete(&record.map) && record.map.removed.contains(&copy.peer);
             if copy.is_arrival && is_given && is_orphaned {
@@ -93,7 +92,7 @@ impl KeyspaceWriter<'_> {
 
     /// Renews the leases of slots that no group has served for an unknown time.
     pub(super) fn renew_leases(&mut self, slots: &SlotSet) {
-        self.store.leases.in_slots(slots).into_iter().for_each(|id| _ = self.renew(id));
+        self.keys.store.leases.in_slots(slots).into_iter().for_each(|id| _ = self.keys.renew(id));
     }
 
     fn release_outdated(&mut self, map: &Map) {
@@ -165,18 +164,21 @@ impl KeyspaceWriter<'_> {
         let is_from_backup = record.arrival.as_ref().is_some_and(|it| it.source == BACKUP_SOURCE);
         if is_from_backup && record.last_attempt.number != changes.epoch() {
             // The command that has sent these keys was interrupted.
-            let stored = self.store.slots.record().cloned().unwrap_or_default();
+            let stored = self.keys.store.slots.record().cloned().unwrap_or_default();
             self.save(Record { arrival: None, ..stored })?;
             return Err(StepError::Retry(PURGING.into()));
         }
         let refill = record.arrival.take_if(|_| is_from_backup);
         let is_refilled = |slot| refill.as_ref().is_some_and(|it| it.slots.contains(slot));
-        let is_partial = |slot: &u16| match self.store.slots.state(*slot) {
+        let is_partial = |slot: &u16| match self.keys.store.slots.state(*slot) {
             SlotState::Foreign => true,
             _ => record.arrival.as_ref().is_some_and(|it| it.slots.contains(*slot)),
         };
-        let partial =
-            self.store.slots.totals(gained.iter().filter(|it| !is_refilled(*it) && is_partial(it)));
+        let partial = self
+            .keys
+            .store
+            .slots
+            .totals(gained.iter().filter(|it| !is_refilled(*it) && is_partial(it)));
         if partial.keys + partial.leases > 0 {
             return Err(StepError::Retry(PURGING.into()));
         }
@@ -188,7 +190,7 @@ impl KeyspaceWriter<'_> {
         self.amend_extension(|it| it.gains += u64::from(!changes.claims.is_empty()));
         self.save(record)?;
         self.renew_leases(&gained);
-        self.expire_fields();
+        self.keys.expire_fields();
         Ok(Vec::new())
     }
 }

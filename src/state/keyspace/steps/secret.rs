@@ -3,9 +3,8 @@
 use kvorum_protocol::peer::SECRET_BYTES_MIN;
 use kvorum_protocol::shards::{Map, Message as _, ROOT, Record};
 
-use super::{MALFORMED, Stepped, refused};
-use crate::keyspace::KeyspaceWriter;
-use crate::shards::extension::Secret;
+use super::{MALFORMED, Stepped, Steps, refused};
+use crate::store::extension::Secret;
 
 /// The most earlier secrets that the root keeps for the groups that are down.
 const FORMER_SECRETS_MAX: usize = 64;
@@ -19,13 +18,13 @@ fn has_shrunk(before: &Map, after: &Map) -> bool {
     })
 }
 
-impl KeyspaceWriter<'_> {
+impl Steps<'_, '_> {
     /// Adds the facts of another map. A group or a member that has left knows the secret, so the
     /// root then replaces it.
     pub(super) fn merge_map(&mut self, record: &mut Record, other: &Map) {
         record.map.merge(other);
         let before =
-            self.store.slots.record().filter(|it| it.map.own == ROOT && self.is_extended());
+            self.keys.store.slots.record().filter(|it| it.map.own == ROOT && self.is_extended());
         if before.is_some_and(|before| has_shrunk(&before.map, &record.map)) {
             self.amend_extension(|it| it.is_rotation_due = true);
         }
@@ -41,7 +40,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn get_secret(&self, record: Record) -> Vec<u8> {
-        let version = self.store.slots.extension().secret_version;
+        let version = self.keys.store.slots.extension().secret_version;
         Secret { version, text: record.secret }.encode_to_vec()
     }
 
@@ -49,7 +48,7 @@ impl KeyspaceWriter<'_> {
         if secret.text.len() < SECRET_BYTES_MIN {
             return refused(MALFORMED);
         }
-        if secret.version < self.store.slots.extension().secret_version {
+        if secret.version < self.keys.store.slots.extension().secret_version {
             return Ok(Vec::new());
         }
         let former = std::mem::replace(&mut record.secret, secret.text);
@@ -67,7 +66,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn forget_secrets(&mut self, version: u64) {
-        if version == self.store.slots.extension().secret_version {
+        if version == self.keys.store.slots.extension().secret_version {
             self.amend_extension(|it| {
                 it.former_secrets.clear();
                 it.confirmed_secret_version = version;

@@ -10,11 +10,11 @@
 //! u32 otherwise, then for each   u32 length, a call: what runs when a check fails
 //! ```
 
-use super::call::Call;
-use super::{HEADER_BYTES, SESSION_BYTES};
+use super::Call;
 use crate::error::DecodeError;
 use crate::limits::{
-    CHECKS_MAX, COMMAND_BYTES_MAX, DATABASES, LARGE_TRANSACTION_CALLS_MAX, TRANSACTION_CALLS_MAX,
+    CHECKS_MAX, COMMAND_BYTES_MAX, COMMAND_HEADER_BYTES, COMMAND_SESSION_BYTES, DATABASES,
+    LARGE_TRANSACTION_CALLS_MAX, TRANSACTION_CALLS_MAX,
 };
 use crate::types::LogIndex;
 
@@ -88,7 +88,7 @@ impl<'a> Transaction<'a> {
     pub fn is_large(&self) -> bool {
         // Each command takes several bytes, so a short transaction needs no count.
         let has_many = |holds| self.calls(holds).len() > TRANSACTION_CALLS_MAX;
-        self.bytes.len() + HEADER_BYTES + SESSION_BYTES > COMMAND_BYTES_MAX
+        self.bytes.len() + COMMAND_HEADER_BYTES + COMMAND_SESSION_BYTES > COMMAND_BYTES_MAX
             || self.bytes.len() > TRANSACTION_CALLS_MAX && (has_many(true) || has_many(false))
     }
 

@@ -9,9 +9,8 @@ use kvorum_protocol::shards::{
 };
 
 use super::source::CANCELLED;
-use super::{EPOCH_END, MALFORMED, Stepped, refused};
-use crate::keyspace::KeyspaceWriter;
-use crate::shards::extension::absent_groups;
+use super::{EPOCH_END, MALFORMED, Stepped, Steps, refused};
+use crate::store::extension::absent_groups;
 
 /// Returns the reason why a move cannot start from the ownership in `map`, if any.
 fn fault_of(map: &Map, order: &Move) -> Option<String> {
@@ -32,9 +31,9 @@ pub(super) fn fail(order: &mut Move, cause: &str) {
     order.failure = cause.into();
 }
 
-impl KeyspaceWriter<'_> {
+impl Steps<'_, '_> {
     pub(super) fn reserve(&mut self, proposal: Invitation) -> Stepped {
-        let mut record = match (self.store.slots.record(), &proposal.map.groups[..]) {
+        let mut record = match (self.keys.store.slots.record(), &proposal.map.groups[..]) {
             (Some(record), _) => record.clone(),
             (None, [root]) if proposal.secret.len() >= SECRET_BYTES_MIN => Record {
                 map: Map::new(proposal.map.store, root.clone()),
@@ -99,7 +98,7 @@ impl KeyspaceWriter<'_> {
     /// Whether later moves of its groups must wait for a move. A target below cluster version 9
     /// cannot set a cancelled move aside, and would drop keys that it may have been given.
     fn is_blocking(&self, order: &Move) -> bool {
-        let upgraded = &self.store.slots.extension().upgraded;
+        let upgraded = &self.keys.store.slots.extension().upgraded;
         let can_wait =
             self.is_extended() && order.target == ROOT || upgraded.contains(&order.target);
         order.is_open() && !(can_wait && order.state() == MoveState::Cancelling)
@@ -107,7 +106,7 @@ impl KeyspaceWriter<'_> {
 
     /// Starts each move whose groups have no earlier one to wait for.
     pub(super) fn dispatch(&self, schedule: &mut Schedule) {
-        if schedule.held_until_ms > self.store.time().0 {
+        if schedule.held_until_ms > self.keys.store.time().0 {
             return;
         }
         schedule.held_until_ms = 0;
@@ -138,7 +137,7 @@ impl KeyspaceWriter<'_> {
     }
 
     pub(super) fn hold(&mut self, mut record: Record, ms: u64) -> Stepped {
-        let until = self.store.time().0.saturating_add(ms.min(HOLD_MS_MAX));
+        let until = self.keys.store.time().0.saturating_add(ms.min(HOLD_MS_MAX));
         record.schedule.held_until_ms = record.schedule.held_until_ms.max(until);
         self.dispatch(&mut record.schedule);
         self.save(record)
@@ -172,7 +171,10 @@ impl KeyspaceWriter<'_> {
             waiting.for_each(|it| fail(it, "an earlier move of the plan has failed"));
             return;
         }
-        if self.is_extended() && order.target == ROOT && self.store.slots.awaits_any(&order.slots) {
+        if self.is_extended()
+            && order.target == ROOT
+            && self.keys.store.slots.awaits_any(&order.slots)
+        {
             // The source has set the cancelled move aside. It ends with its `Take`.
             return;
         }

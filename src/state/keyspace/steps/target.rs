@@ -12,11 +12,10 @@ use kvorum_protocol::shards::{
     Record, StepError, slot_of_lease,
 };
 
-use super::{MALFORMED, Stepped, refused, sent_version};
-use crate::keyspace::KeyspaceWriter;
+use super::{MALFORMED, Stepped, Steps, refused, sent_version};
 use crate::leases::outages;
-use crate::shards::extension::{BACKUP_SOURCE, HeldCopy};
 use crate::shards::items::MovedItem;
+use crate::store::extension::{BACKUP_SOURCE, HeldCopy};
 use crate::store::leases::{Lock, Terms};
 use crate::store::{EncodedItem, Fields, Form, Receiver, slot_of};
 
@@ -26,10 +25,10 @@ fn restart<T>(cause: &str) -> Result<T, StepError> {
 
 const SUPERSEDED: &str = "the target has dropped the attempt, because of a flush or a later one";
 
-impl KeyspaceWriter<'_> {
+impl Steps<'_, '_> {
     /// Checks that this entry's log time is close to the sender's.
     fn check_clock(&self, sender_ms: u64) -> Result<(), StepError> {
-        match self.store.time().0.abs_diff(sender_ms) {
+        match self.keys.store.time().0.abs_diff(sender_ms) {
             ..=CLOCK_SKEW_MS_MAX => Ok(()),
             skew => Err(StepError::Retry(format!(
                 "the clocks of the groups differ by {skew} ms, or the step took that long; the \
@@ -53,7 +52,7 @@ impl KeyspaceWriter<'_> {
         if !is_foreign || attempt.number <= map.epoch_of(&slots) || is_busy {
             return refused("it owns some of the slots, or takes part in another move");
         }
-        if !self.metadata.rules().includes(sent_version(cluster_version)) {
+        if !self.keys.metadata.rules().includes(sent_version(cluster_version)) {
             return refused("it runs an older release than the source; upgrade all its members");
         }
         if self.is_importing() {
@@ -64,17 +63,17 @@ impl KeyspaceWriter<'_> {
         let overlaps = |copy: &HeldCopy| copy.slots.iter().any(|slot| slots.contains(slot));
         self.amend_extension(|it| it.copies.retain(|copy| !overlaps(copy)));
         record.arrival = None;
-        if self.store.slots.record() != Some(&record) {
+        if self.keys.store.slots.record() != Some(&record) {
             self.save(record.clone())?;
         }
-        if self.store.slots.leftovers() > 0 {
+        if self.keys.store.slots.leftovers() > 0 {
             return Err(StepError::Retry("it is deleting the keys of an earlier attempt".into()));
         }
         if source != BACKUP_SOURCE || !self.is_extended() {
             self.check_clock(time_ms)?;
         }
-        if self.takes_libraries(&record.map, source) && libraries_version(self).0 > 0 {
-            self.flush(FUNCTIONS);
+        if self.takes_libraries(&record.map, source) && libraries_version(self.keys).0 > 0 {
+            self.keys.flush(FUNCTIONS);
         }
         record.last_attempt = attempt;
         record.arrival = Some(Arrival { source, slots, pieces: 0, is_ready: false });
@@ -88,7 +87,7 @@ impl KeyspaceWriter<'_> {
             BACKUP_SOURCE => !map.removed.contains(&it.group),
             _ => it.group == map.own,
         };
-        let awaits_slots = self.store.slots.extension().awaits_outcome();
+        let awaits_slots = self.keys.store.slots.extension().awaits_outcome();
         self.is_extended() && !map.claims.iter().any(has_later) && !awaits_slots
     }
 
@@ -100,7 +99,7 @@ impl KeyspaceWriter<'_> {
         items: &[u8],
     ) -> Stepped {
         let is_current = piece.attempt == record.last_attempt;
-        inject_bug!(self.store, PieceOfOldAttempt, is_current = true);
+        inject_bug!(self.keys.store, PieceOfOldAttempt, is_current = true);
         let Some(arrival) = record.arrival.as_mut().filter(|_| is_current) else {
             return restart(SUPERSEDED);
         };
@@ -114,7 +113,7 @@ impl KeyspaceWriter<'_> {
             true => self.receive_all(&record.map, arrival, items),
             false => restart("a piece is missing"),
         };
-        let is_complete = |totals| totals == self.store.slots.totals(arrival.slots.iter());
+        let is_complete = |totals| totals == self.keys.store.slots.totals(arrival.slots.iter());
         let checked = received.and_then(|()| match piece.totals.is_none_or(is_complete) {
             true => Ok(()),
             false => restart("its counts of keys differ from those of the source"),
@@ -140,7 +139,7 @@ impl KeyspaceWriter<'_> {
             {
                 // Two changes may arrive in the wrong order, which a new attempt avoids.
                 let error = if replaces { StepError::Restart } else { StepError::Refused };
-                match receive_library(self, key, item.value, replaces) {
+                match receive_library(self.keys, key, item.value, replaces) {
                     Err(conflict) if arrival.source != BACKUP_SOURCE => {
                         return Err(error(conflict));
                     }
@@ -153,9 +152,9 @@ impl KeyspaceWriter<'_> {
             }
             let slot = slot_of(database, key).filter(|slot| slots.contains(*slot));
             // A key that has expired here may not have at the source, which can still change it.
-            self.store.clock.suspend_expiry();
+            self.keys.store.clock.suspend_expiry();
             let received = slot.and_then(|slot| self.receive(slot, &item));
-            self.store.clock.resume_expiry();
+            self.keys.store.clock.resume_expiry();
             received.map_or_else(|| restart(MALFORMED), Ok)?;
         }
         Ok(())
@@ -165,32 +164,32 @@ impl KeyspaceWriter<'_> {
     fn load(&mut self, [command, subcommand]: [&[u8]; 2], source: &[u8]) {
         let mut call = Vec::new();
         Call::encode(0, [command, subcommand, source].into_iter(), &mut call);
-        run(self, Call::trusted(&call), &mut Args::new(), &mut Vec::new());
+        run(self.keys, Call::trusted(&call), &mut Args::new(), &mut Vec::new());
     }
 
     /// Stores one item of a slot. Returns `None` if no source can have sent it.
     fn receive(&mut self, slot: u16, moved: &MovedItem<'_>) -> Option<()> {
         let (database, key) = moved.name();
-        let (database, version) = (self.metadata.db_index(database), self.version);
+        let (database, version) = (self.keys.metadata.db_index(database), self.keys.version);
         let (MovedItem::Whole(item) | MovedItem::Part { item, .. } | MovedItem::Changes(_, item)) =
             moved
         else {
-            self.store.remove(database, key);
+            self.keys.store.remove(database, key);
             return Some(());
         };
-        inject_bug!(self.store, KeepsSourceVersion, version = item.version);
+        inject_bug!(self.keys.store, KeepsSourceVersion, version = item.version);
         let fields = Fields { database, ..item.fields };
-        let is_new = item.version < self.version;
-        inject_bug!(self.store, VersionsNotRaised, is_new = true);
+        let is_new = item.version < self.keys.version;
+        inject_bug!(self.keys.store, VersionsNotRaised, is_new = true);
         inject_bug!(
-            self.store,
+            self.keys.store,
             VersionsNotRaised,
             fields = Fields { created: fields.created.min(version), ..fields }
         );
         if !is_new || fields.lease.is_some_and(|id| slot_of_lease(id) != Some(slot)) {
             return None;
         }
-        let (mut receiver, name) = (Receiver { store: self.store, version }, (&fields, key));
+        let (mut receiver, name) = (Receiver { store: self.keys.store, version }, (&fields, key));
         match (moved, fields.form) {
             (MovedItem::Whole(item), _) if database == LEASES => self.receive_lease(slot, item),
             _ if database >= DATABASES => None,
@@ -224,17 +223,17 @@ impl KeyspaceWriter<'_> {
             return None;
         }
         let lock =
-            terms.lock.map(|it| Lock { db_index: self.metadata.db_index(it.db_index), ..it });
-        let paused_ms = outages(self.store).paused_ms;
+            terms.lock.map(|it| Lock { db_index: self.keys.metadata.db_index(it.db_index), ..it });
+        let paused_ms = outages(self.keys.store).paused_ms;
         let value = Terms { paused_ms, has_used_grace: false, lock, ..terms }.encode();
-        let mut receiver = Receiver { store: self.store, version: self.version };
+        let mut receiver = Receiver { store: self.keys.store, version: self.keys.version };
         receiver.put(&item.fields, item.key, &value);
         Some(())
     }
 
     pub(super) fn take_slots(&mut self, mut record: Record, handover: &Handover) -> Stepped {
         let number = handover.order.number;
-        let mut copies = self.store.slots.extension().all_copies(&record).into_iter();
+        let mut copies = self.keys.store.slots.extension().all_copies(&record).into_iter();
         let Some(copy) = copies.find(|copy| copy.is_arrival && copy.number == number) else {
             return match number <= record.last_taken {
                 true => Ok(Vec::new()),
@@ -244,19 +243,19 @@ impl KeyspaceWriter<'_> {
         if self.is_extended() && record.map.removed.contains(&copy.peer) {
             return refused(format!("group {} has been removed from the store", copy.peer));
         }
-        if self.store.time().0 < handover.time_ms {
+        if self.keys.store.time().0 < handover.time_ms {
             return Err(StepError::Retry("its clock is behind that of the source".into()));
         }
         self.take_copy(&mut record, &copy);
         self.save(record)?;
         self.note_handover(handover);
         // The holders of the leases need time to find this group.
-        if self.is_extended() && outages(self.store).resumed_at.0 > handover.time_ms {
+        if self.is_extended() && outages(self.keys.store).resumed_at.0 > handover.time_ms {
             // An outage counts only from the end of the one before it.
             self.renew_leases(&copy.slots);
         }
-        self.record_outage(LogTimeMs(handover.time_ms));
-        self.expire_fields();
+        self.keys.record_outage(LogTimeMs(handover.time_ms));
+        self.keys.expire_fields();
         Ok(Vec::new())
     }
 
@@ -291,7 +290,9 @@ impl KeyspaceWriter<'_> {
     /// Drops the open attempt and the copies, because a flush is about to remove some keys.
     pub(crate) fn drop_arrival(&mut self) {
         self.amend_extension(|it| it.copies.clear());
-        if let Some(record) = self.store.slots.record().filter(|record| record.arrival.is_some()) {
+        if let Some(record) =
+            self.keys.store.slots.record().filter(|record| record.arrival.is_some())
+        {
             _ = self.save(Record { arrival: None, ..record.clone() });
         }
     }

@@ -13,8 +13,8 @@ use std::collections::BTreeSet;
 
 use kvorum_protocol::{Class, LogIndex, LogTimeMs, What};
 
-use super::terms;
 use crate::keyspace::KeyspaceWriter;
+use crate::leases::terms;
 use crate::store::leases::{Lock, Terms, id_of};
 
 impl KeyspaceWriter<'_> {

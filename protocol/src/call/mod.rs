@@ -11,8 +11,12 @@
 //! From cluster version 7 on, a call in the log may name the database [`ETCD`], which no client can
 //! send. It holds a request of etcd's API (`src/etcd/FORMAT.md`).
 
+mod transaction;
+
+pub use transaction::{Check, Expected, Transaction, TransactionBuilder};
+
 use crate::error::DecodeError;
-use crate::limits::{DATABASES, ETCD, RESP_ARGS_MAX};
+use crate::limits::{DATABASES, ETCD, Limits, RESP_ARGS_MAX};
 
 const HEAD_BYTES: usize = 5;
 const LENGTH_BYTES: usize = 4;
@@ -186,6 +190,32 @@ impl<'a> Call<'a> {
 fn take_argument(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let (length, rest) = bytes.split_first_chunk::<LENGTH_BYTES>()?;
     rest.split_at_checked(u32::from_le_bytes(*length) as usize)
+}
+
+/// Compares a key with its limit.
+///
+/// # Errors
+/// [`DecodeError::TooLarge`] for a longer one.
+#[inline]
+pub fn check_key(key: &[u8], limits: &Limits) -> Result<(), DecodeError> {
+    if key.len() <= limits.key_bytes_max {
+        return Ok(());
+    }
+    Err(DecodeError::TooLarge { what: "key", limit: limits.key_bytes_max })
+}
+
+/// Compares a value with its limit.
+///
+/// # Errors
+/// [`DecodeError::TooLarge`] for a longer one.
+#[inline]
+pub fn check_value(value: &[u8], limits: &Limits) -> Result<(), DecodeError> {
+    check_value_bytes(value.len(), limits.value_bytes_max)
+}
+
+#[inline]
+pub(crate) fn check_value_bytes(bytes: usize, limit: usize) -> Result<(), DecodeError> {
+    if bytes <= limit { Ok(()) } else { Err(DecodeError::TooLarge { what: "value", limit }) }
 }
 
 #[cfg(test)]
