@@ -74,7 +74,6 @@
 mod array;
 mod changes;
 mod collection;
-mod edits;
 mod element;
 mod hash;
 mod large;
@@ -88,8 +87,8 @@ mod tree;
 
 pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
 pub use changes::Changes;
+pub use changes::Edit;
 pub use collection::{Collection, CollectionRef};
-pub use edits::Edit;
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
 pub use large::{Large, Pieces};

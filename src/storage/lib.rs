@@ -13,9 +13,7 @@
 //! - [`hash_secret`]: persists the secret that determines the key order.
 
 pub mod archive;
-mod backoff;
 pub mod disk;
-mod fsync;
 mod group_commit;
 mod group_writer;
 pub mod hash_secret;
@@ -25,9 +23,9 @@ mod snapshot_jobs;
 mod snapshots;
 pub mod wal;
 
-pub use backoff::Backoff;
-pub use fsync::Fsync;
+pub use group_commit::Backoff;
 pub use group_commit::GroupCommit;
+pub use group_writer::Fsync;
 pub use group_writer::{Group, GroupWriter, LogStatus};
 pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};

@@ -5,14 +5,16 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::ring::Ticketer;
-use rustls::server::NoServerSessionStorage;
+use rustls::pki_types::UnixTime;
+use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
+use x509_parser::extensions::GeneralName;
+use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::certificate::{Role, Validity, declares, key_type, parse};
+use super::certificate::{Role, Validity, common_name, declares, key_type, parse};
 use super::defect::Defect;
 use super::files::{self, Fault, FileError};
-use super::tickets::Tickets;
 use super::trust::{Trust, provider};
 use super::verifier::{Remote, Verifier};
 
@@ -167,4 +169,64 @@ fn system_cas() -> Result<Trust, FileError> {
     }
     let places = SYSTEM_CA_FILES.map(Path::new);
     Trust::load_public(places.into_iter().find(|path| path.exists()).unwrap_or(places[0]))
+}
+
+impl Identity {
+    /// Returns the certificate's DNS names, which may be wildcards, or else its common name.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    pub fn host_names(&self) -> Result<Vec<String>, FileError> {
+        let chain = files::certificates(&self.certificate)?;
+        let own = parse(&chain[0]).ok_or_else(|| Fault::Malformed.at(&self.certificate))?;
+        let Ok(Some(names)) = own.subject_alternative_name() else {
+            return Ok(Vec::from_iter(common_name(&own).map(str::to_owned)));
+        };
+        let names = names.value.general_names.iter().filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            _ => None,
+        });
+        Ok(names.collect())
+    }
+}
+
+/// Session tickets that expire with the certificates of their session.
+///
+/// A resumed handshake checks no certificate, and yields a new ticket. Without the check here, a
+/// client that reconnects often enough could use an expired certificate forever. A ticket that is
+/// declined leads to a full handshake, in which a client can present its renewed certificate.
+#[derive(Debug)]
+pub(super) struct Tickets {
+    pub(super) inner: Arc<dyn ProducesTickets>,
+    /// The validity of the server's certificate, which a resuming client does not check either.
+    pub(super) own: Validity,
+}
+
+impl ProducesTickets for Tickets {
+    fn enabled(&self) -> bool {
+        self.inner.enabled()
+    }
+
+    fn lifetime(&self) -> u32 {
+        self.inner.lifetime()
+    }
+
+    fn encrypt(&self, session: &[u8]) -> Option<Vec<u8>> {
+        self.inner.encrypt(session)
+    }
+
+    fn decrypt(&self, ticket: &[u8]) -> Option<Vec<u8>> {
+        let (session, now) = (self.inner.decrypt(ticket)?, UnixTime::now());
+        let is_valid = validities(&session).chain([self.own]).all(|it| it.check(now).is_ok());
+        is_valid.then_some(session)
+    }
+}
+
+/// Returns the validity of each certificate of the client's chain. The encoding of a session is
+/// private to rustls, but it contains these certificates in DER, so they are found by searching.
+fn validities(session: &[u8]) -> impl Iterator<Item = Validity> {
+    const DER_SEQUENCE: u8 = 0x30;
+    let starts = memchr::memchr_iter(DER_SEQUENCE, session);
+    let certificates = starts.filter_map(|at| X509Certificate::from_der(&session[at..]).ok());
+    certificates.map(|(_, certificate)| Validity::from(&certificate))
 }

@@ -30,12 +30,10 @@ mod failure;
 mod files;
 mod handshakes;
 mod members;
-mod names;
 mod session;
 mod stream;
 #[cfg(test)]
 mod tests;
-mod tickets;
 mod trust;
 mod verifier;
 

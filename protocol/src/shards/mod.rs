@@ -43,7 +43,7 @@
 //! from its log alone. The slots depend on both groups only between `Give` and `Take`.
 //!
 //! From cluster version 9, S deletes its copies only after T has confirmed `Take`, and a later move
-//! sets a cancelled one aside without waiting for its other end. `src/state/shards/extension.rs`
+//! sets a cancelled one aside without waiting for its other end. `src/state/store/extension.rs`
 //! specifies the fields and steps for this, and for the repair of a store.
 //!
 //! # Versions and time

@@ -17,7 +17,6 @@
 //! same records. A node keeps copies of those that its readers still need (`retained`).
 
 mod candidates;
-mod import;
 mod index;
 mod records;
 mod restore;

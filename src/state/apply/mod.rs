@@ -2,20 +2,19 @@
 //! every command that a validated batch can contain.
 
 mod ahead;
-mod etcd;
 mod memory;
 #[cfg(feature = "seeded-bugs")]
 mod seeded;
-mod slots;
 
 use kvorum_commands::keyspace::KeyspaceMut;
 use kvorum_commands::{Pop, conflicts_with_import, delete_one, run, run_slice, run_transaction};
 use kvorum_crash::inject_bug;
+use kvorum_etcd::{Error, Write};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Reason, Removed};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::resp::{Args, Slice};
-use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, SessionSequence, What};
+use kvorum_protocol::{Class, LogIndex, LogTimeMs, Op, Request, SessionSequence, What};
 use kvorum_scripting::Scripts;
 
 use crate::State;
@@ -26,6 +25,7 @@ use crate::metadata::StateMetadata;
 use crate::outcome::{Applied, Outcome};
 use crate::replies::Replies;
 use crate::sessions::{Known, Sessions};
+use crate::shards::{Route, route};
 use crate::store::{HashSecret, Store};
 
 pub use ahead::{Entry, for_each_entry};
@@ -72,7 +72,7 @@ fn execute(state: &mut State, time: LogTimeMs, entry: &Entry<'_>) -> Outcome {
 /// Returns the outcome of an entry that must not be executed.
 #[inline(always)]
 fn refusal(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
-    let refusal = slots::refusal(parts, entry);
+    let refusal = slot_refusal(parts, entry);
     if refusal.is_none() && is_read_only(parts.store, parts.metadata.version) {
         return refusal_during_import(parts, entry);
     }
@@ -282,7 +282,7 @@ fn change_without_handoff(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Applied {
             let deleted = keys.iter().filter(|key| delete_one(&mut writer, key)).count();
             Applied::Deleted(u32::try_from(deleted).expect("bounded by KEYS_PER_REQUEST_MAX"))
         }
-        Op::Call(call) if call.is_etcd() => etcd::apply(parts, entry, call),
+        Op::Call(call) if call.is_etcd() => apply_etcd(parts, entry, call),
         Op::Call(_) | Op::Transaction(_) if memory::refuses(parts, entry) => Applied::MemoryFull,
         Op::Call(call) if call.len() > parts.slice.keys_max() => change_slice(parts, entry, call),
         Op::Call(call) => {
@@ -369,4 +369,55 @@ fn remove(parts: &mut Parts<'_>, index: LogIndex, reason: Reason, removed: &Remo
     };
     **counter += 1;
     parts.writer(index).note_at(db_index, what);
+}
+
+/// The cost of decoding and storing an etcd request, in keys.
+const ETCD_REQUEST_KEYS: u64 = 8;
+
+/// Applies the etcd request in `call`, and leaves its response or its error in the reply.
+#[inline(never)]
+fn apply_etcd(parts: &mut Parts<'_>, entry: &Entry<'_>, call: Call<'_>) -> Applied {
+    let version = parts.metadata.version;
+    let has_etcd = Rules::of(version).has_etcd;
+    match if has_etcd { Write::decode(call, version) } else { Err(Error::NotCapable) } {
+        Ok(write) => {
+            let is_full = write.may_grow() && memory::refuses_growth(parts, entry);
+            let Parts { store, metadata, history, scripts, reply, .. } = parts;
+            let items = store.len();
+            let mut writer = KeyspaceWriter::new(store, metadata, history, scripts, entry.index);
+            writer.write_etcd(is_full, |writer| writer.apply(&write, reply));
+            *parts.further_keys +=
+                ETCD_REQUEST_KEYS * (1 + items.abs_diff(parts.store.len()) as u64);
+        }
+        Err(error) => error.encode(parts.reply),
+    }
+    Applied::Replied
+}
+
+/// Returns the outcome of an entry that this group must not execute.
+#[inline(always)]
+fn slot_refusal(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
+    if parts.store.slots.is_sharded() { check_slots(parts, entry) } else { None }
+}
+
+/// Checks that the group of a sharded store owns the keys of an entry. The leader has checked that
+/// too, but a move may have been committed between then and the entry.
+#[inline(never)]
+fn check_slots(parts: &mut Parts<'_>, entry: &Entry<'_>) -> Option<Applied> {
+    inject_bug!(parts.store, OwnershipOnlyAtAdmission, return None);
+    if parts.slice.is_midway() {
+        return None;
+    }
+    let request = Request::Write(entry.command);
+    let applied = match route(parts.store, &request, (parts.metadata.version, parts.args), |_| {}) {
+        Route::Serve => return None,
+        Route::Fenced => Applied::Fenced,
+        Route::Awaited(slot) | Route::Moved(slot) => Applied::Moved(slot),
+        Route::Refuse(cause) => {
+            *parts.reply = format!("-ERR {cause}\r\n").into();
+            Applied::Replied
+        }
+    };
+    parts.history.note_nothing(entry.index);
+    Some(applied)
 }

@@ -1,7 +1,7 @@
 //! The state of each slot, and the counts of its keys. There is no index from slots to keys.
 //!
-//! When a cluster that holds data becomes sharded, maintenance counts its table part by part. A
-//! write updates the counts only in the parts that are already counted.
+//! When a cluster that holds data becomes sharded, maintenance counts its table bucket by bucket. A
+//! write updates the counts only in the buckets that are already counted.
 
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{SLOTS, Totals};

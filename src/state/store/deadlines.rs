@@ -208,18 +208,16 @@ impl<'a> Expiry<'a> {
         times: [Option<LogTimeMs>; 2],
         visited_max: usize,
     ) -> [impl Iterator<Item = &'a Item>; 2] {
-        let indexes =
-            [(&self.store.deadlines, times[0], false), (&self.store.leases.ends, times[1], true)];
+        let Store { deadlines, leases, table, slots, .. } = self.store;
+        let indexes = [(deadlines, times[0], false), (&leases.ends, times[1], true)];
         indexes.map(|(index, time, are_leases)| {
             let due = time.into_iter().flat_map(|time| index.unskipped(time)).take(visited_max);
             let items =
-                self.store.table.prefetched(due).filter_map(
-                    move |(deadline, hash)| match are_leases {
-                        true => self.lease_with(deadline, hash),
-                        false => self.item_with(deadline, hash),
-                    },
-                );
-            items.filter(move |item| !self.store.slots.is_frozen(item.database(), item.key()))
+                table.prefetched(due).filter_map(move |(deadline, hash)| match are_leases {
+                    true => self.lease_with(deadline, hash),
+                    false => self.item_with(deadline, hash),
+                });
+            items.filter(move |item| !slots.is_frozen(item.database(), item.key()))
         })
     }
 
@@ -233,11 +231,8 @@ impl<'a> Expiry<'a> {
 
     /// Returns the items of leases whose deadline is not after `time`, the earliest first.
     pub fn due_leases(self, time: LogTimeMs) -> impl Iterator<Item = &'a Item> {
-        self.store
-            .leases
-            .ends
-            .due(time)
-            .filter_map(move |(deadline, hash)| self.lease_with(deadline, hash))
+        let due = self.store.leases.ends.due(time);
+        due.filter_map(move |(deadline, hash)| self.lease_with(deadline, hash))
     }
 
     fn lease_with(self, deadline: LogTimeMs, hash: KeyHash) -> Option<&'a Item> {

@@ -165,8 +165,8 @@ mod tests {
             assert_eq!(loaded.get(key), Some((version, &b"some value"[..])));
         }
         assert_eq!(loaded.len(), keys.len());
-        assert_eq!(loaded.digest(), loaded.digest_from_scratch());
-        let tables: usize = loaded.buckets.iter().map(Bucket::bytes).sum();
+        assert_eq!(loaded.databases.digest(), loaded.digest_from_scratch());
+        let tables: usize = loaded.table.buckets.iter().map(Bucket::bytes).sum();
         assert_eq!(loaded.bytes(), keys.len() * (12_usize + 4 + 10).next_multiple_of(8) + tables);
     }
 

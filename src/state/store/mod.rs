@@ -44,7 +44,6 @@ use walk::Walk;
 
 mod bucket;
 mod census;
-mod collections;
 mod databases;
 mod deadlines;
 mod delegates;
@@ -63,7 +62,6 @@ pub mod maintenance;
 mod moving;
 mod order;
 pub mod published;
-mod rekeying;
 mod scan;
 mod size_class;
 mod slots;

@@ -134,8 +134,8 @@ impl Store {
     }
 
     /// Returns the items in one bucket, and their number. Expired ones are included.
-    pub fn items_in(&self, part: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
-        let bucket = self.table.buckets.get(part)?;
+    pub fn items_in(&self, number: usize) -> Option<(impl Iterator<Item = &Item>, usize)> {
+        let bucket = self.table.buckets.get(number)?;
         bucket.iter().for_each(Item::prefetch_key);
         Some((bucket.iter().filter(|item| !self.databases.is_flushed(item)), bucket.len()))
     }

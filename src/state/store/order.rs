@@ -144,6 +144,8 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use std::ops::ControlFlow;
+
     use kvorum_protocol::LogIndex;
 
     use super::*;

@@ -4,12 +4,12 @@
 //! [synced](GroupWriter::sync); [`status`](GroupWriter::status) then returns the status for the
 //! core. Call [`maintain`](GroupWriter::maintain) after each step, for log maintenance.
 
+use std::fmt;
 use std::time::{Duration, Instant};
 
 use kvorum_core::{NextSegment, Record};
 use kvorum_protocol::{LogIndex, Lsn};
 
-use crate::Fsync;
 use crate::wal::{WalError, Writer};
 
 /// Records that are written together.
@@ -176,6 +176,27 @@ impl GroupWriter {
     /// them.
     pub fn close(self) -> Result<(), WalError> {
         self.writer.close().map(drop)
+    }
+}
+
+/// When a write counts as durable.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Fsync {
+    /// After fdatasync.
+    Always,
+    /// Once it is written; fdatasync follows at this interval in milliseconds, at least 1.
+    EveryMs(u64),
+    /// Once it is written; the operating system decides when it reaches the disk.
+    Never,
+}
+
+impl fmt::Display for Fsync {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Fsync::Always => f.write_str("always"),
+            Fsync::EveryMs(ms) => write!(f, "{ms}"),
+            Fsync::Never => f.write_str("never"),
+        }
     }
 }
 

@@ -27,7 +27,6 @@ mod part;
 mod reader;
 mod receiver;
 mod sequence;
-mod whole;
 mod writer;
 
 use std::io;
@@ -46,8 +45,8 @@ pub use load::{load, load_observed};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
 pub use receiver::SnapshotReceiver;
-pub use whole::write;
 pub use writer::SnapshotWriter;
+pub use writer::write;
 
 use crate::disk::Disk;
 use layout::snapshot_index;

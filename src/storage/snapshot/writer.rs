@@ -4,6 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use kvorum_core::SnapshotHead;
+use kvorum_core::state::State;
 use kvorum_core::state::store::EncodedItem;
 use kvorum_protocol::{ClusterId, LogIndex};
 
@@ -288,4 +289,46 @@ impl Drop for TemporaryFile {
             let _ = self.disk.remove(self.name);
         }
     }
+}
+
+/// The number of bytes passed to the writer per call.
+const SLICE_BYTES: usize = 1 << 20;
+
+/// Writes the snapshot of `state` that `head` describes. `progress` receives the number of keys
+/// written.
+///
+/// # Errors
+/// An I/O operation failed. No snapshot is created.
+pub fn write(
+    disk: Arc<dyn Disk>,
+    cluster: ClusterId,
+    head: &SnapshotHead,
+    state: &mut State,
+    mut progress: impl FnMut(u64),
+) -> Result<SnapshotInfo, SnapshotError> {
+    let mut writer = SnapshotWriter::create(disk, cluster, head)?;
+    let (mut body, mut keys) = (Vec::new(), 0);
+    state.sessions.begin_walk(head.end.index);
+    loop {
+        body.clear();
+        let slice = state.sessions.walk(usize::MAX, SLICE_BYTES, &mut body);
+        writer.sessions(slice.sessions, &body)?;
+        if slice.is_last {
+            break;
+        }
+    }
+    // A replayed log can leave a rehash in progress.
+    state.store.settle();
+    state.store.begin_walk(head.end.index);
+    loop {
+        body.clear();
+        let slice = state.store.walk(usize::MAX, SLICE_BYTES, &mut body);
+        writer.items(slice.items, &body)?;
+        keys += u64::from(slice.items);
+        progress(keys);
+        if slice.is_last {
+            break;
+        }
+    }
+    writer.finish()
 }

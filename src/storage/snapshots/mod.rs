@@ -6,10 +6,9 @@
 //! [`SnapshotWork`](super::SnapshotWork) to write. Copying takes a fixed share of the time under
 //! load, and all of it when the node is idle.
 
-mod loading;
-
 use std::time::Duration;
 
+use kvorum_core::state::State;
 use kvorum_core::{Answer, Instant, Node, Now, Refusal, Reply, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{
@@ -20,8 +19,7 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
 use super::{SnapshotDone, SnapshotJob};
-use crate::snapshot::SnapshotInfo;
-use loading::Loading;
+use crate::snapshot::{SnapshotError, SnapshotInfo};
 
 /// The most chunks in flight to the disk.
 const CHUNKS_MAX: usize = 4;
@@ -63,7 +61,7 @@ pub fn log_bytes_min(free_bytes: u64) -> u64 {
 pub struct SnapshotSizes {
     /// Session table slots scanned per slice.
     pub slice_sessions: usize,
-    /// Key table buckets scanned per slice.
+    /// Cells of the key table's buckets scanned per slice.
     pub slice_buckets: usize,
     /// Approximate bytes copied per slice: tens of microseconds, which keeps request latency low.
     pub slice_bytes: usize,
@@ -584,6 +582,57 @@ fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
         chunks += 1;
     }
     chunks
+}
+
+const LOAD_RETRY_PAUSE: Duration = Duration::from_secs(2);
+
+/// Loads an installed snapshot into memory. The node has already dropped its old state, so a failed
+/// load is retried until it succeeds or a newer snapshot replaces it.
+#[derive(Default)]
+struct Loading(Option<(SnapshotInfo, Instant)>);
+
+impl Loading {
+    fn begin(&mut self, snapshot: SnapshotInfo) {
+        self.0 = Some((snapshot, Instant::default()));
+    }
+
+    fn goes_on(&self) -> bool {
+        self.0.is_some()
+    }
+
+    fn deadline(&self) -> Instant {
+        self.0.as_ref().map_or(Instant::NEVER, |(_, due_at)| *due_at)
+    }
+
+    fn next_job(&mut self, now: &Now, node: &Node) -> Option<SnapshotJob> {
+        let (snapshot, due_at) = self.0.as_mut().filter(|(_, due_at)| *due_at <= now.monotonic)?;
+        *due_at = Instant::NEVER;
+        Some(SnapshotJob::Load(snapshot.clone(), node.store().secret()))
+    }
+
+    /// Processes the result of loading snapshot `index`. Returns the state if a newer snapshot has
+    /// superseded it.
+    fn take_done(
+        &mut self,
+        now: &Now,
+        index: LogIndex,
+        loaded: Result<State, SnapshotError>,
+        node: &mut Node,
+    ) -> Option<State> {
+        let Some((snapshot, _)) = self.0.take_if(|(snapshot, _)| snapshot.index == index) else {
+            return loaded.ok();
+        };
+        match loaded {
+            Ok(state) => node.loaded(state),
+            Err(error) => {
+                log::error!(
+                    "cannot load the snapshot: {error}; retrying, and serving no reads until then"
+                );
+                self.0 = Some((snapshot, now.monotonic.after(LOAD_RETRY_PAUSE)));
+            }
+        }
+        None
+    }
 }
 
 #[cfg(test)]

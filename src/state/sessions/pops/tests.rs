@@ -1,7 +1,7 @@
 use std::ops::ControlFlow;
 
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
-use kvorum_protocol::cluster_version::COLLECTIONS;
+use kvorum_protocol::cluster_version::{COLLECTIONS, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SESSION_IDLE_MAX_MS;
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, SessionSequence, Term};

@@ -21,13 +21,12 @@
 //! has no `value`, so a program that expects only strings rejects its lines. `total` counts the
 //! elements on all lines. It is written only on request, because released imports reject it.
 
-mod stream;
-
 use std::collections::{HashMap, VecDeque};
 use std::io::{self, Write};
 
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use kvorum_collections::stream::{ConsumerKey, GroupKey, Metadata, Part};
 use kvorum_collections::{CollectionRef, Element, Field, Kind, Piece};
 use kvorum_commands::ExportOptions;
 use kvorum_core::state::metadata::StateMetadata;
@@ -40,7 +39,6 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 use super::backup::record_in;
 use super::{Chunk, Reader, SnapshotError};
 use crate::disk::Disk;
-use stream::Names;
 
 /// The line of a string in an export.
 #[derive(Clone, Copy, Debug, Default)]
@@ -326,4 +324,70 @@ pub fn items<'a>(chunk: &Chunk<'a>) -> impl Iterator<Item = EncodedItem<'a>> + u
         (item, rest) = EncodedItem::decode(rest).ok()?;
         Some(item)
     })
+}
+
+/// The names of the current stream's groups and consumers. Later parts refer to them by key.
+#[derive(Default)]
+struct Names {
+    groups: HashMap<GroupKey, Vec<u8>>,
+    consumers: HashMap<ConsumerKey, Vec<u8>>,
+}
+
+impl Names {
+    /// Writes the next part of a stream as a JSON object.
+    fn write_part<W: Write>(&mut self, part: Part<'_>, out: &mut W) -> io::Result<()> {
+        match part {
+            Part::Metadata(Metadata { last_id, max_deleted_id, entries_added }) => {
+                *self = Names::default();
+                write!(out, r#"{{"last_id":"{last_id}","entries_added":{entries_added}"#)?;
+                write!(out, r#","max_deleted_id":"{max_deleted_id}""#)?;
+            }
+            Part::Entry(entry) => {
+                write!(out, r#"{{"id":"{}","fields":"#, entry.id)?;
+                write_array(entry.fields(), out, |(name, value), out| {
+                    write_array([name, &value], out, write_bytes)
+                })?;
+            }
+            Part::Group(group) => {
+                self.groups.insert(group.key, group.name.to_vec());
+                self.write_group(group.key, out)?;
+                write!(out, r#","last_delivered_id":"{}""#, group.progress.last_id)?;
+                if let Some(count) = group.progress.entries_read {
+                    write!(out, r#","entries_read":{count}"#)?;
+                }
+            }
+            Part::Consumer(consumer) => {
+                self.consumers.insert(consumer.key, consumer.name.to_vec());
+                self.write_consumer(consumer.key, out)?;
+                write!(out, r#","seen_at_ms":{}"#, consumer.activity.seen_at)?;
+                if let Some(ms) = consumer.activity.active_at {
+                    write!(out, r#","active_at_ms":{ms}"#)?;
+                }
+            }
+            Part::Pending(pending) if pending.is_released() => {
+                self.write_group(pending.consumer.group, out)?;
+                write!(out, r#","pending":"{}","deliveries":{}"#, pending.id, pending.deliveries)?;
+            }
+            Part::Pending(pending) => {
+                self.write_consumer(pending.consumer, out)?;
+                write!(out, r#","pending":"{}""#, pending.id)?;
+                write!(out, r#","delivered_at_ms":{}"#, pending.delivered_at)?;
+                write!(out, r#","deliveries":{}"#, pending.deliveries)?;
+            }
+        }
+        out.write_all(b"}")
+    }
+
+    /// Begins an object with the name of a group.
+    fn write_group(&self, key: GroupKey, out: &mut impl Write) -> io::Result<()> {
+        out.write_all(br#"{"group":"#)?;
+        write_bytes(self.groups.get(&key).map_or(&[], Vec::as_slice), out)
+    }
+
+    /// Begins an object with the names of a consumer and its group.
+    fn write_consumer(&self, key: ConsumerKey, out: &mut impl Write) -> io::Result<()> {
+        self.write_group(key.group, out)?;
+        out.write_all(br#","consumer":"#)?;
+        write_bytes(self.consumers.get(&key).map_or(&[], Vec::as_slice), out)
+    }
 }
