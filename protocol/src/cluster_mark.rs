@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mark_reads_as_it_prints_among_other_pairs() {
+    fn a_mark_parses_from_its_display_among_other_pairs() {
         for pairs in [
             "cluster=00000000000000ff",
             "cluster=00000000000000ff incarnations=1:0000000000000001,12:ffffffffffffffff",
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_its_servers_show_makes_others_known() {
+    fn the_marks_of_known_servers_identify_further_servers() {
         let mut own = mark("cluster=1 incarnations=1:a");
         let third = mark("cluster=1 incarnations=3:c");
         assert_eq!(own.compare(&third), Kinship::Unknown);

@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_reads_as_it_prints() {
+    fn a_line_parses_from_its_display() {
         for line in [
             "id=1 leader=1 member=1=127.0.0.1:6379/",
             "id=1 member=1=[::1]:6379/",
@@ -127,14 +127,14 @@ mod tests {
     }
 
     #[test]
-    fn pairs_may_come_in_any_order_and_unknown_ones_are_passed_over() {
+    fn pairs_may_come_in_any_order_and_unknown_ones_are_ignored() {
         let line = "learner=4=d:1/d:2 zone=a= member=1=a:1/a:2 id=4 new=";
         let line = MembersLine::parse(line).unwrap();
         assert_eq!(line.to_string(), "id=4 member=1=a:1/a:2 learner=4=d:1/d:2");
     }
 
     #[test]
-    fn what_is_no_line_is_refused() {
+    fn invalid_lines_are_rejected() {
         for (line, what) in [
             ("", "pair"),
             ("id=1 member", "pair"),

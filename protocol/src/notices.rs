@@ -98,7 +98,7 @@ mod tests {
 
     /// As Redis 7.0 prints them.
     #[test]
-    fn letters_are_brought_into_their_order() {
+    fn event_flags_are_printed_in_canonical_order() {
         for (given, printed) in [
             ("", ""),
             ("KEA", "AKE"),
@@ -117,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn a_class_without_a_way_is_not_published() {
+    fn a_class_without_a_channel_type_is_not_published() {
         let has = |letters: &[u8], class| Notices::read(letters).unwrap().have(class);
         assert!(has(b"Kx", Class::Expired) && has(b"EAn", Class::New) && has(b"E$", Class::String));
         assert!(!has(b"A", Class::Generic) && !has(b"KEA", Class::New));

@@ -179,7 +179,7 @@ mod tests {
 
     /// Nodes of different builds compare them, and snapshots are read by later versions.
     #[test]
-    fn the_numbers_never_change() {
+    fn hash_values_are_stable() {
         let name = SessionSequence { session: 5, sequence: 9 };
         let hash_of = |applied| outcome(name, &Outcome { version: LogIndex(12), applied });
         let numbers = [
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_a_term_is_made_of_changes_it() {
+    fn every_input_of_a_term_changes_it() {
         let one = term(b"key", 7, b"value");
         for other in [
             term(b"kez", 7, b"value"),
@@ -224,6 +224,6 @@ mod tests {
             term(b"key", 7, &value)
         };
         assert_ne!(long(0), long(15));
-        assert_eq!(long(16), long(39), "what is behind the sample is not looked at");
+        assert_eq!(long(16), long(39), "bytes after the sample are ignored");
     }
 }

@@ -191,8 +191,8 @@ impl State {
         applied: LogIndex,
         mut each: impl FnMut(&Event<'a>),
     ) -> Step {
-        self.read_whole_history(position, applied, |told| {
-            if let Notification::Event(event) = told {
+        self.read_whole_history(position, applied, |notification| {
+            if let Notification::Event(event) = notification {
                 each(event);
             }
         })

@@ -92,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_charter_survives_encoding_and_nothing_else_passes() {
+    fn metadata_round_trips_and_invalid_bytes_are_rejected() {
         let mut metadata = StateMetadata { version: 2, ..StateMetadata::default() };
         metadata.places.swap(0, 7);
         let mut bytes = Vec::new();

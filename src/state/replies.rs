@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_reply_comes_back_as_it_was() {
+    fn a_kept_reply_is_returned_unchanged() {
         let mut replies = Replies::default();
         let all = [&b"+OK\r\n"[..], b"_\r\n", b":-7\r\n", b":99999999999\r\n", b"$1\r\na\r\n"];
         let mut outcomes = Vec::new();
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_goes_first_and_one_over_the_limit_is_never_kept() {
+    fn the_oldest_reply_is_evicted_first_and_an_oversized_one_is_never_kept() {
         let mut replies = Replies::default();
         let reply = vec![b'a'; SHORT_BYTES_MAX];
         let fit = ALL_BYTES_MAX / (SHORT_BYTES_MAX + OVERHEAD_BYTES);

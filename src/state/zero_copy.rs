@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lent_pages_keep_their_bytes_and_a_recall_spares_the_neighbours() {
+    fn zero_copy_pages_keep_their_bytes_and_a_recall_spares_the_neighbours() {
         let mut memory = vec![7_u8; 400_000];
         let (loan, place) = (SpliceState::default(), 1234..390_000);
         let value = &mut memory[place.clone()];

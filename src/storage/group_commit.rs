@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_until_those_are_back_who_were_answered() {
+    fn a_batch_waits_for_the_writers_that_were_just_answered() {
         let mut group_commit = settled(50, 200);
         assert!(group_commit.gathers(writers(50, 15), || at(0)));
         group_commit.note_answers(50, 35, [at(0), at(0), at(300)]);
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn writers_that_do_not_come_back_are_rarely_waited_for_until_they_do() {
+    fn waiting_backs_off_until_writers_return() {
         let mut group_commit = settled(2, 200);
         let mut waits_in_1000 = |come: usize| {
             let waited = (0..1000).filter(|_| {

@@ -44,7 +44,7 @@ mod tests {
     use crate::disk::FileDisk;
 
     #[test]
-    fn a_secret_comes_back_and_a_damaged_one_does_not() {
+    fn a_secret_round_trips_and_a_damaged_one_is_ignored() {
         let directory = tempfile::tempdir().unwrap();
         let disk = FileDisk::open(directory.path(), false).unwrap();
         assert_eq!(read(&disk), None, "nothing is kept");

@@ -202,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn much_is_written_in_several_groups_and_a_large_record_alone() {
+    fn a_backlog_is_written_in_several_groups_and_a_large_record_alone() {
         let sizes = (1..).zip([5, 2, 0, 20, 1, 1]);
         let batches = sizes.map(|(index, kib)| Record::Batch(batch(index, kib * KIB)));
         let mut queue = queue(batches);
@@ -212,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_notes_what_is_decided_as_far_as_it_goes() {
+    fn the_commit_index_of_a_group_is_limited_to_its_entries() {
         let first = batch(1, 1);
         let end = LogEnd::of(first.header());
         let mut queue = queue([

@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_ends_is_of_concern() {
+    fn an_expiring_certificate_causes_a_warning() {
         let now = SystemTime::now();
         let day = Duration::from_secs(86_400);
         let (authority, _) = CertificateAuthority::new(now - day..now + day).unwrap();

@@ -59,9 +59,9 @@ struct Wire {
     incoming: VecDeque<u8>,
     outgoing: VecDeque<u8>,
     has_ended: bool,
-    /// What one call takes or brings at most.
+    /// The most bytes that one call reads or writes.
     step: usize,
-    /// What may be on its way at most.
+    /// The most bytes in flight.
     room: usize,
 }
 
@@ -70,7 +70,7 @@ impl Wire {
         Wire { step, room: 200_000, ..Wire::default() }
     }
 
-    /// Brings to the other end what was sent.
+    /// Delivers the sent bytes to the other end.
     fn deliver(&mut self, other: &mut Wire) {
         other.incoming.append(&mut self.outgoing);
     }
@@ -125,7 +125,7 @@ impl End {
     }
 }
 
-/// Both ends, as soon as they know each other, or why they do not.
+/// Returns both ends after the handshake, or its failure.
 fn meet(client: Session, server: Session, step: usize) -> io::Result<[End; 2]> {
     let [mut client, mut server] = [client, server].map(|end| End(end, Wire::with_step(step)));
     while client.0.is_handshaking() || server.0.is_handshaking() {
@@ -148,7 +148,7 @@ fn meet(client: Session, server: Session, step: usize) -> io::Result<[End; 2]> {
 }
 
 #[test]
-fn bytes_arrive_as_they_were_sent_in_whatever_pieces() {
+fn bytes_arrive_intact_however_they_are_split() {
     let files = Files::new();
     for (step, room) in [(1, 1), (1, 300_000), (7, 50), (5000, 300_000), (usize::MAX, 300_000)] {
         let [mut client, mut server] =
@@ -180,23 +180,23 @@ fn bytes_arrive_as_they_were_sent_in_whatever_pieces() {
 }
 
 #[test]
-fn what_does_not_fit_waits_and_says_so() {
+fn data_that_exceeds_the_buffer_is_reported_as_pending() {
     let files = Files::new();
     let [mut client, mut server] =
         meet(files.client(None, "localhost"), files.server(false), usize::MAX).unwrap();
     client.write(&[7; 1000]).unwrap();
     client.1.deliver(&mut server.1);
-    // A record is decrypted when its last byte has come, in the room that this one leaves.
+    // A record is decrypted when its last byte has come, in the space that this one leaves.
     let first = server.read(600).unwrap().len();
     assert!(first < 600 && server.0.has_more());
     assert_eq!(server.read(600).unwrap().len(), 1000 - first);
-    assert!(server.0.has_more(), "nobody has asked the socket");
+    assert!(server.0.has_more(), "the socket has not been read");
     assert_eq!(server.read(600).unwrap_err().kind(), ErrorKind::WouldBlock);
     assert!(!server.0.has_more());
 }
 
 #[test]
-fn requests_may_leave_before_the_handshake_is_over() {
+fn requests_may_be_written_before_the_handshake_completes() {
     let files = Files::new();
     let mut client = End(files.client(None, "127.0.0.1"), Wire::with_step(usize::MAX));
     let mut server = End(files.server(false), Wire::with_step(usize::MAX));
@@ -219,7 +219,7 @@ fn requests_may_leave_before_the_handshake_is_over() {
 }
 
 #[test]
-fn a_session_may_begin_with_what_was_read_before_it() {
+fn a_session_may_start_with_bytes_that_were_already_read() {
     let files = Files::new();
     let mut client = End(files.client(None, "localhost"), Wire::with_step(usize::MAX));
     client.flush();
@@ -233,7 +233,7 @@ fn a_session_may_begin_with_what_was_read_before_it() {
 }
 
 #[test]
-fn an_end_in_order_is_told_from_one_that_is_cut() {
+fn a_clean_shutdown_is_distinguished_from_a_truncation() {
     let files = Files::new();
     for is_in_order in [true, false] {
         let [mut client, mut server] =
@@ -246,7 +246,7 @@ fn an_end_in_order_is_told_from_one_that_is_cut() {
         client.1.deliver(&mut server.1);
         server.1.has_ended = true;
         assert_eq!(server.read(100).unwrap(), b"last words");
-        assert_eq!(server.0.has_more(), is_in_order, "no event tells of the end within TLS");
+        assert_eq!(server.0.has_more(), is_in_order, "no event signals the end within TLS");
         let end = server.read(100);
         match is_in_order {
             true => assert_eq!(end.unwrap(), b""),
@@ -283,7 +283,7 @@ fn an_untrusted_peer_gets_the_reason() {
 }
 
 #[test]
-fn a_file_that_is_no_good_is_named() {
+fn an_error_names_the_invalid_file() {
     let files = Files::new();
     fs::write(files.path("empty"), "").unwrap();
     fs::write(files.path("text"), "certificate\n").unwrap();

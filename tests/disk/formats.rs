@@ -84,7 +84,7 @@ fn members() -> MemberList {
     .unwrap()
 }
 
-/// What a record says.
+/// The contents of a record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Fact {
     TermVote(Term, Option<NodeId>),
@@ -150,9 +150,9 @@ fn facts() -> Vec<Fact> {
 }
 
 #[derive(Default)]
-struct Told(Vec<Fact>);
+struct Replayed(Vec<Fact>);
 
-impl RecoverySink for Told {
+impl RecoverySink for Replayed {
     fn record(&mut self, _: Lsn, _: LogIndex, record: &RecordView<'_>) -> Result<(), ReplayError> {
         self.0.push(match record {
             RecordView::Batch { header, bytes } => {
@@ -164,7 +164,7 @@ impl RecoverySink for Told {
             RecordView::Truncate { end } => Fact::Truncate(*end),
             RecordView::Install { end } => Fact::Install(*end),
             RecordView::Repair { state } => Fact::Repair(*state),
-            RecordView::State { .. } | RecordView::Mark => panic!("marks are not told"),
+            RecordView::State { .. } | RecordView::Mark => panic!("marks are not replayed"),
         });
         Ok(())
     }
@@ -180,9 +180,9 @@ fn a_log_of_version_1_is_read() {
 fn check_log(directory: &Path) {
     let directory = copy_of(directory);
     let disk = Arc::new(FileDisk::open(directory.path(), false).unwrap());
-    let mut told = Told::default();
-    let (_, recovered) = wal::open(disk, log_config(), &mut told).unwrap();
-    assert_eq!(told.0, facts());
+    let mut replayed = Replayed::default();
+    let (_, recovered) = wal::open(disk, log_config(), &mut replayed).unwrap();
+    assert_eq!(replayed.0, facts());
     assert!(recovered.cut.is_none());
     assert_eq!(recovered.identity, log_config().identity);
     assert_eq!(recovered.state.end.index, LogIndex(75));
@@ -191,7 +191,7 @@ fn check_log(directory: &Path) {
 
 /// Writes the records of the log, each in a group of its own.
 fn write_log(disk: &MemoryDisk) {
-    let (mut writer, _) = wal::open(disk.handle(), log_config(), &mut Told::default()).unwrap();
+    let (mut writer, _) = wal::open(disk.handle(), log_config(), &mut Replayed::default()).unwrap();
     let mut end = LogEnd::default();
     for (lsn, fact) in (1..).map(Lsn).zip(facts()) {
         let record = match fact {
@@ -239,10 +239,10 @@ fn a_repaired_log_of_version_1_is_read() {
 fn check_repaired(directory: &Path) {
     let directory = copy_of(directory);
     let disk = Arc::new(FileDisk::open(directory.path(), false).unwrap());
-    let mut told = Told::default();
-    let (_, recovered) = wal::open(disk, log_config(), &mut told).unwrap();
-    let Some(Fact::Repair(state)) = told.0.pop() else { panic!("{:?}", told.0) };
-    assert!(!told.0.is_empty() && facts().starts_with(&told.0));
+    let mut replayed = Replayed::default();
+    let (_, recovered) = wal::open(disk, log_config(), &mut replayed).unwrap();
+    let Some(Fact::Repair(state)) = replayed.0.pop() else { panic!("{:?}", replayed.0) };
+    assert!(!replayed.0.is_empty() && facts().starts_with(&replayed.0));
     let LogState { term, voted_for, former_end, .. } = state;
     assert_eq!((term, voted_for), (Term(3), Some(NodeId(2))));
     assert_eq!(former_end, EntryId { term: Term(3), index: LogIndex(75) });
@@ -262,7 +262,7 @@ fn repair_log(disk: &MemoryDisk) {
 }
 
 #[test]
-fn what_this_version_writes_is_read_as_well() {
+fn files_written_by_this_release_are_read() {
     let temp = tempfile::tempdir().unwrap();
     let asked = std::env::var_os("KVORUM_WRITE_FIXTURES").map(PathBuf::from);
     let target = asked.unwrap_or_else(|| temp.path().to_owned());

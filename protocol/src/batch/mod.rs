@@ -380,7 +380,7 @@ mod tests {
     }
 
     #[test]
-    fn a_peek_answers_for_indexes_that_can_be_computed_with() {
+    fn a_peek_rejects_indexes_that_could_overflow() {
         let bytes = sealed().bytes().to_vec();
         let peek = |at: usize, field: &[u8]| {
             let mut bytes = bytes.clone();
@@ -395,7 +395,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_and_no_truncation_passes() {
+    fn bit_flips_and_truncations_are_rejected() {
         let batch = sealed();
         for bit in 0..batch.bytes().len() * 8 {
             let mut bytes = batch.bytes().to_vec();

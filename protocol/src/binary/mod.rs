@@ -179,7 +179,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_preface_is_judged_at_its_first_wrong_byte() {
+    fn a_preface_is_rejected_at_its_first_wrong_byte() {
         assert_eq!(decode_preface(&PREFACE), Ok(Some(8)));
         assert_eq!(decode_preface(b"\x89KVORM\x01\x0Amore"), Ok(Some(8)));
         for length in 0..PREFACE.len() {

@@ -223,7 +223,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_call_survives_encoding_and_no_part_of_it_passes() {
+    fn a_call_round_trips_and_truncations_are_rejected() {
         let arguments = [&b"SET"[..], b"key", b"", &[0, 255]];
         let mut out = b"before".to_vec();
         let start = Call::encode(15, arguments.into_iter(), &mut out);

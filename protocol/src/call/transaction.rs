@@ -265,7 +265,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_survives_encoding_and_no_part_of_it_passes() {
+    fn a_transaction_round_trips_and_truncations_are_rejected() {
         let checks = [
             Expected::Version(LogIndex(7)),
             Expected::CreatedBy(LogIndex(0)),

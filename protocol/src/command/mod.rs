@@ -454,7 +454,7 @@ mod tests {
     }
 
     #[test]
-    fn every_command_survives_encoding() {
+    fn every_command_round_trips() {
         let limits = Limits::default();
         let mut scratch = Vec::new();
         let session = Some(SessionSequence { session: 7, sequence: u64::MAX });
@@ -474,9 +474,9 @@ mod tests {
         round_trip(Command::new(Op::OpenSession { window: SESSION_WINDOW_MAX }));
     }
 
-    /// Only what a client writes has a session; what opens one is in none.
+    /// Only a client's write has a session. The command that opens a session has none.
     #[test]
-    fn a_session_covers_the_writes_of_a_client_alone() {
+    fn only_client_writes_have_a_session() {
         let session = Some(SessionSequence { session: 7, sequence: 1 });
         for op in [Op::Noop, Op::Membership(b""), Op::OpenSession { window: 1 }] {
             let mut bytes = Vec::new();

@@ -11,8 +11,7 @@
 //! Its `version` field holds the log time at which the pause began.
 
 use crate::error::DecodeError;
-use crate::limits::DATABASES;
-use crate::limits::LEASES;
+use crate::limits::{DATABASES, LEASES};
 use crate::types::{LogIndex, LogTimeMs};
 
 const KEY_HEAD_BYTES: usize = 11;
@@ -136,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_removal_survives_encoding_and_no_part_of_it_passes() {
+    fn a_removal_round_trips_and_truncations_are_rejected() {
         for (reason, count) in [(Reason::Ended, 0), (Reason::Evicted, 2)] {
             let keys = [
                 Removed { database: 0, version: LogIndex(7), key: b"" },

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_comes_as_a_learner_and_goes_for_good() {
+    fn a_node_joins_as_a_learner_and_its_removal_is_permanent() {
         let add = Change::Add(member("4=d:1/d:2"));
         let four = three().changed(&add).unwrap();
         assert_eq!(four.get(NodeId(4)).unwrap().role, Role::Learner);
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn members_may_change_places_but_not_share_one() {
+    fn members_may_change_addresses_but_not_share_one() {
         let [one, two] = [NodeId(1), NodeId(2)];
         let swapped = three().with_places(&[(one, "b:1", "b:2"), (two, "a:1", "a:2")]).unwrap();
         assert_eq!(swapped.get(one).unwrap().to_string(), "1=b:1/b:2");
@@ -268,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn a_change_reads_as_it_prints() {
+    fn a_change_parses_from_its_display() {
         for words in ["add 4=d:1/d:2", "remove 4", "promote 65535", "demote 1"] {
             let change = Change::parse(words).unwrap();
             assert_eq!(change.to_string(), words);
@@ -280,7 +280,7 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_refused() {
+    fn invalid_changes_are_rejected() {
         let three = three();
         let unknown = Err(ChangeError::Unknown(NodeId(9)));
         for change in [Change::Remove(NodeId(9)), Change::Promote(NodeId(9))] {
@@ -304,7 +304,7 @@ mod tests {
     }
 
     #[test]
-    fn there_are_only_so_many_voters() {
+    fn the_number_of_voters_is_limited() {
         let voters = |count: u8| {
             let members = (1..=count).map(|id| member(&format!("{id}=a:{id}/b:{id}")));
             MemberList::new(members.collect()).unwrap()

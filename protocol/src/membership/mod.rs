@@ -340,7 +340,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_sorted_and_survives_encoding() {
+    fn a_list_is_sorted_and_round_trips() {
         let list = three();
         assert_eq!(list.members().iter().map(|m| m.id.0).collect::<Vec<_>>(), [1, 2, 9]);
         assert_eq!(list.voters().count(), 2);
@@ -358,14 +358,14 @@ mod tests {
     }
 
     #[test]
-    fn a_member_reads_as_it_prints() {
+    fn a_member_parses_from_its_display() {
         for text in ["1=127.0.0.1:6381/127.0.0.1:7381", "65535=host:0/", "7=[::1]:1/[::2]:65535"] {
             assert_eq!(voter(text).to_string(), text);
         }
     }
 
     #[test]
-    fn what_is_no_member_is_refused() {
+    fn invalid_members_are_rejected() {
         for (text, error) in [
             ("", MembershipError::Shape),
             ("1", MembershipError::Shape),
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_list_is_refused() {
+    fn invalid_lists_are_rejected() {
         let list = |texts: &[&str]| MemberList::new(texts.iter().map(|t| voter(t)).collect());
         assert_eq!(list(&[]), Err(MembershipError::Voters(0)));
         assert!(list(&["1=a:1/"]).is_ok());

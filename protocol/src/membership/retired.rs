@@ -100,12 +100,12 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_set_of_ids_is_refused() {
+    fn invalid_id_sets_are_rejected() {
         let words = |words: &[u16]| -> Vec<u8> {
             words.iter().flat_map(|word| word.to_le_bytes()).collect()
         };
         let invalid = Err(DecodeError::Invalid("retired ids"));
-        assert_eq!(Retired::decode(&words(&[0, 0])), invalid, "nobody has gone");
+        assert_eq!(Retired::decode(&words(&[0, 0])), invalid, "no member was removed");
         assert_eq!(Retired::decode(&words(&[0, 2, 5, 5])), invalid);
         assert_eq!(Retired::decode(&words(&[5, 1, 5])), invalid);
         assert_eq!(Retired::decode(&words(&[0, 0, 7])), Err(DecodeError::TrailingBytes));

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::frame::{self, FRAME_HEAD_BYTES, kind};
-use super::wire::{fields, index, office};
+use super::wire::{fields, index, leader_term};
 use crate::command::SessionSequence;
 use crate::error::DecodeError;
 use crate::limits::{LOG_INDEX_MAX, MEMBERS_MAX};
@@ -76,7 +76,7 @@ impl Forward {
             commands.push(frame.slice_ref(command.ok_or(DecodeError::Truncated)?));
             rest = &body[length..];
         }
-        let (term, origin, first) = (office(term)?, check_origin(origin)?, sequence(first)?);
+        let (term, origin, first) = (leader_term(term)?, check_origin(origin)?, sequence(first)?);
         Ok(Forward { term, origin, first, commands })
     }
 }
@@ -99,7 +99,7 @@ impl ForwardReport {
             Ok((NodeId(id), index(durable)?))
         };
         Ok(ForwardReport {
-            term: office(term)?,
+            term: leader_term(term)?,
             origin: check_origin(origin)?,
             resend_from: (resend_from < u64::MAX).then(|| sequence(resend_from)).transpose()?,
             processed: sequence(processed)?,

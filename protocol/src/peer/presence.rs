@@ -104,7 +104,7 @@ mod tests {
     use crate::peer::frame::{Phase, frame_bytes};
 
     #[test]
-    fn a_frame_survives_encoding_and_no_damaged_one_passes() {
+    fn a_frame_round_trips_and_damage_is_detected() {
         let rows = vec![Row { topic: 1, name: b"news.*".to_vec(), value: 2 }];
         let (presence, mut bytes) = (Presence { rows, round: 7, ..Presence::default() }, vec![]);
         presence.encode_frame(&mut bytes);

@@ -78,7 +78,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_is_one_word_and_comes_back() {
+    fn an_escaped_key_is_one_word_and_round_trips() {
         let key: Vec<u8> = (0..=255).collect();
         let mut word = Vec::new();
         put_word(&mut word, &key);

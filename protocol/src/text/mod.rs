@@ -189,7 +189,7 @@ mod tests {
     use crate::response::Response;
 
     #[test]
-    fn limits_are_judged_by_the_line_and_by_its_parts() {
+    fn limits_apply_to_the_line_and_to_its_parts() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 4 };
         let refused = |line: &[u8], what, limit| {
             let error = LineError::TooLarge { what, limit };
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_outgrows_the_limits_ends_the_stream_however_it_comes() {
+    fn an_overlong_line_ends_the_stream_however_it_is_split() {
         let limits = Limits { key_bytes_max: 3, value_bytes_max: 4 };
         let max = limits.request_bytes_max();
         let mut line = vec![b'x'; max - 1];
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn a_set_from_a_file_of_redis_commands_is_known_by_its_quotes_and_its_line_end() {
+    fn a_set_from_a_redis_command_file_is_detected_by_its_quotes_and_line_end() {
         for line in ["SET k \"v\"\r\n", "set k \"two words\"\r\nSET k v\n", "SET k \"\"\r\n"] {
             assert!(is_quoted_set(line.as_bytes()), "{line}");
         }
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_request_of_http_is_known_by_its_version() {
+    fn an_http_request_is_detected_by_its_version() {
         for line in ["GET / HTTP/1.1\r\n", "OPTIONS * HTTP/1.0\r\n", "HEAD /x HTTP/1.1\n"] {
             assert!(is_http_request(line.as_bytes()), "{line}");
         }
@@ -245,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_scanned_is_not_searched_again() {
+    fn scanned_bytes_are_not_searched_again() {
         let limits = Limits::default();
         let whole = Ok(Some((Ok(Line::Request(Request::Ping)), 6)));
         assert_eq!(parse(b"PING\r\nPING", 4, &limits), whole);

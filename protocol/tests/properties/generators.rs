@@ -118,7 +118,7 @@ fn list<'a>(keys: &[Bytes], scratch: &'a mut Vec<u8>) -> KeyList<'a> {
     KeyList::encode(keys.iter().map(|key| &key[..]), &Limits::default(), scratch).unwrap()
 }
 
-/// What is expected of a key is drawn from its number.
+/// The expected state of a key is derived from its number.
 fn transaction<'a>(
     checks: &[(Bytes, u64)],
     [commands, otherwise]: &[Vec<Vec<Bytes>>; 2],
@@ -198,7 +198,7 @@ pub fn request() -> impl Strategy<Value = Owned> {
     ]
 }
 
-/// A command that nobody knows is as good as any on the wire.
+/// The wire format also carries unknown commands.
 fn words() -> impl Strategy<Value = Vec<Bytes>> {
     vec(bytes(20), 1..5)
 }

@@ -25,7 +25,7 @@ fn sealed(inside: &[u8]) -> Bytes {
 
 proptest! {
     #[test]
-    fn a_line_of_members_is_judged_whatever_it_says(
+    fn arbitrary_member_lines_never_panic(
         line in "(id|leader|member|learner|x)=[0-9]{1,6}(=[a-b:/0-9]{0,9})?( .{0,20}){0,3}",
     ) {
         if let Ok(members) = MembersLine::parse(&line) {
@@ -34,7 +34,7 @@ proptest! {
     }
 
     #[test]
-    fn a_request_survives_the_wire(
+    fn a_request_round_trips(
         request in request(),
         session in session(),
         (id, level, timeout_ms, version) in (0..u32::MAX, read_level(), any::<u16>(), any::<u64>()),
@@ -55,7 +55,7 @@ proptest! {
     }
 
     #[test]
-    fn a_response_survives_the_wire(
+    fn a_response_round_trips(
         answer in answer(),
         id: u32,
         (cut, behind) in (any::<prop::sample::Index>(), bytes(40)),
@@ -72,7 +72,7 @@ proptest! {
     }
 
     #[test]
-    fn no_bytes_are_too_strange(input in bytes(200)) {
+    fn arbitrary_bytes_never_panic(input in bytes(200)) {
         let limits = Limits::default();
         let taken = decode_request(&input, &limits).ok().flatten().map_or(0, |frame| frame.1);
         prop_assert!(taken <= input.len());
@@ -86,7 +86,7 @@ proptest! {
 
     /// Past the checksum, which random bytes never pass.
     #[test]
-    fn no_sealed_frame_is_too_strange(
+    fn arbitrary_sealed_frames_never_panic(
         id in 0..u32::MAX,
         (level, reserved) in (
             prop_oneof![Just(0), any::<u8>()],
@@ -105,8 +105,8 @@ proptest! {
         if let Ok(request) = frame.request {
             let mut again = Vec::new();
             encode_request(&mut again, &frame.head, &request);
-            // What has two encodings: a floor of 0 is no floor, and where a level means nothing,
-            // one that does not exist is none.
+            // Some requests have two encodings: a floor of 0 is no floor, and where a level means
+            // nothing, one that does not exist is none.
             let has_no_floor = flags == 2 && frame.head.min_version == LogIndex(0);
             let has_no_level = level != 0 && frame.head.level.is_none();
             if !has_no_floor && !has_no_level {
@@ -116,7 +116,7 @@ proptest! {
     }
 
     #[test]
-    fn no_sealed_response_is_too_strange(
+    fn arbitrary_sealed_responses_never_panic(
         (status, kind) in (0..0x1au8, 0..12u8),
         body in bytes(40),
     ) {
@@ -129,7 +129,7 @@ proptest! {
     }
 
     #[test]
-    fn no_member_list_is_too_strange(bytes in bytes(60)) {
+    fn arbitrary_member_lists_never_panic(bytes in bytes(60)) {
         if let Ok(list) = MemberList::decode(&bytes) {
             let mut again = Vec::new();
             list.encode(&mut again);
@@ -249,7 +249,7 @@ fn read_in_pieces<'a>(
     let mut lines = Vec::new();
     let mut start = 0;
     for end in cuts.iter().copied().chain([stream.len()]) {
-        // What a connection would remember; here it is tried whether a stale, smaller number
+        // A connection would keep this state. This checks whether a stale, smaller number
         // does as well.
         let mut scanned = 0;
         loop {
@@ -308,7 +308,7 @@ proptest! {
 
     /// No reply is ambiguous: one line, and the value comes back from it exactly.
     #[test]
-    fn a_value_comes_back_from_its_line(
+    fn a_value_round_trips_through_its_line(
         value in prop_oneof![
             bytes(60),
             any::<String>().prop_map(String::into_bytes),

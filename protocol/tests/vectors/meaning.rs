@@ -201,7 +201,7 @@ pub fn error_code(word: &str) -> ErrorCode {
     ErrorCode::ALL.into_iter().find(|code| code.word() == word).expect("an error code")
 }
 
-/// The bytes of the quoted string that `text` begins with, and what stands behind it.
+/// The bytes of the quoted string that `text` begins with, and the rest of the text.
 pub fn unquote(text: &str) -> (Vec<u8>, &str) {
     let mut bytes = Vec::new();
     let mut rest = text.strip_prefix('"').expect("a quoted string").chars();
@@ -223,7 +223,7 @@ pub fn unquote(text: &str) -> (Vec<u8>, &str) {
     }
 }
 
-/// Options (`name=value`) come before the verb, arguments behind it.
+/// Options (`name=value`) come before the verb, arguments after it.
 fn verb_and_arguments(tokens: &[Token]) -> (&str, &[Token]) {
     let at = tokens.iter().position(|token| !word(token).contains('=')).expect("a verb");
     (word(&tokens[at]), &tokens[at + 1..])

@@ -18,7 +18,7 @@ const REJECT: &str = include_str!("../../vectors/reject.txt");
 const TEXT: &str = include_str!("../../vectors/text.txt");
 const SPEC: &str = include_str!("../../SPEC.md");
 
-/// The blocks of a file: the line that says what is meant, and the bytes.
+/// The blocks of a file: each is a description and its bytes.
 fn blocks(file: &str) -> Vec<(&str, Vec<u8>)> {
     let mut blocks: Vec<(&str, Vec<u8>)> = Vec::new();
     for line in file.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
@@ -51,7 +51,7 @@ fn flipped(bytes: &[u8]) -> impl Iterator<Item = (usize, Vec<u8>)> + '_ {
 }
 
 #[test]
-fn requests_read_and_write_as_the_vectors_say() {
+fn requests_match_the_vectors() {
     let limits = Limits::default();
     for (meaning, bytes) in frames(REQUEST) {
         let mut expected = Meaning::new(meaning);
@@ -66,7 +66,7 @@ fn requests_read_and_write_as_the_vectors_say() {
 }
 
 #[test]
-fn responses_read_and_write_as_the_vectors_say() {
+fn responses_match_the_vectors() {
     for (meaning, bytes) in frames(RESPONSE) {
         let mut expected = Meaning::new(meaning);
         let id = expected.head().id;
@@ -80,9 +80,9 @@ fn responses_read_and_write_as_the_vectors_say() {
     }
 }
 
-/// Only reads and writes have a quorum: the others ignore whatever stands there.
+/// Only reads and writes have a quorum: the others ignore the field.
 #[test]
-fn a_level_matters_where_there_is_a_quorum() {
+fn only_requests_with_a_quorum_use_the_level() {
     const LEVEL_AT: usize = 8;
     let limits = Limits::default();
     for (meaning, mut bytes) in frames(REQUEST) {
@@ -108,7 +108,7 @@ fn the_preface_is_the_vector() {
 }
 
 #[test]
-fn every_truncation_needs_more() {
+fn a_truncated_frame_needs_more_bytes() {
     let limits = Limits::default();
     for (meaning, bytes) in frames(REQUEST) {
         for length in 0..bytes.len() {
@@ -125,7 +125,7 @@ fn every_truncation_needs_more() {
 /// A flipped bit in the length may announce bytes that have not come. Once they have, the checksum
 /// is wrong; everywhere else that is seen at once.
 #[test]
-fn no_flipped_bit_passes_for_a_frame() {
+fn a_frame_with_a_flipped_bit_is_rejected() {
     let limits = Limits::default();
     let behind = [0x5a; 1 << 16];
     for (meaning, bytes) in frames(REQUEST) {
@@ -147,7 +147,7 @@ fn no_flipped_bit_passes_for_a_frame() {
 }
 
 #[test]
-fn what_must_be_refused_is_refused_as_the_vectors_say() {
+fn rejections_match_the_vectors() {
     let limits = Limits::default();
     for (meaning, bytes) in blocks(REJECT) {
         let expected = Meaning::new(meaning);
@@ -186,7 +186,7 @@ fn rules(section: &str) -> Vec<(&'static str, &'static str)> {
 }
 
 #[test]
-fn lines_read_as_the_vectors_say() {
+fn text_requests_match_the_vectors() {
     let limits = Limits::default();
     for (line, meaning) in rules("[requests]") {
         let (line, behind) = unquote(line);
@@ -224,7 +224,7 @@ fn lines_read_as_the_vectors_say() {
 }
 
 #[test]
-fn replies_write_as_the_vectors_say() {
+fn text_replies_match_the_vectors() {
     for (meaning, line) in rules("[replies]") {
         let shapes = [
             ("PING ", Shape::Pong),

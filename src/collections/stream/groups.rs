@@ -38,8 +38,13 @@ pub struct ConsumerKey {
 
 impl GroupKey {
     /// Returns the owner of the pending entries that no consumer has. Its name is empty.
-    pub fn nobody(self) -> ConsumerKey {
+    pub fn no_consumer(self) -> ConsumerKey {
         ConsumerKey { group: self, serial: self.0 }
+    }
+
+    /// The former name of `no_consumer`.
+    pub fn nobody(self) -> ConsumerKey {
+        self.no_consumer()
     }
 }
 
@@ -120,7 +125,7 @@ impl<'a> Consumer<'a> {
 impl Pending {
     /// Returns whether the entry was released, so that no consumer owns it.
     pub fn is_released(self) -> bool {
-        self.consumer == self.consumer.group.nobody()
+        self.consumer == self.consumer.group.no_consumer()
     }
 
     pub(super) fn decode(record: &[u8]) -> Self {
@@ -163,7 +168,7 @@ impl Stream {
     pub fn consumer_name(&self, consumer: ConsumerKey) -> &[u8] {
         let record = self.find_serial(consumer.serial).1;
         record
-            .filter(|_| consumer != consumer.group.nobody())
+            .filter(|_| consumer != consumer.group.no_consumer())
             .map_or(&[], |record| &record[STATE_AT..])
     }
 
@@ -210,8 +215,8 @@ impl Stream {
         ConsumerKey { group, serial: self.put_member(group.0, name, state) }
     }
 
-    /// Adds a pending entry for an existing consumer or for [nobody](GroupKey::nobody). Returns the
-    /// one with the same id in the group, which it replaces.
+    /// Adds a pending entry for an existing consumer or for [none](GroupKey::no_consumer). Returns
+    /// the one with the same id in the group, which it replaces.
     pub fn put_pending(&mut self, pending: Pending) -> Option<Pending> {
         let (Pending { id, consumer, .. }, record) = (pending, pending.encode());
         let (rank, old) = find_id(&self.pending, consumer.group.0, id);

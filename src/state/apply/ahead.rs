@@ -167,7 +167,7 @@ mod tests {
 
     /// Entries are looked at ahead, and the hashes of their keys are those of the secret before.
     #[test]
-    fn keys_are_found_behind_a_new_secret_in_the_middle_of_a_batch() {
+    fn keys_are_found_after_the_secret_changes_within_a_batch() {
         let mut builder = BatchBuilder::new(LogIndex(1));
         let set = |key| Command::new(Op::Set { key, value: b"v" });
         builder.push(&set(b"before"));

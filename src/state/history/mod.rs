@@ -84,7 +84,7 @@ impl Segment {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
     /// The last entry delivered to the reader.
-    told: LogIndex,
+    delivered: LogIndex,
     segment: u64,
     /// The next entry, its offset in the batch, and the offset of its notes. All zero at the start
     /// of a segment, which may not exist yet.
@@ -96,8 +96,13 @@ pub struct Position {
 impl Position {
     /// Returns the last entry delivered to the reader.
     #[must_use]
+    pub fn delivered(&self) -> LogIndex {
+        self.delivered
+    }
+
+    /// The former name of `delivered`.
     pub fn told(&self) -> LogIndex {
-        self.told
+        self.delivered
     }
 }
 
@@ -219,7 +224,7 @@ impl History {
     /// Pins the history from `position` on, until the next call.
     pub fn hold(&mut self, position: Option<&Position>) {
         self.held = position.map(|position| position.segment);
-        self.messages.drop_before(position.map_or(LogIndex(u64::MAX), |at| at.told.next()));
+        self.messages.drop_before(position.map_or(LogIndex(u64::MAX), |at| at.delivered.next()));
         self.drop_surplus();
     }
 
@@ -342,20 +347,20 @@ impl History {
 
     // Reading
 
-    /// Returns the position after entry `told`, or `None` if later entries have been dropped.
+    /// Returns the position after entry `delivered`, or `None` if later entries have been dropped.
     /// `applied` is the last applied index.
     #[must_use]
-    pub fn position(&self, told: LogIndex, applied: LogIndex) -> Option<Position> {
-        let following = self.segments.partition_point(|segment| segment.first <= told.next());
+    pub fn position(&self, delivered: LogIndex, applied: LogIndex) -> Option<Position> {
+        let following = self.segments.partition_point(|segment| segment.first <= delivered.next());
         let at = match following.checked_sub(1) {
             // After its last entry, continue with the next segment.
-            Some(at) if self.segments[at].batch.header().last_index() <= told => at + 1,
+            Some(at) if self.segments[at].batch.header().last_index() <= delivered => at + 1,
             Some(at) => at,
-            None if self.segments.is_empty() && told >= applied => 0,
+            None if self.segments.is_empty() && delivered >= applied => 0,
             None => return None,
         };
         let segment = self.first_number + at as u64;
-        Some(Position { told, segment, next: LogIndex(0), offset: 0, note: 0 })
+        Some(Position { delivered, segment, next: LogIndex(0), offset: 0, note: 0 })
     }
 
     /// Skips consecutive plain SETs of unwatched keys within one batch. This common case is much
@@ -383,7 +388,7 @@ impl History {
             (next, offset) = (next.next(), following);
         }
         (position.next, position.offset) = (next, offset);
-        position.told = position.told.max(LogIndex(next.0 - 1));
+        position.delivered = position.delivered.max(LogIndex(next.0 - 1));
     }
 
     /// Calls `each` for every event of the next entry, in order. Entries after `applied` are not
@@ -407,7 +412,7 @@ impl History {
             let bytes = segment.batch.bytes();
             if position.offset == bytes.len() {
                 // A gap in the log has no entry that would advance the position.
-                position.told = position.told.max(segment.batch.header().last_index());
+                position.delivered = position.delivered.max(segment.batch.header().last_index());
                 (position.segment, position.offset, position.note) = (position.segment + 1, 0, 0);
                 continue;
             }
@@ -417,21 +422,21 @@ impl History {
             let (command, end) = batch::entry_at(bytes, position.offset);
             let version = position.next;
             (position.next, position.offset) = (version.next(), end);
-            let is_new = version > position.told;
+            let is_new = version > position.delivered;
             let mut did_nothing = false;
             while let Some((note, end)) = Note::at(&segment.notes, position.note)
                 && note.version == version
             {
                 position.note = end;
                 did_nothing |= note.kind == Kind::Nothing;
-                if is_new && let Some(told) = self.told(segment, &note, &find) {
-                    each(&told);
+                if is_new && let Some(notification) = self.notification(segment, &note, &find) {
+                    each(&notification);
                 }
             }
             if !is_new {
                 continue;
             }
-            position.told = version;
+            position.delivered = version;
             if !did_nothing {
                 for_each_plain_set(&command, |key, value| {
                     let what = What::Set { key, value };
@@ -445,7 +450,7 @@ impl History {
         }
     }
 
-    fn told<'a>(
+    fn notification<'a>(
         &'a self,
         segment: &'a Segment,
         note: &Note<'a>,
@@ -525,11 +530,11 @@ mod tests {
         gap.skip(100);
         let mut history = History::default();
         history.follow(&gap.seal(Term(1), LogTimeMs(1), 0).unwrap(), first, BATCH_HEADER_BYTES);
-        for told in [0, 50, 100] {
-            let mut position = history.position(LogIndex(told), applied).unwrap();
+        for delivered in [0, 50, 100] {
+            let mut position = history.position(LogIndex(delivered), applied).unwrap();
             let step = history.read(&mut position, applied, |_, _| None, |_| panic!("an event"));
             assert!(matches!(step, Step::End));
-            assert_eq!(position.told(), applied);
+            assert_eq!(position.delivered(), applied);
         }
     }
 }

@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn a_session_survives_encoding_and_no_part_of_it_passes() {
+    fn a_session_round_trips_and_truncations_are_rejected() {
         let mut bytes = encoded(LogIndex(5), &session());
         for length in 0..bytes.len() {
             assert_eq!(Session::decode(&bytes[..length]), Err(DecodeError::Truncated));
@@ -249,7 +249,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn whatever_is_read_is_written_the_same(
+        fn decoded_bytes_encode_identically(
             at in 0usize..200,
             byte in any::<u8>(),
             noise in proptest::collection::vec(any::<u8>(), 0..200),

@@ -119,7 +119,7 @@ fn check_sums(sessions: &Sessions) {
 
 proptest! {
     #[test]
-    fn the_table_does_what_the_rules_say(steps in prop::collection::vec(step(), 1..200)) {
+    fn the_table_matches_the_model(steps in prop::collection::vec(step(), 1..200)) {
         let (mut sessions, mut model) = (Sessions::new(BOUNDS), Model::default());
         let (mut opened, mut time) = (vec![LogIndex(u64::MAX)], 0);
         for (index, (step, later)) in (1..).map(LogIndex).zip(steps) {
@@ -182,9 +182,9 @@ fn a_full_window_needs_no_more_memory() {
 }
 
 /// However long sessions come and go, no trace of the old ones stays: neither of those that are
-/// found to be over, nor of those that nobody asks for again.
+/// found to have expired, nor of those that are never used again.
 #[test]
-fn what_is_over_is_forgotten() {
+fn expired_sessions_are_dropped() {
     let bounds = SessionBounds { sessions: 8, slots: 1 << 20, idle_ms: 10 };
     let mut sessions = Sessions::new(bounds);
     for (index, time) in (0..10_000).map(|round| (3 * round, 20 * round)) {

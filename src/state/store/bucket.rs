@@ -282,7 +282,7 @@ mod tests {
     }
 
     #[test]
-    fn more_items_than_a_group_counts_are_found_behind_it() {
+    fn items_are_found_after_an_overflow_count_saturates() {
         let (mut bucket, hash) = (Bucket::default(), KeyHash(5));
         (0..600).for_each(|number| bucket.insert(hash, item(number), |_| hash));
         assert!((0..600).all(|number| bucket.remove(hash, is(number)).is_some()));

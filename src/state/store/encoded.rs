@@ -207,7 +207,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn items_survive_encoding_and_no_part_of_one_passes(
+        fn items_round_trip_and_truncations_are_rejected(
             version in 1u64..1 << 48,
             created in 0u64..1 << 48,
             deadline in proptest::option::of(any::<u64>()),
@@ -235,7 +235,7 @@ mod tests {
         }
 
         #[test]
-        fn whatever_is_read_is_written_the_same(
+        fn decoded_bytes_encode_identically(
             bytes in proptest::collection::vec(prop_oneof![Just(0u8), any::<u8>()], 0..400),
         ) {
             if let Ok((item, rest)) = EncodedItem::decode(&bytes) {
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_beyond_every_limit_is_refused_before_it_is_looked_for() {
+    fn an_oversized_value_is_rejected_by_its_length() {
         let mut bytes = [0; HEADER_BYTES];
         let length = u32::try_from(VALUE_BYTES_MAX + 1).unwrap();
         bytes[8..].copy_from_slice(&length.to_le_bytes());

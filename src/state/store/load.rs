@@ -148,7 +148,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn loaders_fill_a_store_each_its_part() {
+    fn each_loader_fills_its_own_buckets() {
         let keys: Vec<_> = (0..30_000u32).map(u32::to_le_bytes).collect();
         let mut loaded = Store::new(5);
         let mut parts = Vec::new();
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_comes_once() {
+    fn a_duplicate_key_is_rejected() {
         let mut store = Store::new(5);
         let [mut loader] = <[_; 1]>::try_from(store.loaders(1, 1)).ok().unwrap();
         let (version, fields) = (LogIndex(3), Fields::plain(LogIndex(3)));

@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_index_comes_and_goes_in_slices() {
+    fn an_index_is_built_and_freed_in_slices() {
         let mut store = Store::new(7);
         for number in 0..KEYS {
             store.set(LogIndex(1), &number.to_be_bytes(), b"v");

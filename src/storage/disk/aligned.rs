@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn padding_over_old_bytes_is_zero_and_large_storage_is_given_back() {
+    fn padding_over_old_bytes_is_zero_and_a_large_buffer_is_freed() {
         let mut buffer = AlignedBuffer::new();
         buffer.extend_from_slice(&vec![0xff; KEEP_BYTES + 1]);
         buffer.clear();

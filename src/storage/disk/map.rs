@@ -44,7 +44,7 @@ impl Contents {
         if file.metadata()?.len() == 0 {
             return Ok(Contents::from(Vec::new()));
         }
-        // SAFETY: a mapping is sound while nobody changes or shortens the file under it. Other
+        // SAFETY: a mapping is sound while no process changes or shortens the file under it. Other
         // processes are kept out: the files are made with mode 0600 in a directory of mode 0700,
         // and every kvorum process takes the directory's exclusive lock before it writes there
         // (`FileDisk::open`); `FileDisk::open_stopped`, the only other constructor whose disk maps,
@@ -112,8 +112,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_that_can_not_be_mapped_is_read() {
-        // The file system of the kernel's objects has no maps, and tells a length.
+    fn a_file_that_cannot_be_mapped_is_read() {
+        // A file in sysfs reports a length, but cannot be mapped.
         let path = "/sys/kernel/uevent_seqnum";
         let file = File::open(path).unwrap();
         assert!(file.metadata().unwrap().len() > 0);

@@ -8,9 +8,9 @@ use super::*;
 use crate::disk::{BLOCK_BYTES, FileDisk};
 use crate::wal::{self, Identity, RecordView, RecoverySink, WalConfig};
 
-struct Nobody;
+struct NullSink;
 
-impl RecoverySink for Nobody {
+impl RecoverySink for NullSink {
     fn record(&mut self, _: Lsn, _: LogIndex, _: &RecordView<'_>) -> Result<(), ReplayError> {
         Ok(())
     }
@@ -27,7 +27,7 @@ fn open(directory: &Path, fsync: Fsync) -> GroupWriter {
         prepare_in_background: false,
         ..WalConfig::new(Identity::random(NodeId(1), None))
     };
-    let (writer, _) = wal::open(disk, config, &mut Nobody).unwrap();
+    let (writer, _) = wal::open(disk, config, &mut NullSink).unwrap();
     GroupWriter::new(writer, fsync)
 }
 
@@ -35,7 +35,7 @@ fn vote() -> Record {
     Record::TermVote { term: Term(1), voted_for: Some(NodeId(1)) }
 }
 
-/// One entry behind `end`.
+/// One entry after `end`.
 fn noop(end: LogEnd, term: u64) -> Batch {
     let mut builder = BatchBuilder::new(end.index.next());
     builder.push(&Command::new(Op::Noop));
@@ -56,7 +56,7 @@ fn dump(directory: &Path) -> String {
 }
 
 #[test]
-fn what_is_committed_is_noted_in_the_records_behind_it() {
+fn later_records_store_the_commit_index() {
     let temp = tempfile::tempdir().unwrap();
     let mut log = open(temp.path(), Fsync::Always);
     let noop = Record::Batch(noop(LogEnd::default(), 1));
@@ -67,7 +67,7 @@ fn what_is_committed_is_noted_in_the_records_behind_it() {
 }
 
 #[test]
-fn what_is_committed_with_the_entries_that_bring_it_is_noted_behind_them() {
+fn a_commit_index_within_a_group_is_stored_after_its_entries() {
     let temp = tempfile::tempdir().unwrap();
     let mut log = open(temp.path(), Fsync::Always);
     let first = noop(LogEnd::default(), 1);
@@ -76,7 +76,7 @@ fn what_is_committed_with_the_entries_that_bring_it_is_noted_behind_them() {
     let records = vec![(Lsn(1), vote()), (Lsn(2), first), (Lsn(3), lost)];
     write(&mut log, records, LogIndex(0));
     // Another leader's entry takes the place of the second one, and is decided. The term comes
-    // first, and must not call decided what is there.
+    // first, and must not mark the existing entries as committed.
     let records = vec![
         (Lsn(4), Record::TermVote { term: Term(2), voted_for: None }),
         (Lsn(5), Record::Truncate { end }),
@@ -88,7 +88,7 @@ fn what_is_committed_with_the_entries_that_bring_it_is_noted_behind_them() {
     assert!(dump(temp.path()).contains(" last=2 commit=2 "), "the mark at the end knows it");
 }
 
-/// How much of the first segment was synced when its second group was written: a record says
+/// How much of the first segment was synced when its second group was written: a record stores
 /// so itself (`wal/FORMAT.md`).
 fn synced_before_second_group(directory: &Path) -> u64 {
     const SECOND_GROUP: usize = 2 * BLOCK_BYTES;
@@ -100,7 +100,7 @@ fn synced_before_second_group(directory: &Path) -> u64 {
 }
 
 #[test]
-fn a_vote_is_synced_whatever_the_configuration_says() {
+fn a_vote_is_synced_under_every_fsync_policy() {
     for fsync in [Fsync::Always, Fsync::EveryMs(600_000), Fsync::Never] {
         let temp = tempfile::tempdir().unwrap();
         let mut log = open(temp.path(), fsync);
@@ -113,7 +113,7 @@ fn a_vote_is_synced_whatever_the_configuration_says() {
 }
 
 #[test]
-fn entries_are_synced_as_the_configuration_says() {
+fn entries_are_synced_according_to_the_fsync_policy() {
     for (fsync, blocks) in [(Fsync::Always, 2), (Fsync::EveryMs(600_000), 1), (Fsync::Never, 1)] {
         let temp = tempfile::tempdir().unwrap();
         let mut log = open(temp.path(), fsync);
@@ -127,7 +127,7 @@ fn entries_are_synced_as_the_configuration_says() {
 }
 
 #[test]
-fn an_interval_between_syncs_begins_with_the_first_write_behind_one() {
+fn a_sync_interval_starts_at_the_first_unsynced_write() {
     let temp = tempfile::tempdir().unwrap();
     let mut log = open(temp.path(), Fsync::EveryMs(20));
     let start = Instant::now();

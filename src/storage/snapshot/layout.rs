@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_survives_encoding_and_no_flipped_bit_passes() {
+    fn a_header_round_trips_and_bit_flips_are_rejected() {
         let (bytes, crc) = header().encode();
         assert_eq!(ChunkHeader::decode(&bytes), Ok((header(), crc)));
         for bit in 0..bytes.len() * 8 {
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_names_of_snapshots_name_snapshots() {
+    fn only_exact_snapshot_names_are_recognized() {
         assert_eq!(snapshot_index("snapshot-00000000000000ff.kv"), Some(LogIndex(255)));
         for name in [
             "snapshot-00000000000000FF.kv",

@@ -154,11 +154,11 @@ mod tests {
     }
 
     #[test]
-    fn the_next_leader_goes_on_with_the_same_file() {
+    fn the_next_leader_resumes_the_same_file() {
         let (_temp, mut receiver) = receiver();
         assert!(receiver.is_beginning(&part(2, 1, 0, 4)));
         assert_eq!(receiver.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
-        // It does not know how far the file is here, and is told.
+        // The reply gives the new leader the offset at which to resume.
         assert!(!receiver.is_beginning(&part(3, 1, 0, 4)));
         assert_eq!(receiver.take(&part(3, 1, 0, 4)).unwrap(), Some(4));
         assert_eq!(receiver.take(&part(3, 1, 4, 9)).unwrap(), Some(9));
@@ -166,21 +166,21 @@ mod tests {
     }
 
     #[test]
-    fn another_file_of_the_same_index_begins_from_its_start() {
+    fn another_file_of_the_same_index_restarts_the_transfer() {
         let (temp, mut receiver) = receiver();
         assert_eq!(receiver.take(&part(2, 1, 0, 4)).unwrap(), Some(4));
         assert!(receiver.is_beginning(&part(3, 2, 0, 6)));
         receiver.abort();
         assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "only the lock");
         assert_eq!(receiver.take(&part(3, 2, 0, 6)).unwrap(), Some(6));
-        // What is left of the other one comes late.
+        // The rest of the other file arrives late.
         assert_eq!(receiver.take(&part(2, 1, 4, 9)).unwrap(), None);
         assert_eq!(receiver.take(&part(3, 2, 6, 9)).unwrap(), Some(9));
         assert!(receiver.is_whole());
     }
 
     #[test]
-    fn what_is_no_snapshot_begins_again() {
+    fn an_invalid_snapshot_restarts_the_transfer() {
         let (_temp, mut receiver) = receiver();
         assert_eq!(receiver.take(&part(2, 1, 0, 9)).unwrap(), Some(9));
         assert!(receiver.is_whole());

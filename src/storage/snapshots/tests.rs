@@ -1,4 +1,4 @@
-//! What comes late of a snapshot that was given up.
+//! Tests of snapshot scheduling, including late results of an aborted snapshot.
 
 use kvorum_core::state::State;
 use kvorum_core::state::metadata::StateMetadata;
@@ -28,14 +28,14 @@ impl Stage {
         Stage { node, snapshots }
     }
 
-    /// All of a snapshot was walked, for everybody who waits.
+    /// All of a snapshot was walked, for all waiting clients.
     fn finishing(&mut self, index: u64) {
         self.snapshots.waiting = std::mem::take(&mut self.snapshots.wanted);
         self.snapshots.begun_at_bytes = self.snapshots.appended_bytes;
         self.snapshots.phase = Phase::Finishing(LogIndex(index));
     }
 
-    /// Returns what clients are told then.
+    /// Returns the resulting replies to clients.
     fn send(&mut self, done: SnapshotDone) -> Vec<Reply> {
         let mut replies = Vec::new();
         self.snapshots.take_done(&Now::default(), done, &mut self.node, &mut replies);
@@ -70,7 +70,7 @@ fn failed(index: u64) -> SnapshotDone {
 }
 
 #[test]
-fn who_waits_is_answered_by_the_one_that_is_being_made() {
+fn the_snapshot_in_progress_answers_waiting_clients() {
     let mut stage = Stage::new();
     stage.snapshots.demand(FIRST);
     stage.finishing(5);
@@ -90,7 +90,7 @@ fn who_waits_is_answered_by_the_one_that_is_being_made() {
 }
 
 #[test]
-fn a_failure_is_told_to_all_who_wait() {
+fn a_failure_is_reported_to_all_waiting_clients() {
     let mut stage = Stage::new();
     stage.snapshots.demand(FIRST);
     stage.finishing(5);
@@ -103,7 +103,7 @@ fn a_failure_is_told_to_all_who_wait() {
 }
 
 #[test]
-fn what_has_failed_is_tried_again_though_the_log_does_not_grow() {
+fn a_failed_snapshot_is_retried_even_if_the_log_does_not_grow() {
     let mut stage = Stage::new();
     let later = Now { monotonic: Instant::default().after(RETRY_PAUSE), ..Now::default() };
     stage.snapshots.note_log(2 << 30, 2 << 30);
@@ -118,7 +118,7 @@ fn what_has_failed_is_tried_again_though_the_log_does_not_grow() {
 }
 
 #[test]
-fn a_small_disk_has_its_log_cut_sooner() {
+fn a_small_disk_compacts_its_log_sooner() {
     let gib = |count: u64| count << 30;
     assert_eq!(
         [0, gib(1), gib(4), gib(100)].map(log_bytes_min),
@@ -127,7 +127,7 @@ fn a_small_disk_has_its_log_cut_sooner() {
 }
 
 #[test]
-fn the_old_state_goes_before_the_newest_snapshot_is_loaded_as_often_as_it_takes() {
+fn the_old_state_is_freed_before_a_load_which_is_retried_until_it_succeeds() {
     let mut stage = Stage::new();
     let of_term_0 = |index| {
         let end = LogEnd { index: LogIndex(index), ..LogEnd::default() };

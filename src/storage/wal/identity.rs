@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_survives_and_no_flipped_bit_or_lost_byte_passes() {
+    fn an_identity_round_trips_and_damage_is_detected() {
         let identity = Identity::random(NodeId(12), None);
         let text = identity.encode();
         assert_eq!(Identity::decode(text.as_bytes()), Some(identity));

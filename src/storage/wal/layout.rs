@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_header_survives_and_no_flipped_bit_passes() {
+    fn a_segment_header_round_trips_and_bit_flips_are_rejected() {
         let header = segment_header();
         let mut block = vec![0; SEGMENT_HEADER_BYTES];
         assert_eq!(SegmentHeader::decode(&block), HeaderBlock::Unused);
@@ -343,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_header_survives_and_no_flipped_bit_passes() {
+    fn a_record_header_round_trips_and_bit_flips_are_rejected() {
         let header = RecordHeader {
             prev: 1,
             body_bytes: 2,

@@ -471,7 +471,7 @@ mod tests {
     use crate::wal::{Identity, WalConfig, open};
 
     #[test]
-    fn a_log_can_not_begin_in_the_middle() {
+    fn a_log_cannot_begin_in_the_middle() {
         let directory = tempfile::tempdir().unwrap();
         let config = WalConfig {
             segment_bytes_min: 64 << 10,

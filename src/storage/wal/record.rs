@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn bodies_survive_and_no_flipped_bit_passes() {
+    fn bodies_round_trip_and_bit_flips_are_rejected() {
         for record in records() {
             let (kind, crc, mut bytes) = body(&record);
             match (decode_body(kind, crc, &bytes).unwrap(), &record) {
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_whole_but_unknown_is_told_from_what_is_torn() {
+    fn an_intact_unknown_record_is_distinguished_from_a_torn_one() {
         let (_, crc, bytes) = body(&records()[1]);
         assert_eq!(decode_body(77, crc, &bytes), Err(BodyFault::Kind(77)));
         let content = BodyFault::Content(DecodeError::Invalid("record length"));

@@ -413,7 +413,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_order_survives_and_no_flipped_bit_or_lost_byte_passes() {
+    fn an_order_round_trips_and_damage_is_detected() {
         let plan = Plan {
             incarnation: 0x1c,
             sequence: 7,

@@ -437,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn no_record_tells_of_what_comes_behind_it() {
+    fn no_record_refers_to_later_records() {
         let odd = RecordDefect::Body(DecodeError::Invalid("the synced offset of a record"));
         for synced in [8, 8192 + 8, 12288, u64::MAX] {
             assert_eq!(second(|header| header.synced = synced), Err(odd));
@@ -445,7 +445,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_version_wrote_is_not_taken_for_a_torn_tail() {
+    fn a_record_of_another_version_is_not_mistaken_for_a_torn_tail() {
         assert_eq!(second(|header| header.kind = 99), Err(RecordDefect::Kind(99)));
         assert_eq!(second(|header| header.flags = 3), Err(RecordDefect::Flags(3)));
         assert!(matches!(second(|header| header.kind = 3), Err(RecordDefect::Body(_))));

@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn batches_follow_without_gaps_and_nothing_goes_back() {
+    fn batches_are_contiguous_and_monotonic() {
         let mut state = LogState::default();
         assert_eq!(state.batch(&batch(1, 1, 5, 0)), Err(Discontinuity::BatchTerm(Term(1))));
         state.term_vote(Term(2), None).unwrap();
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn one_vote_a_term() {
+    fn a_term_has_at_most_one_vote() {
         let mut state = LogState::default();
         state.term_vote(Term(2), None).unwrap();
         state.term_vote(Term(2), Some(NodeId(1))).unwrap();
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_shortens_and_spares_what_is_committed() {
+    fn a_truncation_shortens_the_log_and_keeps_committed_entries() {
         let mut state = LogState { term: Term(2), ..LogState::default() };
         state.batch(&batch(1, 1, 5, 0)).unwrap();
         let first = state.end;
@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_takes_the_place_of_a_log_that_knows_less() {
+    fn a_snapshot_replaces_a_log_that_lags_it() {
         let mut state = LogState { term: Term(2), ..LogState::default() };
         state.batch(&batch(1, 1, 5, 0)).unwrap();
         let end = LogEnd { index: LogIndex(9), term: Term(2), crc: 77, time: LogTimeMs(8) };

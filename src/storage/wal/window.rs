@@ -80,7 +80,7 @@ mod tests {
     /// Where reads began, and how many bytes they gave.
     type Reads = Arc<Mutex<Vec<(u64, usize)>>>;
 
-    /// A file whose bytes each tell their block; notes what is read.
+    /// A file in which each byte is the number of its block. It records all reads.
     struct Numbers {
         bytes: usize,
         reads: Reads,
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_reads_only_from_there_and_the_end_of_the_file_is_an_end() {
+    fn a_seek_skips_earlier_blocks_and_stops_at_the_end_of_the_file() {
         let (mut window, reads) = window(2 << 20);
         window.bytes(100, 64).unwrap();
         assert_eq!(window.bytes((1 << 20) + 70, 64).unwrap()[0], number(1 << 20));
@@ -152,7 +152,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_forgotten_is_read_again() {
+    fn discarded_blocks_are_read_again() {
         let (mut window, reads) = window(1 << 20);
         for _ in 0..2 {
             window.bytes(8192, 64).unwrap();

@@ -50,7 +50,7 @@ fn frames(mut bytes: &[u8]) -> Vec<Vec<u8>> {
     frames
 }
 
-/// What the two sides came to: how the first to give up failed, or whom they met.
+/// The result of a handshake: the first failure, or the introductions of both sides.
 #[derive(Debug, PartialEq)]
 enum Outcome {
     Met { dialer: Box<Introduction>, acceptor: Box<Introduction> },
@@ -78,8 +78,8 @@ fn meet(
                 Ok(Step::Ready) => unreachable!("an acceptor is ready when it accepts"),
                 Err(Failure::Refuses(refusal)) => {
                     let frame = &frames(&to_dialer)[0];
-                    let heard = dialer.receive(frame, &mut Vec::new()).unwrap_err();
-                    return Outcome::AcceptorRefuses(refusal.reason, heard);
+                    let received = dialer.receive(frame, &mut Vec::new()).unwrap_err();
+                    return Outcome::AcceptorRefuses(refusal.reason, received);
                 }
                 Err(other) => panic!("{other:?}"),
             }
@@ -98,8 +98,8 @@ fn meet(
                 }
                 Err(Failure::Refuses(refusal)) => {
                     let frame = &frames(&to_acceptor)[0];
-                    let heard = acceptor.receive(frame, list, &mut Vec::new()).unwrap_err();
-                    return Outcome::DialerRefuses(refusal.reason, heard);
+                    let received = acceptor.receive(frame, list, &mut Vec::new()).unwrap_err();
+                    return Outcome::DialerRefuses(refusal.reason, received);
                 }
                 Err(other) => panic!("{other:?}"),
             }
@@ -108,7 +108,7 @@ fn meet(
 }
 
 #[test]
-fn two_nodes_of_a_cluster_meet_with_and_without_a_secret() {
+fn a_handshake_succeeds_with_and_without_a_secret() {
     for with in [None, secret("correct horse battery staple")] {
         let [one, two] = [introduction_of(1, 2), introduction_of(2, 2)];
         let met =
@@ -146,8 +146,8 @@ fn an_answer_in_another_version_ends_the_handshake() {
     let mut acceptor = Acceptor::new(introduction_of(2, 1), None);
     assert_eq!(acceptor.receive(&hello, &members(&[1, 2, 3]), &mut welcome), Ok(Step::Wait));
     let mut dialer = Dialer::new(introduction_of(1, 2), None, &mut Vec::new());
-    let heard = dialer.receive(&frames(&welcome)[0], &mut Vec::new());
-    assert_eq!(heard, Err(Failure::Malformed(DecodeError::Invalid("version"))));
+    let received = dialer.receive(&frames(&welcome)[0], &mut Vec::new());
+    assert_eq!(received, Err(Failure::Malformed(DecodeError::Invalid("version"))));
 }
 
 #[test]
@@ -156,8 +156,8 @@ fn there_is_no_cluster_version_0() {
     let none = Introduction { cluster_version: 0, ..introduction_of(1, 2) };
     let _ = Dialer::new(none, None, &mut hello);
     let mut acceptor = Acceptor::new(introduction_of(2, 1), None);
-    let heard = acceptor.receive(&hello, &members(&[1, 2, 3]), &mut Vec::new());
-    assert_eq!(heard, Err(Failure::Malformed(DecodeError::Invalid("cluster version"))));
+    let received = acceptor.receive(&hello, &members(&[1, 2, 3]), &mut Vec::new());
+    assert_eq!(received, Err(Failure::Malformed(DecodeError::Invalid("cluster version"))));
 }
 
 #[test]
@@ -183,7 +183,7 @@ fn the_bytes_are_those_of_the_specification() {
     assert_eq!(hello[12..], body);
 }
 
-/// What the releases before version 4 read and write.
+/// The encoding of the releases before version 4.
 #[test]
 fn version_3_keeps_its_bytes() {
     let mut hello = Vec::new();
@@ -211,7 +211,7 @@ fn version_3_keeps_its_bytes() {
 }
 
 #[test]
-fn each_difference_has_its_reason_and_both_sides_hear_it() {
+fn both_sides_report_the_reason_for_each_mismatch() {
     let good = || [introduction_of(1, 2), introduction_of(2, 1)];
     let change = |change: fn(&mut Introduction)| {
         let mut both = good();
@@ -264,7 +264,7 @@ fn lists_may_differ_while_they_change() {
     }
     let after = members(&[1, 2, 3, 4]).changed(&Change::Remove(NodeId(4))).unwrap();
     match meet(both(7), [None, None], &after) {
-        Outcome::Met { dialer, .. } => assert_eq!(dialer.from, NodeId(4), "for the caller to say"),
+        Outcome::Met { dialer, .. } => assert_eq!(dialer.from, NodeId(4), "the caller decides"),
         other => panic!("{other:?}"),
     }
 }
@@ -286,24 +286,24 @@ fn up_to_the_judgement() -> (Dialer, Acceptor, Introduction) {
 }
 
 #[test]
-fn a_judgement_is_proved_to_the_other_side_and_can_not_be_forged() {
+fn a_rejection_is_authenticated_and_cannot_be_forged() {
     let (mut dialer, mut acceptor, theirs) = up_to_the_judgement();
     let refusal = Rejection::amnesia(NodeId(1), theirs.from);
     let mut out = Vec::new();
     dialer.refuse(&refusal, &mut out);
-    let heard = acceptor.receive(&out, &members(&[1, 2, 3]), &mut Vec::new());
-    assert_eq!(heard, Err(Failure::Refused { refusal: refusal.clone(), is_authentic: true }));
+    let received = acceptor.receive(&out, &members(&[1, 2, 3]), &mut Vec::new());
+    assert_eq!(received, Err(Failure::Refused { refusal: refusal.clone(), is_authentic: true }));
 
     let (_, mut acceptor, _) = up_to_the_judgement();
-    let stranger = Transcript { secret: None, hello: Vec::new(), welcome: Vec::new() };
+    let forger = Transcript { secret: None, hello: Vec::new(), welcome: Vec::new() };
     let mut out = Vec::new();
-    stranger.put_refusal(&refusal, &mut out);
-    let heard = acceptor.receive(&out, &members(&[1, 2, 3]), &mut Vec::new());
-    assert_eq!(heard, Err(Failure::Refused { refusal, is_authentic: false }));
+    forger.put_refusal(&refusal, &mut out);
+    let received = acceptor.receive(&out, &members(&[1, 2, 3]), &mut Vec::new());
+    assert_eq!(received, Err(Failure::Refused { refusal, is_authentic: false }));
 }
 
 #[test]
-fn a_proof_of_another_handshake_is_worth_nothing() {
+fn a_proof_from_another_handshake_is_rejected() {
     let (mut dialer, _, _) = up_to_the_judgement();
     let mut proof = Vec::new();
     dialer.accept(&mut proof);
@@ -320,7 +320,7 @@ fn a_proof_of_another_handshake_is_worth_nothing() {
 }
 
 #[test]
-fn another_version_is_told_whatever_else_it_says() {
+fn a_version_mismatch_is_reported_before_other_errors() {
     let mut hello = Vec::new();
     let start = frame::begin(&mut hello, kind::HELLO, 0);
     hello.extend_from_slice(&[9, 0, b'?']);
@@ -337,7 +337,7 @@ fn another_version_is_told_whatever_else_it_says() {
 }
 
 #[test]
-fn a_sentence_of_a_peer_is_one_printable_line() {
+fn a_message_from_a_peer_is_one_printable_line() {
     let transcript = Transcript { secret: None, hello: Vec::new(), welcome: Vec::new() };
     let sentence = "a\nb\x1b[31m".to_owned();
     let mut out = Vec::new();
@@ -355,7 +355,7 @@ fn a_sentence_of_a_peer_is_one_printable_line() {
 }
 
 #[test]
-fn frames_out_of_turn_end_the_handshake() {
+fn frames_out_of_order_end_the_handshake() {
     let (mut dialer, mut acceptor, _) = up_to_the_judgement();
     let mut hello = Vec::new();
     let _ = Dialer::new(introduction_of(1, 2), None, &mut hello);
@@ -367,9 +367,9 @@ fn frames_out_of_turn_end_the_handshake() {
 }
 
 proptest::proptest! {
-    /// No bytes of a stranger stop a node, and none make it take the stranger for a member.
+    /// Arbitrary bytes neither crash a node nor authenticate their sender as a member.
     #[test]
-    fn no_stranger_passes(
+    fn arbitrary_bytes_never_authenticate(
         noise in proptest::collection::vec(proptest::num::u8::ANY, 0..200),
         kind in 0_u8..8,
         at in 0_usize..200,

@@ -169,7 +169,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         kind::PRE_VOTE_REQUEST => {
             let [candidate, last, last_term] = fields(body)?;
             let (last, last_term) = position(last, last_term, candidate)?;
-            Message::PreVoteRequest { term: office(candidate)?, last, last_term }
+            Message::PreVoteRequest { term: leader_term(candidate)?, last, last_term }
         }
         kind::PRE_VOTE_REPLY => {
             let [own] = fields(body)?;
@@ -178,7 +178,12 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         kind::VOTE_REQUEST => {
             let [candidate, last, last_term] = fields(body)?;
             let (last, last_term) = position(last, last_term, candidate)?;
-            Message::VoteRequest { term: office(candidate)?, last, last_term, is_transfer: flag }
+            Message::VoteRequest {
+                term: leader_term(candidate)?,
+                last,
+                last_term,
+                is_transfer: flag,
+            }
         }
         kind::VOTE_REPLY => {
             let [own] = fields(body)?;
@@ -197,7 +202,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::HEARTBEAT => {
             let [leader, commit, round] = fields(body)?;
-            Message::Heartbeat { term: office(leader)?, commit: index(commit)?, round }
+            Message::Heartbeat { term: leader_term(leader)?, commit: index(commit)?, round }
         }
         kind::ACK => {
             let [own, round, matched, durable] = fields(body)?;
@@ -213,7 +218,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::TIMEOUT_NOW => {
             let [leader] = fields(body)?;
-            Message::TimeoutNow { term: office(leader)? }
+            Message::TimeoutNow { term: leader_term(leader)? }
         }
         kind::READ_INDEX_REQUEST => {
             let [own, id] = fields(body)?;
@@ -221,7 +226,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::READ_INDEX_REPLY => {
             let [leader, id, read] = fields(body)?;
-            Message::ReadIndexReply { term: office(leader)?, id, index: index(read)? }
+            Message::ReadIndexReply { term: leader_term(leader)?, id, index: index(read)? }
         }
         kind::FORWARD => Message::Forward(Forward::decode(bytes)?),
         kind::FORWARD_REPORT => Message::ForwardReport(ForwardReport::decode(bytes)?),
@@ -238,7 +243,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::PUBLISH_REPLY => {
             let [leader, id, entry] = fields(body)?;
-            Message::PublishReply { term: office(leader)?, id, index: index(entry)? }
+            Message::PublishReply { term: leader_term(leader)?, id, index: index(entry)? }
         }
         kind::DURABLE_REQUEST => {
             let [own, id] = fields(body)?;
@@ -256,7 +261,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::STATE_HASH_REQUEST => {
             let [leader, at] = fields(body)?;
-            Message::StateHashRequest { term: office(leader)?, index: index(at)? }
+            Message::StateHashRequest { term: leader_term(leader)?, index: index(at)? }
         }
         kind::STATE_HASH_REPLY => {
             let [own, at, hash] = fields(body)?;
@@ -264,7 +269,7 @@ pub fn decode(bytes: &Bytes) -> Result<Frame, DecodeError> {
         }
         kind::STATE_DIFFERS => {
             let [leader, at, hash] = fields(body)?;
-            let (term, index) = (office(leader)?, index(at)?);
+            let (term, index) = (leader_term(leader)?, index(at)?);
             Message::StateDiffers { term, index, hash, is_majority: flag }
         }
         kind::DURABLE => {
@@ -281,7 +286,7 @@ fn decode_append(frame: &Bytes) -> Result<Append, DecodeError> {
         fields(frame.get(FRAME_HEAD_BYTES..APPEND_HEAD_BYTES).ok_or(DecodeError::Truncated)?)?;
     let (prev, prev_term) = position(prev, prev_term, leader)?;
     let mut append = Append {
-        term: office(leader)?,
+        term: leader_term(leader)?,
         prev,
         prev_term,
         commit: index(commit)?,
@@ -307,7 +312,7 @@ fn decode_chunk(frame: &Bytes) -> Result<SnapshotChunk, DecodeError> {
         return Err(DecodeError::Invalid("part of a snapshot"));
     }
     let (index, index_term) = position(covered, covered_term, leader)?;
-    let term = office(leader)?;
+    let term = leader_term(leader)?;
     Ok(SnapshotChunk { term, index, index_term, total_bytes, file, offset, bytes })
 }
 
@@ -366,7 +371,7 @@ fn term(number: u64) -> Result<Term, DecodeError> {
 
 /// Validates the term of a leader or candidate, which cannot be 0.
 #[inline]
-pub(super) fn office(number: u64) -> Result<Term, DecodeError> {
+pub(super) fn leader_term(number: u64) -> Result<Term, DecodeError> {
     if number > 0 { term(number) } else { Err(DecodeError::Invalid("term")) }
 }
 

@@ -25,7 +25,7 @@ fn batch(first: u64, count: usize, term: u64, prev_crc: u32) -> Batch {
     builder.seal(Term(term), LogTimeMs(first), prev_crc).unwrap()
 }
 
-/// `batches` batches of `count` entries behind `prev`.
+/// `batches` batches of `count` entries after `prev`.
 fn append(prev: u64, batches: usize, count: usize) -> Append {
     let mut append = Append {
         term: Term(9),
@@ -106,7 +106,7 @@ fn one_of_each() -> Vec<Message> {
 }
 
 #[test]
-fn every_message_survives_and_prints_as_a_line() {
+fn every_message_round_trips_and_prints_as_a_line() {
     let lines = [
         "PRE_VOTE_REQUEST term=5 candidate=2 last=12 last_term=4",
         "PRE_VOTE_REPLY term=5 from=2 granted=true",
@@ -176,7 +176,7 @@ fn batches_share_the_bytes_of_their_frame() {
 }
 
 #[test]
-fn a_part_of_a_snapshot_stands_within_it_or_is_refused() {
+fn a_part_outside_its_snapshot_is_rejected() {
     let refused = |change: fn(&mut SnapshotChunk)| {
         let mut chunk = chunk();
         change(&mut chunk);
@@ -255,7 +255,7 @@ fn numbers_that_no_node_reaches_are_refused() {
 }
 
 #[test]
-fn a_length_is_judged_before_anything_waits_for_it() {
+fn a_length_is_checked_before_the_body_arrives() {
     let mut heartbeat =
         encoded(&Message::Heartbeat { term: Term(5), commit: LogIndex(1), round: 3 }).to_vec();
     let length = u32::try_from(SMALL_FRAME_BYTES_MAX + 1).unwrap();
@@ -278,7 +278,7 @@ fn a_length_is_judged_before_anything_waits_for_it() {
 }
 
 #[test]
-fn no_flipped_bit_and_no_truncation_passes() {
+fn bit_flips_and_truncations_are_rejected() {
     for message in one_of_each() {
         let frame = encoded(&message);
         for bit in 0..frame.len() * 8 {
@@ -362,10 +362,10 @@ proptest! {
         prop_assert_eq!(read, expected);
     }
 
-    /// Whatever a peer sends under a good checksum: it is a message that encodes to the same
+    /// Any frame with a valid checksum is a message that encodes to the same
     /// bytes, or an error.
     #[test]
-    fn no_frame_is_too_strange(
+    fn arbitrary_frames_never_panic(
         message in any_message(),
         at in any::<proptest::sample::Index>(),
         byte in any::<u8>(),

@@ -1,4 +1,4 @@
-//! A walk against a copy of the cut: whatever happens between its slices, it hands out that.
+//! Checks that a walk yields the sessions as of the cut, despite writes between its slices.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ const BOUNDS: SessionBounds = SessionBounds { sessions: 12, slots: 60, idle_ms: 
 
 type Contents = BTreeMap<LogIndex, Session>;
 
-/// A table, what it was at the cut, and what a walk has handed out.
+/// A table, its state at the cut, and the output of a walk.
 struct Walked {
     sessions: Sessions,
     opened: Vec<LogIndex>,
@@ -153,7 +153,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn every_session_of_the_cut_is_handed_out_once_and_as_it_was(
+    fn a_walk_yields_every_session_once_as_of_the_cut(
         windows in proptest::collection::vec(1..=16u32, 0..12),
         steps in proptest::collection::vec(step(), 0..200),
     ) {
@@ -182,7 +182,7 @@ proptest! {
 }
 
 #[test]
-fn a_walk_that_is_given_up_leaves_nothing() {
+fn an_aborted_walk_leaves_nothing() {
     let mut walked = Walked::new(BOUNDS);
     (0..5).for_each(|_| walked.open(8));
     (0..40).for_each(|write| walked.write(write % 5, 1 + write as u64 / 5));
@@ -199,7 +199,7 @@ fn a_walk_that_is_given_up_leaves_nothing() {
 /// However large the windows are, and however many uses there are in front of a slow walk: no more
 /// is kept than the sessions were at the cut.
 #[test]
-fn what_is_kept_is_bounded_by_the_cut() {
+fn pre_images_are_bounded_by_the_cut() {
     let bounds = SessionBounds { sessions: 8, slots: 8 * 1000, idle_ms: 100 };
     let mut walked = Walked::new(bounds);
     (0..8).for_each(|_| walked.open(1000));
@@ -217,7 +217,7 @@ fn what_is_kept_is_bounded_by_the_cut() {
 
 /// The walk keeps only the outcomes that have left the window.
 #[test]
-fn what_is_kept_is_what_was_left_behind() {
+fn a_walk_keeps_only_the_displaced_state() {
     let bounds = SessionBounds { sessions: 2, slots: 2 * 1000, idle_ms: 100 };
     let mut walked = Walked::new(bounds);
     walked.open(1000);
@@ -234,7 +234,7 @@ fn what_is_kept_is_what_was_left_behind() {
 
 /// A session that reuses the slot of an ended one is not part of the snapshot.
 #[test]
-fn a_place_that_is_taken_again_is_not_handed_out() {
+fn a_walk_skips_a_reused_position() {
     let mut walked = Walked::new(SessionBounds { sessions: 2, ..BOUNDS });
     (0..2).for_each(|_| walked.open(4));
     walked.begin();

@@ -4,7 +4,7 @@ use super::*;
 
 /// Run under Miri for the unsafe parts.
 #[test]
-fn an_item_holds_what_it_was_given() {
+fn an_item_returns_its_key_value_and_fields() {
     let version = LogIndex(VERSION_END.0 - 1);
     for combination in 0..16 {
         let has = |bit: u32| combination & bit != 0;
@@ -30,7 +30,7 @@ fn an_item_holds_what_it_was_given() {
 
 /// Run under Miri, too.
 #[test]
-fn a_shared_item_stays_as_it_was_for_as_long_as_anybody_has_it() {
+fn a_shared_item_is_unchanged_while_it_is_referenced() {
     let (version, fields) = (LogIndex(5), Fields::plain(LogIndex(5)));
     let [old, new] = [1, 2].map(|byte| vec![byte; LARGE_VALUE_BYTES]);
     assert!(Item::new(version, &fields, b"k", &old[1..]).share().is_none());

@@ -182,7 +182,7 @@ mod tests {
     const LOCK: Option<Lock<'_>> = Some(Lock { db_index: 3, key: b"key", value: b"value" });
 
     #[test]
-    fn terms_survive_encoding_and_nothing_else_passes() {
+    fn terms_round_trip_and_invalid_bytes_are_rejected() {
         let old = Terms { ttl_ms: 1 << 60, token: LogIndex(9), ..Terms::default() };
         let new = Terms { paused_ms: 7, has_used_grace: true, user: Some(b"ada"), ..old };
         for terms in [old, new, Terms { user: None, ..new }] {

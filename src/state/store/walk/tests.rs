@@ -1,4 +1,4 @@
-//! A walk against a model: whatever happens between its slices, it hands out the state of the cut.
+//! Checks that a walk yields the items as of the cut, despite writes between its slices.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -34,7 +34,7 @@ static KEYS: LazyLock<Vec<Vec<u8>>> = LazyLock::new(|| {
 
 type Model = BTreeMap<Vec<u8>, (LogIndex, Vec<u8>)>;
 
-/// A store, what it should hold, and what a walk should hand out and has handed out.
+/// A store, its model, and the expected and actual output of a walk.
 struct Walked {
     store: Store,
     model: Model,
@@ -183,7 +183,7 @@ fn step() -> impl Strategy<Value = Step> {
 
 proptest! {
     #[test]
-    fn every_item_of_the_cut_is_handed_out_once_and_nothing_newer(
+    fn a_walk_yields_every_item_of_the_cut_once_and_nothing_newer(
         filled in 0..=FILLED.len() * KEYS_PER_BUCKET,
         steps in proptest::collection::vec(step(), 0..200),
     ) {
@@ -252,7 +252,7 @@ fn no_item_moves_unless_its_table_grows() {
 }
 
 #[test]
-fn growth_in_the_middle_hands_out_the_rest_first() {
+fn growing_the_current_bucket_saves_its_unvisited_items() {
     let keys = &KEYS[..KEYS_PER_BUCKET];
     let mut walked = Walked::new();
     let mut grown = 0;
@@ -271,7 +271,7 @@ fn growth_in_the_middle_hands_out_the_rest_first() {
 }
 
 #[test]
-fn an_empty_store_is_walked_in_no_items() {
+fn a_walk_of_an_empty_store_yields_no_items() {
     let mut walked = Walked::new();
     walked.begin();
     walked.slice(BUCKETS - 1, 1);
@@ -284,7 +284,7 @@ fn an_empty_store_is_walked_in_no_items() {
 }
 
 #[test]
-fn a_walk_that_is_given_up_leaves_nothing() {
+fn an_aborted_walk_leaves_nothing() {
     let mut walked = Walked::new();
     KEYS.iter().for_each(|key| walked.set(key, 30));
     let bytes = walked.store.bytes();
@@ -298,7 +298,7 @@ fn a_walk_that_is_given_up_leaves_nothing() {
 }
 
 #[test]
-fn strays_are_handed_out_in_pieces_that_are_all_counted() {
+fn strays_are_returned_in_pieces_that_are_all_counted() {
     let mut walked = Walked::new();
     let lengths = [10, 100_000, 100_000, 300_000, 10, 20, 40_000];
     let keys = || KEYS.iter().zip(lengths);
