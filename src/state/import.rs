@@ -14,6 +14,7 @@ use crate::State;
 use crate::store::{Item, Store};
 
 /// Returns whether expired keys are held at `time`, which is not before the store's log time.
+#[inline]
 pub fn is_holding(store: &Store, time: LogTimeMs) -> bool {
     let record =
         store.databases.has_items(SETTINGS).then(|| store.item(SETTINGS, IMPORT_RECORD)).flatten();

@@ -133,6 +133,7 @@ impl State {
 
     /// Returns the allocated bytes that count against `--memory-max`. The history has its own
     /// limit, so that an overwritten key does not count twice.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.store.bytes() + self.sessions.bytes() + self.replies.bytes()
@@ -223,6 +224,7 @@ impl State {
     }
 
     /// Returns a read-only view of a database.
+    #[inline]
     #[must_use]
     pub fn view(&self, database: u8) -> KeyspaceReader<'_> {
         let time = self.store.time().max(self.read_time);

@@ -24,6 +24,7 @@ impl Default for StateMetadata {
     }
 }
 
+#[inline]
 fn db_index(number: usize) -> u8 {
     u8::try_from(number).expect("below DATABASES")
 }
@@ -37,6 +38,7 @@ impl StateMetadata {
     }
 
     /// Returns the store index of a database. Internal databases map to themselves.
+    #[inline]
     #[must_use]
     pub fn db_index(&self, database: u8) -> u8 {
         self.places.get(usize::from(database)).copied().unwrap_or(database)
@@ -44,6 +46,7 @@ impl StateMetadata {
 
     /// Returns the client-visible number of the database at a store index, or `None` for an
     /// internal one.
+    #[inline]
     #[must_use]
     pub fn database_at(&self, db_index: u8) -> Option<u8> {
         (0..).zip(self.places).find_map(|(number, at)| (at == db_index).then_some(number))

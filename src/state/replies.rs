@@ -111,6 +111,7 @@ impl Replies {
     }
 
     /// Returns the approximate allocated bytes.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.short.bytes + self.long.bytes

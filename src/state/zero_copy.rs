@@ -53,6 +53,7 @@ impl RefCount {
     }
 
     /// Whether another reference exists.
+    #[inline]
     #[must_use]
     pub fn has_others(&self) -> bool {
         self.0.load(Acquire) > 0
@@ -84,6 +85,7 @@ impl SpliceState {
     }
 
     /// Whether the kernel may hold pages of the value.
+    #[inline]
     #[must_use]
     pub fn is_out(&self) -> bool {
         self.0.load(Relaxed) == LENT

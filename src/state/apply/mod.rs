@@ -175,6 +175,7 @@ struct Parts<'a> {
 }
 
 impl<'a> Parts<'a> {
+    #[inline]
     fn of(state: &'a mut State) -> (Memory<'a>, Parts<'a>) {
         let State { store, metadata, sessions, replies, history, scripts, args, reply, .. } = state;
         let State { ended, evicted, slice, further_keys, .. } = state;

@@ -60,6 +60,7 @@ struct Segment {
 }
 
 impl Segment {
+    #[inline]
     fn bytes(&self) -> usize {
         size_of::<Segment>() + self.batch.bytes().len() + self.notes.len()
     }
@@ -95,6 +96,7 @@ pub struct Position {
 
 impl Position {
     /// Returns the last entry delivered to the reader.
+    #[inline]
     #[must_use]
     pub fn delivered(&self) -> LogIndex {
         self.delivered
@@ -172,6 +174,7 @@ impl History {
     }
 
     /// Returns the enabled keyspace notifications.
+    #[inline]
     #[must_use]
     pub fn notices(&self) -> Notices {
         self.notices
@@ -191,6 +194,7 @@ impl History {
     }
 
     /// Bytes that it keeps in memory.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes + self.items.bytes + self.messages.bytes
@@ -222,6 +226,7 @@ impl History {
     }
 
     /// Pins the history from `position` on, until the next call.
+    #[inline]
     pub fn hold(&mut self, position: Option<&Position>) {
         self.held = position.map(|position| position.segment);
         self.messages.drop_before(position.map_or(LogIndex(u64::MAX), |at| at.delivered.next()));

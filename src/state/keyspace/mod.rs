@@ -54,6 +54,7 @@ pub struct KeyspaceWriter<'a> {
 
 impl<'a> KeyspaceWriter<'a> {
     /// Creates a writer for the entry at index `version`.
+    #[inline]
     pub fn new(
         store: &'a mut Store,
         metadata: &'a mut StateMetadata,

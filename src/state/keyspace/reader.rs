@@ -52,6 +52,7 @@ pub(super) fn hash_of(
 
 impl<'a> KeyspaceReader<'a> {
     /// Creates a view. [`Keyspace::time`] returns `time`.
+    #[inline]
     pub fn new(
         store: &'a Store,
         metadata: &'a StateMetadata,

@@ -248,6 +248,7 @@ impl Sessions {
     }
 
     /// Returns the number of sessions, including expired ones that are not removed yet.
+    #[inline]
     #[must_use]
     pub fn len(&self) -> usize {
         self.table.len()
@@ -260,6 +261,7 @@ impl Sessions {
     }
 
     /// Returns the allocated bytes, including the buffers of a snapshot walk.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.table.bytes()
@@ -298,6 +300,7 @@ impl Sessions {
     }
 
     /// Returns the session with this ID, which may have expired.
+    #[inline]
     #[must_use]
     pub fn get(&self, id: LogIndex) -> Option<&Session> {
         self.table.slot_of(id).map(|slot| self.table.at(slot))

@@ -36,11 +36,13 @@ impl Table {
         Table { slots: Vec::new(), free: Vec::new(), by_id }
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
     /// Returns the allocated bytes, excluding the outcomes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.slots.capacity() * size_of::<Option<(LogIndex, Session)>>()
             + self.free.capacity() * size_of::<Slot>()
@@ -64,6 +66,7 @@ impl Table {
     }
 
     /// Returns the contents of any slot before the [`end`](Table::end).
+    #[inline]
     pub fn get(&self, slot: Slot) -> Option<&(LogIndex, Session)> {
         self.slots[slot.0 as usize].as_ref()
     }

@@ -149,6 +149,7 @@ impl Census {
     }
 
     /// Returns the number of keys and leases in foreign slots.
+    #[inline]
     pub(super) fn leftovers(&self) -> u64 {
         self.databases.iter().map(|database| database.leftovers.items as u64).sum()
     }

@@ -109,6 +109,7 @@ impl IndexMut<u8> for Databases {
 impl Databases {
     /// Returns the size of the data. Unlike [`bytes`](Store::bytes), it follows from the applied
     /// entries alone, so it is the same on every node.
+    #[inline]
     #[must_use]
     pub fn data_bytes(&self) -> u64 {
         self.0.iter().map(|database| database.data_bytes).sum()

@@ -128,6 +128,7 @@ impl Deadlines {
     }
 
     /// Returns the earliest deadline.
+    #[inline]
     pub fn first(&self) -> Option<LogTimeMs> {
         self.entries.first().map(|(deadline, _)| *deadline)
     }
@@ -150,6 +151,7 @@ impl Deadlines {
     }
 
     /// Returns the approximate allocated bytes.
+    #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.entries.len() * ENTRY_BYTES
     }
@@ -222,6 +224,7 @@ impl<'a> Expiry<'a> {
     }
 
     /// Returns the earliest deadline of a key or a lease, unless that is known to be frozen.
+    #[inline]
     #[must_use]
     pub fn first_end(self) -> Option<LogTimeMs> {
         let (key, lease) =

@@ -70,6 +70,7 @@ impl FieldExpiry {
         self.entries.first().map(|entry| entry.0)
     }
 
+    #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.bytes
     }

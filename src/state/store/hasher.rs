@@ -28,6 +28,7 @@ pub struct KeyHash(pub(super) u64);
 
 impl KeyHash {
     /// Returns the hash as a number that clients cannot predict.
+    #[inline]
     #[must_use]
     pub fn as_number(self) -> u64 {
         self.0

@@ -210,6 +210,7 @@ impl Store {
 
     /// Returns the bytes allocated for items, tables, deadlines, indexes and snapshot pre-images,
     /// which count against `--memory-max`.
+    #[inline]
     #[must_use]
     pub fn bytes(&self) -> usize {
         let indexes = self.deadlines.bytes() + self.leases.bytes() + self.orders.bytes();

@@ -93,6 +93,7 @@ impl Orders {
     }
 
     /// Returns the approximate allocated bytes.
+    #[inline]
     pub(super) fn bytes(&self) -> usize {
         let sets = self.indexes.iter().map(|index| &index.keys).chain(&self.flushed);
         sets.map(KeySet::bytes).sum()

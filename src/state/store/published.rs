@@ -28,6 +28,7 @@ pub struct Queue {
 
 impl Queue {
     /// Whether no message is queued.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.messages.is_empty()
     }
@@ -75,6 +76,7 @@ impl Published {
     }
 
     /// Whether no message waits.
+    #[inline]
     pub fn is_empty(&self) -> bool {
         self.queue.is_empty()
     }

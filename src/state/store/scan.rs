@@ -172,6 +172,7 @@ impl<'a> DatabaseView<'a> {
     }
 
     /// Like [`count`](DatabaseView::count), but includes the expired keys that are not removed yet.
+    #[inline]
     #[must_use]
     pub fn count_with_expired(self) -> (usize, usize) {
         let Database { keys, deadlines, .. } = self.store.databases[self.index];

@@ -125,6 +125,7 @@ impl Slots {
     }
 
     /// Returns the additions to the record, which are empty if there is none.
+    #[inline]
     #[must_use]
     pub fn extension(&self) -> &Extension {
         static EMPTY: Extension = Extension {

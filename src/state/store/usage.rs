@@ -121,6 +121,7 @@ impl Usage {
     }
 
     /// Sets the time of the following uses. No key is idle for longer than since the first call.
+    #[inline]
     pub fn set_time(&mut self, now: LogTimeMs) {
         let Some(usage) = &mut self.counters else { return };
         if std::mem::replace(&mut usage.now, now) == LogTimeMs(0) {
@@ -129,6 +130,7 @@ impl Usage {
     }
 
     /// Takes the collected reads in the format of a report, if there are at least `count_min`.
+    #[inline]
     pub fn take_reads(&mut self, count_min: usize) -> Option<Vec<u8>> {
         let reads = self.counters.as_mut()?.reads.as_mut()?.get_mut();
         (reads.len() >= count_min * size_of::<u32>()).then(|| std::mem::take(reads))

@@ -118,6 +118,7 @@ impl Sessions {
 
 impl Walk {
     /// Returns the allocated bytes.
+    #[inline]
     pub fn bytes(&self) -> usize {
         self.used.allocation_size()
             + self.ended.capacity() * size_of::<Ended>()

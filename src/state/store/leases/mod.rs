@@ -152,6 +152,7 @@ impl Leases {
     }
 
     /// Returns the approximate memory use.
+    #[inline]
     pub(super) fn bytes(&self) -> usize {
         self.ids.len() * ID_BYTES + self.ends.bytes() + self.bytes
     }
@@ -163,6 +164,7 @@ impl Leases {
     }
 
     /// Whether there is a lease.
+    #[inline]
     #[must_use]
     pub fn has_any(&self) -> bool {
         !self.ends.is_empty()

@@ -110,6 +110,7 @@ impl Store {
     }
 
     /// Bytes held by strays until they are taken. Part of [`bytes`](Store::bytes).
+    #[inline]
     #[must_use]
     pub fn stray_bytes(&self) -> usize {
         self.walk.as_ref().map_or(0, |walk| walk.stray_bytes)
