@@ -15,7 +15,7 @@
 //!
 //! [`store::leases`]: crate::store::leases
 
-use kvorum_commands::keyspace::{Lease, LeaseOwner, Leases};
+use kvorum_commands::keyspace::{Lease, LeaseOwner};
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 

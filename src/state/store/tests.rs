@@ -37,7 +37,7 @@ proptest! {
         // Another table, filled in another order, has the same digest.
         let mut other = Store::new(8);
         model.iter().for_each(|(key, (version, value))| other.set(*version, key, value));
-        prop_assert_eq!(store.databases.digest(), other.digest());
+        prop_assert_eq!(store.databases.digest(), other.databases.digest());
         let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
         prop_assert_eq!(store.table.bytes, tables);
     }

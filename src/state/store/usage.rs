@@ -300,12 +300,12 @@ mod tests {
     #[test]
     fn a_report_holds_a_bounded_number_of_reads_and_no_writes() {
         let mut follower = store_of_1000_keys(Measure::Frequency, true);
-        assert_eq!(follower.take_reads(1), None);
+        assert_eq!(follower.usage.take_reads(1), None);
         (0..2 * REPORTED_READS_MAX).for_each(|_| read(&follower, 7));
-        let report = follower.take_reads(1).unwrap();
+        let report = follower.usage.take_reads(1).unwrap();
         assert_eq!(report.len(), 4 * REPORTED_READS_MAX);
         let leader = store_of_1000_keys(Measure::Frequency, false);
-        leader.note_reported_reads(&report);
+        leader.eviction().note_reported_reads(&report);
         assert!(idleness(&leader, 7) < 130);
     }
 }
