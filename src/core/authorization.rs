@@ -10,16 +10,17 @@
 //!   Meanwhile the shell [refuses](Node::refuse_reads) the reads that are no longer permitted.
 
 use kvorum_commands::acl::{DEFAULT, User};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{Envelope, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
+use kvorum_state::store::Store;
 
 use crate::node::Node;
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::pending::read_queue::OwnedRead;
+use crate::refusal::Refusal;
 use crate::shards::envelope_of;
-use kvorum_crash::inject_bug;
-use kvorum_state::store::Store;
 
 /// The first byte of an encoded principal. No command has this opcode.
 const MARKER: u8 = 0xff;
@@ -94,6 +95,8 @@ pub(crate) struct UserChanges {
     pub(crate) last: LogIndex,
     /// The [credentials](credentials_of) at the end of the last poll.
     pub(crate) reported: (u64, u64),
+    /// The fingerprint of the users when this leader last replicated.
+    pub(crate) announced: Option<u64>,
 }
 
 /// Returns the fingerprint of the users, and the version before which all secrets have ended.
@@ -125,6 +128,8 @@ pub(crate) fn last_user_change_in(batch: &Batch) -> Option<LogIndex> {
     batch.entries().filter(|(_, command)| changes_users(command)).last().map(|(index, _)| index)
 }
 
+const DENIED: Answer = Answer::Refused(Refusal::Denied);
+
 impl Node {
     /// Returns the fingerprint of the applied users.
     #[inline]
@@ -145,12 +150,14 @@ impl Node {
     #[must_use]
     pub fn awaits_user_change(&self) -> bool {
         inject_bug!(self, WritesPassUserChange, return false);
-        (self.user_changes.last > self.log.applied() || self.is_loading()) && self.raft.is_leader()
+        (self.user_changes.last > self.raft.log().applied() || self.is_loading())
+            && self.raft.is_leader()
     }
 
     /// Finds the user changes that earlier leaders have left in the log of a new one.
     pub(crate) fn find_user_changes(&mut self) {
-        let batches = self.log.batches_from(self.log.applied().next());
+        self.user_changes.announced = None;
+        let batches = self.raft.log().batches_from(self.raft.log().applied().next());
         self.user_changes.last = batches.filter_map(last_user_change_in).last().unwrap_or_default();
     }
 
@@ -221,9 +228,15 @@ impl Node {
         self.pending.queries.retain(&mut keep);
         self.pending.forwarding.retain_reads(keep);
     }
-}
 
-const DENIED: Answer = Answer::Refused(Refusal::Denied);
+    /// Lets all members apply a change of users at once, because each authorizes its own clients.
+    pub(crate) fn announce_users(&mut self) {
+        let users = self.users_print();
+        if self.user_changes.announced.replace(users).is_some_and(|former| former != users) {
+            self.raft.await_commit(None, self.raft.log().committed());
+        }
+    }
+}
 
 #[cfg(test)]
 mod tests {

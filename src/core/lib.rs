@@ -49,6 +49,7 @@ mod output;
 mod pending;
 mod raft;
 mod recovery;
+mod refusal;
 mod salvage;
 mod sampling;
 pub mod shards;
@@ -59,25 +60,20 @@ mod values;
 pub use authorization::{Authentication, Principal};
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
+pub use node::hash_check::Disagreement;
 pub use node::{
-    MemberProgress, Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, TransferError,
-    Violation, WriteOutcome, Writers,
+    Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, WriteOutcome, Writers,
 };
-pub use output::{
-    Answer, Fetch, Output, Record, Refusal, Reply, ReplyTo, SnapshotFetch, SnapshotPart, TimedWrite,
-};
+pub use output::{Answer, Output, Reply, ReplyTo, TimedWrite};
 pub use pending::eviction::Evict;
 pub use pending::replica_wait::Wait;
-pub use raft::capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
-pub use raft::clock::ClockJump;
-pub use raft::event::{ClusterEvent, EventKind, EventReason};
-pub use raft::hash_check::Disagreement;
-pub use raft::keepalive::Keepalive;
-pub use raft::log::{EntryId, LogEnd};
-pub use raft::member_changes::ChangeRefusal;
-pub use raft::quorum::{majority, reached_by};
-pub use raft::{Raft, RaftRole};
+pub use raft::{
+    ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
+    Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, Record,
+    SnapshotFetch, SnapshotPart, TransferError, Violation, majority, reached_by,
+};
 pub use recovery::{Recovery, ReplayError};
+pub use refusal::Refusal;
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;
 pub use shards::{Lane, StepRequest};

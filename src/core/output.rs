@@ -2,19 +2,16 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-
-use crate::raft::log::LogEnd;
-use crate::shards::StepRequest;
-use crate::values::{Values, value_response};
 use kvorum_commands::{CommandNumber, SlowCommand};
 use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
-use kvorum_protocol::{
-    Batch, Copies, ErrorCode, LogIndex, Lsn, MemberList, NodeId, Response, Term, ValueList,
-};
+use kvorum_protocol::{Copies, LogIndex, Lsn, MemberList, NodeId, Response, ValueList};
 use kvorum_state::outcome::{Applied, Outcome};
 use kvorum_state::shards::Route;
+
+use crate::raft::{Fetch, Ready, Record, SnapshotFetch};
+use crate::refusal::Refusal;
+use crate::shards::StepRequest;
+use crate::values::{Values, value_response};
 
 /// The actions that the shell must perform after a turn. **All of them may be performed immediately
 /// and in any order**, except that records are written in `Lsn` order. The core holds back anything
@@ -54,81 +51,6 @@ pub struct TimedWrite {
     pub sender: Option<ReplyTo>,
     /// Its arguments, if it was slow.
     pub slow: Option<SlowCommand>,
-}
-
-/// One record of a node's own log.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Record {
-    /// Entries of the replicated log.
-    Batch(Batch),
-    /// The current term, and the candidate that got this node's vote in it (Raft paper, figure 2).
-    TermVote {
-        /// The term.
-        term: Term,
-        /// The candidate voted for, if any.
-        voted_for: Option<NodeId>,
-    },
-    /// Truncates the replicated log, so that another leader's entries can replace its tail. Logs
-    /// are only truncated between batches. The record stores the complete new end, so a reader need
-    /// not remember where earlier batches ended.
-    Truncate {
-        /// The end of the last batch that is kept.
-        end: LogEnd,
-    },
-    /// A durable snapshot replaces the whole log. Entries before this record are obsolete, and the
-    /// next batch follows `end`.
-    Install {
-        /// The last batch that the snapshot covers.
-        end: LogEnd,
-    },
-}
-
-/// A request to read entries from disk for a lagging member. The shell responds with one call of
-/// [`Node::fetched`](super::Node::fetched). Each member has at most one fetch outstanding.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fetch {
-    /// The member that needs the entries.
-    pub member: NodeId,
-    /// The fetch starts with the batch that contains this entry, which is committed.
-    pub from: LogIndex,
-    /// The fetch stops before the batch that contains this entry.
-    pub end: LogIndex,
-    /// Size limit in bytes. At least one batch is returned regardless.
-    pub bytes_max: usize,
-    /// The first index of each term in the range, ascending, starting with the term of `from`. It
-    /// identifies truncated batches that remain in a log file: those have a different term at their
-    /// index.
-    pub terms: Vec<(LogIndex, Term)>,
-}
-
-/// A request to read a snapshot chunk for a member that needs compacted entries. The shell responds
-/// with one call of [`Node::snapshot_fetched`](super::Node::snapshot_fetched). Each member has at
-/// most one such fetch outstanding.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SnapshotFetch {
-    /// The member that needs the chunk.
-    pub member: NodeId,
-    /// The last index of the requested snapshot, or `None` for the newest snapshot.
-    pub index: Option<LogIndex>,
-    /// File offset of the chunk.
-    pub offset: u64,
-}
-
-/// The result of a [`SnapshotFetch`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SnapshotPart {
-    /// The last entry that the snapshot covers.
-    pub index: LogIndex,
-    /// Its term.
-    pub index_term: Term,
-    /// Length of the whole file.
-    pub total_bytes: u64,
-    /// Distinguishes the file from others with the same index and length.
-    pub file: u64,
-    /// File offset of `bytes`.
-    pub offset: u64,
-    /// The part; never empty.
-    pub bytes: Bytes,
 }
 
 /// The destination of a reply. Opaque to the core; the connection may close before the reply is
@@ -230,60 +152,6 @@ pub enum Answer {
     Refused(Refusal),
 }
 
-/// The reason why the core rejected or abandoned a request.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// No leader is known; not applied.
-    NoLeader,
-    /// Another node is the leader; not applied here.
-    NotLeader {
-        /// The leader.
-        leader: NodeId,
-    },
-    /// Leadership was lost before the write reached its quorum; it may still be applied.
-    LeaderChanged,
-    /// The write timed out waiting for its quorum; it may still be applied.
-    QuorumTimeout,
-    /// The read timed out waiting for its quorum.
-    ReadTimeout,
-    /// The requested quorum exceeds the number of voters.
-    QuorumTooLarge {
-        /// How many voters there are.
-        voters: u8,
-    },
-    /// `--memory-max` is reached; not applied.
-    MemoryLimit,
-    /// The log's disk is full; not applied.
-    DiskFull,
-    /// The node has had too much in flight for too long; not applied.
-    Busy,
-    /// The write's session has expired or is unknown; this attempt is not applied.
-    SessionExpired,
-    /// The sequence number is below the session's window; this attempt is not applied.
-    SequenceTooOld,
-    /// The reply of a GET_MANY exceeds the size limit.
-    ReplyTooLarge,
-    /// The key of a GET or STRLEN holds a collection.
-    WrongType,
-    /// A member may run a release that does not know the command; not applied.
-    OldMembers,
-    /// One request is larger than any batch may be; not applied.
-    RequestTooLarge,
-    /// A requested snapshot could not be written.
-    SnapshotFailed,
-    /// Another group of a sharded store owns a key; not applied.
-    Moved {
-        /// The key's slot.
-        slot: u16,
-    },
-    /// This group does not allow the request, for this reason; not applied.
-    Sharded(&'static str),
-    /// The user was changed after the request was authorized; not applied.
-    Denied,
-    /// An import follows a Redis; not applied.
-    ReadOnly,
-}
-
 impl Answer {
     /// Returns the answer for the client. A command's `reply` is appended to `values`.
     #[must_use]
@@ -307,93 +175,6 @@ impl Answer {
             Applied::Moved(slot) => Answer::Refused(Refusal::Moved { slot }),
             Applied::SequenceTooOld => Answer::Refused(Refusal::SequenceTooOld),
         }
-    }
-}
-
-impl Refusal {
-    /// Returns the refusal for a request that cannot wait, unless it is served.
-    pub(crate) fn of_route(route: Route) -> Option<Refusal> {
-        match route {
-            Route::Serve => None,
-            Route::Fenced => Some(Refusal::Busy),
-            Route::Awaited(slot) | Route::Moved(slot) => Some(Refusal::Moved { slot }),
-            Route::Refuse(cause) => Some(Refusal::Sharded(cause)),
-        }
-    }
-
-    /// The code that every protocol reports.
-    #[must_use]
-    pub fn code(self) -> ErrorCode {
-        match self {
-            Refusal::NoLeader | Refusal::NotLeader { .. } => ErrorCode::NoLeader,
-            Refusal::LeaderChanged => ErrorCode::LeaderChanged,
-            Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
-            Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
-            Refusal::OldMembers | Refusal::WrongType | Refusal::ReadOnly => ErrorCode::BadRequest,
-            Refusal::Denied => ErrorCode::Denied,
-            Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
-            Refusal::SessionExpired => ErrorCode::SessionExpired,
-            Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
-            Refusal::MemoryLimit => ErrorCode::MemoryLimit,
-            Refusal::DiskFull => ErrorCode::DiskFull,
-            Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
-        }
-    }
-
-    /// Returns the human-readable error message.
-    #[must_use]
-    pub fn message(self) -> &'static str {
-        match self {
-            Refusal::NoLeader => "no leader is known, not applied; try again soon",
-            Refusal::NotLeader { .. } => "this node is not the leader, not applied",
-            Refusal::LeaderChanged => {
-                "the leader changed before the reply; the write may still be applied"
-            }
-            Refusal::QuorumTimeout => {
-                "the write did not reach its quorum in time; it may still be applied"
-            }
-            Refusal::ReadTimeout => "the read did not reach its quorum in time",
-            Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
-            Refusal::MemoryLimit => {
-                "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
-            }
-            Refusal::DiskFull => {
-                "the log's disk is full, not applied; reads still work; free space and try again"
-            }
-            Refusal::Busy => "too many writes are pending, not applied; try again later",
-            Refusal::SessionExpired => {
-                "the session has expired or is unknown; this attempt of the write is not applied"
-            }
-            Refusal::SequenceTooOld => {
-                "the sequence number is below the session's window; this attempt is not applied"
-            }
-            Refusal::OldMembers => {
-                "not all members are known to run a release that has this command, not applied"
-            }
-            Refusal::WrongType => WRONG_TYPE,
-            Refusal::ReadOnly => IMPORTING,
-            Refusal::Moved { .. } => "another group of the store owns the key, not applied",
-            Refusal::Sharded(cause) => cause,
-            Refusal::Denied => {
-                "this user was changed or deleted, and may not run the command any more"
-            }
-            Refusal::ReplyTooLarge => "the values together are too large for one reply",
-            Refusal::RequestTooLarge => "the request is too large for one log entry",
-            Refusal::SnapshotFailed => {
-                "no snapshot was written; see the node's log for the cause, and try again later"
-            }
-        }
-    }
-
-    /// Returns the error response. `members` provides the leader's address for redirects.
-    #[must_use]
-    pub fn response(self, members: &MemberList) -> Response<'_> {
-        if let Refusal::NotLeader { leader } = self
-            && let Some(leader) = members.get(leader)
-        {
-            return Response::NotLeader { leader: &leader.client };
-        }
-        Response::Error { code: self.code(), message: self.message() }
     }
 }
 
@@ -441,10 +222,62 @@ impl Output {
             Answer::Refused(refusal) => refusal.response(members),
         }
     }
+
+    /// Takes Raft's output, except for the records.
+    pub(crate) fn take_peer_output(&mut self, ready: &mut Ready) {
+        self.messages.append(&mut ready.messages);
+        self.fetches.append(&mut ready.fetches);
+        self.snapshot_fetches.append(&mut ready.snapshot_fetches);
+        self.snapshot_parts.append(&mut ready.snapshot_chunks);
+    }
+}
+
+impl Refusal {
+    /// Returns the refusal for a request that cannot wait, unless it is served.
+    pub(crate) fn of_route(route: Route) -> Option<Refusal> {
+        match route {
+            Route::Serve => None,
+            Route::Fenced => Some(Refusal::Busy),
+            Route::Awaited(slot) | Route::Moved(slot) => Some(Refusal::Moved { slot }),
+            Route::Refuse(cause) => Some(Refusal::Sharded(cause)),
+        }
+    }
+}
+
+/// The replies that arise between two polls.
+#[derive(Default)]
+pub(crate) struct Replies {
+    replies: Vec<Reply>,
+    /// The bytes that `replies` refer to.
+    pub(crate) values: Values,
+}
+
+impl Replies {
+    /// Queues a reply to a client.
+    pub(crate) fn reply(&mut self, to: ReplyTo, answer: Answer) {
+        self.replies.push(Reply { to, answer });
+    }
+
+    /// Queues an error reply to a client.
+    pub(crate) fn refuse(&mut self, to: ReplyTo, refusal: Refusal) {
+        self.reply(to, Answer::Refused(refusal));
+    }
+
+    /// Moves the replies to `out`.
+    #[inline]
+    pub(crate) fn drain_replies(&mut self, out: &mut Output) {
+        if !self.replies.is_empty() {
+            let moved = out.values.append(&mut self.values);
+            let replies = self.replies.drain(..);
+            out.replies.extend(replies.map(|it| Reply { answer: moved(it.answer), ..it }));
+        }
+    }
 }
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::ErrorCode;
+
     use super::*;
 
     #[test]

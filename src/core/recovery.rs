@@ -6,20 +6,18 @@ use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use kvorum_crash as crash;
-use kvorum_crash::Suspect;
+use kvorum_crash::{Suspect, inject_bug};
 use kvorum_protocol::{
     Batch, BatchHeader, DecodeError, LogIndex, Lsn, Member, MemberList, NodeId, Op, Term, batch,
 };
-
-use crate::authorization::last_user_change_in;
-use crate::raft::log::{EntryId, LogEnd, LogStart};
-use crate::raft::terms::Terms;
-use crate::snapshot::SnapshotHead;
-use kvorum_crash::inject_bug;
 use kvorum_state::State;
 use kvorum_state::apply::{apply, for_each_entry};
 use kvorum_state::sessions::SessionBounds;
 use kvorum_state::store::HashSecret;
+
+use crate::authorization::last_user_change_in;
+use crate::raft::{EntryId, LogEnd, LogStart, Terms};
+use crate::snapshot::SnapshotHead;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are
 /// consistent with each other.

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::{LogIndex, MemberList};
-
-use super::recovery::Recovery;
-use crate::snapshot::SnapshotHead;
 use kvorum_state::State;
+
+use crate::recovery::Recovery;
+use crate::snapshot::SnapshotHead;
 
 /// The state salvaged from one node.
 pub struct SalvagedState {

@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use super::time::Instant;
+use crate::time::Instant;
 
 /// Maximum number of operations between two samples; the mean is half of it. Timing an operation
 /// costs about as much as executing it.

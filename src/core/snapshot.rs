@@ -13,11 +13,10 @@
 //! All numbers are little-endian. `terms` is the number of terms.
 
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs, MemberList, Term};
-
-use crate::raft::log::LogEnd;
-use crate::raft::terms::Terms;
 use kvorum_state::metadata::StateMetadata;
 use kvorum_state::store::VERSION_END;
+
+use crate::raft::{LogEnd, Terms};
 
 const FIXED_BYTES: usize = 64;
 const TERM_BYTES: usize = 16;

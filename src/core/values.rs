@@ -3,9 +3,9 @@
 use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{LogIndex, Response};
+use kvorum_state::store::{Item, SharedItem};
 
 use crate::output::Answer;
-use kvorum_state::store::{Item, SharedItem};
 
 /// The values that [`Answer`]s refer to.
 #[derive(Debug, Default)]

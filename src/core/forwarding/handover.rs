@@ -3,17 +3,18 @@
 //! Its writes count as sent in its term. Their indexes identify them, so a leader needs to keep
 //! nothing but its log for this.
 
-use kvorum_protocol::{Batch, LogIndex};
+use kvorum_crash::inject_bug;
+use kvorum_protocol::{Batch, LogIndex, Term};
 
 use super::reads::HeldRead;
 use crate::authorization::Principal;
+use crate::forwarding::leader::Origins;
 use crate::node::Node;
-use crate::output::{Refusal, ReplyTo};
+use crate::output::ReplyTo;
 use crate::pending::read_queue::OwnedRead;
-use crate::pending::read_rounds::Rounds;
 use crate::pending::write_queue::PendingWrite;
+use crate::refusal::Refusal;
 use crate::time::Instant;
-use kvorum_crash::inject_bug;
 
 /// A read that a leader has not confirmed.
 #[derive(Debug)]
@@ -27,12 +28,19 @@ pub(crate) struct UnansweredRead {
 
 impl Node {
     /// Holds the requests of forwarding connections, and fails the others, because another leader
-    /// may replace their entries. `open` is the batch that was not sealed.
-    pub(crate) fn hand_over_requests(&mut self, rounds: Rounds, open: Option<Batch>) {
+    /// may replace their entries. `open` is the batch of `term` that was not sealed.
+    pub(crate) fn hand_over_requests(&mut self, term: Term, open: Option<Batch>) {
+        self.pending.origins = Origins::default();
+        let rounds = std::mem::take(&mut self.pending.rounds);
+        inject_bug!(
+            self,
+            ReadsSurviveLeadership,
+            rounds = std::mem::replace(&mut self.kept_rounds, rounds)
+        );
         let first_number = self.pending.forwarding.writes.next_number();
-        let indexes = self.hand_over_writes(open);
+        let indexes = self.hand_over_writes(term, open);
         let number_from = |index| first_number + indexes.partition_point(|it| *it < index) as u64;
-        let mut reads = rounds.end(self.log.applied(), &mut self.outbox);
+        let mut reads = rounds.end(self.raft.log().applied(), &mut self.outbox);
         self.pending.reads.end_leadership(&mut reads, &mut self.outbox);
         reads.sort_by_key(|read| read.arrival);
         for UnansweredRead { to, read, deadline, arrival } in reads {
@@ -41,13 +49,13 @@ impl Node {
             self.pending.forwarding.reads.push(held, false);
             self.pending.forwarding.timeouts.note(deadline);
         }
-        let (committed, outbox) = (self.log.committed(), &mut self.outbox);
+        let (committed, outbox) = (self.raft.log().committed(), &mut self.outbox);
         let number_at = |index| indexes.binary_search(&index).ok().map(|_| number_from(index));
         self.pending.waits.end_leadership(committed, number_at, outbox);
     }
 
     /// Returns the indexes of the writes that now wait to be applied or sent again.
-    fn hand_over_writes(&mut self, open: Option<Batch>) -> Vec<LogIndex> {
+    fn hand_over_writes(&mut self, term: Term, open: Option<Batch>) -> Vec<LogIndex> {
         inject_bug!(self, WaitersSurviveLeadership, return Vec::new());
         let mut unapplied: Vec<PendingWrite> = Vec::new();
         for write in self.pending.writes.drain().collect::<Vec<_>>() {
@@ -65,8 +73,8 @@ impl Node {
         unapplied.sort_unstable_by_key(|write| write.index);
         // The log has no user names. It has no unapplied user change before a client's write
         // either, so these are the users that have permitted all the writes.
-        let (term, principal) = (self.raft.term(), Some(Principal::unknown(self.users_print())));
-        let batches = self.log.batches_from(self.log.applied().next()).chain(&open);
+        let principal = Some(Principal::unknown(self.users_print()));
+        let batches = self.raft.log().batches_from(self.raft.log().applied().next()).chain(&open);
         let mut entries = batches.flat_map(Batch::entries);
         let forwarding = &mut self.pending.forwarding;
         for write in &unapplied {

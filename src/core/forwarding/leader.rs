@@ -3,17 +3,17 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
 use crate::authorization::Principal;
 use crate::node::Node;
-use crate::output::Refusal;
 use crate::raft::RaftRole;
+use crate::refusal::Refusal;
 use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED};
 use crate::time::Now;
-use kvorum_crash::inject_bug;
 
 /// The reasons that a report can give, by their codes.
 const REFUSALS: [Refusal; 9] = [
@@ -71,17 +71,31 @@ impl Origins {
     }
 }
 
+/// Whether a command is one that a client could have sent to this node.
+fn is_valid(command: &Command<'_>) -> bool {
+    let is_of_client = match command.op {
+        Op::Set { .. } | Op::Delete { .. } | Op::SetMany(_) | Op::DeleteMany(_) => true,
+        Op::Call(_) | Op::Transaction(_) => true,
+        Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => false,
+        Op::Membership(_) | Op::Raise { .. } => false,
+    };
+    // A request of the etcd keyspace is checked where it is applied.
+    let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
+    is_of_client && command.fits_in_entry() && (is_etcd || command.check(&Limits::MAX).is_ok())
+}
+
 impl Node {
     /// Takes a member's writes, or answers its probe.
     pub(crate) fn on_forward(&mut self, now: &Now, from: NodeId, forward: Forward) {
         let Forward { origin: id, first, commands, .. } = forward;
-        let RaftRole::Leader { first_index } = self.raft.role() else { return };
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        let queued_bytes_max = leading.members.len() * FORWARDING_BYTES_SOFT;
-        let Some(member) = leading.member_mut(from) else { return };
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return };
+        let queued_bytes_max = self.raft.progress().count() * FORWARDING_BYTES_SOFT;
+        if !self.raft.progress().any(|member| member.id == from) {
+            return;
+        }
         // The member may wait for the first entry of this term, to learn which writes to resend.
-        member.awaited = member.awaited.max(first_index);
-        let Origins { by_id, queued_bytes, .. } = &mut leading.origins;
+        self.raft.await_commit(Some(from), first_index);
+        let Origins { by_id, queued_bytes, .. } = &mut self.pending.origins;
         let origin = by_id.entry(id).or_insert_with(|| Origin {
             member: from,
             processed: 0,
@@ -107,7 +121,7 @@ impl Node {
         self.update_read_time(now);
         if is_large {
             // Checking it takes long, and the server can send keepalives only during a tick.
-            self.pending.forwarding.retry_at = self.now;
+            self.pending.forwarding.retry_at = self.raft.now();
         } else {
             self.append_queued_writes(now);
         }
@@ -117,11 +131,10 @@ impl Node {
     pub(super) fn append_forwarded_writes(&mut self, now: &Now) {
         // A read that precedes one of these writes is executed right before its entry, and must
         // not see an expired key there.
-        if self.is_transferring() || self.time_for_any().is_none() {
+        if self.raft.is_transferring() || self.time_for_any().is_none() {
             return;
         }
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        let mut origins = std::mem::take(&mut leading.origins);
+        let mut origins = std::mem::take(&mut self.pending.origins);
         let mut refused = Vec::new();
         let first = origins.by_id.keys().take_while(|id| Some(**id) <= origins.last_change).count();
         let mut in_turn: Vec<_> = origins.by_id.iter_mut().collect();
@@ -136,7 +149,7 @@ impl Node {
                     Err(refusal) => {
                         if refusal == Refusal::Denied {
                             // The member must have the new users when it answers its client.
-                            origin.last_index = origin.last_index.max(self.log.applied());
+                            origin.last_index = origin.last_index.max(self.raft.log().applied());
                         }
                         let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
                         let (code, is_first) =
@@ -153,12 +166,9 @@ impl Node {
             if self.last_user_change() != last_change {
                 origins.last_change = Some(id);
             }
-            let leading = self.leading.as_mut().expect("this node is the leader");
-            if let Some(member) = leading.member_mut(origin.member) {
-                member.awaited = member.awaited.max(origin.last_index);
-            }
+            self.raft.await_commit(Some(origin.member), origin.last_index);
         }
-        self.leading.as_mut().expect("this node is the leader").origins = origins;
+        self.pending.origins = origins;
         refused.into_iter().for_each(|id| self.report_to(id, None));
     }
 
@@ -177,25 +187,11 @@ impl Node {
     }
 
     fn report_to(&mut self, origin: u64, resend_from: Option<u64>) {
-        let leading = self.leading.as_ref().expect("this node is the leader");
         let &Origin { member, processed, last_index, refusal, .. } =
-            &leading.origins.by_id[&origin];
+            &self.pending.origins.by_id[&origin];
         let (term, durable) = (self.raft.term(), self.durable_on_members());
         let report =
             ForwardReport { term, origin, resend_from, processed, last_index, refusal, durable };
-        self.send(member, Message::ForwardReport(report));
+        self.raft.send(member, Message::ForwardReport(report));
     }
-}
-
-/// Whether a command is one that a client could have sent to this node.
-fn is_valid(command: &Command<'_>) -> bool {
-    let is_of_client = match command.op {
-        Op::Set { .. } | Op::Delete { .. } | Op::SetMany(_) | Op::DeleteMany(_) => true,
-        Op::Call(_) | Op::Transaction(_) => true,
-        Op::Noop | Op::OpenSession { .. } | Op::Remove(_) => false,
-        Op::Membership(_) | Op::Raise { .. } => false,
-    };
-    // A request of the etcd keyspace is checked where it is applied.
-    let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
-    is_of_client && command.fits_in_entry() && (is_etcd || command.check(&Limits::MAX).is_ok())
 }

@@ -39,19 +39,21 @@ use std::time::Duration;
 
 use kvorum_protocol::SessionSequence;
 use kvorum_protocol::cluster_version::FORWARDING;
+use kvorum_protocol::peer::ForwardReport;
 
-use crate::node::{Node, Outbox};
-use crate::output::{Output, Refusal, ReplyTo};
+use crate::forwarding::reads::Reads;
+use crate::forwarding::replication::Replication;
+use crate::forwarding::writes::Writes;
+use crate::node::Node;
+use crate::output::{Output, Replies, ReplyTo};
 use crate::pending::read_queue::{OwnedRead, TimeoutScan};
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
 
 pub(crate) use handover::UnansweredRead;
 pub(crate) use leader::Origins;
-use reads::Reads;
 pub(crate) use reads::empty_read;
-use replication::Replication;
 pub(crate) use writes::Match;
-use writes::Writes;
 
 /// The interval at which a leader retries writes for which it has no capacity.
 const ADMISSION_RETRY: Duration = Duration::from_millis(2);
@@ -64,6 +66,8 @@ pub(crate) struct Forwarding {
     reads: Reads,
     replication: Replication,
     timeouts: TimeoutScan,
+    /// The leader's latest report on the writes of this term.
+    pub(crate) report: Option<ForwardReport>,
     /// The earliest time at which a leader appends further queued writes.
     retry_at: Instant,
 }
@@ -77,6 +81,7 @@ impl Forwarding {
             reads: Reads::default(),
             replication: Replication::default(),
             timeouts: TimeoutScan::default(),
+            report: None,
             retry_at: Instant::default(),
         }
     }
@@ -105,7 +110,7 @@ impl Forwarding {
 
     /// Fails the requests whose deadline has passed.
     #[inline]
-    pub(crate) fn time_out(&mut self, now: Instant, outbox: &mut Outbox) {
+    pub(crate) fn time_out(&mut self, now: Instant, outbox: &mut Replies) {
         if self.deadline() > now {
             return;
         }
@@ -120,7 +125,9 @@ impl Node {
     /// Whether this node may hold requests until it has a leader.
     #[inline]
     pub(crate) fn may_hold_requests(&self) -> bool {
-        !self.is_alone() && !self.raft.is_retired() && self.members().get(self.config.id).is_some()
+        !self.raft.membership().is_alone()
+            && !self.raft.election().is_retired()
+            && self.members().get(self.config.id).is_some()
     }
 
     /// Whether this node forwards writes while it is not the leader. It does unless a member is
@@ -163,7 +170,7 @@ impl Node {
             self.append_own_writes(now);
             self.append_forwarded_writes(now);
             let delay = if self.has_queued_writes() { ADMISSION_RETRY } else { Duration::ZERO };
-            self.pending.forwarding.retry_at = self.now.after(delay);
+            self.pending.forwarding.retry_at = self.raft.now().after(delay);
         }
     }
 
@@ -171,10 +178,9 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn has_queued_writes(&self) -> bool {
-        self.leading.as_ref().is_some_and(|leading| {
-            leading.origins.has_queued()
-                || self.pending.forwarding.writes.may_send(self.raft.term())
-        })
+        self.raft.is_leader()
+            && (self.pending.origins.has_queued()
+                || self.pending.forwarding.writes.may_send(self.raft.term()))
     }
 
     /// Returns when the next tick or poll has writes to append or a probe to send.
@@ -206,7 +212,7 @@ impl Node {
 
     /// Fails all requests, because this node will not apply their entries.
     pub(crate) fn fail_forwarded(&mut self) {
-        let (refusal, all) = (self.not_leader(), Instant::NEVER);
+        let (refusal, all) = (self.raft.election().not_leader(), Instant::NEVER);
         let Forwarding { writes, reads, replication, .. } = &mut self.pending.forwarding;
         writes.fail_until(all, Refusal::LeaderChanged, &mut self.outbox);
         reads.fail_until(all, refusal, &mut self.outbox);

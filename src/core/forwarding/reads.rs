@@ -12,15 +12,16 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
 
-use crate::node::{Node, Options, Outbox, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::node::{Node, Options, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
+use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::pending::lookup::{look_up_into, value_bytes};
 use crate::pending::read_queue::OwnedRead;
 use crate::pending::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
 
 /// The connection under which barriers are answered. The shell never sees it.
 const BARRIERS: u64 = u64::MAX - 8;
@@ -99,7 +100,7 @@ impl Reads {
         &mut self,
         time: Instant,
         refusal: Refusal,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
     ) -> Instant {
         let mut earliest = Instant::NEVER;
         self.retain(|read| {
@@ -127,6 +128,16 @@ impl Reads {
             !queue.is_empty()
         });
     }
+}
+
+/// Returns the read that a barrier executes.
+pub(crate) fn empty_read() -> Read<'static> {
+    Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
+}
+
+#[expect(clippy::cast_possible_truncation, reason = "far fewer barriers are in flight")]
+fn low_bits(number: u64) -> u32 {
+    number as u32
 }
 
 impl Node {
@@ -169,7 +180,7 @@ impl Node {
     /// Limits the index of a connection's last write to the log, from which it may be truncated.
     #[inline]
     pub(crate) fn last_entry_up_to(&self, index: LogIndex) -> LogIndex {
-        index.min(LogIndex(self.log.next_index().0 - 1))
+        index.min(LogIndex(self.raft.log().next_index().0 - 1))
     }
 
     /// Returns the read quorum of barriers, which are never local.
@@ -190,7 +201,7 @@ impl Node {
         let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
         let to = ReplyTo::new(BARRIERS, low_bits(number));
         let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let now = Now { monotonic: self.now, ..Now::default() };
+        let now = Now { monotonic: self.raft.now(), ..Now::default() };
         let outcome = self.defer(&now, &asker, &empty_read());
         let reads = &mut self.pending.forwarding.reads;
         match outcome {
@@ -262,14 +273,4 @@ impl Node {
         }
         false
     }
-}
-
-/// Returns the read that a barrier executes.
-pub(crate) fn empty_read() -> Read<'static> {
-    Read::Exists(KeyList::decode(&[0; 4]).expect("an empty list"))
-}
-
-#[expect(clippy::cast_possible_truncation, reason = "far fewer barriers are in flight")]
-fn low_bits(number: u64) -> u32 {
-    number as u32
 }

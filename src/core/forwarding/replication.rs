@@ -6,10 +6,11 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Forward, Message};
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::node::{Node, Outbox};
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::node::Node;
+use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::pending::write_queue::ALL_VOTERS;
-use crate::raft::quorum::reached_by;
+use crate::raft::reached_by;
+use crate::refusal::Refusal;
 use crate::time::Instant;
 
 /// The first interval between polls. It doubles up to the heartbeat interval.
@@ -41,7 +42,7 @@ impl Replication {
         &mut self,
         time: Instant,
         refusal: Refusal,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
     ) -> Instant {
         let late = self.writes.extract_if(.., |write| write.deadline <= time);
         late.for_each(|write| outbox.refuse(write.to, refusal));
@@ -53,11 +54,11 @@ impl Node {
     /// Returns the last durable index of each member, as far as this node knows it. The entries
     /// are those of the current leader's log.
     pub(crate) fn durable_on_members(&self) -> Vec<(NodeId, LogIndex)> {
-        if let Some(report) = &self.following.report {
+        if let Some(report) = &self.pending.forwarding.report {
             return report.durable.clone();
         }
-        let others = self.progress().map(|member| (member.id, member.durable));
-        let own = self.raft.is_leader().then(|| (self.config.id, self.log.durable()));
+        let others = self.raft.progress().map(|member| (member.id, member.durable));
+        let own = self.raft.is_leader().then(|| (self.config.id, self.raft.log().durable()));
         others.chain(own).collect()
     }
 
@@ -100,19 +101,19 @@ impl Node {
     /// Restarts polling at the shortest interval, for a new request.
     pub(crate) fn poll_soon(&mut self) {
         let replication = &mut self.pending.forwarding.replication;
-        (replication.poll_at, replication.interval) = (self.now, POLL_INTERVAL_MIN);
+        (replication.poll_at, replication.interval) = (self.raft.now(), POLL_INTERVAL_MIN);
     }
 
     /// Probes in the next poll, because the leader or the connection to it is new.
     pub(crate) fn probe_now(&mut self) {
-        self.pending.forwarding.writes.probe_at = self.now;
+        self.pending.forwarding.writes.probe_at = self.raft.now();
         self.poll_soon();
     }
 
     /// Probes for lost writes unless one is applied within a query timeout.
     #[inline]
     pub(super) fn postpone_probe(&mut self) {
-        self.pending.forwarding.writes.probe_at = self.now.after(self.query_timeout());
+        self.pending.forwarding.writes.probe_at = self.raft.now().after(self.query_timeout());
     }
 
     /// Returns when a node that is not the leader sends its next probe.
@@ -133,17 +134,18 @@ impl Node {
 
     /// Sends a probe if one is due.
     pub(super) fn send_probe(&mut self) {
-        if self.probe_deadline() > self.now {
+        if self.probe_deadline() > self.raft.now() {
             return;
         }
         let Some(leader) = self.forwarding_leader() else { return };
         self.postpone_probe();
         let (term, forwarding) = (self.raft.term(), &mut self.pending.forwarding);
         let interval = forwarding.replication.interval.max(POLL_INTERVAL_MIN);
-        forwarding.replication.poll_at = self.now.after(interval);
+        forwarding.replication.poll_at = self.raft.now().after(interval);
         forwarding.replication.interval = (2 * interval).min(self.config.heartbeat);
         let (origin, first) = (forwarding.origin, forwarding.writes.next_sequence(term));
-        self.send(leader, Message::Forward(Forward { term, origin, first, commands: Vec::new() }));
+        self.raft
+            .send(leader, Message::Forward(Forward { term, origin, first, commands: Vec::new() }));
     }
 
     /// Returns the number of the write that a connection's `WAIT` refers to, if it is not applied.
@@ -154,7 +156,7 @@ impl Node {
     /// Gives an index to the `WAIT` requests whose writes are applied by now.
     pub(crate) fn locate_awaited_writes(&mut self) {
         let first_number = self.pending.forwarding.writes.first_number();
-        if self.pending.waits.locate(first_number, self.log.applied()) {
+        if self.pending.waits.locate(first_number, self.raft.log().applied()) {
             self.poll_soon();
         }
     }

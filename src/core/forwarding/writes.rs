@@ -3,20 +3,21 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::{FORWARDING, RELEASE_0_1_3};
 use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Term};
+use kvorum_state::apply::Entry;
+use kvorum_state::outcome::Outcome;
 
 use super::leader::refusal_of;
 use crate::authorization::Principal;
-use crate::node::{Node, Options, Outbox, WriteOutcome};
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::node::{Node, Options, WriteOutcome};
+use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::pending::write_queue::ALL_VOTERS;
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
-use kvorum_state::apply::Entry;
-use kvorum_state::outcome::Outcome;
 
 /// Commands are encoded into shared buffers of this size.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -161,7 +162,7 @@ impl Writes {
         &mut self,
         time: Instant,
         unknown: Refusal,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
     ) -> Instant {
         let (mut earliest, sent) = (Instant::NEVER, self.sent);
         self.fail_if(outbox, |at, write| {
@@ -177,7 +178,7 @@ impl Writes {
     /// Fails each unanswered write for which `refusal` returns one, given its place in the queue.
     fn fail_if(
         &mut self,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
         mut refusal: impl FnMut(usize, &Write) -> Option<Refusal>,
     ) {
         for (at, write) in self.queue.iter_mut().enumerate() {
@@ -278,7 +279,7 @@ impl Node {
         if !writes.may_send(term) {
             return;
         }
-        let (can_forward, refusal) = (self.forwards_writes(), self.not_leader());
+        let (can_forward, refusal) = (self.forwards_writes(), self.raft.election().not_leader());
         let leader = self.forwarding_leader();
         let writes = &mut self.pending.forwarding.writes;
         let first = writes.sent;
@@ -286,7 +287,7 @@ impl Node {
             return writes.fail_if(&mut self.outbox, |at, _| (at >= first).then_some(refusal));
         }
         // Until it has caught up, this node may get a snapshot, which would hide the outcomes.
-        let Some(leader) = leader.filter(|_| self.following.has_caught_up()) else { return };
+        let Some(leader) = leader.filter(|_| self.raft.has_caught_up()) else { return };
         (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
         inject_bug!(self, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
         for write in writes.queue.range_mut(first..) {
@@ -303,13 +304,13 @@ impl Node {
     /// Returns the leader, if it is another node that understands forwarded writes.
     pub(super) fn forwarding_leader(&self) -> Option<NodeId> {
         let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
-        (self.versions.of(leader) >= Some(FORWARDING)).then_some(leader)
+        (self.raft.version_of(leader) >= Some(FORWARDING)).then_some(leader)
     }
 
     /// Transmits the sent writes from place `from` in the queue on.
     fn transmit(&mut self, leader: NodeId, mut from: usize) {
         let (term, origin) = (self.raft.term(), self.pending.forwarding.origin);
-        let takes_principals = self.versions.of(leader) >= Some(RELEASE_0_1_3);
+        let takes_principals = self.raft.version_of(leader) >= Some(RELEASE_0_1_3);
         let encode = |write: &Write| match takes_principals {
             true => write.command.clone(),
             false => write.command.slice_ref(write.split().1),
@@ -325,7 +326,7 @@ impl Node {
             let commands: Vec<Bytes> = some.map(encode).collect();
             let first = writes.queue[from].position;
             from += commands.len();
-            self.send(leader, Message::Forward(Forward { term, origin, first, commands }));
+            self.raft.send(leader, Message::Forward(Forward { term, origin, first, commands }));
         }
     }
 
@@ -340,8 +341,14 @@ impl Node {
         {
             self.transmit(from, missing.saturating_sub(first).try_into().unwrap_or(usize::MAX));
         }
-        if self.following.report.as_ref().is_none_or(|last| last.processed <= report.processed) {
-            self.following.report = Some(report);
+        if self
+            .pending
+            .forwarding
+            .report
+            .as_ref()
+            .is_none_or(|last| last.processed <= report.processed)
+        {
+            self.pending.forwarding.report = Some(report);
         }
     }
 
@@ -424,9 +431,9 @@ impl Node {
 
     /// Fails the writes that the leader has processed without appending them.
     pub(super) fn answer_reported_refusals(&mut self, out: &mut Output) {
-        if let Some(report) = &self.following.report
+        if let Some(report) = &self.pending.forwarding.report
             && report.term == self.pending.forwarding.writes.term
-            && report.last_index <= self.log.applied()
+            && report.last_index <= self.raft.log().applied()
         {
             self.refuse_below(report.processed, out);
         }
@@ -436,10 +443,11 @@ impl Node {
     fn refuse_below(&mut self, position: u64, out: &mut Output) {
         while self.pending.forwarding.writes.first_position().is_some_and(|it| it < position) {
             let Some(to) = self.pending.forwarding.writes.remove(0).to else { continue };
-            let refusal = match self.following.report.as_ref().map(|it| refusal_of(it.refusal)) {
-                Some(Refusal::OldMembers) => self.not_leader(),
-                refusal => refusal.unwrap_or(Refusal::Busy),
-            };
+            let refusal =
+                match self.pending.forwarding.report.as_ref().map(|it| refusal_of(it.refusal)) {
+                    Some(Refusal::OldMembers) => self.raft.election().not_leader(),
+                    refusal => refusal.unwrap_or(Refusal::Busy),
+                };
             out.replies.push(Reply { to, answer: Answer::Refused(refusal) });
         }
     }

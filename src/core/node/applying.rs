@@ -10,18 +10,17 @@ use std::time::Duration;
 
 use kvorum_commands::{ScriptTrace, SlowCommand, SlowLog, command_of};
 use kvorum_crash as crash;
-use kvorum_crash::Suspect;
+use kvorum_crash::{Suspect, inject_bug};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::{Batch, LogIndex, Op, Request};
+use kvorum_state::apply::{Entry, apply, for_each_entry};
+use kvorum_state::outcome::Outcome;
 
 use super::Node;
 use crate::forwarding::Match;
 use crate::output::{Answer, Output, Reply, TimedWrite};
 use crate::sampling::Stopwatch;
 use crate::time::Instant;
-use kvorum_crash::inject_bug;
-use kvorum_state::apply::{Entry, apply, for_each_entry};
-use kvorum_state::outcome::Outcome;
 
 /// Cost of an entry in script steps, excluding its scripts.
 const ENTRY_STEPS: u64 = 25;
@@ -29,18 +28,11 @@ const ENTRY_STEPS: u64 = 25;
 /// Cost of each additional key of an entry.
 const KEY_STEPS: u64 = 10;
 
-/// The log accepts no entries while more than this many bytes are committed but not applied.
-const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-
 /// The state of applying, mostly the reasons why the applied index may lag the commit index.
 #[derive(Default)]
 pub(crate) struct Applying {
     /// The current slice is used up. Nothing is applied until the next tick.
     is_paused: bool,
-    /// A snapshot is due, and can only start once all committed entries are applied.
-    is_snapshot_waiting: bool,
-    /// The log continues after a snapshot whose keys are not [loaded](Node::loaded) yet.
-    is_loading: bool,
     /// For [`time_writes`](Node::time_writes).
     stopwatch: Stopwatch,
     /// A timed write that takes this long is reported with its arguments.
@@ -63,42 +55,14 @@ impl Applying {
     pub(crate) fn resume(&mut self) {
         self.is_paused = false;
     }
-
-    /// Records whether a snapshot waits for the committed entries to be applied.
-    pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
-        self.is_snapshot_waiting = is_waiting;
-    }
-
-    /// Stops applying until the state of an installed snapshot is loaded.
-    pub(crate) fn begin_loading(&mut self) {
-        (self.is_loading, self.is_snapshot_waiting) = (true, false);
-    }
-
-    /// Continues applying on the loaded state.
-    pub(crate) fn end_loading(&mut self) {
-        assert!(std::mem::take(&mut self.is_loading), "a snapshot was installed");
-    }
-
-    /// Whether the state of an installed snapshot is being loaded.
-    #[inline]
-    pub(crate) fn is_loading(&self) -> bool {
-        self.is_loading
-    }
 }
 
 impl Node {
-    /// Whether the state has to catch up before the log takes further entries.
-    #[inline]
-    pub(crate) fn is_backlogged(&self) -> bool {
-        self.log.unapplied_bytes()
-            > if self.applying.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }
-    }
-
     /// Whether committed entries are waiting for the next slice.
     #[inline]
     pub(crate) fn is_between_slices(&self) -> bool {
         inject_bug!(self, ReadsBetweenSlices, return false);
-        self.is_midway() || self.applying.is_paused && self.log.unapplied_bytes() > 0
+        self.is_midway() || self.applying.is_paused && self.raft.log().unapplied_bytes() > 0
     }
 
     /// Whether an entry is partly applied, so that the keys correspond to no log index.
@@ -111,14 +75,14 @@ impl Node {
     /// Returns the lowest index at which a read can still be served.
     #[inline]
     pub(crate) fn first_readable(&self) -> LogIndex {
-        inject_bug!(self, ReadsWithinEntry, return self.log.applied());
-        if self.is_midway() { self.log.applied().next() } else { self.log.applied() }
+        inject_bug!(self, ReadsWithinEntry, return self.raft.log().applied());
+        if self.is_midway() { self.raft.log().applied().next() } else { self.raft.log().applied() }
     }
 
     /// A count that grows with the time spent on entries and scripts.
     #[inline]
     pub(crate) fn steps(&self) -> u64 {
-        let keys = self.log.applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
+        let keys = self.raft.log().applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
         keys + self.state.script_steps()
     }
 
@@ -173,7 +137,7 @@ impl Node {
     /// Applies one slice of committed entries. Returns true if `out` must be delivered before the
     /// slice continues.
     pub(super) fn apply_committed(&mut self, out: &mut Output) -> bool {
-        if self.applying.is_paused || self.applying.is_loading {
+        if self.applying.is_paused || self.raft.log().is_loading() {
             return false;
         }
         let steps_end = self.steps() + self.config.slice_steps;
@@ -185,18 +149,18 @@ impl Node {
     }
 
     fn apply_until(&mut self, steps_end: u64, out: &mut Output) -> bool {
-        self.applying.stopwatch.look(self.now);
+        self.applying.stopwatch.look(self.raft.now());
         loop {
             if self.answer_reads(steps_end, out) || self.answer_confirmed_reads(out) {
                 return true;
             }
-            let Some((batch, offset)) = self.log.next_to_apply() else { return false };
-            let (index, time) = (self.log.applied().next(), batch.header().log_time);
+            let Some((batch, offset)) = self.raft.log().next_to_apply() else { return false };
+            let (index, time) = (self.raft.log().applied().next(), batch.header().log_time);
             let term = batch.header().term;
             self.state.history.follow(&batch, index, offset);
             if batch.is_gap() {
                 self.state.store.advance(batch.header().last_index(), time);
-                self.log.pass_gap(batch.header().last_index());
+                self.raft.log_mut().pass_gap(batch.header().last_index());
                 continue;
             }
             let flow = for_each_entry(
@@ -237,7 +201,7 @@ impl Node {
                         this.script_trace().end_request(connection);
                     }
                     inject_bug!(this, SessionsOnlyAtLeader, this.forget_outcome(&entry.command));
-                    this.log.mark_applied(entry.index, entry.end);
+                    this.raft.log_mut().mark_applied(entry.index, entry.end);
                     this.hashes.on_applied(entry.index, || this.state.hash());
                     match role {
                         Match::Own => this.answer_own_entry(outcome, out),
@@ -246,14 +210,14 @@ impl Node {
                     let read_waits = this.pending.reads.first_index() == Some(entry.index);
                     if (read_waits && this.answer_reads(steps_end, out))
                         || this.steps() >= steps_end
-                        || entry.index == this.log.committed()
+                        || entry.index == this.raft.log().committed()
                     {
                         return ControlFlow::Break(());
                     }
                     ControlFlow::Continue(())
                 },
             );
-            if flow.is_break() && self.log.applied() < self.log.committed() {
+            if flow.is_break() && self.raft.log().applied() < self.raft.log().committed() {
                 return true;
             }
         }

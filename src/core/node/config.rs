@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
 use crate::pending::eviction::Evict;
+use crate::raft::RaftConfig;
 
 /// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
 /// entries.
@@ -107,6 +108,20 @@ impl NodeConfig {
             slice_steps: SLICE_STEPS,
             piece_bytes: PIECE_BYTES,
             seed: 1,
+        }
+    }
+
+    /// Returns the settings of Raft.
+    pub(crate) fn for_raft(&self) -> RaftConfig {
+        RaftConfig {
+            id: self.id,
+            heartbeat: self.heartbeat,
+            election_timeout: self.election_timeout,
+            resend_timeout: self.resend_timeout,
+            promotion_lag_max: self.promotion_lag_max,
+            log_cache_bytes: self.log_cache_bytes,
+            seed: self.seed,
+            quorums: [self.write_quorum, self.read_quorum],
         }
     }
 }

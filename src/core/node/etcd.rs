@@ -1,13 +1,15 @@
 //! Access to the etcd keyspace. Its writes are [ordinary writes](Node::write).
 
-use kvorum_etcd::{Error, View};
+use kvorum_crash::inject_bug;
+use kvorum_etcd::View;
 use kvorum_protocol::{LogIndex, Response};
 
-use super::{Node, Options, ReadContext, ReadOutcome};
+use super::Node;
 use crate::forwarding::empty_read;
-use crate::output::{Refusal, ReplyTo};
+use crate::node::requests::{Options, ReadContext, ReadOutcome};
+use crate::output::ReplyTo;
+use crate::refusal::Refusal;
 use crate::time::Now;
-use kvorum_crash::inject_bug;
 
 /// The most memory for compacted history that this node's readers need.
 const RETAINED_BYTES_MAX: u64 = 128 << 20;
@@ -64,26 +66,5 @@ impl Node {
         let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
         let deferred = self.defer(now, &asker, &empty_read());
         deferred.unwrap_or(Ok(ReadOutcome::Ready(Response::Ok, None)))
-    }
-}
-
-impl From<Refusal> for Error {
-    fn from(refusal: Refusal) -> Error {
-        match refusal {
-            Refusal::NoLeader | Refusal::NotLeader { .. } => Error::NoLeader,
-            Refusal::LeaderChanged => Error::LeaderChanged,
-            Refusal::MemoryLimit | Refusal::DiskFull => Error::NoSpace,
-            Refusal::Denied => Error::PermissionDenied,
-            Refusal::Busy => Error::TooManyRequests,
-            Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Error::NotCapable,
-            Refusal::RequestTooLarge => Error::RequestTooLarge,
-            Refusal::QuorumTimeout | Refusal::ReadTimeout => Error::Timeout,
-            // These concern other requests. A timeout promises nothing about the outcome.
-            Refusal::SessionExpired | Refusal::SequenceTooOld | Refusal::ReplyTooLarge => {
-                Error::Timeout
-            }
-            Refusal::WrongType | Refusal::ReadOnly | Refusal::SnapshotFailed => Error::Timeout,
-            Refusal::Moved { .. } | Refusal::Sharded(_) => Error::Timeout,
-        }
     }
 }

@@ -1,49 +1,43 @@
 //! A node: its Raft state, log tail, state machine and pending requests.
 
 mod applying;
+#[cfg(test)]
+mod clock_tests;
 mod config;
 mod etcd;
-mod outbox;
+pub(crate) mod hash_check;
+mod members;
+mod moved;
+mod peers;
 mod requests;
+mod snapshots;
 mod status;
 mod watching;
 
-use kvorum_protocol::peer::Message;
-use kvorum_protocol::{Command, LogIndex, Lsn, NodeId, Op, Quorum, Term};
-use rand::SeedableRng;
-use rand::rngs::SmallRng;
+use std::time::Duration;
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::{LogIndex, LogTimeMs, Lsn, Quorum, Term};
+use kvorum_state::State;
 
 use crate::authorization::{UserChanges, credentials_of};
-use crate::output::{Output, Record, Refusal};
+use crate::node::applying::Applying;
+use crate::node::hash_check::StateHashes;
+use crate::node::status::ReadCounts;
+use crate::output::{Output, Replies};
 use crate::pending::compaction::Compactor;
 use crate::pending::eviction::Evictor;
 use crate::pending::expiry::Expiry;
 use crate::pending::queues::PendingRequests;
-use crate::raft::Raft;
-use crate::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
-use crate::raft::clock::Clocks;
-use crate::raft::election_timer::ElectionTimer;
-use crate::raft::following::Following;
-use crate::raft::hash_check::StateHashes;
-use crate::raft::leading::Leading;
-use crate::raft::log::Log;
-use crate::raft::membership::Membership;
-use crate::raft::quorum::majority;
-use crate::raft::recorder::EventRecorder;
-use crate::raft::throttle::Throttle;
-use crate::raft::versions::Versions;
+use crate::raft::{ClockJump, NextSegment, Raft, Stored, majority};
 use crate::recovery::Recovery;
+use crate::refusal::Refusal;
 use crate::shards::Shards;
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
-use kvorum_state::State;
 
-use applying::Applying;
 pub use config::NodeConfig;
-pub(crate) use outbox::Outbox;
-pub use requests::{Options, ReadContext, ReadOutcome, TransferError, Violation, WriteOutcome};
-use status::ReadCounts;
-pub use status::{MemberProgress, NodeStatus, Writers};
+pub use requests::{Options, ReadContext, ReadOutcome, WriteOutcome};
+pub use status::{NodeStatus, Writers};
 
 /// `poll` stops once its replies hold this many bytes of values. The shell then polls again.
 pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
@@ -73,36 +67,24 @@ pub(super) const POLL_VALUES_BYTES_SOFT: usize = 4 << 20;
 /// count only for durable entries. Every promise made by this node therefore survives a crash.
 pub struct Node {
     pub(super) config: NodeConfig,
-    pub(super) membership: Membership,
-    pub(super) versions: Versions,
-    pub(super) clocks: Clocks,
-    /// The time of the last event.
-    pub(super) now: Instant,
-    pub(super) rng: SmallRng,
     pub(super) raft: Raft,
-    pub(super) log: Log,
     pub(super) state: State,
     pub(super) applying: Applying,
-    /// Leader state. `Some` if and only if this node is the leader.
-    pub(super) leading: Option<Box<Leading>>,
-    /// Follower state.
-    pub(super) following: Following,
-    pub(super) election_timer: ElectionTimer,
+    /// The cluster version that this leader has proposed in its term, or 0.
+    pub(super) raised_version: u16,
+    /// The highest cluster version among the entries that recovery did not apply, or 0.
+    pub(super) recovered_version: u16,
     pub(super) pending: PendingRequests,
     pub(super) user_changes: UserChanges,
     /// On a leader, the last entry that may begin an import.
     pub(super) last_import: LogIndex,
-    pub(super) outbox: Outbox,
-    /// The guaranteed free capacity of the log.
-    pub(super) capacity: LogCapacity,
-    pub(super) throttle: Throttle,
+    pub(super) outbox: Replies,
     pub(super) hashes: StateHashes,
     pub(super) expiry: Expiry,
     pub(super) evictor: Evictor,
     pub(super) compactor: Compactor,
     pub(super) shards: Shards,
     pub(super) read_counts: ReadCounts,
-    pub(super) events: EventRecorder,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub(super) bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -121,61 +103,45 @@ impl Node {
     pub fn new(config: NodeConfig, mut recovery: Recovery, log_capacity_bytes: u64) -> Node {
         let snapshot = recovery.void_log();
         let applied = recovery.log.committed.index;
-        let versions = Versions::new(recovery.unapplied_version());
+        let recovered_version = recovery.unapplied_version();
         let mut lists = recovery.lists;
         if lists.first().is_none_or(|(index, _)| *index > recovery.log.committed.index) {
             lists.insert(0, (LogIndex(0), config.members.clone()));
         }
-        let membership = Membership::new(config.id, lists);
-        let voters: Vec<NodeId> = membership.list().voters().map(|member| member.id).collect();
-        let is_alone = membership.is_alone();
-        let mut rng = SmallRng::seed_from_u64(config.seed);
-        let first_query_id = rand::RngExt::random::<u64>(&mut rng) >> 1;
-        let kept_bytes_max = if is_alone { 0 } else { config.log_cache_bytes };
+        let (log, term, voted_for) = (recovery.log, recovery.term, recovery.voted_for);
+        let stored = Stored { log, log_capacity_bytes, term, voted_for, lists, snapshot };
+        let mut raft = Raft::new(config.for_raft(), stored);
+        let first_query_id = raft.random() >> 1;
         let reported = credentials_of(&recovery.state.store);
         let mut node = Node {
-            now: Instant::default(),
-            pending: PendingRequests::new(majority(voters.len()), first_query_id),
-            raft: Raft::new(config.id, voters, recovery.term, recovery.voted_for),
-            log: Log::new(recovery.log, kept_bytes_max),
+            pending: PendingRequests::new(majority(raft.voters().len()), first_query_id),
+            raft,
             state: recovery.state,
             applying: Applying::default(),
-            versions,
-            clocks: Clocks::default(),
-            leading: None,
-            following: Following::default(),
-            election_timer: ElectionTimer::new(config.election_timeout),
-            user_changes: UserChanges { last: LogIndex(0), reported },
+            raised_version: 0,
+            recovered_version,
+            user_changes: UserChanges { last: LogIndex(0), reported, announced: None },
             last_import: LogIndex(0),
-            outbox: Outbox::default(),
-            capacity: LogCapacity::new(log_capacity_bytes),
+            outbox: Replies::default(),
             hashes: StateHashes::new(config.checkpoint_entries, applied),
-            throttle: Throttle::default(),
             expiry: Expiry::default(),
             evictor: Evictor::default(),
             compactor: Compactor::default(),
             shards: Shards::default(),
             read_counts: ReadCounts::default(),
-            events: EventRecorder::default(),
             #[cfg(feature = "seeded-bugs")]
             bug: None,
             #[cfg(feature = "seeded-bugs")]
             kept_rounds: crate::pending::read_rounds::Rounds::default(),
-            rng,
-            membership,
             config,
         };
-        if let Some(end) = snapshot {
-            node.continue_after_snapshot(end);
-        }
         node.state.history.set_bytes_max(node.config.history_bytes_max());
         node.state.history.set_ms_max(node.config.history_ms);
         // A log that a repair has emptied is refilled by the leader, not bootstrapped.
-        if node.log.claim().index == LogIndex(0) && !node.config.joins {
+        if node.raft.log().claim().index == LogIndex(0) && !node.config.joins {
             node.bootstrap();
         }
-        node.follow_members();
-        node.following.matched = node.log.committed();
+        node.follow_raft();
         node
     }
 
@@ -183,45 +149,34 @@ impl Node {
     pub(super) fn bootstrap(&mut self) {
         let (id, list) = (self.config.id, self.config.members.clone());
         assert!(list.get(id).is_some(), "node {id} is not a member");
-        let mut members = Vec::new();
-        list.encode(&mut members);
         assert_eq!(self.raft.term(), Term(0), "an empty log knows no term");
-        self.append_members(&Now::default(), &Command::new(Op::Membership(&members)), list);
+        self.append_members(&Now::default(), list);
     }
-
-    // Events
 
     /// Reports that all records up to `upto` are durable.
     pub fn durable(&mut self, upto: Lsn) {
-        self.log.mark_durable(upto);
+        self.raft.log_mut().mark_durable(upto);
     }
 
     /// Reports the guaranteed log capacity after the record at `written`, including the next
     /// segment if it is ready.
     pub fn set_log_capacity(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
-        let unseen_bytes = self.log.staged_bytes_after(written, RECORD_OVERHEAD_BYTES);
-        self.capacity.set(bytes, unseen_bytes, next);
+        self.raft.log_mut().set_capacity(written, bytes, next);
     }
 
     /// Takes the size of a batch that did not fit into the log, so that the shell can try to free
     /// space.
     pub fn take_wanted_capacity(&mut self) -> Option<usize> {
-        self.capacity.take_wanted()
+        self.raft.log_mut().take_wanted_capacity()
     }
 
     /// Runs the timers. A no-op before [`deadline`](Node::deadline).
     pub fn tick(&mut self, now: &Now) {
-        self.now = now.monotonic;
-        self.check_clock_jump(now);
-        if self.raft.is_leader() {
-            self.tick_leader();
-        } else {
-            self.tick_election();
-        }
+        self.raft.tick(now);
+        self.follow_raft();
         let refusal = Refusal::QuorumTimeout;
         inject_bug!(self, TimeoutMeansRefused, refusal = Refusal::Busy);
-        let rounds = self.leading.as_mut().map(|leading| &mut leading.rounds);
-        self.pending.time_out(self.now, refusal, rounds, &mut self.outbox);
+        self.pending.time_out(self.raft.now(), refusal, &mut self.outbox);
         self.update_read_time(now);
         inject_bug!(self, OwnClockEndsKeys, self.expire_keys_by(now.wall_ms));
         self.remove_expired(now);
@@ -231,8 +186,8 @@ impl Node {
         self.append_queued_writes(now);
         self.state.store.do_maintenance();
         self.applying.resume();
-        if self.pending.waits.deadline() <= self.now {
-            self.answer_waits(Some(self.now));
+        if self.pending.waits.deadline() <= self.raft.now() {
+            self.answer_waits(Some(self.raft.now()));
         }
     }
 
@@ -241,13 +196,11 @@ impl Node {
         self.state.store.start_defragmentation();
     }
 
-    // Output
-
     /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
     /// [`poll`](Node::poll) must follow before any request.
     pub fn decide(&mut self) {
-        self.win_election();
-        self.advance_commit();
+        self.raft.decide();
+        self.follow_raft();
     }
 
     /// Commits, applies, replies and sends. Returns true if more output is pending; the caller must
@@ -261,24 +214,26 @@ impl Node {
         let mut more = self.apply_committed(out);
         self.answer_other_writes(out);
         self.answer_forwards(out);
-        self.leave_as_nonvoter();
-        self.update_throttle();
+        self.raft.leave_as_nonvoter();
+        self.follow_raft();
+        self.raft.update_throttle();
         self.submit_forwarded();
         if self.raft.is_leader() {
             self.begin_round();
             more |= self.release_reads(out);
-            self.continue_transfer();
-            self.replicate();
+            self.raft.continue_transfer();
+            self.announce_users();
+            self.raft.replicate();
             self.request_hashes();
         } else {
             self.send_queries();
-            self.take_parked();
-            self.acknowledge();
+            self.raft.acknowledge();
+            self.follow_raft();
             self.send_state_hash();
         }
         self.outbox.drain_replies(out);
         more |= self.answer_forwarded(out);
-        self.outbox.drain_peer_output(self.log.durable_lsn(), out);
+        out.take_peer_output(self.raft.ready());
         out.steps.append(&mut self.shards.requests);
         self.report_users();
         more
@@ -287,44 +242,27 @@ impl Node {
     /// Batches the writes admitted since the last call, replicates the batch, starts the quorum
     /// checks for this turn's reads, and outputs the records for the local log.
     pub fn seal(&mut self, now: &Now, out: &mut Output) {
-        self.seal_open(self.raft.term(), now);
+        self.seal_open(now);
         if self.raft.is_leader() {
             self.begin_round();
-            self.replicate();
+            self.announce_users();
+            self.raft.replicate();
         } else {
             self.send_queries();
         }
-        self.outbox.drain_peer_output(self.log.durable_lsn(), out);
-        self.outbox.drain_records(out);
+        let ready = self.raft.ready();
+        out.take_peer_output(ready);
+        out.records.append(&mut ready.records);
     }
 
-    pub(super) fn seal_open(&mut self, term: Term, now: &Now) {
-        if self.log.open_bytes() == 0 {
+    /// Seals the open batch, unless it is empty.
+    pub(super) fn seal_open(&mut self, now: &Now) {
+        if self.raft.log().open_bytes() == 0 {
             return;
         }
-        let time = self.take_log_time(now);
-        self.log.set_memory_limit(self.batch_memory_limit());
-        if let Some(staged) = self.log.seal(term, time.0) {
-            self.keep_record(staged);
-        }
+        let limit = self.batch_memory_limit();
+        self.raft.seal(now, self.cluster_version(), limit);
     }
-
-    pub(super) fn keep_record(&mut self, (lsn, record): (Lsn, Record)) {
-        if let Record::Batch(batch) = &record {
-            self.capacity.use_up(batch.bytes().len());
-            self.throttle.note_written(batch.bytes().len());
-        }
-        self.outbox.push_record(lsn, record);
-    }
-
-    /// Sends a message as soon as the current term and vote are durable.
-    pub(super) fn send(&mut self, to: NodeId, message: Message) {
-        let gate = self.raft.vote_lsn();
-        inject_bug!(self, VoteBeforeDurable, gate = self.early_gate(&message));
-        self.outbox.send(to, message, gate, self.log.durable_lsn());
-    }
-
-    // Queries from the shell
 
     /// When the shell should call [`tick`](Node::tick) next, if nothing else happens.
     #[must_use]
@@ -334,37 +272,15 @@ impl Node {
             || self.is_eviction_due()
             || self.has_answerable_read()
         {
-            return self.now;
+            return self.raft.now();
         }
-        let rounds = self.leading.as_ref().map(|leading| &leading.rounds);
-        let requests = self.pending.deadline(rounds, self.query_timeout());
-        let requests = requests.min(self.forwarding_deadline());
-        match &self.leading {
-            Some(leading) => {
-                let upkeep = self.expiry_deadline().min(self.compaction_deadline());
-                let timers = leading.deadline(self.is_alone()).min(self.throttle.deadline());
-                requests.min(timers).min(upkeep).min(self.shards_deadline())
-            }
-            None => {
-                let votes = self.raft.vote_lsn() > self.log.durable_lsn();
-                let election = self.election_timer.deadline().unwrap_or_default();
-                let election = if votes { Instant::NEVER } else { election };
-                requests.min(election)
-            }
+        let requests = self.pending.deadline(self.raft.is_leader(), self.query_timeout());
+        let first = requests.min(self.forwarding_deadline()).min(self.raft.deadline());
+        if !self.raft.is_leader() {
+            return first;
         }
-    }
-
-    /// Whether [`seal`](Node::seal) would output any records.
-    #[must_use]
-    pub fn has_records(&self) -> bool {
-        !self.outbox.records().is_empty() || self.log.open_bytes() > 0
-    }
-
-    /// Returns the records waiting for `seal`. Observers need them because the node's output may
-    /// already depend on them.
-    #[must_use]
-    pub fn records(&self) -> &[(Lsn, Record)] {
-        self.outbox.records()
+        let duties = self.expiry_deadline().min(self.compaction_deadline());
+        first.min(duties).min(self.shards_deadline())
     }
 
     /// Sets the memory limit; see [`NodeConfig::memory_max`].
@@ -388,5 +304,28 @@ impl Node {
         quorum.size(voters).ok_or_else(|| Refusal::QuorumTooLarge {
             voters: u8::try_from(voters).expect("bounded by VOTERS_MAX"),
         })
+    }
+
+    /// The log time that the next batch would get if this node sealed it now.
+    #[must_use]
+    pub fn log_time_now(&self, now: &Now) -> LogTimeMs {
+        self.raft.log_time(now, self.cluster_version())
+    }
+
+    /// Updates the time that reads observe.
+    pub(crate) fn update_read_time(&mut self, now: &Now) {
+        self.state.read_time = self.log_time_now(now);
+    }
+
+    /// Takes the last jump of the local clock, if log time follows that clock.
+    pub fn take_clock_jump(&mut self) -> Option<ClockJump> {
+        self.raft.clocks_mut().take_jump()
+    }
+
+    /// Reports that commands have kept the node busy for `took`, until `now`. No waiting request
+    /// times out for as long again: it could not be served meanwhile, and the other members may
+    /// still be applying the same entry.
+    pub fn note_long_command(&mut self, now: &Now, took: Duration) {
+        self.pending.suspend_timeouts(now.monotonic.after(took));
     }
 }

@@ -2,10 +2,11 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::{LogIndex, NodeId, Quorum, Response};
-
-use crate::output::{Refusal, ReplyTo};
+use kvorum_protocol::{LogIndex, Quorum, Response};
 use kvorum_state::store::{Item, KeyHash};
+
+use crate::output::ReplyTo;
+use crate::refusal::Refusal;
 
 /// Per-request options. `None` selects the node's default.
 #[derive(Clone, Copy, Debug, Default)]
@@ -57,30 +58,3 @@ pub enum ReadOutcome<'a> {
     /// Backpressure: too many reads are pending. Retry when the log reports progress.
     Later,
 }
-
-/// The reason why leadership cannot be transferred.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum TransferError {
-    /// This node is not the leader. Contains the leader, if known.
-    NotLeader(Option<NodeId>),
-    /// There is no other voter.
-    Alone,
-    /// The target has not responded within an election timeout.
-    Silent(NodeId),
-    /// No other voter has responded within an election timeout.
-    AllSilent,
-    /// The target is not a voter.
-    NotVoter(NodeId),
-}
-
-/// A peer protocol violation. The shell must close the sender's connection.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Violation(pub &'static str);
-
-impl std::fmt::Display for Violation {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(self.0)
-    }
-}
-
-impl std::error::Error for Violation {}

@@ -1,27 +1,13 @@
 //! Getters for the status of a node.
 
 use kvorum_protocol::{LogIndex, NodeId, Term};
-
-use crate::node::{Node, NodeConfig};
-use crate::raft::RaftRole;
-use crate::raft::log::LogEnd;
-use crate::time::Instant;
 use kvorum_state::State;
 use kvorum_state::sessions::Sessions;
 use kvorum_state::store::Store;
 
-/// The leader's view of a member's replication progress.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct MemberProgress {
-    /// The member.
-    pub id: NodeId,
-    /// The last index at which its log matches the leader's.
-    pub matched: LogIndex,
-    /// The last matching index that is durable on the member.
-    pub durable: LogIndex,
-    /// When its last message arrived.
-    pub heard_at: Option<Instant>,
-}
+use crate::node::Node;
+use crate::node::config::NodeConfig;
+use crate::raft::{Raft, RaftRole};
 
 /// The figures that STATUS and INFO show.
 #[derive(Clone, Copy, Debug)]
@@ -91,12 +77,6 @@ impl Node {
         self.raft.leader()
     }
 
-    /// Bytes of entries that are kept in memory.
-    #[must_use]
-    pub fn log_memory_bytes(&self) -> usize {
-        self.log.memory_bytes()
-    }
-
     /// The keys of the state, for prefetching and for counting them.
     #[inline]
     #[must_use]
@@ -119,16 +99,8 @@ impl Node {
     /// Whether this node is the leader and has applied the first entry of its term.
     #[must_use]
     pub fn is_ready(&self) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.role() else { return false };
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
         first_index <= self.applied()
-    }
-
-    /// Returns the last index held before a repair, or 0 once it is durable again. Other members
-    /// may rely on all entries up to it.
-    #[must_use]
-    pub fn lost_until(&self) -> LogIndex {
-        let claim = self.log.durable_claim();
-        if claim.index == self.log.durable() { LogIndex(0) } else { claim.index }
     }
 
     /// Whether this node is the leader, ready or not.
@@ -142,45 +114,15 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn applied(&self) -> LogIndex {
-        self.log.applied()
-    }
-
-    /// Returns the end of the last committed batch.
-    #[must_use]
-    pub fn committed_end(&self) -> LogEnd {
-        *self.log.committed_end()
-    }
-
-    /// Returns the first index of each term among the committed entries that are not compacted.
-    #[must_use]
-    pub fn committed_terms(&self) -> Vec<(LogIndex, Term)> {
-        self.log.terms().between(self.log.floor(), self.log.committed().next())
+        self.raft.log().applied()
     }
 
     /// Returns the counts of writes in flight.
     #[inline]
     #[must_use]
     pub fn writers(&self) -> Writers {
-        let (open, open_bytes) = (self.log.open_entries(), self.log.open_bytes());
+        let (open, open_bytes) = (self.raft.log().open_entries(), self.raft.log().open_bytes());
         Writers { waiting: self.pending.writes.count(), open, open_bytes }
-    }
-
-    /// Returns the replication progress of the other members. Empty unless this node is the leader.
-    pub fn progress(&self) -> impl Iterator<Item = MemberProgress> {
-        self.leading.iter().flat_map(|leading| leading.members.iter()).map(|member| {
-            MemberProgress {
-                id: member.id,
-                matched: member.matched,
-                durable: member.durable,
-                heard_at: member.last_contact,
-            }
-        })
-    }
-
-    /// The voters, in the order of their ids.
-    #[must_use]
-    pub fn voters(&self) -> &[NodeId] {
-        self.raft.voters()
     }
 
     /// Returns the configuration.
@@ -193,13 +135,13 @@ impl Node {
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            role: self.raft.role(),
+            role: self.raft.election().role(),
             term: self.raft.term(),
             leader: self.raft.leader(),
-            committed: self.log.committed(),
-            applied: self.log.applied(),
-            last: self.log.end().index,
-            durable: self.log.durable(),
+            committed: self.raft.log().committed(),
+            applied: self.raft.log().applied(),
+            last: self.raft.log().end().index,
+            durable: self.raft.log().durable(),
             keys: self.state.store.keys(),
             sessions: self.state.sessions.len(),
             memory_bytes: self.state.bytes(),
@@ -208,5 +150,18 @@ impl Node {
             reads_found: self.read_counts.hits,
             reads_missed: self.read_counts.misses,
         }
+    }
+
+    /// Returns the node's Raft state.
+    #[inline]
+    #[must_use]
+    pub fn raft(&self) -> &Raft {
+        &self.raft
+    }
+
+    /// Returns the node's Raft state, for the events that concern nothing else.
+    #[inline]
+    pub fn raft_mut(&mut self) -> &mut Raft {
+        &mut self.raft
     }
 }

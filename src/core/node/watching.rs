@@ -1,12 +1,12 @@
 //! Access to the watch history. Any member can serve watches, because events derive from applied
 //! entries.
 
-use kvorum_protocol::{LogIndex, Notices};
-
-use super::Node;
 use kvorum_crash::inject_bug;
+use kvorum_protocol::{LogIndex, Notices};
 use kvorum_state::history::{Notification, Position, Step};
 use kvorum_state::settings;
+
+use super::Node;
 
 impl Node {
     /// Returns the history position after entry `told`, or `None` if later entries have been

@@ -64,7 +64,7 @@ impl Node {
     /// Appends the next purge or compaction, if one is due.
     #[inline]
     pub(crate) fn compact_etcd(&mut self) {
-        if self.compaction_deadline() <= self.now {
+        if self.compaction_deadline() <= self.raft.now() {
             self.push_compaction();
         }
     }
@@ -80,7 +80,7 @@ impl Node {
         };
         match self.push_own(&write.command(&mut Vec::new())) {
             Some(index) => self.compactor.last_entry = index,
-            None => self.compactor.retry_at = self.now.after(RETRY_PAUSE),
+            None => self.compactor.retry_at = self.raft.now().after(RETRY_PAUSE),
         }
     }
 
@@ -99,7 +99,8 @@ impl Node {
     /// Returns the revision that was current one retention ago, and schedules the next search.
     fn revision_for_age(&mut self) -> Option<i64> {
         let retention = self.retention()?;
-        self.compactor.aged_at = self.now.after((retention / RETENTION_PART).max(INTERVAL_MIN));
+        self.compactor.aged_at =
+            self.raft.now().after((retention / RETENTION_PART).max(INTERVAL_MIN));
         let time_ms = self.state.read_time.0.checked_sub(retention.as_millis().try_into().ok()?)?;
         self.state.etcd().revision_at(time_ms)
     }

@@ -11,11 +11,11 @@ use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::REPORTED_READS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, Op};
+use kvorum_state::store::{Item, Measure, Store};
 
 use crate::node::Node;
 use crate::pending::memory::margin;
 use crate::time::Instant;
-use kvorum_state::store::{Item, Measure, Store};
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.
 const VICTIMS_MAX: usize = 1024;
@@ -65,6 +65,23 @@ impl Evictor {
     }
 }
 
+/// Returns the idlest evictable items of consecutive samples, starting at a random position.
+fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
+    let mut items = store.some(random).filter(|item| store.is_evictable(item));
+    let mut is_first = true;
+    let samples = std::iter::from_fn(move || {
+        let mut sample: Vec<&Item> = items.by_ref().take(SAMPLE_KEYS).collect();
+        // A short last sample may hold only hot keys.
+        if !std::mem::take(&mut is_first) && sample.len() < SAMPLE_KEYS {
+            return None;
+        }
+        sample.sort_by_cached_key(|item| (Reverse(store.idleness(item)), item.version()));
+        sample.truncate(sample.len().div_ceil(SAMPLE_PART));
+        Some(sample)
+    });
+    samples.flatten()
+}
+
 impl Node {
     /// Changes the eviction policy.
     pub fn set_eviction(&mut self, policy: Evict) {
@@ -91,7 +108,7 @@ impl Node {
     pub(crate) fn is_eviction_due(&self) -> bool {
         self.exceeded_limit().is_some()
             && self.evictor.exhausted_until.is_none()
-            && self.evictor.searched_at != self.log.applied()
+            && self.evictor.searched_at != self.raft.log().applied()
     }
 
     /// Does the work of one tick: a leader evicts keys, and a follower reports its reads.
@@ -101,16 +118,17 @@ impl Node {
             self.evictor.exhausted_until = None;
         }
         let Some(max) = self.exceeded_limit() else { return };
-        let is_early = self.evictor.exhausted_until.is_some_and(|until| self.now < until);
+        let is_early = self.evictor.exhausted_until.is_some_and(|until| self.raft.now() < until);
         if is_early || self.state.store.is_reclaiming() {
             return;
         }
-        self.evictor.searched_at = self.log.applied();
+        self.evictor.searched_at = self.raft.log().applied();
         let mut list = Vec::new();
         let removal = self.choose_victims(max, &mut list);
         let may_evict = removal.iter().next().is_some() && self.need_version(|| COMMANDS).is_ok();
         let is_exhausted = !may_evict && self.state.bytes() as u64 > max;
-        self.evictor.exhausted_until = is_exhausted.then(|| self.now.after(self.config.heartbeat));
+        self.evictor.exhausted_until =
+            is_exhausted.then(|| self.raft.now().after(self.config.heartbeat));
         if may_evict && let Some(index) = self.push_own(&Command::new(Op::Remove(removal))) {
             self.evictor.last_entry = index;
         }
@@ -123,7 +141,7 @@ impl Node {
         let store = &self.state.store;
         let candidates: Box<dyn Iterator<Item = &Item>> = match self.config.evict {
             Evict::Ttl => Box::new(store.ending().filter(|item| store.is_evictable(item))),
-            _ => Box::new(idle_items(store, rand::RngExt::random(&mut self.rng))),
+            _ => Box::new(idle_items(store, self.raft.random())),
         };
         let (mut bytes, mut key_bytes) = (0, 0);
         let victims = candidates.take(victims_max).take_while(|item| {
@@ -148,34 +166,19 @@ impl Node {
             Evict::None | Evict::Ttl => return,
         };
         let leader = self.raft.leader().filter(|leader| {
-            *leader != self.config.id && self.versions.of(*leader) >= Some(HARDENED)
+            *leader != self.config.id && self.raft.version_of(*leader) >= Some(HARDENED)
         });
         let tracking = self.config.memory_max.map(|max| (measure, max));
         self.state.store.track_usage(tracking, leader.is_some());
         self.state.store.set_usage_time(self.state.read_time);
-        let count_min = if self.now >= self.evictor.report_at { 1 } else { REPORTED_READS_MAX / 2 };
+        let count_min =
+            if self.raft.now() >= self.evictor.report_at { 1 } else { REPORTED_READS_MAX / 2 };
         if let Some(leader) = leader
             && let Some(hashes) = self.state.store.take_reads(count_min)
         {
-            self.evictor.report_at = self.now.after(self.config.heartbeat);
-            self.send(leader, Message::KeysRead { term: self.raft.term(), hashes: hashes.into() });
+            self.evictor.report_at = self.raft.now().after(self.config.heartbeat);
+            self.raft
+                .send(leader, Message::KeysRead { term: self.raft.term(), hashes: hashes.into() });
         }
     }
-}
-
-/// Returns the idlest evictable items of consecutive samples, starting at a random position.
-fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
-    let mut items = store.some(random).filter(|item| store.is_evictable(item));
-    let mut is_first = true;
-    let samples = std::iter::from_fn(move || {
-        let mut sample: Vec<&Item> = items.by_ref().take(SAMPLE_KEYS).collect();
-        // A short last sample may hold only hot keys.
-        if !std::mem::take(&mut is_first) && sample.len() < SAMPLE_KEYS {
-            return None;
-        }
-        sample.sort_by_cached_key(|item| (Reverse(store.idleness(item)), item.version()));
-        sample.truncate(sample.len().div_ceil(SAMPLE_PART));
-        Some(sample)
-    });
-    samples.flatten()
 }

@@ -8,17 +8,17 @@
 use std::time::Duration;
 
 use kvorum_commands::remove_expired_import;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::command::{Reason, Removal, Removed};
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::{Command, LogIndex, Op, Read, cluster_version};
+use kvorum_state::import::is_holding;
+use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
 use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
-use kvorum_state::import::is_holding;
-use kvorum_state::store::{Item, KeyHash};
 
 /// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
 /// clients are served between entries. The number of TTLs set since the last entry is added, so
@@ -67,6 +67,13 @@ impl Expiry {
     }
 }
 
+/// Returns the maximum number of keys for one entry, when the oldest is overdue by `late_ms`.
+fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
+    let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
+    let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;
+    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(least).min(REMOVED_MAX)
+}
+
 impl Node {
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
@@ -86,7 +93,7 @@ impl Node {
 
     /// Whether this node may append a removal entry, given the previous one at `last`.
     pub(crate) fn may_remove(&self, last: LogIndex) -> bool {
-        self.is_ready() && !self.is_transferring() && last <= self.log.applied()
+        self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
     }
 
     /// Appends an entry that removes expired keys and leases.
@@ -102,7 +109,7 @@ impl Node {
         }
         let new_deadlines = self.state.store.take_new_deadlines();
         let Some(first) = first else { return };
-        let has_writes = self.log.next_index() > self.expiry.last_entry.next();
+        let has_writes = self.raft.log().next_index() > self.expiry.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
         let (mut bytes, mut lease_keys) = (0, 0);
         let is_paused =
@@ -151,14 +158,14 @@ impl Node {
         if lease_keys > 0 {
             // The entry's log time decides whether a lease has expired. It must be the time of this
             // tick, and not the time after a long command, whose pause is not recorded yet.
-            self.seal_open(self.raft.term(), now);
+            self.seal_open(now);
         }
     }
 
     /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
     pub(crate) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
-        let bytes = self.log.open_bytes() + command.encoded_len();
-        self.capacity.holds(bytes).then(|| self.log.push(command))
+        let bytes = self.raft.log().open_bytes() + command.encoded_len();
+        self.raft.log().capacity().holds(bytes).then(|| self.raft.log_mut().push(command))
     }
 
     /// Returns the index that a read on the leader must wait for so that it sees no expired key: 0
@@ -198,8 +205,8 @@ impl Node {
     /// TTLs.
     #[inline]
     fn has_unapplied_entries(&self) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.role() else { return false };
-        (self.is_between_slices() || self.log.applied().next() < first_index)
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
+        (self.is_between_slices() || self.raft.log().applied().next() < first_index)
             && self.state.metadata.version > cluster_version::OLDEST
     }
 
@@ -207,19 +214,13 @@ impl Node {
     /// batch, or a new empty one. Returns `None` while the log has no capacity. On a full disk,
     /// which may last, returns 0, so that the read is served at the existing log time.
     fn bring_time_forward(&mut self) -> Option<LogIndex> {
-        self.clocks.promise(self.state.read_time);
-        if self.log.open_bytes() > 0 {
-            return Some(LogIndex(self.log.next_index().0 - 1));
+        self.raft.clocks_mut().promise(self.state.read_time);
+        if self.raft.log().open_bytes() > 0 {
+            return Some(LogIndex(self.raft.log().next_index().0 - 1));
         }
-        self.push_expiry(None).or_else(|| self.capacity.is_last().then_some(LogIndex(0)))
+        self.push_expiry(None)
+            .or_else(|| self.raft.log().capacity().is_last().then_some(LogIndex(0)))
     }
-}
-
-/// Returns the maximum number of keys for one entry, when the oldest is overdue by `late_ms`.
-fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
-    let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
-    let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;
-    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(least).min(REMOVED_MAX)
 }
 
 #[cfg(test)]

@@ -13,8 +13,10 @@ use kvorum_protocol::limits::{FORWARDED_BYTES_MAX, Limits};
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term};
 
-use crate::node::{Node, Options, Violation, WriteOutcome};
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::node::{Node, Options, WriteOutcome};
+use crate::output::{Answer, Output, Reply, ReplyTo};
+use crate::raft::Violation;
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
 
 /// Maximum number of pending forwarded requests.
@@ -65,7 +67,7 @@ impl Node {
         let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
         let Command { session: None, op: Op::Call(call) } = *command else { return None };
         let is_known =
-            self.versions.of(leader) >= Some(kvorum_commands::cluster_version_of(&command.op));
+            self.raft.version_of(leader) >= Some(kvorum_commands::cluster_version_of(&command.op));
         if !is_known || call.as_bytes().len() > FORWARDED_BYTES_MAX || !is_forwardable(call) {
             return None;
         }
@@ -79,7 +81,7 @@ impl Node {
         self.pending.forwards.waiting.push(Forward { id, to, deadline, term, index: None, reply });
         self.pending.forwards.next_id += 1;
         let call = call.as_bytes().to_vec().into();
-        self.send(leader, Message::PublishRequest { term, id, call });
+        self.raft.send(leader, Message::PublishRequest { term, id, call });
         Some(WriteOutcome::Forwarded)
     }
 
@@ -103,7 +105,7 @@ impl Node {
             WriteOutcome::Later | WriteOutcome::Refused(_) | WriteOutcome::Forwarded => LogIndex(0),
         };
         let term = self.raft.term();
-        self.send(from, Message::PublishReply { term, id, index });
+        self.raft.send(from, Message::PublishReply { term, id, index });
         Ok(())
     }
 
@@ -123,8 +125,9 @@ impl Node {
         if self.pending.forwards.waiting.is_empty() {
             return;
         }
-        let (applied, now, present) = (self.log.applied(), self.now, self.raft.term());
-        let terms = self.log.terms();
+        let (applied, now, present) =
+            (self.raft.log().applied(), self.raft.now(), self.raft.term());
+        let terms = self.raft.log().terms();
         self.pending.forwards.waiting.retain(
             |Forward { to, deadline, term, index, reply, .. }| {
                 let answer = match index {

@@ -56,7 +56,7 @@ impl Node {
             return None;
         }
         let time = self.state.read_time;
-        let since = *self.expiry.lease_clock.served_until.get_or_insert(self.log.end().time);
+        let since = *self.expiry.lease_clock.served_until.get_or_insert(self.raft.log().end().time);
         // A renewal, or a new lease, may be queued after long entries.
         let lag_ms = time.0.saturating_sub(self.state.store.time().0);
         let lags = !self.is_ready() || self.is_between_slices() && lag_ms > PAUSE_MS;
@@ -72,7 +72,7 @@ impl Node {
             self.expiry.lease_clock.served_until = Some(time);
             return None;
         }
-        if lags || !self.capacity.holds(self.log.open_bytes()) {
+        if lags || !self.raft.log().capacity().holds(self.raft.log().open_bytes()) {
             return None;
         }
         self.expiry.lease_clock.served_until = Some(time);
@@ -89,15 +89,15 @@ impl Node {
 
     /// Appends an empty entry if the log has been idle for long enough.
     fn mark_time(&mut self, time: LogTimeMs) {
-        let (end, clock) = (self.log.end(), &mut self.expiry.lease_clock);
+        let (end, clock) = (self.raft.log().end(), &mut self.expiry.lease_clock);
         if end.index != clock.mark {
             clock.idle_since = end.time;
         }
         let wait_ms = end.time.0.saturating_sub(clock.idle_since.0) / MARK_IDLE_PART;
         if time.0.saturating_sub(end.time.0) >= wait_ms.max(MARK_MS_MIN)
             && self.state.metadata.version >= HARDENED
-            && self.log.open_bytes() == 0
-            && self.log.applied() == end.index
+            && self.raft.log().open_bytes() == 0
+            && self.raft.log().applied() == end.index
             && let Some(index) = self.push_expiry(None)
         {
             self.expiry.lease_clock.mark = index;

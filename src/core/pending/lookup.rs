@@ -4,11 +4,12 @@ use kvorum_commands::{run_long_read, run_read_transaction};
 use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::SharedLongReply;
 use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBuilder};
-
-use crate::output::{Answer, Refusal};
-use crate::values::Values;
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
+
+use crate::output::Answer;
+use crate::refusal::Refusal;
+use crate::values::Values;
 
 /// Looks up each key as MGET does: a collection counts as absent.
 fn get_each<'a>(

@@ -13,8 +13,8 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
 use crate::node::Node;
-use crate::output::Refusal;
 use crate::pending::eviction::Evict;
+use crate::refusal::Refusal;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
@@ -65,8 +65,8 @@ impl Node {
 
     /// Returns the bytes of the log that are not yet applied or not yet durable.
     fn pending_bytes(&self) -> u64 {
-        let sealed = self.log.uncommitted_bytes().max(self.log.staged_bytes());
-        (sealed + self.log.unapplied_bytes() + self.log.open_bytes()) as u64
+        let sealed = self.raft.log().uncommitted_bytes().max(self.raft.log().staged_bytes());
+        (sealed + self.raft.log().unapplied_bytes() + self.raft.log().open_bytes()) as u64
     }
 
     fn records_memory_limit(&self) -> bool {

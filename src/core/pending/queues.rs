@@ -3,26 +3,30 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 
-use crate::forwarding::Forwarding;
-use crate::node::Outbox;
-use crate::output::{Answer, Refusal};
+use crate::forwarding::{Forwarding, Origins};
+use crate::node::Node;
+use crate::output::{Answer, Replies};
 use crate::pending::forwards::Forwards;
 use crate::pending::read_index::ReadQueries;
 use crate::pending::read_queue::PendingReads;
 use crate::pending::read_rounds::Rounds;
 use crate::pending::replica_wait::Waits;
 use crate::pending::write_queue::PendingWrites;
+use crate::refusal::Refusal;
 use crate::time::Instant;
 
-/// The requests that wait for a reply, in one queue per kind. A leader also holds reads in its
-/// [`Rounds`].
+/// The requests that wait for a reply, in one queue per kind.
+
 pub(crate) struct PendingRequests {
     pub(crate) writes: PendingWrites,
     pub(crate) kept_replies: KeptReplies,
     pub(crate) reads: PendingReads,
     pub(crate) queries: ReadQueries,
+    pub(crate) rounds: Rounds,
+    pub(crate) origins: Origins,
     pub(crate) waits: Waits,
     pub(crate) forwards: Forwards,
     pub(crate) forwarding: Forwarding,
@@ -38,6 +42,8 @@ impl PendingRequests {
             kept_replies: KeptReplies::default(),
             reads: PendingReads::default(),
             queries: ReadQueries::new(first_query_id),
+            rounds: Rounds::default(),
+            origins: Origins::default(),
             waits: Waits::default(),
             forwards: Forwards::default(),
             forwarding: Forwarding::new(first_query_id),
@@ -52,13 +58,7 @@ impl PendingRequests {
 
     /// Fails the reads and writes that have exceeded their timeout, the writes with `refusal`.
     #[inline]
-    pub(crate) fn time_out(
-        &mut self,
-        now: Instant,
-        refusal: Refusal,
-        rounds: Option<&mut Rounds>,
-        outbox: &mut Outbox,
-    ) {
+    pub(crate) fn time_out(&mut self, now: Instant, refusal: Refusal, outbox: &mut Replies) {
         if now < self.timeouts_resume_at {
             return;
         }
@@ -66,17 +66,15 @@ impl PendingRequests {
         self.reads.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         self.queries.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
         self.forwarding.time_out(now, outbox);
-        if let Some(rounds) = rounds {
-            rounds.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
-        }
+        self.rounds.time_out(now, |to| outbox.refuse(to, Refusal::ReadTimeout));
     }
 
-    /// Returns the time of the next timeout or retry. `rounds` is `None` unless this node is the
-    /// leader, and `query_timeout` is the initial retry timeout of a follower's query.
+    /// Returns the time of the next timeout or retry. `query_timeout` is the initial retry timeout
+    /// of a follower's query.
     #[inline]
-    pub(crate) fn deadline(&self, rounds: Option<&Rounds>, query_timeout: Duration) -> Instant {
+    pub(crate) fn deadline(&self, is_leader: bool, query_timeout: Duration) -> Instant {
         let unconfirmed =
-            rounds.map_or_else(|| self.queries.deadline(query_timeout), Rounds::deadline);
+            if is_leader { self.rounds.deadline() } else { self.queries.deadline(query_timeout) };
         let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
         let first = first.min(self.forwarding.deadline());
         first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
@@ -111,5 +109,21 @@ impl KeptReplies {
     #[inline]
     pub(crate) fn clear(&mut self) {
         self.replies.clear();
+    }
+}
+
+impl Node {
+    /// Prepares for the requests of a new leadership.
+    pub(crate) fn begin_leadership(&mut self) {
+        self.find_user_changes();
+        self.find_last_import();
+        // A read still waiting for the previous leader's read index could observe this leader's
+        // writes.
+        self.pending.queries.fail_all(|to| self.outbox.refuse(to, Refusal::NoLeader));
+        inject_bug!(
+            self,
+            ReadsSurviveLeadership,
+            self.pending.rounds = std::mem::take(&mut self.kept_rounds)
+        );
     }
 }

@@ -7,9 +7,9 @@ use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
 
 use crate::forwarding::UnansweredRead;
-use crate::node::Outbox;
-use crate::output::{Refusal, ReplyTo};
-use crate::pending::read_rounds::Condition;
+use crate::output::{Replies, ReplyTo};
+use crate::raft::Condition;
+use crate::refusal::Refusal;
 use crate::time::Instant;
 
 /// A read that may be answered once its index is applied, from exactly that state.
@@ -212,7 +212,7 @@ impl PendingReads {
     pub(crate) fn end_leadership(
         &mut self,
         unanswered: &mut Vec<UnansweredRead>,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
     ) {
         self.retain(|&PendingRead { to, ref read, condition, deadline, arrival }| {
             if to.forwards {

@@ -12,33 +12,15 @@ use std::ops::Range;
 use kvorum_protocol::{LogIndex, NodeId, Read};
 
 use crate::forwarding::UnansweredRead;
-use crate::node::Outbox;
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::pending::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
+use crate::raft::Condition;
+use crate::refusal::Refusal;
 use crate::time::Instant;
 use crate::values::Values;
 
 /// The capacity for keys that a reused group keeps.
 const KEPT_KEY_BYTES: usize = 64 << 10;
-
-/// The confirmation that a read needs: a number of voters, in this round or a later one.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Condition {
-    /// The round.
-    pub round: u64,
-    /// How many voters.
-    pub voters: Needed,
-}
-
-/// The number of voters that must confirm, including the leader.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Needed {
-    /// A majority of the voters at the time of confirmation. A majority of an earlier list could
-    /// miss the election of another leader.
-    Majority,
-    /// This many.
-    Count(usize),
-}
 
 /// A follower's read index request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,8 +67,6 @@ impl Held {
 /// The rounds of one leadership.
 #[derive(Debug, Default)]
 pub struct Rounds {
-    /// The last round that was begun.
-    begun: u64,
     /// In arrival order.
     held: VecDeque<Held>,
     replies: usize,
@@ -96,11 +76,6 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Returns the condition for a read that arrives now. Rounds already started cannot confirm it.
-    pub fn condition(&self, voters: Needed) -> Condition {
-        Condition { round: self.begun + 1, voters }
-    }
-
     /// Returns the group of replies for `condition`, creating it if necessary.
     fn held(&mut self, condition: Condition) -> &mut Held {
         let at = self.held.iter().rposition(|held| held.condition == condition);
@@ -150,19 +125,9 @@ impl Rounds {
         self.held(condition).queries.push(queries);
     }
 
-    /// Starts a round and returns its number, if any reply is waiting for a new one.
-    pub fn begin(&mut self) -> Option<u64> {
-        let waits = self.held.iter().any(|held| held.condition.round > self.begun);
-        if !waits {
-            return None;
-        }
-        self.begun += 1;
-        Some(self.begun)
-    }
-
-    /// The last round that was begun.
-    pub fn begun(&self) -> u64 {
-        self.begun
+    /// Whether a reply waits for a round after `begun`.
+    pub fn needs_round(&self, begun: u64) -> bool {
+        self.held.iter().any(|held| held.condition.round > begun)
     }
 
     /// Releases the replies whose condition `is_confirmed`. Returns true if `out` fills up first.
@@ -234,7 +199,7 @@ impl Rounds {
 
     /// Ends the leadership, and returns the reads of forwarding connections that must be executed
     /// again. Fails the others.
-    pub(crate) fn end(self, applied: LogIndex, outbox: &mut Outbox) -> Vec<UnansweredRead> {
+    pub(crate) fn end(self, applied: LogIndex, outbox: &mut Replies) -> Vec<UnansweredRead> {
         let mut unanswered = Vec::new();
         for mut held in self.held {
             let moved = outbox.values.append(&mut held.values);

@@ -3,25 +3,23 @@
 use std::time::Duration;
 
 use kvorum_commands::lists_keys;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::LONG_REPLY_BYTES_MIN;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Quorum, Read};
+use kvorum_state::State;
 
 use crate::node::{Node, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
-use crate::output::{Answer, Output, Refusal, Reply};
+use crate::output::{Answer, Output, Reply};
 use crate::pending::lookup::{as_string, look_up, look_up_into, value_bytes};
 use crate::pending::read_index::Kind;
 use crate::pending::read_queue::{OwnedRead, PendingRead};
-use crate::pending::read_rounds::{Condition, FollowerQuery, Needed};
-use crate::raft::RaftRole;
-use crate::raft::log::EntryId;
-use crate::raft::progress::Progress;
-use crate::raft::quorum::{majority, reached_by};
+use crate::pending::read_rounds::FollowerQuery;
+use crate::raft::{Condition, EntryId, Needed, RaftRole};
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
 use crate::values::value_response;
-use kvorum_crash::inject_bug;
-use kvorum_state::State;
 
 /// Maximum number of pending reads across all connections.
 pub(crate) const WAITING_READS_MAX: usize = 1 << 18;
@@ -76,16 +74,16 @@ impl Node {
         read: &Read<'_>,
     ) -> ReadOutcome<'static> {
         let deadline = now.monotonic.after(self.config.quorum_timeout);
-        let (to, read, arrival) = (asker.to, OwnedRead::new(read), self.log.next_index());
+        let (to, read, arrival) = (asker.to, OwnedRead::new(read), self.raft.log().next_index());
         let read = PendingRead { to, read, condition: None, deadline, arrival };
-        self.pending.reads.push(self.log.applied(), read);
+        self.pending.reads.push(self.raft.log().applied(), read);
         ReadOutcome::Waiting { value_bytes: LONG_REPLY_BYTES_MIN }
     }
 
     /// Whether the next poll can answer a pending read.
     #[inline]
     pub(crate) fn has_answerable_read(&self) -> bool {
-        self.pending.reads.first_index().is_some_and(|index| index <= self.log.applied())
+        self.pending.reads.first_index().is_some_and(|index| index <= self.raft.log().applied())
             && !self.is_loading()
     }
 
@@ -95,11 +93,13 @@ impl Node {
         let is_local = match asker.options.quorum.unwrap_or(self.config.read_quorum) {
             Quorum::Count(1) => !self.raft.voters().is_empty(),
             Quorum::Majority => {
-                self.is_lone_voter() && self.is_ready() && !self.state.store.has_deadlines()
+                self.raft.election().is_lone_voter()
+                    && self.is_ready()
+                    && !self.state.store.has_deadlines()
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        let is_applied = asker.after.max(self.first_readable()) <= self.log.applied()
+        let is_applied = asker.after.max(self.first_readable()) <= self.raft.log().applied()
             && !self.applying.is_paused();
         matches!(read, Read::Get(_))
             && is_local
@@ -132,23 +132,24 @@ impl Node {
         }
         let is_local = quorum == Quorum::Count(1);
         // A leader that is the only voter needs no confirmation.
-        let is_confirmed = is_local || (self.is_lone_voter() && self.raft.is_leader());
+        let is_confirmed =
+            is_local || (self.raft.election().is_lone_voter() && self.raft.is_leader());
         after = after.max(self.first_readable());
         // Another member may already have applied and returned later entries.
         if !is_local && self.is_between_slices() {
-            after = after.max(self.log.committed());
+            after = after.max(self.raft.log().committed());
         }
         if !is_confirmed || (!is_local && !self.is_ready()) {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
             let deadline = now.monotonic.after(timeout);
-            let RaftRole::Leader { first_index } = self.raft.role() else {
+            let RaftRole::Leader { first_index } = self.raft.election().role() else {
                 return Some(self.queue_on_follower(quorum, voters, asker, read, deadline));
             };
             inject_bug!(self, ReadsBeforeNoop, first_index = LogIndex(0));
             after = after.max(first_index);
             if quorum != Quorum::Majority {
                 // Every entry on a voter that still follows this leader came from this log.
-                after = after.max(LogIndex(self.log.next_index().0 - 1));
+                after = after.max(LogIndex(self.raft.log().next_index().0 - 1));
             }
             inject_bug!(self, ReadsWithoutRound, is_confirmed = true);
             if !is_confirmed {
@@ -170,7 +171,7 @@ impl Node {
             };
             after = after.max(time);
         }
-        if after > self.log.applied() {
+        if after > self.raft.log().applied() {
             let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
             return Some(self.wait_for(after, asker, read, now.monotonic.after(timeout), None));
         }
@@ -203,7 +204,7 @@ impl Node {
         if self.is_full_of_reads(after) {
             return Ok(ReadOutcome::Later);
         }
-        let (to, arrival) = (asker.to, self.log.next_index());
+        let (to, arrival) = (asker.to, self.raft.log().next_index());
         let read = PendingRead { to, read: OwnedRead::new(read), condition, deadline, arrival };
         let value_bytes = value_bytes(&self.state, &read.read.borrow());
         self.pending.reads.push(after, read);
@@ -220,29 +221,27 @@ impl Node {
         read: &Read<'_>,
         deadline: Instant,
     ) -> Result<ReadOutcome<'static>, Refusal> {
-        let leading = self.leading.as_ref().expect("this node is the leader");
-        let condition = leading.rounds.condition(needed);
-        if after > self.log.applied() {
+        let condition = Condition::after(self.raft.round(), needed);
+        if after > self.raft.log().applied() {
             return self.wait_for(after, asker, read, deadline, Some(condition));
         }
         if self.is_full_of_reads(after) {
             return Ok(ReadOutcome::Later);
         }
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        let before = leading.rounds.value_bytes();
+        let before = self.pending.rounds.value_bytes();
         let state = &self.state;
         let take =
             |values: &mut _| look_up_into(state, read, asker.to.connection, asker.hash, values);
-        let answer = leading.rounds.hold(
+        let answer = self.pending.rounds.hold(
             condition,
             (asker.to, read),
-            (deadline, self.log.next_index()),
+            (deadline, self.raft.log().next_index()),
             take,
         );
         if let Read::Get(_) = read {
             self.read_counts.count(answer != Answer::NotFound);
         }
-        let value_bytes = leading.rounds.value_bytes() - before;
+        let value_bytes = self.pending.rounds.value_bytes() - before;
         Ok(ReadOutcome::Waiting { value_bytes })
     }
 
@@ -261,7 +260,7 @@ impl Node {
             Quorum::All | Quorum::Count(_) => Kind::Voters(voters),
         };
         if kind == Kind::Leader && self.raft.leader().is_none() {
-            return Err(self.not_leader());
+            return Err(self.raft.election().not_leader());
         }
         if self.is_full_of_reads(asker.after) {
             return Ok(ReadOutcome::Later);
@@ -278,78 +277,55 @@ impl Node {
         if self.is_loading() {
             return true;
         }
-        if self.is_alone() && after <= self.log.applied() {
+        if self.raft.membership().is_alone() && after <= self.raft.log().applied() {
             return false;
         }
-        let (mut len, mut bytes) = (
-            self.pending.reads.len() + self.pending.queries.len(),
-            self.pending.reads.key_bytes() + self.pending.queries.key_bytes(),
-        );
-        if let Some(leading) = &self.leading {
-            len += leading.rounds.len();
-            bytes += leading.rounds.value_bytes();
-        }
+        let len = self.pending.reads.len() + self.pending.queries.len() + self.pending.rounds.len();
+        let key_bytes = self.pending.reads.key_bytes() + self.pending.queries.key_bytes();
+        let bytes = key_bytes + self.pending.rounds.value_bytes();
         len >= WAITING_READS_MAX || bytes >= WAITING_READS_BYTES_SOFT
     }
 
-    // The leader's rounds
-
     /// Starts a heartbeat round if reads are waiting for one.
     pub(crate) fn begin_round(&mut self) {
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        if leading.rounds.begin().is_some() {
-            self.send_heartbeats();
+        if self.pending.rounds.needs_round(self.raft.round()) {
+            self.raft.begin_round();
         }
-    }
-
-    fn is_confirmed(&self, condition: Condition) -> bool {
-        let electorate = self.electorate();
-        self.leading.as_ref().is_some_and(|leading| {
-            electorate.confirms(&leading.members, leading.rounds.begun(), condition)
-        })
-    }
-
-    fn electorate(&self) -> Electorate {
-        Electorate { voters: self.raft.voters().len(), own: self.own_votes() }
     }
 
     /// Releases the confirmed reads. Returns true if `out` fills up first.
     pub(crate) fn release_reads(&mut self, out: &mut Output) -> bool {
-        let Some(mut leading) = self.leading.take_if(|leading| !leading.rounds.is_empty()) else {
+        if self.pending.rounds.is_empty() {
             return false;
-        };
-        let (begun, electorate) = (leading.rounds.begun(), self.electorate());
+        }
         let mut answers: Vec<FollowerQuery> = Vec::new();
-        let more = leading.rounds.release(
+        let more = self.pending.rounds.release(
             out,
             POLL_VALUES_BYTES_SOFT,
-            |condition| electorate.confirms(&leading.members, begun, condition),
+            |condition| self.raft.is_confirmed(condition),
             |query| answers.push(query),
         );
-        let is_news = leading.sent_commit < self.log.committed();
-        self.leading = Some(leading);
-        if !answers.is_empty() && is_news {
+        if !answers.is_empty() {
             // The follower cannot apply the read index until it learns that it is committed.
-            self.send_heartbeats();
+            self.raft.announce_commit();
         }
         let term = self.raft.term();
         for FollowerQuery { by, id, index } in answers {
-            self.send(by, Message::ReadIndexReply { term, id, index });
+            self.raft.send(by, Message::ReadIndexReply { term, id, index });
         }
         more
     }
 
     pub(crate) fn on_read_index_request(&mut self, from: NodeId, id: u64) {
-        let RaftRole::Leader { first_index } = self.raft.role() else { return };
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return };
         // All entries committed by earlier leaders precede the no-op.
-        let index = self.log.committed().max(first_index);
-        inject_bug!(self, ReadsBeforeNoop, index = self.log.committed());
+        let index = self.raft.log().committed().max(first_index);
+        inject_bug!(self, ReadsBeforeNoop, index = self.raft.log().committed());
         // The follower retries if it gets no reply.
         let Some(time) = self.time_for_any() else { return };
         let index = index.max(time);
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        let condition = leading.rounds.condition(Needed::Majority);
-        leading.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
+        let condition = Condition::after(self.raft.round(), Needed::Majority);
+        self.pending.rounds.hold_query(condition, FollowerQuery { by: from, id, index });
     }
 
     /// Answers the reads that have waited for the applied index; true when `out` is full first, or
@@ -359,14 +335,13 @@ impl Node {
             return true;
         }
         while self.steps() < steps_end
-            && let Some(waiting) = self.pending.reads.take(self.log.applied())
+            && let Some(waiting) = self.pending.reads.take(self.raft.log().applied())
         {
             let (state, read) = (&self.state, waiting.read.borrow());
             if let Some(condition) = waiting.condition
-                && !self.is_confirmed(condition)
+                && !self.raft.is_confirmed(condition)
             {
-                let leading = self.leading.as_mut().expect("conditions end with leadership");
-                leading.rounds.hold(
+                self.pending.rounds.hold(
                     condition,
                     (waiting.to, &read),
                     (waiting.deadline, waiting.arrival),
@@ -383,8 +358,6 @@ impl Node {
         self.steps() >= steps_end
     }
 
-    // Read index queries on followers
-
     /// Returns the initial retry timeout of a query.
     pub(crate) fn query_timeout(&self) -> Duration {
         self.config.heartbeat * 3
@@ -394,7 +367,7 @@ impl Node {
     pub(crate) fn send_queries(&mut self) {
         let (timeout, term, leader) = (self.query_timeout(), self.raft.term(), self.raft.leader());
         let mut sent = Vec::new();
-        self.pending.queries.send(self.now, timeout, |kind, id| {
+        self.pending.queries.send(self.raft.now(), timeout, |kind, id| {
             let can_send = kind != Kind::Leader || leader.is_some();
             if can_send {
                 sent.push((kind, id));
@@ -404,15 +377,15 @@ impl Node {
         for (kind, id) in sent {
             if kind == Kind::Leader {
                 let leader = leader.expect("it was checked");
-                self.send(leader, Message::ReadIndexRequest { term, id });
+                self.raft.send(leader, Message::ReadIndexRequest { term, id });
                 continue;
             }
             for voter in self.raft.voters().to_vec() {
                 if voter == self.config.id {
-                    let EntryId { term: last_term, index: last } = self.log.durable_claim();
+                    let EntryId { term: last_term, index: last } = self.raft.log().durable_claim();
                     self.pending.queries.answer(id, voter, last_term, last);
                 } else {
-                    self.send(voter, Message::DurableRequest { term, id });
+                    self.raft.send(voter, Message::DurableRequest { term, id });
                 }
             }
         }
@@ -421,8 +394,8 @@ impl Node {
     /// Moves the reads of completed queries to the queue of reads that wait for an index.
     pub(crate) fn settle_queries(&mut self) {
         loop {
-            let applied = self.log.applied();
-            let applied_term = self.log.terms().term_at(applied).expect("it is in the log");
+            let applied = self.raft.log().applied();
+            let applied_term = self.raft.log().terms().term_at(applied).expect("it is in the log");
             inject_bug!(self, FollowerReadsAtOnce, applied_term = kvorum_protocol::Term(u64::MAX));
             // Once an entry of a later term is applied, a missing entry of an earlier term is lost.
             let is_here = |kind, term, index| match kind {
@@ -442,29 +415,5 @@ impl Node {
                 self.pending.reads.push(at, read);
             }
         }
-    }
-}
-
-/// The voters that confirm reads.
-#[derive(Clone, Copy)]
-struct Electorate {
-    /// How many voters there are.
-    voters: usize,
-    /// The leader's own weight: 0 or 1.
-    own: usize,
-}
-
-impl Electorate {
-    /// Whether as many voters as the condition asks for have answered in its round or a later one;
-    /// the leader itself does for every round that it has begun.
-    fn confirms(self, members: &[Progress], begun: u64, condition: Condition) -> bool {
-        let needed = match condition.voters {
-            Needed::Majority => majority(self.voters),
-            Needed::Count(count) => count,
-        };
-        let others = members.iter().filter(|member| member.is_voter);
-        let own = std::iter::repeat_n(begun, self.own);
-        let rounds = others.map(|member| member.round).chain(own);
-        reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
     }
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{Copies, LogIndex};
 
-use crate::node::Outbox;
-use crate::output::{Refusal, ReplyTo};
+use crate::output::{Replies, ReplyTo};
+use crate::refusal::Refusal;
 use crate::time::Instant;
 
 /// The replication level that a request waits for.
@@ -102,7 +102,7 @@ impl Waits {
         &mut self,
         committed: LogIndex,
         number_at: impl Fn(LogIndex) -> Option<u64>,
-        outbox: &mut Outbox,
+        outbox: &mut Replies,
     ) {
         self.pending.retain_mut(|PendingWait { to, wait, write, .. }| {
             if let Some(number) = number_at(wait.index) {

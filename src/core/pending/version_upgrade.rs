@@ -1,10 +1,13 @@
 //! Raises the cluster version when a command needs a newer one.
 
-use kvorum_protocol::{Command, LogIndex, Op, Term, cluster_version};
+use kvorum_commands::VersionFacts;
+use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
+use kvorum_state::settings;
 
 use crate::node::Node;
-use crate::output::Refusal;
-use kvorum_crash::inject_bug;
+use crate::refusal::Refusal;
 
 impl Node {
     /// Ensures that the cluster runs at least `version`, and fails while a member may not support
@@ -65,9 +68,9 @@ impl Node {
     }
 
     fn push_raise(&mut self, version: u16) -> LogIndex {
-        self.versions.set_proposed(version);
+        self.raised_version = version;
         let secret = self.state.store.secret().0.to_le_bytes();
-        self.log.push(&Command::new(Op::Raise { version, secret: &secret }))
+        self.raft.log_mut().push(&Command::new(Op::Raise { version, secret: &secret }))
     }
 
     /// Appends the first entry of a leader's term (Raft paper, section 8), which also records the
@@ -76,11 +79,9 @@ impl Node {
     /// A new cluster does not wait for members that have not started: it takes the highest version
     /// that the connected ones accept. The handshake refuses an older member that starts later.
     pub(crate) fn push_first_entry(&mut self) -> LogIndex {
-        self.versions.set_proposed(0);
-        self.expiry.begin_leadership();
-        self.evictor.begin_leadership();
-        self.compactor.begin_leadership();
-        let is_new = self.log.end().term == Term(0) && self.log.committed() <= LogIndex(1);
+        self.raised_version = 0;
+        let is_new =
+            self.raft.log().end().term == Term(0) && self.raft.log().committed() <= LogIndex(1);
         let oldest = self.oldest_members(cluster_version::NEWEST).filter_map(|it| it.1).min();
         inject_bug!(self, NewClusterIgnoresMembers, oldest = None);
         let version = match is_new {
@@ -88,8 +89,107 @@ impl Node {
             false => self.cluster_version(),
         };
         match version {
-            cluster_version::OLDEST => self.log.push(&Command::new(Op::Noop)),
+            cluster_version::OLDEST => self.raft.log_mut().push(&Command::new(Op::Noop)),
             _ => self.push_raise(version),
         }
+    }
+
+    /// Returns the cluster version that is in effect.
+    #[must_use]
+    pub fn cluster_version(&self) -> u16 {
+        self.state.metadata.version
+    }
+
+    /// Returns the cluster version that a release must support to read this node's data.
+    #[must_use]
+    pub fn stored_version(&self) -> u16 {
+        self.cluster_version().max(self.recovered_version)
+    }
+
+    /// Returns the highest cluster version that this node accepts. A hold cannot undo a raise.
+    #[must_use]
+    pub fn accepted_version(&self) -> u16 {
+        self.config.held_version.map_or(NEWEST, |held| held.max(self.stored_version()))
+    }
+
+    /// Returns the cluster version, and the versions that limit it.
+    #[must_use]
+    pub fn version_facts(&self) -> VersionFacts {
+        let known = self.member_versions().filter_map(|(id, known)| Some((id, known?)));
+        VersionFacts {
+            in_effect: self.cluster_version(),
+            held: self.config.held_version,
+            members: known.collect(),
+        }
+    }
+
+    /// Returns each member with the highest version that it accepts, or with `None` if there has
+    /// been no handshake with it.
+    fn member_versions(&self) -> impl Iterator<Item = (NodeId, Option<u16>)> {
+        self.members().members().iter().map(|member| match member.id == self.config.id {
+            true => (member.id, Some(self.accepted_version())),
+            false => (member.id, self.raft.version_of(member.id)),
+        })
+    }
+
+    /// Returns the cluster version under which the next entry of this leader is applied, as far as
+    /// the applied entries and its own proposal determine it.
+    #[inline]
+    pub(crate) fn proposed_version(&self) -> u16 {
+        self.state.metadata.version.max(self.raised_version)
+    }
+
+    /// Whether a cluster version is in force, or all members are known to support it.
+    #[must_use]
+    pub fn supports(&self, version: u16) -> bool {
+        self.state.metadata.version >= version || self.oldest_members(version).next().is_none()
+    }
+
+    /// Returns the step limit of the next script that writes, which raises the cluster version if
+    /// it can.
+    #[must_use]
+    pub fn script_steps_max(&self) -> i64 {
+        let version = if self.supports(HARDENED) { HARDENED } else { self.state.metadata.version };
+        kvorum_scripting::steps_max(version, || settings::script_steps_max(&self.state.store))
+    }
+
+    /// Returns the voters and learners that are not known to accept `version`, in ID order.
+    /// Each comes with its highest version, or `None` if there has been no handshake with it.
+    pub fn oldest_members(&self, version: u16) -> impl Iterator<Item = (NodeId, Option<u16>)> {
+        self.member_versions().filter(move |(_, known)| known.is_none_or(|known| known < version))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_protocol::{Member, MemberList, Role};
+
+    use super::*;
+    use crate::{NodeConfig, Recovery};
+
+    #[test]
+    fn a_member_counts_as_old_until_it_reports_its_version() {
+        let member = |id: u16| {
+            let role = if id == 4 { Role::Learner } else { Role::Voter };
+            Member::parse(&format!("{id}=a:{id}/b:{id}"), role).unwrap()
+        };
+        let members = MemberList::new((1..=4).map(member).collect()).unwrap();
+        let config = NodeConfig::new(NodeId(1), members);
+        let mut node = Node::new(config, Recovery::new(7), 1 << 30);
+        let old = |node: &Node, version| -> Vec<(u16, Option<u16>)> {
+            node.oldest_members(version).map(|(id, known)| (id.0, known)).collect()
+        };
+        assert_eq!(old(&node, 1), [(2, None), (3, None), (4, None)]);
+        node.met(NodeId(2), 2);
+        node.met(NodeId(4), 1);
+        node.met(NodeId(9), 1);
+        assert_eq!(old(&node, 1), [(3, None)]);
+        assert_eq!(old(&node, 2), [(3, None), (4, Some(1))]);
+        node.met(NodeId(3), 3);
+        node.met(NodeId(4), 2);
+        assert_eq!(old(&node, 2), []);
+        // A member was downgraded.
+        node.met(NodeId(2), 1);
+        assert_eq!(old(&node, 2), [(2, Some(1))]);
     }
 }

@@ -12,7 +12,7 @@ use kvorum_protocol::LogIndex;
 
 use crate::output::{Answer, ReplyTo};
 use crate::pending::read_queue::TimeoutScan;
-use crate::pending::read_rounds::Needed;
+use crate::raft::Needed;
 use crate::time::Instant;
 
 /// The W of a write that waits for all voters, whatever their number is by then.

@@ -6,21 +6,21 @@
 //! least a majority, and so does one that an import may cause to be refused.
 
 use kvorum_commands::{cluster_version_of, is_forwardable, may_begin_import};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
+use kvorum_state::import::is_following;
 
 use crate::authorization::{Principal, changes_users};
 use crate::node::{Node, Options, WriteOutcome};
-use crate::output::{Answer, Output, Refusal, Reply, ReplyTo};
+use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::pending::forwards::NOBODY;
-use crate::pending::read_rounds::Needed;
 use crate::pending::replica_wait::Wait;
 use crate::pending::write_queue::ALL_VOTERS;
-use crate::raft::quorum::majority;
+use crate::raft::{Needed, majority};
+use crate::refusal::Refusal;
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
-use kvorum_state::import::is_following;
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
 /// backpressure while reads continue.
@@ -36,14 +36,17 @@ impl Node {
     /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
     #[must_use]
     pub fn write_capacity_bytes(&self) -> usize {
-        if self.is_throttled() {
+        if self.raft.throttle().is_closed() {
             return 0;
         }
-        let (staged, uncommitted) = (self.log.staged_bytes(), self.log.uncommitted_bytes());
+        let (staged, uncommitted) =
+            (self.raft.log().staged_bytes(), self.raft.log().uncommitted_bytes());
         let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
         let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
         let memory = self.config.memory_max.map_or(u64::MAX, |max| self.memory_headroom(max));
-        capacity.saturating_sub(self.log.open_bytes()).min(memory.try_into().unwrap_or(usize::MAX))
+        capacity
+            .saturating_sub(self.raft.log().open_bytes())
+            .min(memory.try_into().unwrap_or(usize::MAX))
     }
 
     /// Like [`write_as`](Node::write_as), for a write that no user change affects.
@@ -128,7 +131,10 @@ impl Node {
         principal: Option<Principal<'_>>,
         may_wait: bool,
     ) -> Result<Option<LogIndex>, Refusal> {
-        if self.is_transferring() || self.is_backlogged() || self.is_throttled() {
+        if self.raft.is_transferring()
+            || self.raft.log().is_backlogged()
+            || self.raft.throttle().is_closed()
+        {
             return Ok(None);
         }
         if let Some(principal) = principal {
@@ -143,15 +149,19 @@ impl Node {
             return Ok(None);
         }
         // Seal before checking the capacity: each record needs its own header and padding.
-        if self.log.open_bytes() >= BATCH_BYTES_SOFT {
-            self.seal_open(self.raft.term(), now);
+        if self.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
+            self.seal_open(now);
         }
-        let open_bytes = self.log.open_bytes();
-        if !self.capacity.request(open_bytes + command.encoded_len()) {
-            return if self.capacity.is_last() { Err(Refusal::DiskFull) } else { Ok(None) };
+        let open_bytes = self.raft.log().open_bytes();
+        if !self.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
+            return if self.raft.log().capacity().is_last() {
+                Err(Refusal::DiskFull)
+            } else {
+                Ok(None)
+            };
         }
-        if self.log.staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
-            || self.log.uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
+        if self.raft.log().staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
+            || self.raft.log().uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
         {
             return Ok(None);
         }
@@ -169,7 +179,7 @@ impl Node {
         {
             return Ok(None);
         }
-        let index = self.log.push(command);
+        let index = self.raft.log_mut().push(command);
         if changes_users(command) {
             self.user_changes.last = index;
         }
@@ -181,14 +191,18 @@ impl Node {
 
     /// Finds the import entries that earlier leaders have left in the log of a new one.
     pub(crate) fn find_last_import(&mut self) {
-        let entries = self.log.batches_from(self.log.applied().next()).flat_map(|it| it.entries());
+        let entries = self
+            .raft
+            .log()
+            .batches_from(self.raft.log().applied().next())
+            .flat_map(|it| it.entries());
         let last = entries.filter(|(_, command)| may_begin_import(&command.op)).last();
         self.last_import = last.map(|(index, _)| index).unwrap_or_default();
     }
 
     /// Returns whether an import may follow a Redis when the next entry is applied.
     fn may_be_read_only(&self) -> bool {
-        self.last_import > self.log.applied()
+        self.last_import > self.raft.log().applied()
             || self.is_loading()
             || is_following(&self.state.store)
     }
@@ -197,8 +211,12 @@ impl Node {
     #[inline]
     fn admit(&mut self, command: &Command<'_>, options: &Options) -> Result<Needed, Refusal> {
         if !self.raft.is_leader() {
-            inject_bug!(self, RefusedButLogged && self.is_candidate(), self.log.push(command));
-            return Err(self.not_leader());
+            inject_bug!(
+                self,
+                RefusedButLogged && self.is_candidate(),
+                self.raft.log_mut().push(command)
+            );
+            return Err(self.raft.election().not_leader());
         }
         let quorum = options.quorum.unwrap_or(self.config.write_quorum);
         let voters = self.quorum_size(quorum)?;
@@ -229,12 +247,12 @@ impl Node {
 
     /// Answers the writes whose W is not a majority.
     pub(crate) fn answer_other_writes(&mut self, out: &mut Output) {
-        if !self.pending.writes.has_others() || self.leading.is_none() {
+        if !self.pending.writes.has_others() || !self.raft.is_leader() {
             self.pending.kept_replies.clear();
             return;
         }
         let all = self.raft.voters().len();
-        let held: Vec<_> = (1..=all).map(|voters| self.held_by(voters)).collect();
+        let held: Vec<_> = (1..=all).map(|voters| self.raft.held_by(voters)).collect();
         // A W above the current number of voters cannot be reached.
         let held_by = |voters| match voters {
             ALL_VOTERS => held[all - 1],
@@ -253,7 +271,7 @@ impl Node {
     /// This node neither leads nor forwards, or too many waits are pending.
     pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
         if !(self.raft.is_leader() || to.forwards && self.forwards_writes()) {
-            return Err(self.not_leader());
+            return Err(self.raft.election().not_leader());
         }
         if self.pending.waits.count() >= PENDING_WAITS_MAX {
             return Err(Refusal::Busy);
@@ -268,7 +286,7 @@ impl Node {
             return Ok(None);
         }
         self.poll_soon();
-        let (own, others) = (self.log.durable(), self.durable_elsewhere());
+        let (own, others) = (self.raft.log().durable(), self.durable_elsewhere());
         Ok(self.pending.waits.admit(now.monotonic, to, wait, own, &others))
     }
 
@@ -282,7 +300,7 @@ impl Node {
             return waits.for_each(|to| self.outbox.refuse(to, Refusal::LeaderChanged));
         }
         self.locate_awaited_writes();
-        let own = self.log.durable();
+        let own = self.raft.log().durable();
         let others = self.durable_elsewhere();
         self.pending.waits.answer(now, own, &others, |to, copies| {
             self.outbox.reply(to, Answer::Copies(copies));
@@ -292,15 +310,5 @@ impl Node {
     fn durable_elsewhere(&self) -> Vec<LogIndex> {
         let others = self.durable_on_members().into_iter().filter(|it| it.0 != self.config.id);
         others.map(|(_, durable)| durable).collect()
-    }
-
-    /// Returns the refusal of a write at a node that is not the leader.
-    #[cold]
-    #[must_use]
-    pub fn not_leader(&self) -> Refusal {
-        match self.raft.redirect_target() {
-            Some(leader) => Refusal::NotLeader { leader },
-            None => Refusal::NoLeader,
-        }
     }
 }

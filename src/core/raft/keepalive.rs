@@ -1,14 +1,11 @@
 //! The core's part in surviving a long command: the message that proves the node alive meanwhile,
 //! and the timeouts afterwards.
 
-use std::time::Duration;
-
+use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
-use crate::node::Node;
-use crate::time::Now;
-use kvorum_crash::inject_bug;
+use crate::raft::Raft;
 
 /// A message that may be sent any number of times while the node executes commands: a leader's
 /// heartbeat, or a follower's acknowledgement.
@@ -32,20 +29,20 @@ impl Keepalive {
     }
 }
 
-impl Node {
+impl Raft {
     /// Returns the current keepalive; `None` without a leader, or before the term is durable.
     ///
     /// A leader should [`decide`](Node::decide) first. Its heartbeat then carries the commit index
     /// of the entries that it is about to apply, so the followers apply them at the same time.
     #[must_use]
     pub fn keepalive(&self) -> Option<Keepalive> {
-        if self.raft.vote_lsn() > self.log.durable_lsn() {
+        if self.local.election.vote_lsn() > self.local.log.durable_lsn() {
             return None;
         }
-        let term = self.raft.term();
+        let term = self.local.election.term();
         if let Some(leading) = &self.leading {
-            let (commit, round) = (self.log.committed(), leading.rounds.begun());
-            inject_bug!(self, KeepaliveCommitsEarly, commit = self.log.end().index);
+            let (commit, round) = (self.local.log.committed(), leading.round);
+            inject_bug!(self.local, KeepaliveCommitsEarly, commit = self.local.log.end().index);
             let message = Message::Heartbeat { term, commit, round };
             return Some(Keepalive { to: None, message });
         }
@@ -53,13 +50,6 @@ impl Node {
         let (round, matched, durable) =
             (following.round, following.matched, following.acked_durable);
         let message = Message::Ack { term, round, matched, durable };
-        Some(Keepalive { to: Some(self.raft.leader()?), message })
-    }
-
-    /// Reports that commands have kept the node busy for `took`, until `now`. No waiting request
-    /// times out for as long again: it could not be served meanwhile, and the other members may
-    /// still be applying the same entry.
-    pub fn note_long_command(&mut self, now: &Now, took: Duration) {
-        self.pending.suspend_timeouts(now.monotonic.after(took));
+        Some(Keepalive { to: Some(self.local.election.leader()?), message })
     }
 }

@@ -2,22 +2,21 @@
 
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::APPEND_BYTES_SOFT;
 use kvorum_protocol::peer::{Append, Message};
 use kvorum_protocol::{Batch, LogIndex, Lsn, Member, NodeId, Term};
 
-use crate::forwarding::Origins;
-use crate::node::{Node, Violation};
-use crate::output::Fetch;
-use crate::pending::read_rounds::Rounds;
 use crate::raft::event::EventReason;
-use crate::raft::hash_check::HashCheck;
+use crate::raft::local::Local;
 use crate::raft::member_changes::is_voter;
+use crate::raft::outbox::Fetch;
 use crate::raft::progress::Progress;
-use crate::raft::quorum::{majority, reached_by};
+use crate::raft::quorum::{Condition, Needed, majority, reached_by};
+use crate::raft::receive::Violation;
 use crate::raft::transfer::Transfer;
+use crate::raft::{Raft, Transition};
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
 
 /// Maximum delay before followers are notified of a commit when no further Append follows.
 const COMMIT_NOTICE_DELAY: Duration = Duration::from_millis(5);
@@ -30,12 +29,8 @@ const FETCH_BYTES: usize = 4 << 20;
 pub struct Leading {
     /// All other members.
     pub members: Vec<Progress>,
-    /// Reads that wait to be confirmed.
-    pub rounds: Rounds,
-    /// The members' forwarded writes.
-    pub(crate) origins: Origins,
-    /// The state hash checks.
-    pub hash_check: HashCheck,
+    /// The last heartbeat round that was begun to confirm reads.
+    pub round: u64,
     /// The leadership transfer in progress, if any.
     pub transfer: Option<Transfer>,
     heartbeat_at: Instant,
@@ -45,8 +40,6 @@ pub struct Leading {
     check_quorum_at: Instant,
     /// The commit index in the last message to all.
     pub sent_commit: LogIndex,
-    /// The fingerprint of the users at the last poll.
-    users_print: Option<u64>,
     /// The last durable record, and when it became the last.
     pub durable_since: (Lsn, Instant),
 }
@@ -63,41 +56,13 @@ impl Leading {
         let progress = |member: &Member| Progress::new(member.id, is_voter(member.role), next, now);
         Leading {
             members: others.map(progress).collect(),
-            rounds: Rounds::default(),
-            origins: Origins::default(),
-            hash_check: HashCheck::default(),
+            round: 0,
             transfer: None,
             heartbeat_at: now,
             commit_notice_at: Instant::NEVER,
             check_quorum_at: now.after(election_timeout),
             sent_commit: LogIndex(0),
-            users_print: None,
             durable_since: (Lsn(0), now),
-        }
-    }
-
-    /// Updates the set of other members. Remaining members keep their progress.
-    pub fn follow_members<'a>(
-        &mut self,
-        others: impl Iterator<Item = &'a Member>,
-        next: LogIndex,
-        now: Instant,
-        election_timeout: Duration,
-    ) {
-        let was_alone = self.members.is_empty();
-        let mut before = std::mem::take(&mut self.members);
-        for member in others {
-            let voter = is_voter(member.role);
-            let known = before.iter().position(|known| known.id == member.id);
-            let known = known.map(|place| before.swap_remove(place));
-            let new = || Progress::new(member.id, voter, next, now);
-            let mut progress = known.unwrap_or_else(new);
-            progress.is_voter = voter;
-            self.members.push(progress);
-        }
-        if was_alone {
-            // A single node runs neither the heartbeat nor the check-quorum timer, so start them.
-            (self.heartbeat_at, self.check_quorum_at) = (now, now.after(election_timeout));
         }
     }
 
@@ -118,115 +83,74 @@ impl Leading {
     pub fn member_mut(&mut self, id: NodeId) -> Option<&mut Progress> {
         self.members.iter_mut().find(|member| member.id == id)
     }
-}
 
-impl Node {
-    pub(crate) fn tick_leader(&mut self) {
-        let (now, timeout) = (self.now, self.config.election_timeout);
-        let resend_timeout = self.config.resend_timeout;
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        if leading.members.is_empty() {
-            return;
+    /// Runs the leader's timers. Fails with the reason why the leader must step down.
+    pub(super) fn tick(&mut self, local: &mut Local) -> Result<(), EventReason> {
+        let (now, timeout) = (local.now, local.config.election_timeout);
+        let resend_timeout = local.config.resend_timeout;
+        if self.members.is_empty() {
+            return Ok(());
         }
-        leading.members.iter_mut().for_each(|member| member.check(now, timeout, resend_timeout));
-        if now >= leading.check_quorum_at {
-            leading.check_quorum_at = now.after(timeout);
-            if !self.check_responses() {
-                return;
-            }
+        self.members.iter_mut().for_each(|member| member.check(now, timeout, resend_timeout));
+        if now >= self.check_quorum_at {
+            self.check_quorum_at = now.after(timeout);
+            self.check_responses(local)?;
         }
-        self.tick_transfer();
-        if self.leading.as_ref().is_some_and(|leading| now >= leading.next_heartbeat()) {
-            self.send_heartbeats();
+        self.tick_transfer(local)?;
+        if now >= self.next_heartbeat() {
+            self.send_heartbeats(local);
         }
+        Ok(())
     }
 
-    /// Runs check-quorum: steps down and returns false unless a majority of the voters has
-    /// responded within an election timeout.
-    fn check_responses(&mut self) -> bool {
-        let leading = self.leading.as_ref().expect("this node is the leader");
-        let (term, voters) = (self.raft.term(), self.raft.voters().len());
-        let mut reachable = self.own_votes();
-        for member in &leading.members {
+    /// Checks that a majority of the voters has responded within an election timeout.
+    fn check_responses(&self, local: &mut Local) -> Result<(), EventReason> {
+        let (term, voters) = (local.election.term(), local.election.voters().len());
+        let mut reachable = local.own_votes();
+        for member in &self.members {
             if member
                 .last_contact
-                .is_some_and(|at| self.now.since(at) < self.config.election_timeout)
+                .is_some_and(|at| local.now.since(at) < local.config.election_timeout)
             {
                 reachable += usize::from(member.is_voter);
             } else {
-                self.events.on_silence(term, member.id);
+                local.events.on_silence(term, member.id);
             }
         }
-        let has_quorum = reachable >= majority(voters);
-        if !has_quorum {
+        if reachable < majority(voters) {
             let reason = EventReason::NoQuorum { reachable, voters };
-            self.events.on_no_quorum(term, reason);
-            self.step_down(reason);
+            local.events.on_no_quorum(term, reason);
+            return Err(reason);
         }
-        has_quorum
-    }
-
-    /// Returns this node's weight in quorums. A removed leader commits its removal without counting
-    /// itself (Raft thesis, section 4.2.2).
-    pub(crate) fn own_votes(&self) -> usize {
-        inject_bug!(self, RemovedLeaderCounts, return 1);
-        usize::from(self.raft.is_voter())
+        Ok(())
     }
 
     /// Sends a heartbeat with the commit index and the current read round to all members.
-    pub(crate) fn send_heartbeats(&mut self) {
-        let (term, commit) = (self.raft.term(), self.log.committed());
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        leading.heartbeat_at = self.now.after(self.config.heartbeat);
-        (leading.sent_commit, leading.commit_notice_at) = (commit, Instant::NEVER);
-        let round = leading.rounds.begun();
-        let members: Vec<NodeId> = leading.members.iter().map(|member| member.id).collect();
+    pub(super) fn send_heartbeats(&mut self, local: &mut Local) {
+        let (term, commit) = (local.election.term(), local.log.committed());
+        self.heartbeat_at = local.now.after(local.config.heartbeat);
+        (self.sent_commit, self.commit_notice_at) = (commit, Instant::NEVER);
+        let round = self.round;
+        let members: Vec<NodeId> = self.members.iter().map(|member| member.id).collect();
         for member in &members {
-            self.send(*member, Message::Heartbeat { term, commit, round });
+            local.send(*member, Message::Heartbeat { term, commit, round });
         }
-        self.send_clock(&members);
+        local.send_clock(&members);
     }
 
-    /// Reports a new connection to `member`. Messages sent earlier may have been lost.
-    pub fn member_connected(&mut self, now: &Now, member: NodeId) {
-        self.now = now.monotonic;
-        self.raft.find(member);
-        self.events.on_connected(self.raft.term(), member);
-        let Some(leading) = &mut self.leading else {
-            self.pending.queries.repeat();
-            return self.probe_now();
-        };
-        let Some(progress) = leading.member_mut(member) else { return };
-        progress.is_disconnected = false;
-        progress.probe(self.now);
-        let (term, commit) = (self.raft.term(), self.log.committed());
-        let round = leading.rounds.begun();
-        self.send(member, Message::Heartbeat { term, commit, round });
-    }
-
-    /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
-    /// not count on the member until it reconnects.
-    pub fn member_disconnected(&mut self, member: NodeId) {
-        self.events.on_disconnected(self.raft.term(), member);
-        if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
-        {
-            progress.is_disconnected = true;
-        }
-    }
-
-    pub(crate) fn on_ack(
+    pub(super) fn on_ack(
         &mut self,
+        local: &Local,
         from: NodeId,
         round: u64,
         matched: LogIndex,
         durable: LogIndex,
     ) -> Result<(), Violation> {
-        let (now, last) = (self.now, self.log.end().index);
-        let Some(leading) = &mut self.leading else { return Ok(()) };
-        if matched > last || durable > matched || round > leading.rounds.begun() {
+        let (now, last) = (local.now, local.log.end().index);
+        if matched > last || durable > matched || round > self.round {
             return Err(Violation("it acknowledges entries that this leader never sent"));
         }
-        let Some(member) = leading.member_mut(from) else { return Ok(()) };
+        let Some(member) = self.member_mut(from) else { return Ok(()) };
         member.last_contact = Some(now);
         member.round = member.round.max(round);
         member.acknowledge(matched, durable, now);
@@ -235,53 +159,36 @@ impl Node {
 
     /// Handles a member's report that it lost acknowledged entries, which no longer count. Entries
     /// already committed remain safe, because the member still votes as if it had them.
-    pub(crate) fn on_repaired(&mut self, from: NodeId) {
-        if let Some(member) = self.leading.as_mut().and_then(|leading| leading.member_mut(from)) {
+    pub(super) fn on_repaired(&mut self, from: NodeId) {
+        if let Some(member) = self.member_mut(from) {
             member.forget_durable();
         }
     }
 
-    pub(crate) fn on_append_reject(
+    pub(super) fn on_append_reject(
         &mut self,
+        local: &Local,
         from: NodeId,
         prev: LogIndex,
         hint: LogIndex,
         hint_term: Term,
     ) {
-        let now = self.now;
-        let (hint, _) = self.log.terms().last_up_to(hint, hint_term);
-        let Some(leading) = &mut self.leading else { return };
-        let Some(member) = leading.member_mut(from) else { return };
+        let now = local.now;
+        let (hint, _) = local.log.terms().last_up_to(hint, hint_term);
+        let Some(member) = self.member_mut(from) else { return };
         member.last_contact = Some(now);
         if prev > LogIndex(0) {
             member.reject(prev, hint, now);
         }
     }
 
-    /// Delivers the result of a [`Fetch`]: consecutive batches starting with the one that contains
-    /// `from`, or none if the read failed.
-    pub fn fetched(&mut self, now: &Now, member: NodeId, from: LogIndex, batches: Vec<Batch>) {
-        self.now = now.monotonic;
-        self.outbox.log_fetches.finish(member);
-        let Some(leading) = &mut self.leading else { return };
-        let Some(progress) = leading.member_mut(member) else { return };
-        if !progress.fetched(from) {
-            return;
-        }
-        let is_sound = batches.first().is_some_and(|first| {
-            let header = first.header();
-            header.first_index == from
-                && self.log.terms().term_at(header.first_index) == Some(header.term)
-        });
-        if !is_sound {
-            progress.stall(self.now);
-            return;
-        }
-        self.send_batches(member, batches.into_iter());
-    }
-
     /// Sends consecutive batches, several to a message.
-    fn send_batches(&mut self, to: NodeId, batches: impl Iterator<Item = Batch>) {
+    fn send_batches(
+        &mut self,
+        local: &mut Local,
+        to: NodeId,
+        batches: impl Iterator<Item = Batch>,
+    ) {
         let mut batches = batches.peekable();
         while let Some(first) = batches.peek() {
             let prev = LogIndex(first.header().first_index.0 - 1);
@@ -293,129 +200,254 @@ impl Node {
                 sent.push(batch);
             }
             let last = sent.last().expect("at least the first").header().last_index();
-            let leading = self.leading.as_mut().expect("this node is the leader");
-            let member = leading.member_mut(to).expect("the recipient is a member");
-            member.sent(last, bytes, self.now);
-            member.sent_commit = self.log.committed();
-            self.send_append(to, prev, sent);
+            let member = self.member_mut(to).expect("the recipient is a member");
+            member.sent(last, bytes, local.now);
+            member.sent_commit = local.log.committed();
+            local.send_append(to, prev, sent);
         }
-    }
-
-    fn send_append(&mut self, to: NodeId, prev: LogIndex, batches: Vec<Batch>) {
-        let (term, commit) = (self.raft.term(), self.log.committed());
-        let prev_term = self.log.terms().term_at(prev).expect("it is in the log");
-        self.send(to, Message::Append(Append { term, prev, prev_term, commit, batches }));
     }
 
     /// Sends each member the entries that its window allows.
-    pub(crate) fn replicate(&mut self) {
-        let Some(leading) = &self.leading else { return };
-        for at in 0..leading.members.len() {
-            self.replicate_to(at);
+    fn replicate(&mut self, local: &mut Local) {
+        for at in 0..self.members.len() {
+            self.replicate_to(local, at);
         }
-        self.announce_awaited_commits();
-        self.schedule_commit_notice();
+        self.announce_awaited_commits(local);
+        self.schedule_commit_notice(local);
     }
 
-    /// Sends the commit index at once to the members whose clients wait for it. A change of users
-    /// concerns all members, because each authorizes its own clients.
-    fn announce_awaited_commits(&mut self) {
-        let (term, commit, users) = (self.raft.term(), self.log.committed(), self.users_print());
-        let Some(leading) = &mut self.leading else { return };
-        let (round, mut waiting) = (leading.rounds.begun(), Vec::new());
-        if leading.users_print.replace(users).is_some_and(|former| former != users) {
-            leading.members.iter_mut().for_each(|it| it.awaited = it.awaited.max(commit));
-        }
-        for member in &mut leading.members {
-            if member.sent_commit.max(leading.sent_commit) < commit.min(member.awaited) {
+    /// Sends the commit index at once to the members whose clients wait for it.
+
+    fn announce_awaited_commits(&mut self, local: &mut Local) {
+        let (term, commit) = (local.election.term(), local.log.committed());
+        let round = self.round;
+        for member in &mut self.members {
+            if member.sent_commit.max(self.sent_commit) < commit.min(member.awaited) {
                 member.sent_commit = commit;
-                waiting.push(member.id);
+                local.send(member.id, Message::Heartbeat { term, commit, round });
             }
         }
-        waiting
-            .into_iter()
-            .for_each(|id| self.send(id, Message::Heartbeat { term, commit, round }));
     }
 
-    fn replicate_to(&mut self, at: usize) {
-        let member = &mut self.leading.as_mut().expect("this node is the leader").members[at];
+    fn replicate_to(&mut self, local: &mut Local, at: usize) {
+        let member = &mut self.members[at];
         let id = member.id;
         if let Some(prev) = member.probe_due() {
-            self.send_append(id, prev, Vec::new());
+            local.send_append(id, prev, Vec::new());
             return;
         }
-        let end = self.log.end().index;
+        let end = local.log.end().index;
         loop {
-            let member = &mut self.leading.as_mut().expect("this node is the leader").members[at];
+            let member = &mut self.members[at];
             let Some(next) = member.next_to_send().filter(|next| *next <= end) else { break };
-            let first_in_memory = self.log.first_in_memory();
-            if next < first_in_memory && next <= self.log.floor() {
+            let first_in_memory = local.log.first_in_memory();
+            if next < first_in_memory && next <= local.log.floor() {
                 member.install();
                 break;
             }
             if next < first_in_memory {
-                if self.outbox.log_fetches.is_outstanding(id) {
+                if local.outbox.log_fetches.contains(&id) {
                     return;
                 }
                 member.fetch();
-                let terms = self.log.terms().between(next, first_in_memory);
+                let terms = local.log.terms().between(next, first_in_memory);
                 let (from, end, bytes_max) = (next, first_in_memory, FETCH_BYTES);
-                self.outbox
-                    .log_fetches
-                    .start(id, Fetch { member: id, from, end, bytes_max, terms });
+                local.outbox.log_fetches.insert(id);
+                local.outbox.ready.fetches.push(Fetch { member: id, from, end, bytes_max, terms });
                 return;
             }
             let mut bytes = 0;
-            let some = self.log.batches_from(next).take_while(|batch| {
+            let some = local.log.batches_from(next).take_while(|batch| {
                 let is_in = bytes == 0 || bytes + batch.bytes().len() <= APPEND_BYTES_SOFT;
                 bytes += batch.bytes().len();
                 is_in
             });
             let some: Vec<Batch> = some.cloned().collect();
-            self.send_batches(id, some.into_iter());
+            self.send_batches(local, id, some.into_iter());
         }
-        self.fetch_snapshot_for(at);
+        self.fetch_snapshot_for(local, at);
     }
 
     /// Schedules an early heartbeat to announce the commit index. Under continuous writes, the
     /// Appends carry it instead.
-    fn schedule_commit_notice(&mut self) {
-        let (now, committed) = (self.now, self.log.committed());
-        let Some(leading) = &mut self.leading else { return };
-        let is_news = |member: &Progress| member.sent_commit.max(leading.sent_commit) < committed;
-        leading.commit_notice_at = match leading.members.iter().any(is_news) {
-            true => leading.commit_notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
+    fn schedule_commit_notice(&mut self, local: &Local) {
+        let (now, committed) = (local.now, local.log.committed());
+        let is_news = |member: &Progress| member.sent_commit.max(self.sent_commit) < committed;
+        self.commit_notice_at = match self.members.iter().any(is_news) {
+            true => self.commit_notice_at.min(now.after(COMMIT_NOTICE_DELAY)),
             false => Instant::NEVER,
         };
+    }
+
+    /// Updates the set of other members. Remaining members keep their progress.
+    pub(super) fn track_members(&mut self, local: &Local) {
+        let (next, now) = (local.log.end().index.next(), local.now);
+        let was_alone = self.members.is_empty();
+        let mut before = std::mem::take(&mut self.members);
+        for member in local.membership.list().members().iter().filter(|it| it.id != local.config.id)
+        {
+            let voter = is_voter(member.role);
+            let known = before.iter().position(|known| known.id == member.id);
+            let known = known.map(|place| before.swap_remove(place));
+            let new = || Progress::new(member.id, voter, next, now);
+            let mut progress = known.unwrap_or_else(new);
+            progress.is_voter = voter;
+            self.members.push(progress);
+        }
+        if was_alone {
+            // A single node runs neither the heartbeat nor the check-quorum timer, so start them.
+            self.heartbeat_at = now;
+            self.check_quorum_at = now.after(local.config.election_timeout);
+        }
+    }
+}
+
+impl Raft {
+    /// Whether enough voters have acknowledged the condition's round or a later one. The leader
+    /// itself counts for every round that it has begun.
+    pub(crate) fn is_confirmed(&self, condition: Condition) -> bool {
+        let Some(leading) = &self.leading else { return false };
+        let needed = match condition.voters {
+            Needed::Majority => majority(self.local.election.voters().len()),
+            Needed::Count(count) => count,
+        };
+        let others = leading.members.iter().filter(|member| member.is_voter);
+        let own = std::iter::repeat_n(leading.round, self.local.own_votes());
+        let rounds = others.map(|member| member.round).chain(own);
+        reached_by(needed, rounds).is_some_and(|confirmed| confirmed >= condition.round)
+    }
+
+    /// Reports a new connection to `member`. Messages sent earlier may have been lost.
+    pub(crate) fn member_connected(&mut self, now: &Now, member: NodeId) {
+        self.local.now = now.monotonic;
+        self.local.election.find(member);
+        self.local.events.on_connected(self.local.election.term(), member);
+        let Some(leading) = &mut self.leading else {
+            return self.local.transitions.push_back(Transition::Connected);
+        };
+        let Some(progress) = leading.member_mut(member) else { return };
+        progress.is_disconnected = false;
+        progress.probe(self.local.now);
+        let (term, commit) = (self.local.election.term(), self.local.log.committed());
+        let round = leading.round;
+        self.local.send(member, Message::Heartbeat { term, commit, round });
+    }
+
+    /// Reports that the connection to `member` broke, for an unknown reason. Membership changes do
+    /// not count on the member until it reconnects.
+    pub fn member_disconnected(&mut self, member: NodeId) {
+        self.local.events.on_disconnected(self.local.election.term(), member);
+        if let Some(progress) = self.leading.as_mut().and_then(|leading| leading.member_mut(member))
+        {
+            progress.is_disconnected = true;
+        }
+    }
+
+    /// Delivers the result of a [`Fetch`]: consecutive batches starting with the one that contains
+    /// `from`, or none if the read failed.
+    pub fn fetched(&mut self, now: &Now, member: NodeId, from: LogIndex, batches: Vec<Batch>) {
+        self.local.now = now.monotonic;
+        self.local.outbox.log_fetches.remove(&member);
+        let Some(leading) = &mut self.leading else { return };
+        let Some(progress) = leading.member_mut(member) else { return };
+        if !progress.fetched(from) {
+            return;
+        }
+        let is_sound = batches.first().is_some_and(|first| {
+            let header = first.header();
+            header.first_index == from
+                && self.local.log.terms().term_at(header.first_index) == Some(header.term)
+        });
+        if !is_sound {
+            progress.stall(self.local.now);
+            return;
+        }
+        leading.send_batches(&mut self.local, member, batches.into_iter());
     }
 
     /// Returns the last index that is durable on at least `voters` voters, according to their
     /// acknowledgements and the local disk.
     pub(crate) fn held_by(&self, voters: usize) -> LogIndex {
         let Some(leading) = &self.leading else { return LogIndex(0) };
-        let own = self.log.durable();
-        inject_bug!(self, CountsOwnUnsynced, own = self.log.end().index);
+        let own = self.local.log.durable();
+        inject_bug!(self.local, CountsOwnUnsynced, own = self.local.log.end().index);
         let counts = |member: &&Progress| member.is_voter;
-        inject_bug!(self, LearnersCount, counts = |_: &&Progress| true);
+        inject_bug!(self.local, LearnersCount, counts = |_: &&Progress| true);
         let others = leading.members.iter().filter(counts).map(|member| member.durable);
-        let own = std::iter::repeat_n(own, self.own_votes());
+        let own = std::iter::repeat_n(own, self.local.own_votes());
         reached_by(voters, others.chain(own)).unwrap_or_default()
     }
 
     /// Commits the entries that are durable on a majority. Replicas are counted only for entries of
     /// the leader's own term (Raft paper, section 5.4.2).
-    pub(crate) fn advance_commit(&mut self) {
-        if !self.raft.is_leader() {
+    pub(super) fn advance_commit(&mut self) {
+        if !self.local.election.is_leader() {
             return;
         }
-        let needed = majority(self.raft.voters().len());
-        inject_bug!(self, CommitsWithoutQuorum, needed = 1);
+        let needed = majority(self.local.election.voters().len());
+        inject_bug!(self.local, CommitsWithoutQuorum, needed = 1);
         let held = self.held_by(needed);
-        let is_own_term = self.log.terms().term_at(held) == Some(self.raft.term());
-        inject_bug!(self, CommitsOldTerm, is_own_term = true);
-        if held > self.log.committed() && is_own_term {
-            self.log.commit(held);
-            self.settle_members();
+        let is_own_term = self.local.log.terms().term_at(held) == Some(self.local.election.term());
+        inject_bug!(self.local, CommitsOldTerm, is_own_term = true);
+        if held > self.local.log.committed() && is_own_term {
+            self.local.log.commit(held);
+            if self.local.settle_members()
+                && let Some(leading) = &mut self.leading
+            {
+                leading.track_members(&self.local);
+            }
         }
+    }
+
+    /// On a leader, sends each member the entries that its window allows.
+    pub(crate) fn replicate(&mut self) {
+        if let Some(leading) = &mut self.leading {
+            leading.replicate(&mut self.local);
+        }
+    }
+
+    /// Returns the last heartbeat round that this leader has begun.
+    #[inline]
+    pub(crate) fn round(&self) -> u64 {
+        self.leading.as_ref().map_or(0, |leading| leading.round)
+    }
+
+    /// Starts a heartbeat round, which confirms the reads that have arrived so far.
+    pub(crate) fn begin_round(&mut self) {
+        let Some(leading) = &mut self.leading else { return };
+        leading.round += 1;
+        leading.send_heartbeats(&mut self.local);
+    }
+
+    /// Sends the commit index to all members now, unless the last heartbeat has carried it.
+    pub(crate) fn announce_commit(&mut self) {
+        let Some(leading) = &mut self.leading else { return };
+        if leading.sent_commit < self.local.log.committed() {
+            leading.send_heartbeats(&mut self.local);
+        }
+    }
+
+    /// Notes that the clients of a member, or of all for `None`, wait for the commit of `index`.
+    pub(crate) fn await_commit(&mut self, member: Option<NodeId>, index: LogIndex) {
+        let Some(leading) = &mut self.leading else { return };
+        for progress in leading.members.iter_mut().filter(|it| member.is_none_or(|id| id == it.id))
+        {
+            progress.awaited = progress.awaited.max(index);
+        }
+    }
+}
+
+impl Local {
+    /// Returns this node's weight in quorums. A removed leader commits its removal without counting
+    /// itself (Raft thesis, section 4.2.2).
+    fn own_votes(&self) -> usize {
+        inject_bug!(self, RemovedLeaderCounts, return 1);
+        usize::from(self.election.is_voter())
+    }
+
+    fn send_append(&mut self, to: NodeId, prev: LogIndex, batches: Vec<Batch>) {
+        let (term, commit) = (self.election.term(), self.log.committed());
+        let prev_term = self.log.terms().term_at(prev).expect("it is in the log");
+        self.send(to, Message::Append(Append { term, prev, prev_term, commit, batches }));
     }
 }

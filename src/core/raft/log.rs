@@ -13,12 +13,16 @@
 
 use std::collections::VecDeque;
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit};
 use kvorum_protocol::{Batch, BatchBuilder, BatchHeader, Command, LogIndex, LogTimeMs, Lsn, Term};
 
-use crate::output::Record;
+use crate::raft::capacity::{LogCapacity, NextSegment, RECORD_OVERHEAD_BYTES};
+use crate::raft::outbox::Record;
 use crate::raft::terms::Terms;
-use kvorum_crash::inject_bug;
+
+/// The log accepts no entries while more than this many bytes are committed but not applied.
+const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 
 /// The end of a log, which the next batch must continue.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -140,6 +144,12 @@ pub struct Log {
     former_end: EntryId,
     /// The record with which the log reached `former_end` again, until it is durable.
     regained_by: Option<Lsn>,
+    /// The guaranteed free space on disk.
+    pub(super) capacity: LogCapacity,
+    /// A snapshot is due, and can only start once all committed entries are applied.
+    is_snapshot_waiting: bool,
+    /// The log continues after a snapshot whose keys are not [loaded](Node::loaded) yet.
+    is_loading: bool,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]
     pub bug: Option<kvorum_crash::injected_bugs::Bug>,
@@ -148,7 +158,7 @@ pub struct Log {
 impl Log {
     /// Creates the log from its recovered, durable contents. Up to `kept_bytes_max` bytes of
     /// applied batches stay in memory.
-    pub fn new(start: LogStart, kept_bytes_max: usize) -> Log {
+    pub(super) fn new(start: LogStart, kept_bytes_max: usize) -> Log {
         let LogStart { end, last_lsn, committed, uncommitted, terms, floor, former_end } = start;
         Log {
             open: BatchBuilder::new(end.index.next()),
@@ -171,6 +181,9 @@ impl Log {
             floor,
             former_end,
             regained_by: None,
+            capacity: LogCapacity::new(0),
+            is_snapshot_waiting: false,
+            is_loading: false,
             #[cfg(feature = "seeded-bugs")]
             bug: None,
         }
@@ -185,7 +198,7 @@ impl Log {
     }
 
     /// Removes and returns the open batch, which has been neither written nor sent.
-    pub fn take_open(&mut self, term: Term) -> Option<Batch> {
+    pub(super) fn take_open(&mut self, term: Term) -> Option<Batch> {
         let open = self.open.seal(term, self.end.time, self.end.crc);
         self.discard_open();
         open
@@ -201,7 +214,7 @@ impl Log {
     }
 
     /// Seals the open batch, if it holds anything, into a record for the disk.
-    pub fn seal(&mut self, term: Term, wall_ms: u64) -> Option<(Lsn, Record)> {
+    pub(super) fn seal(&mut self, term: Term, wall_ms: u64) -> Option<(Lsn, Record)> {
         let time = self.end.time.max(LogTimeMs(wall_ms));
         let batch = self.open.seal(term, time, self.end.crc)?;
         Some(self.stage(batch))
@@ -212,7 +225,7 @@ impl Log {
     ///
     /// # Panics
     /// If the open batch has entries.
-    pub fn skip(&mut self, term: Term, count: u32) -> (Lsn, Record) {
+    pub(super) fn skip(&mut self, term: Term, count: u32) -> (Lsn, Record) {
         self.open.skip(count);
         self.seal(term, 0).expect("the batch has indexes")
     }
@@ -221,7 +234,7 @@ impl Log {
     ///
     /// # Errors
     /// The reason why the batch does not continue this log, which is left unchanged.
-    pub fn append(&mut self, batch: Batch) -> Result<(Lsn, Record), &'static str> {
+    pub(super) fn append(&mut self, batch: Batch) -> Result<(Lsn, Record), &'static str> {
         let header = batch.header();
         if header.first_index != self.end.index.next() {
             return Err("a batch does not start at the end of the log");
@@ -256,7 +269,7 @@ impl Log {
     ///
     /// # Panics
     /// When it is committed, or no batch starts there.
-    pub fn truncate(&mut self, first: LogIndex) -> (Lsn, Record) {
+    pub(super) fn truncate(&mut self, first: LogIndex) -> (Lsn, Record) {
         assert!(first > self.committed.index, "what is committed is never taken back");
         let at = self.position(first).expect("uncommitted entries are in memory");
         assert_eq!(self.tail[at].header().first_index, first, "a log is cut between batches");
@@ -281,7 +294,7 @@ impl Log {
     ///
     /// # Panics
     /// When that would discard committed or matching entries.
-    pub fn install(&mut self, end: LogEnd, terms: Terms) -> (Lsn, Record) {
+    pub(super) fn install(&mut self, end: LogEnd, terms: Terms) -> (Lsn, Record) {
         assert!(end.index > self.committed.index, "what is committed is never taken back");
         assert_ne!(self.terms.term_at(end.index), Some(end.term), "it is in the log");
         self.staged.clear();
@@ -297,12 +310,12 @@ impl Log {
     }
 
     /// Allows entries up to `index` to be dropped from the disk.
-    pub fn raise_floor(&mut self, index: LogIndex) {
+    pub(super) fn raise_floor(&mut self, index: LogIndex) {
         self.floor = self.floor.max(index.min(self.committed.index));
     }
 
     /// Allocates an LSN for a record that is not a batch.
-    pub fn take_lsn(&mut self) -> Lsn {
+    pub(super) fn take_lsn(&mut self) -> Lsn {
         let lsn = self.next_lsn;
         self.next_lsn = lsn.next();
         lsn
@@ -311,7 +324,7 @@ impl Log {
     // Progress
 
     /// Sets how many bytes of applied batches stay in memory.
-    pub fn set_kept_bytes_max(&mut self, bytes: usize) {
+    pub(super) fn set_kept_bytes_max(&mut self, bytes: usize) {
         self.kept_bytes_max = bytes;
     }
 
@@ -333,7 +346,7 @@ impl Log {
 
     /// Commits the entries up to `index`. Leaders commit whole batches; if a message that passed
     /// all checksums points into a batch anyway, only the earlier batches are committed.
-    pub fn commit(&mut self, index: LogIndex) {
+    pub(super) fn commit(&mut self, index: LogIndex) {
         assert!(index > self.committed.index, "the commit index never goes back");
         assert!(index <= self.end.index, "only sealed entries are ever committed");
         let first = self.position(self.committed.index.next()).expect("it is in the log");
@@ -391,6 +404,59 @@ impl Log {
             self.kept_bytes -= batch.bytes().len();
             self.tail_applied -= 1;
         }
+    }
+
+    /// Records whether a snapshot waits for the committed entries to be applied.
+    pub(crate) fn set_snapshot_waiting(&mut self, is_waiting: bool) {
+        self.is_snapshot_waiting = is_waiting;
+    }
+
+    /// Stops applying until the state of an installed snapshot is loaded.
+    pub(crate) fn begin_loading(&mut self) {
+        (self.is_loading, self.is_snapshot_waiting) = (true, false);
+    }
+
+    /// Continues applying on the loaded state.
+    pub(crate) fn end_loading(&mut self) {
+        assert!(std::mem::take(&mut self.is_loading), "a snapshot was installed");
+    }
+
+    /// Whether the state of an installed snapshot is being loaded.
+    #[inline]
+    pub(crate) fn is_loading(&self) -> bool {
+        self.is_loading
+    }
+
+    // Capacity
+
+    /// Returns the guaranteed free space on disk.
+    #[inline]
+    pub(crate) fn capacity(&self) -> &LogCapacity {
+        &self.capacity
+    }
+
+    /// See [`LogCapacity::request`].
+    #[inline]
+    pub(crate) fn request_capacity(&mut self, batch_bytes: usize) -> bool {
+        self.capacity.request(batch_bytes)
+    }
+
+    /// See [`LogCapacity::take_wanted`].
+    pub(crate) fn take_wanted_capacity(&mut self) -> Option<usize> {
+        self.capacity.take_wanted()
+    }
+
+    /// Reports the guaranteed log capacity after the record at `written`, including the next
+    /// segment if it is ready.
+    pub fn set_capacity(&mut self, written: Lsn, bytes: u64, next: NextSegment) {
+        let unseen_bytes = self.staged_bytes_after(written, RECORD_OVERHEAD_BYTES);
+        self.capacity.set(bytes, unseen_bytes, next);
+    }
+
+    /// Whether the state has to catch up before the log takes further entries.
+    #[inline]
+    pub(crate) fn is_backlogged(&self) -> bool {
+        self.unapplied_bytes() > if self.is_snapshot_waiting { 0 } else { UNAPPLIED_BYTES_MAX }
     }
 
     // Lookups
@@ -451,8 +517,8 @@ impl Log {
     }
 
     /// Returns the end of the last committed batch.
-    pub fn committed_end(&self) -> &LogEnd {
-        &self.committed
+    pub fn committed_end(&self) -> LogEnd {
+        self.committed
     }
 
     /// The terms of the entries.
@@ -531,6 +597,20 @@ impl Log {
     #[inline]
     pub fn applied(&self) -> LogIndex {
         self.applied
+    }
+
+    /// Returns the last index held before a repair, or 0 once it is durable again. Other members
+    /// may rely on all entries up to it.
+    #[must_use]
+    pub fn lost_until(&self) -> LogIndex {
+        let claim = self.durable_claim();
+        if claim.index == self.durable() { LogIndex(0) } else { claim.index }
+    }
+
+    /// Returns the first index of each term among the committed entries that are not compacted.
+    #[must_use]
+    pub fn committed_terms(&self) -> Vec<(LogIndex, Term)> {
+        self.terms().between(self.floor(), self.committed().next())
     }
 }
 

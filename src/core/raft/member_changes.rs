@@ -1,21 +1,22 @@
 //! Membership changes: one voter at a time, and one change at a time (Raft thesis, chapter 4).
 
 use std::fmt;
-use std::time::Duration;
 
+use kvorum_crash::inject_bug;
+use kvorum_protocol::batch::MemoryLimit;
 use kvorum_protocol::{
     Change, ChangeError, Command, ErrorCode, LogIndex, MemberList, NodeId, Op, Role,
 };
 
-use crate::node::Node;
-use crate::output::{Refusal, ReplyTo};
-use crate::pending::read_rounds::Needed;
-use crate::raft::RaftRole;
 use crate::raft::event::EventReason;
+use crate::raft::leading::Leading;
+use crate::raft::local::Local;
 use crate::raft::progress::Progress;
 use crate::raft::quorum::majority;
+use crate::raft::role::RaftRole;
+use crate::raft::{Raft, Transition};
+use crate::refusal::Refusal;
 use crate::time::Now;
-use kvorum_crash::inject_bug;
 
 /// The reason why a membership change was rejected. The change is not in the log and never will be.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -126,284 +127,175 @@ impl fmt::Display for ChangeRefusal {
 
 impl std::error::Error for ChangeRefusal {}
 
-impl Node {
-    /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,
-    /// with the index of the new list, arrives in [`Output::replies`](crate::Output::replies)
-    /// once it is committed. If `base` is given, it must be the index of the current list.
-    ///
-    /// # Errors
-    /// The reason for the rejection; nothing is changed.
-    pub fn change_members(
-        &mut self,
-        now: &Now,
-        to: ReplyTo,
-        change: &Change,
-        base: Option<LogIndex>,
-        timeout: Option<Duration>,
-    ) -> Result<LogIndex, ChangeRefusal> {
-        self.now = now.monotonic;
-        let list = self.changed_list(change, base)?;
-        let mut bytes = Vec::new();
-        list.encode(&mut bytes);
-        let command = Command::new(Op::Membership(&bytes));
-        if !self.capacity.holds_both(self.log.open_bytes(), command.encoded_len()) {
-            let refusal = if self.capacity.is_last() { Refusal::DiskFull } else { Refusal::Busy };
-            return Err(ChangeRefusal::Refused(refusal));
-        }
-        let index = self.append_members(now, &command, list);
-        let deadline = now.monotonic.after(timeout.unwrap_or(self.config.quorum_timeout));
-        self.pending.writes.push(index, Needed::Majority, to, deadline);
-        Ok(index)
-    }
+/// Whether a member votes.
+pub(crate) fn is_voter(role: Role) -> bool {
+    role == Role::Voter
+}
 
-    /// Updates the advertised addresses of a single node, so that others can join it. Returns false
-    /// if there are other members or the node is not yet a ready leader.
-    pub fn move_lone(&mut self, now: &Now, client: &str, peer: &str) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.role() else { return false };
-        let is_ready = self.log.committed() >= first_index && self.membership.is_settled();
-        if !self.is_alone() || !is_ready {
-            return false;
-        }
-        let list = self.membership.list().moved(self.config.id, client, peer);
-        let mut bytes = Vec::new();
-        list.encode(&mut bytes);
-        self.append_members(now, &Command::new(Op::Membership(&bytes)), list);
-        true
-    }
-
-    /// Appends a list with updated addresses; `list` must have the same members and roles. Returns
-    /// false if the caller must retry later.
-    pub fn move_members(&mut self, now: &Now, list: &MemberList) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.role() else { return false };
-        let is_ready = self.log.committed() >= first_index && self.membership.is_settled();
-        let mut bytes = Vec::new();
-        list.encode(&mut bytes);
-        let command = Command::new(Op::Membership(&bytes));
-        let has_capacity = self.capacity.holds_both(self.log.open_bytes(), command.encoded_len());
-        if !is_ready || !has_capacity || self.is_transferring() {
-            return false;
-        }
-        self.append_members(now, &command, list.clone());
-        true
-    }
-
+impl Raft {
     /// Returns the list that results from `change`, if the change is allowed now.
-    fn changed_list(
+    pub(crate) fn changed_list(
         &self,
         change: &Change,
         base: Option<LogIndex>,
     ) -> Result<MemberList, ChangeRefusal> {
-        let RaftRole::Leader { first_index } = self.raft.role() else {
-            return Err(ChangeRefusal::Refused(self.not_leader()));
+        let (RaftRole::Leader { first_index }, Some(leading)) =
+            (self.local.election.role(), &self.leading)
+        else {
+            return Err(ChangeRefusal::Refused(self.local.election.not_leader()));
         };
         // Writes must be answered under the member list that committed them.
-        if self.is_transferring() || self.log.unapplied_bytes() > 0 {
+        if self.is_transferring() || self.local.log.unapplied_bytes() > 0 {
             return Err(ChangeRefusal::Refused(Refusal::Busy));
         }
-        inject_bug!(self, ChangeBeforeOwnTerm, first_index = LogIndex(0));
+        inject_bug!(self.local, ChangeBeforeOwnTerm, first_index = LogIndex(0));
         // An earlier leader may have appended a change that this leader does not have. Committing
         // an entry of the current term ensures that such a change can never commit (the bug of
         // 2015: https://groups.google.com/g/raft-dev/c/t4xj6dJTP6E).
-        if self.log.committed() < first_index {
+        if self.local.log.committed() < first_index {
             return Err(ChangeRefusal::TooEarly);
         }
-        let index = self.membership.index();
-        let is_settled = self.membership.is_settled();
-        inject_bug!(self, TwoChangesInFlight, is_settled = true);
+        let index = self.local.membership.index();
+        let is_settled = self.local.membership.is_settled();
+        inject_bug!(self.local, TwoChangesInFlight, is_settled = true);
         if !is_settled {
             return Err(ChangeRefusal::InFlight { index });
         }
         if base.is_some_and(|base| base != index) {
             return Err(ChangeRefusal::Base { index });
         }
-        let list = self.membership.list().changed(change).map_err(ChangeRefusal::Invalid)?;
+        let list = self.local.membership.list().changed(change).map_err(ChangeRefusal::Invalid)?;
         match change {
             Change::Add(_) => return Ok(list),
-            Change::Promote(id) => self.check_caught_up(*id)?,
+            Change::Promote(id) => leading.check_caught_up(&self.local, *id)?,
             _ => {}
         }
-        self.check_voters(&list)?;
+        leading.check_voters(&self.local, &list)?;
         Ok(list)
-    }
-
-    fn is_recent(&self, member: &Progress) -> bool {
-        let timeout = self.config.election_timeout;
-        let is_heard = |last_contact| self.now.since(last_contact) < timeout;
-        member.last_contact.is_some_and(is_heard)
-            && !member.is_disconnected
-            && !self.raft.is_lost(member.id)
-    }
-
-    /// Checks that a learner has caught up. A lagging voter would stall every commit that needs it.
-    fn check_caught_up(&self, id: NodeId) -> Result<(), ChangeRefusal> {
-        inject_bug!(self, PromotesBlank, return Ok(()));
-        let others = self.leading.iter().flat_map(|leading| &leading.members);
-        let Some(member) = others.into_iter().find(|member| member.id == id) else {
-            return Ok(());
-        };
-        if !self.is_recent(member) {
-            return Err(ChangeRefusal::Silent(id));
-        }
-        let last = self.log.end().index;
-        // The missing entries must be few and still in memory.
-        let is_near = member.matched.next() >= self.log.first_in_memory();
-        if !is_near || last.0 - member.matched.0 > self.config.promotion_lag_max {
-            return Err(ChangeRefusal::Behind { member: id, has: member.matched, last });
-        }
-        Ok(())
-    }
-
-    /// Checks that the voters of `list` could make progress.
-    fn check_voters(&self, list: &MemberList) -> Result<(), ChangeRefusal> {
-        let voters = list.voters().count();
-        let quorums = [self.config.write_quorum, self.config.read_quorum];
-        if quorums.iter().any(|quorum| quorum.size(voters).is_none()) {
-            return Err(ChangeRefusal::Quorum { voters });
-        }
-        let leading = self.leading.as_ref().expect("this node is the leader");
-        let is_heard = |id: NodeId| {
-            let mut others = leading.members.iter();
-            id == self.config.id || others.any(|member| member.id == id && self.is_recent(member))
-        };
-        let silent: Vec<NodeId> =
-            list.voters().map(|voter| voter.id).filter(|id| !is_heard(*id)).collect();
-        if voters - silent.len() < majority(voters) {
-            return Err(ChangeRefusal::NoMajority { silent });
-        }
-        Ok(())
-    }
-
-    /// Appends a member list in a batch of its own. Log readers look for lists only in such
-    /// batches.
-    pub(crate) fn append_members(
-        &mut self,
-        now: &Now,
-        command: &Command<'_>,
-        list: MemberList,
-    ) -> LogIndex {
-        let term = self.raft.term();
-        self.seal_open(term, now);
-        let index = self.log.push(command);
-        self.seal_open(term, now);
-        self.membership.append(index, list);
-        self.follow_members();
-        index
-    }
-
-    /// Updates quorums and replication for the current member list.
-    pub(crate) fn follow_members(&mut self) {
-        let list = self.membership.list();
-        let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
-        self.pending.writes.set_majority(majority(voters.len()));
-        self.raft.set_voters(voters, self.membership.may_be_voter());
-        let kept_bytes_max =
-            if self.membership.is_alone() { 0 } else { self.config.log_cache_bytes };
-        self.log.set_kept_bytes_max(kept_bytes_max);
-        if let Some(leading) = &mut self.leading {
-            let next = self.log.end().index.next();
-            let own = self.config.id;
-            let others = list.members().iter().filter(|member| member.id != own);
-            leading.follow_members(others, next, self.now, self.config.election_timeout);
-        }
-    }
-
-    /// Reverts the member list if a truncation removed its entry.
-    pub(crate) fn revert_members(&mut self) {
-        if self.membership.truncate(self.log.end().index) {
-            self.follow_members();
-        }
-    }
-
-    /// Updates the membership after the commit index has advanced.
-    pub(crate) fn settle_members(&mut self) {
-        if let Some((index, old)) = self.membership.commit(self.log.committed()) {
-            self.events.on_members(self.raft.term(), (index, &old), self.membership.committed());
-            self.follow_members();
-        }
-    }
-
-    /// Adopts the member list of a snapshot. `index` is the index of the list's entry.
-    pub fn adopt_members(&mut self, index: LogIndex, list: MemberList) {
-        inject_bug!(self, InstallKeepsMembers, return);
-        self.events.on_members(self.raft.term(), self.membership.committed(), (index, &list));
-        self.membership.replace(index, list);
-        self.follow_members();
     }
 
     /// Makes a leader that is no longer a voter step down once that change and all admitted writes
     /// are committed (Raft thesis, section 4.2.2). It transfers leadership to the most up-to-date
     /// voter to avoid an election timeout.
     pub(crate) fn leave_as_nonvoter(&mut self) {
-        let is_over = self.raft.is_leader()
-            && !self.raft.is_voter()
-            && self.membership.is_settled()
-            && !self.is_transferring();
-        if is_over && self.transfer_to_best(EventReason::NotVoter).is_err() {
+        let Some(leading) = &mut self.leading else { return };
+        let is_over = !self.local.election.is_voter()
+            && self.local.membership.is_settled()
+            && leading.transfer.is_none();
+        if is_over && leading.transfer_to_best(&mut self.local, EventReason::NotVoter).is_err() {
             // No voter has responded recently. The first one to return starts an election.
             self.step_down(EventReason::NotVoter);
         }
     }
 
-    /// Retires a node that the cluster has removed and no longer contacts. The node stops sending
-    /// requests and campaigning, and redirects clients to the last known leader.
-    pub fn retire(&mut self, now: &Now) {
-        self.now = now.monotonic;
+    /// Stops leading and campaigning for good, because this node was removed.
+    pub(crate) fn retire(&mut self, now: &Now) {
+        self.local.now = now.monotonic;
         self.step_down(EventReason::NotVoter);
-        self.raft.retire();
-        self.become_leaderless(EventReason::NotVoter);
-        let refusal = self.not_leader();
-        self.pending.queries.fail_all(|to| self.outbox.refuse(to, refusal));
-        self.fail_forwarded();
+        self.local.election.retire();
+        self.local.become_leaderless(EventReason::NotVoter);
     }
 
-    // Getters
-
-    /// The members in force: the last list in the log, committed or not.
-    #[must_use]
-    pub fn members(&self) -> &MemberList {
-        self.membership.list()
-    }
-
-    /// Returns the index of the current list's entry, or 0 before there is one.
-    #[must_use]
-    pub fn members_index(&self) -> LogIndex {
-        self.membership.index()
-    }
-
-    /// The last list that is committed, and the index of its entry.
-    #[must_use]
-    pub fn committed_members(&self) -> (LogIndex, &MemberList) {
-        self.membership.committed()
-    }
-
-    /// Returns a counter that changes whenever the current or the committed member list changes.
-    #[inline]
-    #[must_use]
-    pub fn members_version(&self) -> u64 {
-        self.membership.version()
-    }
-
-    /// Whether the removal of this node is committed.
-    #[must_use]
-    pub fn is_removed(&self) -> bool {
-        self.membership.committed().1.is_retired(self.config.id)
-    }
-
-    /// Whether this node has [retired](Node::retire), which its log may not show.
-    #[must_use]
-    pub fn is_retired(&self) -> bool {
-        self.raft.is_retired()
-    }
-
-    /// Whether there is no other member.
-    #[inline]
-    #[must_use]
-    pub fn is_alone(&self) -> bool {
-        self.membership.is_alone()
+    /// Appends a member list, and [seals](Raft::seal) it. The open batch must be empty, because log
+    /// readers look for lists only in batches of one entry.
+    pub(crate) fn append_members(
+        &mut self,
+        now: &Now,
+        cluster_version: u16,
+        limit: MemoryLimit,
+        list: MemberList,
+    ) -> LogIndex {
+        let mut bytes = Vec::new();
+        list.encode(&mut bytes);
+        let index = self.local.log.push(&Command::new(Op::Membership(&bytes)));
+        self.seal(now, cluster_version, limit);
+        self.local.membership.append(index, list);
+        self.local.follow_members();
+        if let Some(leading) = &mut self.leading {
+            leading.track_members(&self.local);
+        }
+        index
     }
 }
 
-/// Whether a member votes.
-pub(crate) fn is_voter(role: Role) -> bool {
-    role == Role::Voter
+impl Local {
+    fn is_recent(&self, member: &Progress) -> bool {
+        let timeout = self.config.election_timeout;
+        let has_responded = |last_contact| self.now.since(last_contact) < timeout;
+        member.last_contact.is_some_and(has_responded)
+            && !member.is_disconnected
+            && !self.election.is_lost(member.id)
+    }
+
+    /// Updates the voters and the log cache for the current member list.
+    pub(super) fn follow_members(&mut self) {
+        let list = self.membership.list();
+        let voters: Vec<NodeId> = list.voters().map(|member| member.id).collect();
+        self.transitions.push_back(Transition::Members { majority: majority(voters.len()) });
+        self.election.set_voters(voters, self.membership.may_be_voter());
+        let kept_bytes_max =
+            if self.membership.is_alone() { 0 } else { self.config.log_cache_bytes };
+        self.log.set_kept_bytes_max(kept_bytes_max);
+    }
+
+    /// Reverts the member list if a truncation removed its entry.
+    pub(super) fn revert_members(&mut self) {
+        if self.membership.truncate(self.log.end().index) {
+            self.follow_members();
+        }
+    }
+
+    /// Updates the membership after the commit index has advanced. Returns whether it has changed.
+    pub(super) fn settle_members(&mut self) -> bool {
+        let Some((index, old)) = self.membership.commit(self.log.committed()) else { return false };
+        self.events.on_members(self.election.term(), (index, &old), self.membership.committed());
+        self.follow_members();
+        true
+    }
+
+    /// Adopts the member list of a snapshot. `index` is the index of the list's entry.
+    pub(super) fn adopt_members(&mut self, index: LogIndex, list: MemberList) {
+        inject_bug!(self, InstallKeepsMembers, return);
+        self.events.on_members(self.election.term(), self.membership.committed(), (index, &list));
+        self.membership.replace(index, list);
+        self.follow_members();
+    }
+}
+
+impl Leading {
+    /// Checks that a learner has caught up. A lagging voter would stall every commit that needs it.
+    fn check_caught_up(&self, local: &Local, id: NodeId) -> Result<(), ChangeRefusal> {
+        inject_bug!(local, PromotesBlank, return Ok(()));
+        let Some(member) = self.members.iter().find(|member| member.id == id) else {
+            return Ok(());
+        };
+        if !local.is_recent(member) {
+            return Err(ChangeRefusal::Silent(id));
+        }
+        let last = local.log.end().index;
+        // The missing entries must be few and still in memory.
+        let is_near = member.matched.next() >= local.log.first_in_memory();
+        if !is_near || last.0 - member.matched.0 > local.config.promotion_lag_max {
+            return Err(ChangeRefusal::Behind { member: id, has: member.matched, last });
+        }
+        Ok(())
+    }
+
+    /// Checks that the voters of `list` could make progress.
+    fn check_voters(&self, local: &Local, list: &MemberList) -> Result<(), ChangeRefusal> {
+        let voters = list.voters().count();
+        if local.config.quorums.iter().any(|quorum| quorum.size(voters).is_none()) {
+            return Err(ChangeRefusal::Quorum { voters });
+        }
+        let has_responded = |id: NodeId| {
+            let mut others = self.members.iter();
+            id == local.config.id || others.any(|member| member.id == id && local.is_recent(member))
+        };
+        let silent: Vec<NodeId> =
+            list.voters().map(|voter| voter.id).filter(|id| !has_responded(*id)).collect();
+        if voters - silent.len() < majority(voters) {
+            return Err(ChangeRefusal::NoMajority { silent });
+        }
+        Ok(())
+    }
 }

@@ -2,9 +2,8 @@
 //! section 4.1). A node that waited for the commit would count quorums by an outdated list.
 //! Truncating an entry reverts its list.
 
-use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId, Op};
-
 use kvorum_crash::inject_bug;
+use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId, Op};
 
 /// The current member list, and the earlier ones that a truncation could restore.
 #[derive(Clone, Debug)]
@@ -121,6 +120,12 @@ impl Membership {
     pub fn replace(&mut self, index: LogIndex, list: MemberList) {
         self.lists = vec![(index, list)];
         self.note_change();
+    }
+
+    /// Whether the removal of this node is committed.
+    #[must_use]
+    pub fn is_removed(&self) -> bool {
+        self.committed().1.is_retired(self.own)
     }
 }
 

@@ -1,402 +1,360 @@
-//! Raft. Most submodules add methods to [`Node`](crate::Node) and define the state that those
-//! methods use.
+//! Raft, without I/O and without the state machine. Apart from member lists, entries are opaque.
 //!
-//! - [`log`]: the in-memory log tail, with its [`terms`] and its disk capacity (`capacity`).
-//! - `election`: campaigning, voting and stepping down, with the `election_timer`; `transfer`:
-//!   leadership transfer.
+//! - `role`: term, vote and role; `election`: campaigning, voting and stepping down, with the
+//!   `election_timer`; `transfer`: leadership transfer.
+//! - `log`: the in-memory log tail, with its `terms` and its disk `capacity`.
 //! - `leading`: replication and commit, with the `progress` of each member; `following`: the
-//!   follower's side; `throttle`: slowing writers down for a lagging voter.
-//! - `receive`: message dispatch; `install`: sending and installing snapshots.
+//!   follower's side; `local`: the state that both borrow.
+//! - `receive`: message dispatch; `outbox`: the output; `install`: snapshots and compaction.
 //! - `membership`: the current member list; `member_changes`: membership changes.
-//! - `versions`: the cluster versions that members support; `clock`: log time.
-//! - `keepalive`: staying in the cluster during a long command.
-//! - [`hash_check`]: state hash checks between replicas.
+//! - `clock`: log time; `throttle`: slowing writers down for a lagging voter; `keepalive`: staying
+//!   in the cluster during a long command.
 //! - `event`: the cluster events that the shell logs; `recorder`: their detection and queue.
-//!
-//! This file holds the election state: term, vote and role (Raft paper, section 5.2), with pre-vote
-//! (thesis, section 9.6).
 
-pub(crate) mod capacity;
-pub(crate) mod clock;
+mod capacity;
+mod clock;
 mod election;
-pub(crate) mod election_timer;
-pub(crate) mod event;
-pub(crate) mod following;
-pub mod hash_check;
+mod election_timer;
+mod event;
+mod following;
+#[cfg(feature = "seeded-bugs")]
+mod injected_bugs;
 mod install;
-pub(crate) mod keepalive;
-pub(crate) mod leading;
-pub mod log;
-pub(crate) mod member_changes;
-pub(crate) mod membership;
-pub(crate) mod progress;
-pub mod quorum;
+mod keepalive;
+mod leading;
+mod local;
+mod log;
+mod member_changes;
+mod membership;
+mod outbox;
+mod progress;
+mod quorum;
 mod receive;
-pub(crate) mod recorder;
-pub mod terms;
-pub(crate) mod throttle;
+mod recorder;
+mod role;
+mod terms;
+mod throttle;
 mod transfer;
-pub(crate) mod versions;
 
-use kvorum_protocol::facts::NodeRole;
-use kvorum_protocol::{LogIndex, Lsn, NodeId, Term};
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
 
-/// The role of a node in its current term.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RaftRole {
-    /// Takes entries from a leader and never votes.
-    Learner,
-    /// Takes entries from a leader.
-    Follower,
-    /// Runs a pre-vote, without incrementing the term.
-    PreCandidate,
-    /// Stands for election.
-    Candidate,
-    /// Creates and replicates the entries of its term.
-    Leader {
-        /// The first entry of its term, a no-op. Nothing is answered from the state before it is
-        /// committed (Raft paper, section 8).
-        first_index: LogIndex,
-    },
+use kvorum_protocol::batch::MemoryLimit;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Batch, LogIndex, LogTimeMs, Lsn, MemberList, NodeId, Quorum, Term};
+use rand::rngs::SmallRng;
+use rand::{RngExt, SeedableRng};
+
+use crate::raft::capacity::LogCapacity;
+use crate::raft::clock::Clocks;
+use crate::raft::election_timer::ElectionTimer;
+use crate::raft::following::Following;
+use crate::raft::leading::Leading;
+use crate::raft::local::Local;
+use crate::raft::log::Log;
+use crate::raft::membership::Membership;
+use crate::raft::outbox::Outbox;
+use crate::raft::recorder::EventRecorder;
+use crate::raft::throttle::Throttle;
+use crate::time::{Instant, Now};
+
+pub use capacity::{NextSegment, RECORD_OVERHEAD_BYTES};
+pub use clock::ClockJump;
+pub use event::{ClusterEvent, EventKind, EventReason};
+pub use keepalive::Keepalive;
+pub use log::{EntryId, LogEnd, LogStart};
+pub use member_changes::ChangeRefusal;
+pub(crate) use outbox::Ready;
+pub use outbox::{Fetch, Record, SnapshotFetch, SnapshotPart};
+pub use progress::MemberProgress;
+pub use quorum::{Condition, Needed, majority, reached_by};
+pub use receive::Violation;
+pub use role::{Election, RaftRole};
+pub use terms::Terms;
+pub use transfer::TransferError;
+
+/// The settings of Raft. [`NodeConfig`](crate::NodeConfig) describes them.
+pub(crate) struct RaftConfig {
+    pub(crate) id: NodeId,
+    pub(crate) heartbeat: Duration,
+    pub(crate) election_timeout: Duration,
+    pub(crate) resend_timeout: Duration,
+    pub(crate) promotion_lag_max: u64,
+    pub(crate) log_cache_bytes: usize,
+    pub(crate) seed: u64,
+    /// The default W and R, for which a membership change must leave enough voters.
+    pub(crate) quorums: [Quorum; 2],
 }
 
-impl From<RaftRole> for NodeRole {
-    fn from(role: RaftRole) -> NodeRole {
-        match role {
-            RaftRole::Learner => NodeRole::Learner,
-            RaftRole::Follower => NodeRole::Follower,
-            RaftRole::PreCandidate | RaftRole::Candidate => NodeRole::Candidate,
-            RaftRole::Leader { .. } => NodeRole::Leader,
-        }
-    }
+/// The durable state from which a member starts.
+#[derive(Default)]
+pub(crate) struct Stored {
+    pub(crate) log: LogStart,
+    pub(crate) log_capacity_bytes: u64,
+    pub(crate) term: Term,
+    pub(crate) voted_for: Option<NodeId>,
+    /// Member lists by entry index: the last committed one, and all later ones.
+    pub(crate) lists: Vec<(LogIndex, MemberList)>,
+    /// The end of the snapshot, if the log on disk does not reach it.
+    pub(crate) snapshot: Option<LogEnd>,
 }
 
-/// Term, vote and role of one node.
+/// A change to which the application must react before it calls Raft again.
 #[derive(Debug)]
+pub(crate) enum Transition {
+    /// A later term has begun.
+    NewTerm,
+    /// The leader has failed or timed out, so it will not reply.
+    LeaderLost,
+    /// This follower has a new leader or a new connection. Earlier messages may be lost.
+    Connected,
+    /// This node is the leader. The application must push the first entry of the term.
+    Elected,
+    /// This node is no longer the leader of `term`. `open` has the entries that were not sealed.
+    SteppedDown { term: Term, open: Option<Batch> },
+    /// The members have changed, and a commit now needs `majority` voters.
+    Members { majority: usize },
+}
+
+/// One member of a Raft group.
+///
+/// The application drives it in turns, as `raft/tests.rs` shows:
+///
+/// 1. It calls `tick`, and passes each message to `accept` and then to `step`.
+/// 2. It calls `decide`, and applies the committed entries of the log.
+/// 3. A leader pushes entries, and calls `seal` and `replicate`. A follower calls `acknowledge`.
+/// 4. It performs the I/O that is `ready`, and marks the synced records of the log as durable.
+///
+/// After each call it takes the transitions. The public methods cause none.
 pub struct Raft {
-    id: NodeId,
-    /// Sorted.
-    voters: Vec<NodeId>,
-    /// This node is a voter in a list that a truncation could restore. It may be the only node with
-    /// the entry that removes it, and must then lead until that entry is committed, without
-    /// counting itself (thesis, section 4.2.2 and figure 4.6).
-    was_voter: bool,
-    /// Never decreases.
-    term: Term,
-    /// At most one vote a term.
-    voted_for: Option<NodeId>,
-    /// LSN of the record of `term` and `voted_for`. No message of this term is sent before it is
-    /// durable, because a vote lost in a crash could be cast twice.
-    vote_lsn: Lsn,
-    role: RaftRole,
-    /// The leader of the current term, if known.
-    leader: Option<NodeId>,
-    /// The voters that granted the (pre-)vote, including this node. No duplicates.
-    granted: Vec<NodeId>,
-    /// The voters that rejected the vote. No duplicates.
-    refused: Vec<NodeId>,
-    /// The members whose process is known to be dead. No duplicates.
-    lost: Vec<NodeId>,
-    /// The leader to redirect clients to once this node is removed and receives no more messages.
-    successor: Option<NodeId>,
-    /// This node has been removed from the cluster.
-    is_retired: bool,
+    local: Local,
+    /// Leader state. `Some` if and only if this node is the leader.
+    leading: Option<Box<Leading>>,
+    /// Follower state.
+    following: Following,
+    /// The last round of an earlier leadership, kept only by `ReadsSurviveLeadership`.
+    #[cfg(feature = "seeded-bugs")]
+    kept_round: u64,
 }
 
 impl Raft {
-    /// Creates a follower or learner with the durable term and vote from its log.
-    pub fn new(id: NodeId, voters: Vec<NodeId>, term: Term, voted_for: Option<NodeId>) -> Raft {
-        let mut raft = Raft {
-            id,
-            voters,
-            was_voter: false,
-            term,
-            voted_for,
-            vote_lsn: Lsn(0),
-            role: RaftRole::Learner,
-            leader: None,
-            granted: Vec::new(),
-            refused: Vec::new(),
-            lost: Vec::new(),
-            successor: None,
-            is_retired: false,
+    /// Creates a follower or learner.
+    pub(crate) fn new(config: RaftConfig, stored: Stored) -> Raft {
+        let mut local = Local {
+            election: Election::new(config.id, Vec::new(), stored.term, stored.voted_for),
+            election_timer: ElectionTimer::new(config.election_timeout),
+            log: Log::new(stored.log, 0),
+            membership: Membership::new(config.id, stored.lists),
+            clocks: Clocks::default(),
+            throttle: Throttle::default(),
+            now: Instant::default(),
+            rng: SmallRng::seed_from_u64(config.seed),
+            events: EventRecorder::default(),
+            versions: BTreeMap::new(),
+            outbox: Outbox::default(),
+            transitions: VecDeque::new(),
+            #[cfg(feature = "seeded-bugs")]
+            bug: None,
+            config,
         };
-        raft.role = raft.idle_role();
-        raft
-    }
-
-    fn idle_role(&self) -> RaftRole {
-        if self.may_campaign() { RaftRole::Follower } else { RaftRole::Learner }
-    }
-
-    /// Starts a pre-vote.
-    pub fn become_pre_candidate(&mut self) {
-        assert!(self.may_campaign() && !self.is_leader());
-        self.role = RaftRole::PreCandidate;
-        self.leader = None;
-        self.granted.clear();
-        self.refused.clear();
-        self.grant(self.id);
-    }
-
-    /// Starts an election: the next term, with its vote for itself. The caller writes both as the
-    /// record at `vote_lsn`.
-    pub fn become_candidate(&mut self, vote_lsn: Lsn) {
-        assert!(self.may_campaign() && !self.is_leader());
-        self.term = Term(self.term.0 + 1);
-        self.voted_for = Some(self.id);
-        self.vote_lsn = vote_lsn;
-        self.role = RaftRole::Candidate;
-        self.leader = None;
-        self.granted.clear();
-        self.refused.clear();
-        self.grant(self.id);
-    }
-
-    /// Records a granted vote. Idempotent.
-    pub fn grant(&mut self, voter: NodeId) {
-        if self.voters.contains(&voter) && !self.granted.contains(&voter) {
-            self.granted.push(voter);
+        local.log.capacity = LogCapacity::new(stored.log_capacity_bytes);
+        local.follow_members();
+        if let Some(end) = stored.snapshot {
+            local.continue_after_snapshot(end);
+        }
+        let following = Following { matched: local.log.committed(), ..Following::default() };
+        Raft {
+            local,
+            leading: None,
+            following,
+            #[cfg(feature = "seeded-bugs")]
+            kept_round: 0,
         }
     }
 
-    /// Records a rejected vote. Idempotent.
-    pub fn refuse(&mut self, voter: NodeId) {
-        if self.voters.contains(&voter) && !self.refused.contains(&voter) {
-            self.refused.push(voter);
+    /// Runs the timers.
+    pub(crate) fn tick(&mut self, now: &Now) {
+        self.local.now = now.monotonic;
+        self.local.check_clock_jump(now);
+        let Some(leading) = &mut self.leading else { return self.tick_election() };
+        if let Err(reason) = leading.tick(&mut self.local) {
+            self.step_down(reason);
         }
     }
 
-    /// Records that a voter's process is dead, so it will not vote.
-    pub fn lose(&mut self, voter: NodeId) {
-        if !self.lost.contains(&voter) {
-            self.lost.push(voter);
+    /// Returns when the next [`tick`](Raft::tick) is due.
+    pub(crate) fn deadline(&self) -> Instant {
+        match &self.leading {
+            Some(leading) => leading
+                .deadline(self.local.membership.is_alone())
+                .min(self.local.throttle.deadline()),
+            None if self.local.election.vote_lsn() > self.local.log.durable_lsn() => Instant::NEVER,
+            None => self.local.election_timer.deadline().unwrap_or_default(),
         }
     }
 
-    /// Whether a member's process is known to be gone.
-    #[must_use]
-    pub fn is_lost(&self, member: NodeId) -> bool {
-        self.lost.contains(&member)
+    /// Wins an election and commits entries, if enough votes and acknowledgements have arrived.
+    pub(crate) fn decide(&mut self) {
+        self.win_election();
+        self.advance_commit();
     }
 
-    /// Records that a voter is reachable again.
-    pub fn find(&mut self, voter: NodeId) {
-        self.lost.retain(|lost| *lost != voter);
-    }
-
-    /// Whether rejections and dead voters make a majority impossible.
-    pub fn is_refused(&self) -> bool {
-        let is_left = |voter: &&NodeId| {
-            self.granted.contains(voter)
-                || !self.refused.contains(voter) && !self.lost.contains(voter)
-        };
-        let left = self.voters.iter().filter(is_left).count();
-        left < crate::raft::quorum::majority(self.voters.len())
-    }
-
-    /// Returns the number of granted votes.
-    pub fn votes(&self) -> usize {
-        self.granted.len()
-    }
-
-    /// Whether a majority has granted its vote.
-    pub fn is_granted(&self) -> bool {
-        self.votes() >= crate::raft::quorum::majority(self.voters.len())
-    }
-
-    /// Becomes the leader. `first_index` is the no-op that the caller appends.
-    pub fn become_leader(&mut self, first_index: LogIndex) {
-        assert!(self.role == RaftRole::Candidate && self.is_granted());
-        self.role = RaftRole::Leader { first_index };
-        self.leader = Some(self.id);
-    }
-
-    /// Becomes a follower or learner in the current term.
-    pub fn become_follower(&mut self, leader: Option<NodeId>) {
-        assert!(leader != Some(self.id));
-        self.role = self.idle_role();
-        self.leader = leader;
-    }
-
-    /// Enters a higher term, in which it has not voted. The caller writes that as the record at
-    /// `vote_lsn`.
-    pub fn enter_term(&mut self, term: Term, vote_lsn: Lsn) {
-        assert!(term > self.term, "terms never go back");
-        self.term = term;
-        self.voted_for = None;
-        self.vote_lsn = vote_lsn;
-        self.become_follower(None);
-    }
-
-    /// Gives its vote of this term. The caller writes that as the record at `vote_lsn`.
-    pub fn vote_for(&mut self, candidate: NodeId, vote_lsn: Lsn) {
-        self.voted_for = Some(candidate);
-        self.vote_lsn = vote_lsn;
-    }
-
-    /// Sets the voters. A leader keeps its role; the caller decides whether it must step down. A
-    /// pre-candidate abandons its pre-vote, which addressed the old voters.
-    ///
-    /// # Panics
-    /// On a candidate, whose log must not change.
-    pub fn set_voters(&mut self, voters: Vec<NodeId>, was_voter: bool) {
-        assert!(self.role != RaftRole::Candidate, "a candidate's log does not change");
-        (self.voters, self.was_voter) = (voters, was_voter);
-        if !self.is_leader() {
-            self.role = self.idle_role();
+    /// Seals the open batch, which must have entries. Its header gets the log time, whose rules
+    /// depend on `cluster_version`, and the application's `limit`.
+    pub(crate) fn seal(&mut self, now: &Now, cluster_version: u16, limit: MemoryLimit) {
+        let time = self.local.take_log_time(now, cluster_version);
+        self.local.log.set_memory_limit(limit);
+        if let Some(staged) = self.local.log.seal(self.local.election.term(), time.0) {
+            self.local.keep_record(staged);
         }
     }
 
-    /// Sets the node to redirect clients to while no leader is known.
-    pub fn set_successor(&mut self, successor: Option<NodeId>) {
-        self.successor = successor;
+    /// Skips `count` indexes. The open batch must be empty.
+    pub(crate) fn skip(&mut self, count: u32) {
+        let gap = self.local.log.skip(self.local.election.term(), count);
+        self.local.keep_record(gap);
     }
 
-    /// Returns the node to redirect clients to: the leader, or else the successor.
-    #[must_use]
-    pub fn redirect_target(&self) -> Option<NodeId> {
-        self.leader.or(self.successor)
+    /// Sends a message of the application, in order with those of Raft.
+    pub(crate) fn send(&mut self, to: NodeId, message: Message) {
+        self.local.send(to, message);
     }
 
-    /// Records that this node has been removed. The current leader becomes its successor.
-    pub fn retire(&mut self) {
-        self.successor = self.redirect_target();
-        self.is_retired = true;
+    /// Returns the output, for the caller to drain.
+    pub(crate) fn ready(&mut self) -> &mut Ready {
+        self.local.outbox.release(self.local.log.durable_lsn());
+        &mut self.local.outbox.ready
     }
 
-    /// Whether this node has been removed from the cluster.
-    #[must_use]
-    pub fn is_retired(&self) -> bool {
-        self.is_retired
-    }
-
-    /// The current term.
-    #[must_use]
-    pub fn term(&self) -> Term {
-        self.term
-    }
-
-    /// The candidate that this node voted for in the current term.
-    #[must_use]
-    pub fn voted_for(&self) -> Option<NodeId> {
-        self.voted_for
-    }
-
-    /// The LSN of the record of the current term and vote.
-    #[must_use]
-    pub fn vote_lsn(&self) -> Lsn {
-        self.vote_lsn
-    }
-
-    /// The current role.
-    #[must_use]
-    pub fn role(&self) -> RaftRole {
-        self.role
-    }
-
-    /// Whether this node is the leader.
+    /// Takes the oldest transition to which the application has not reacted.
     #[inline]
-    #[must_use]
+    pub(crate) fn next_transition(&mut self) -> Option<Transition> {
+        self.local.transitions.pop_front()
+    }
+
+    /// Draws from the node's only random number generator.
+    pub(crate) fn random(&mut self) -> u64 {
+        self.local.rng.random()
+    }
+
+    /// Notes the time of an event of the application.
+    pub(crate) fn set_now(&mut self, now: &Now) {
+        self.local.now = now.monotonic;
+    }
+
+    /// Returns the log time that a batch would get if it were sealed now.
+    pub(crate) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
+        self.local.log_time(now, cluster_version)
+    }
+
+    /// Returns the highest cluster version that a member supports; `None` before its handshake.
+    pub(crate) fn version_of(&self, member: NodeId) -> Option<u16> {
+        self.local.versions.get(&member).copied()
+    }
+
+    /// Returns the time of the last event.
+    #[inline]
+    pub fn now(&self) -> Instant {
+        self.local.now
+    }
+
+    /// Returns the log.
+    #[inline]
+    pub fn log(&self) -> &Log {
+        &self.local.log
+    }
+
+    /// Returns the log, to push and apply entries. Only Raft can commit or truncate it.
+    #[inline]
+    pub(crate) fn log_mut(&mut self) -> &mut Log {
+        &mut self.local.log
+    }
+
+    /// Returns the term, the vote and the role.
+    #[inline]
+    pub fn election(&self) -> &Election {
+        &self.local.election
+    }
+
+    /// Returns the member lists.
+    #[inline]
+    pub fn membership(&self) -> &Membership {
+        &self.local.membership
+    }
+
+    /// Returns the limit on writes for the sake of lagging voters.
+    #[inline]
+    pub fn throttle(&self) -> &Throttle {
+        &self.local.throttle
+    }
+
+    /// Returns the voters' clocks.
+    #[inline]
+    pub fn clocks(&self) -> &Clocks {
+        &self.local.clocks
+    }
+
+    /// Returns the clocks, to promise a log time or to take a jump.
+    #[inline]
+    pub(crate) fn clocks_mut(&mut self) -> &mut Clocks {
+        &mut self.local.clocks
+    }
+
+    /// Returns the current term.
+    #[inline]
+    pub fn term(&self) -> Term {
+        self.local.election.term()
+    }
+
+    /// Returns whether this node is the leader.
+    #[inline]
     pub fn is_leader(&self) -> bool {
-        matches!(self.role, RaftRole::Leader { .. })
+        self.local.election.is_leader()
     }
 
-    /// The leader of the current term, as far as this node knows.
-    #[must_use]
+    /// Returns the leader, if known.
+    #[inline]
     pub fn leader(&self) -> Option<NodeId> {
-        self.leader
+        self.local.election.leader()
     }
 
-    /// The voters, sorted.
-    #[must_use]
+    /// Returns the voters, in the order of their ids.
+    #[inline]
     pub fn voters(&self) -> &[NodeId] {
-        &self.voters
+        self.local.election.voters()
     }
 
-    /// Whether this node may stand for election.
-    #[must_use]
-    pub fn may_campaign(&self) -> bool {
-        self.is_voter() || self.was_voter
+    /// Reports a completed peer handshake, inbound or outbound. `cluster_version` is the highest
+    /// version that the peer supports.
+    pub fn set_version_of(&mut self, id: NodeId, cluster_version: u16) {
+        self.local.versions.insert(id, cluster_version);
     }
 
-    /// Whether this node is a voter.
+    /// Returns the records waiting for `seal`. Observers need them because the node's output may
+    /// already depend on them.
     #[must_use]
-    pub fn is_voter(&self) -> bool {
-        self.voters.contains(&self.id)
+    pub fn records(&self) -> &[(Lsn, Record)] {
+        &self.local.outbox.ready.records
+    }
+
+    /// Whether [`seal`](Node::seal) would output any records.
+    #[must_use]
+    pub fn has_records(&self) -> bool {
+        !self.local.outbox.ready.records.is_empty() || self.local.log.open_bytes() > 0
+    }
+
+    /// Returns the replication progress of the other members. Empty unless this node is the leader.
+    pub fn progress(&self) -> impl Iterator<Item = MemberProgress> {
+        self.leading.iter().flat_map(|leading| leading.members.iter()).map(|member| {
+            MemberProgress {
+                id: member.id,
+                matched: member.matched,
+                durable: member.durable,
+                heard_at: member.last_contact,
+            }
+        })
     }
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn voters(count: u16) -> Vec<NodeId> {
-        (1..=count).map(NodeId).collect()
-    }
-
-    #[test]
-    fn a_majority_elects() {
-        for (count, needed) in [(1, 1), (2, 2), (3, 2), (4, 3), (5, 3), (7, 4)] {
-            let mut raft = Raft::new(NodeId(1), voters(count), Term(4), None);
-            raft.become_candidate(Lsn(1));
-            assert_eq!((raft.term(), raft.voted_for()), (Term(5), Some(NodeId(1))));
-            for voter in 2..=count {
-                let votes = voter - 1;
-                assert_eq!(raft.is_granted(), votes >= needed, "{votes} of {count}");
-                raft.grant(NodeId(voter));
-                raft.grant(NodeId(voter));
-            }
-            assert!(raft.is_granted());
-        }
-    }
-
-    #[test]
-    fn a_dead_voter_counts_as_a_rejection() {
-        let mut raft = Raft::new(NodeId(1), voters(3), Term(4), None);
-        raft.lose(NodeId(3));
-        raft.become_candidate(Lsn(1));
-        assert!(!raft.is_refused());
-        raft.refuse(NodeId(2));
-        assert!(raft.is_refused());
-        raft.find(NodeId(3));
-        assert!(!raft.is_refused());
-        raft.grant(NodeId(3));
-        raft.lose(NodeId(3));
-        assert!(raft.is_granted() && !raft.is_refused(), "its vote was given");
-    }
-
-    #[test]
-    fn a_role_follows_the_list() {
-        let mut raft = Raft::new(NodeId(3), voters(2), Term(0), None);
-        assert_eq!(raft.role(), RaftRole::Learner);
-        raft.set_voters(voters(3), false);
-        assert_eq!(raft.role(), RaftRole::Follower);
-        raft.become_candidate(Lsn(1));
-        raft.grant(NodeId(1));
-        raft.become_leader(LogIndex(1));
-        raft.set_voters(voters(2), true);
-        assert!(raft.is_leader() && !raft.is_voter());
-        raft.become_follower(None);
-        assert_eq!(raft.role(), RaftRole::Follower);
-        // It may still become the leader, with the votes of the others.
-        raft.become_candidate(Lsn(2));
-        raft.grant(NodeId(1));
-        assert!(!raft.is_granted());
-        raft.grant(NodeId(2));
-        assert!(raft.is_granted());
-        raft.become_follower(None);
-        raft.set_voters(voters(2), false);
-        assert_eq!(raft.role(), RaftRole::Learner);
-    }
-
-    #[test]
-    fn strangers_and_learners_do_not_elect() {
-        let mut raft = Raft::new(NodeId(1), voters(3), Term(0), None);
-        raft.become_candidate(Lsn(1));
-        raft.grant(NodeId(9));
-        assert!(!raft.is_granted());
-        let learner = Raft::new(NodeId(9), voters(3), Term(0), None);
-        assert_eq!(learner.role(), RaftRole::Learner);
-    }
-}
+mod tests;

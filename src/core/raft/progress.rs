@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::output::SnapshotPart;
+use crate::raft::outbox::SnapshotPart;
 use crate::time::Instant;
 
 /// Maximum bytes of entries sent to one member and not yet durable there.
@@ -343,6 +343,19 @@ impl Progress {
             self.backoff = (self.backoff * 2).min(BACKOFF_MAX);
         }
     }
+}
+
+/// The leader's view of a member's replication progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemberProgress {
+    /// The member.
+    pub id: NodeId,
+    /// The last index at which its log matches the leader's.
+    pub matched: LogIndex,
+    /// The last matching index that is durable on the member.
+    pub durable: LogIndex,
+    /// When its last message arrived.
+    pub heard_at: Option<Instant>,
 }
 
 #[cfg(test)]

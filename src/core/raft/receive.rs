@@ -1,157 +1,137 @@
 //! Message dispatch: applies the term rules common to all messages (Raft paper, section 5.1), then
 //! calls the handler.
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 
-use crate::node::{Node, Violation};
+use crate::raft::Raft;
+use crate::raft::local::Local;
 use crate::raft::log::EntryId;
 use crate::time::Now;
-use kvorum_crash::inject_bug;
 
 /// A larger jump in terms indicates corruption or an attack, and could soon exhaust the term range.
 const TERM_JUMP_MAX: u64 = 1 << 32;
 
-impl Node {
-    /// Handles a peer message. The shell has validated it and identified the sender. The sender may
-    /// be missing from this node's member list, or be listed as a learner although it has become a
-    /// voter (Raft thesis, section 4.1).
-    ///
-    /// # Errors
-    /// When no correct node would send the message. The shell must close the connection.
-    pub fn receive(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
-        self.now = now.monotonic;
-        if from == self.config.id {
+/// A peer protocol violation. The shell must close the sender's connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Violation(pub &'static str);
+
+impl Local {
+    fn on_durable_request(&mut self, from: NodeId, id: u64) {
+        let EntryId { term: last_term, index: last } = self.log.durable_claim();
+        let term = self.election.term();
+        self.send(from, Message::DurableReply { term, id, last, last_term });
+    }
+}
+
+impl Raft {
+    /// Applies the rules for terms to a message of any kind. Returns whether the message is of the
+    /// current term and still has to be handled, by [`step`](Raft::step) or by the application.
+    pub(crate) fn accept(
+        &mut self,
+        now: &Now,
+        from: NodeId,
+        message: &Message,
+    ) -> Result<bool, Violation> {
+        self.local.now = now.monotonic;
+        if from == self.local.config.id {
             return Err(Violation("it comes from this node itself"));
         }
         if matches!(message, Message::PreVoteRequest { term: Term(0), .. }) {
             return Err(Violation("it asks for a pre-vote in term 0"));
         }
         let term = message.term();
-        if term.0.saturating_sub(self.raft.term().0) > TERM_JUMP_MAX {
+        if term.0.saturating_sub(self.local.election.term().0) > TERM_JUMP_MAX {
             return Err(Violation("its term is implausibly high"));
         }
-        self.events.on_message(self.raft.term(), from);
-        match message {
+        self.local.events.on_message(self.local.election.term(), from);
+        match *message {
             Message::PreVoteRequest { term, last, last_term } => {
                 self.on_pre_vote_request(from, term, last, last_term);
-                return Ok(());
+                return Ok(false);
             }
             Message::PreVoteReply { term, granted: true } => {
-                self.on_pre_vote_granted(from, term);
-                return Ok(());
+                self.local.on_pre_vote_granted(from, term);
+                return Ok(false);
             }
             // A node that was partitioned must not depose a working leader.
             Message::VoteRequest { is_transfer: false, .. } if self.has_live_leader() => {
-                return Ok(());
+                return Ok(false);
             }
             _ => {}
         }
-        if term > self.raft.term() {
+        if term > self.local.election.term() {
             self.enter_term(from, term);
         }
-        if term < self.raft.term() {
+        if term < self.local.election.term() {
             self.answer_old_term(from, message);
-            return Ok(());
+            return Ok(false);
         }
-        if let Message::ReadIndexRequest { .. } = message {
-            // The read index depends on the current log time, and the last tick may be long ago.
-            self.update_read_time(now);
-        }
-        self.receive_in_term(now, from, message)
+        Ok(true)
     }
 
-    /// Replies with the current term to a request from an earlier term.
-    fn answer_old_term(&mut self, from: NodeId, message: Message) {
-        inject_bug!(self, CountsStaleAcks, self.count_ack(from, &message));
-        let term = self.raft.term();
-        match message {
-            Message::Append(_) | Message::Heartbeat { .. } | Message::SnapshotChunk(_) => {
-                let none = LogIndex(0);
-                self.send(from, Message::Ack { term, round: 0, matched: none, durable: none });
-            }
-            Message::VoteRequest { .. } => {
-                self.send(from, Message::VoteReply { term, granted: false });
-            }
-            Message::DurableRequest { id, .. } => self.on_durable_request(from, id),
-            _ => {}
-        }
-    }
-
-    fn receive_in_term(
-        &mut self,
-        now: &Now,
-        from: NodeId,
-        message: Message,
-    ) -> Result<(), Violation> {
+    /// Handles a message that was [accepted](Raft::accept).
+    pub(crate) fn step(&mut self, from: NodeId, message: Message) -> Result<(), Violation> {
         match message {
             Message::Append(append) => {
                 self.follow(from)?;
-                self.on_append(from, append)?;
+                self.following.on_append(&mut self.local, from, append)?;
             }
             Message::Heartbeat { commit, round, .. } => {
                 self.follow(from)?;
-                self.on_heartbeat(commit, round);
+                self.following.on_heartbeat(&mut self.local, commit, round);
             }
             // Vote even as a non-voter: the candidate may have a newer member list, and it counts
             // only the votes of that list's voters.
             Message::VoteRequest { last, last_term, .. } => {
-                self.on_vote_request(from, last, last_term);
+                self.local.on_vote_request(from, last, last_term);
             }
-            Message::VoteReply { granted, .. } => self.on_vote_reply(from, granted),
+            Message::VoteReply { granted, .. } => self.local.on_vote_reply(from, granted),
             Message::AppendReject { prev, hint, hint_term, is_repaired, .. } => {
+                let Some(leading) = &mut self.leading else { return Ok(()) };
                 if is_repaired {
-                    self.on_repaired(from);
+                    leading.on_repaired(from);
                 }
-                self.on_append_reject(from, prev, hint, hint_term);
+                leading.on_append_reject(&self.local, from, prev, hint, hint_term);
             }
             Message::Ack { round, matched, durable, .. } => {
-                self.on_ack(from, round, matched, durable)?;
+                let Some(leading) = &mut self.leading else { return Ok(()) };
+                leading.on_ack(&self.local, from, round, matched, durable)?;
             }
             Message::TimeoutNow { .. } => self.on_timeout_now(from),
-            Message::ReadIndexRequest { id, .. } => self.on_read_index_request(from, id),
-            Message::ReadIndexReply { term, id, index } => {
-                self.pending.queries.answer(id, from, term, index)
-            }
-            Message::DurableRequest { id, .. } => self.on_durable_request(from, id),
-            Message::DurableReply { id, last, last_term, .. } => {
-                self.pending.queries.answer(id, from, last_term, last);
-            }
+            Message::DurableRequest { id, .. } => self.local.on_durable_request(from, id),
             Message::SnapshotChunk(chunk) => {
                 self.follow(from)?;
-                self.on_snapshot_chunk(from, chunk)?;
+                self.following.on_snapshot_chunk(&mut self.local, from, chunk)?;
             }
             Message::SnapshotAck { index, file, offset, .. } => {
-                self.on_snapshot_ack(from, index, file, offset);
+                let Some(leading) = &mut self.leading else { return Ok(()) };
+                leading.on_snapshot_ack(&self.local, from, index, file, offset);
             }
-            Message::StateHashRequest { index, .. } => {
-                self.follow(from)?;
-                self.on_state_hash_request(index);
-            }
-            Message::StateHashReply { index, hash, .. } => {
-                self.on_state_hash_reply(from, index, hash);
-            }
-            Message::StateDiffers { index, hash, is_majority, .. } => {
-                self.follow(from)?;
-                self.on_state_differs(index, hash, is_majority)?;
-            }
-            Message::Clock { wall_ms, .. } => self.on_clock(from, wall_ms),
-            Message::KeysRead { hashes, .. } => self.state.store.note_reported_reads(&hashes),
-            Message::PublishReply { id, index, .. } => self.on_publish_reply(id, index),
-            Message::PublishRequest { id, call, .. } => {
-                self.on_publish_request(now, from, id, &call)?;
-            }
-            Message::Forward(forward) => self.on_forward(now, from, forward),
-            Message::ForwardReport(report) => self.on_forward_report(from, report),
-            // Handled earlier. A rejected pre-vote matters only for its term.
-            Message::PreVoteReply { .. } | Message::PreVoteRequest { .. } => {}
+            Message::Clock { wall_ms, .. } => self.local.on_clock(from, wall_ms),
+            // A rejected pre-vote matters only for its term. The rest is for the application.
+            _ => {}
         }
         Ok(())
     }
 
-    fn on_durable_request(&mut self, from: NodeId, id: u64) {
-        let EntryId { term: last_term, index: last } = self.log.durable_claim();
-        let term = self.raft.term();
-        self.send(from, Message::DurableReply { term, id, last, last_term });
+    /// Replies with the current term to a request from an earlier term.
+    fn answer_old_term(&mut self, from: NodeId, message: &Message) {
+        inject_bug!(self.local, CountsStaleAcks, self.count_ack(from, message));
+        let term = self.local.election.term();
+        match *message {
+            Message::Append(_) | Message::Heartbeat { .. } | Message::SnapshotChunk(_) => {
+                let none = LogIndex(0);
+                self.local
+                    .send(from, Message::Ack { term, round: 0, matched: none, durable: none });
+            }
+            Message::VoteRequest { .. } => {
+                self.local.send(from, Message::VoteReply { term, granted: false });
+            }
+            Message::DurableRequest { id, .. } => self.local.on_durable_request(from, id),
+            _ => {}
+        }
     }
 }

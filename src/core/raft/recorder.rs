@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use kvorum_protocol::{LogIndex, MemberList, NodeId, Role, Term};
 
-use crate::node::Node;
+use crate::raft::Raft;
 use crate::raft::event::{ClusterEvent, EventKind, EventReason};
 use crate::raft::quorum::majority;
-use crate::raft::{Raft, RaftRole};
+use crate::raft::role::{Election, RaftRole};
 use crate::time::Instant;
 
 /// Maximum number of events that wait for the shell. Beyond it the oldest are dropped.
@@ -53,39 +53,39 @@ impl EventRecorder {
     // Elections and the quorum
 
     /// Reports that a candidate abandons its election, or a follower its leader. Must be called
-    /// before `raft` changes.
-    pub(crate) fn on_role_ending(&mut self, raft: &Raft, reason: EventReason) {
-        let kind = match (raft.role(), raft.leader()) {
+    /// before `election` changes.
+    pub(crate) fn on_role_ending(&mut self, election: &Election, reason: EventReason) {
+        let kind = match (election.role(), election.leader()) {
             (RaftRole::Candidate, _) => EventKind::ElectionLost,
             (RaftRole::Follower | RaftRole::Learner, Some(leader)) => EventKind::LeaderLost(leader),
             _ => return,
         };
-        self.record(raft.term(), kind, reason);
+        self.record(election.term(), kind, reason);
     }
 
     /// Reports a pre-vote. The quorum counts as lost if no majority has responded to the earlier
     /// pre-votes for `timeout`.
     pub(crate) fn on_pre_vote(
         &mut self,
-        raft: &Raft,
+        election: &Election,
         reason: EventReason,
         now: Instant,
         timeout: Duration,
     ) {
         let Some(campaign) = &mut self.campaign else {
             self.campaign = Some(Campaign { reason, responders: Vec::new(), since: now });
-            return self.record(raft.term(), EventKind::PreVoteStarted, reason);
+            return self.record(election.term(), EventKind::PreVoteStarted, reason);
         };
         campaign.reason = reason;
         if now.since(campaign.since) < timeout {
             return;
         }
-        let others = campaign.responders.drain(..).filter(|id| raft.voters().contains(id));
+        let others = campaign.responders.drain(..).filter(|id| election.voters().contains(id));
         let (reachable, voters) =
-            (others.count() + usize::from(raft.is_voter()), raft.voters().len());
+            (others.count() + usize::from(election.is_voter()), election.voters().len());
         campaign.since = now;
         if reachable < majority(voters) {
-            self.on_no_quorum(raft.term(), EventReason::NoQuorum { reachable, voters });
+            self.on_no_quorum(election.term(), EventReason::NoQuorum { reachable, voters });
         }
     }
 
@@ -219,19 +219,19 @@ impl EventRecorder {
     }
 }
 
-impl Node {
+impl Raft {
     /// Takes the oldest event that the shell has not seen yet.
     #[inline]
     pub fn take_event(&mut self) -> Option<ClusterEvent> {
-        self.events.queue.pop_front()
+        self.local.events.queue.pop_front()
     }
 
     /// Whether `member` is this node, or is connected to it and has not stopped responding. Only a
     /// leader expects responses from the other members.
     #[must_use]
     pub fn is_reachable(&self, member: NodeId) -> bool {
-        let events = &self.events;
-        member == self.config.id
+        let events = &self.local.events;
+        member == self.local.config.id
             || events.connections.contains_key(&member) && !events.is_unreachable(member)
     }
 }

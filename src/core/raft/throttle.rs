@@ -15,7 +15,7 @@
 
 use std::time::Duration;
 
-use crate::node::Node;
+use crate::raft::Raft;
 use crate::time::Instant;
 
 /// The duration of the first step.
@@ -103,33 +103,20 @@ impl Throttle {
     }
 }
 
-impl Node {
-    /// Whether writes wait for a lagging voter.
-    #[inline]
-    #[must_use]
-    pub fn is_throttled(&self) -> bool {
-        self.throttle.is_closed()
-    }
-
-    /// Returns the total time for which writes have waited for lagging voters.
-    #[must_use]
-    pub fn throttled_time(&self) -> Duration {
-        self.throttle.closed_total()
-    }
-
+impl Raft {
     /// Advances the throttle's cycle.
     pub(crate) fn update_throttle(&mut self) {
-        let (now, timeout) = (self.now, self.config.election_timeout);
+        let (now, timeout) = (self.local.now, self.local.config.election_timeout);
         let members = self.leading.as_mut().map_or(&mut [][..], |leading| &mut leading.members);
         let lagging = members.iter().filter(|member| {
             member.is_voter
                 && !member.is_disconnected
-                && member.durable.next() < self.log.first_in_memory()
+                && member.durable.next() < self.local.log.first_in_memory()
                 && member.acked_at.is_some_and(|at| now.since(at) < timeout)
         });
         let acked_bytes = lagging.map(|member| member.acked_bytes).min();
-        let is_committed = self.log.uncommitted_bytes() + self.log.open_bytes() == 0;
-        if self.throttle.update(now, acked_bytes, is_committed) {
+        let is_committed = self.local.log.uncommitted_bytes() + self.local.log.open_bytes() == 0;
+        if self.local.throttle.update(now, acked_bytes, is_committed) {
             members.iter_mut().for_each(|member| member.acked_bytes = 0);
         }
     }

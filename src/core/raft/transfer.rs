@@ -5,8 +5,10 @@ use std::time::Duration;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
 
-use crate::node::{Node, TransferError};
+use crate::raft::Raft;
 use crate::raft::event::{EventKind, EventReason};
+use crate::raft::leading::Leading;
+use crate::raft::local::Local;
 use crate::raft::progress::Progress;
 use crate::time::{Instant, Now};
 
@@ -24,7 +26,22 @@ pub struct Transfer {
     is_timeout_now_sent: bool,
 }
 
-impl Node {
+/// The reason why leadership cannot be transferred.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TransferError {
+    /// This node is not the leader. Contains the leader, if known.
+    NotLeader(Option<NodeId>),
+    /// There is no other voter.
+    Alone,
+    /// The target has not responded within an election timeout.
+    Silent(NodeId),
+    /// No other voter has responded within an election timeout.
+    AllSilent,
+    /// The target is not a voter.
+    NotVoter(NodeId),
+}
+
+impl Raft {
     /// Starts a leadership transfer to `to`, or to the most up-to-date voter. The result shows in
     /// the [`status`](Node::status), and writes wait meanwhile. The transfer is aborted after an
     /// election timeout.
@@ -32,47 +49,24 @@ impl Node {
     /// # Errors
     /// The reason why the transfer cannot start.
     pub fn transfer(&mut self, now: &Now, to: Option<NodeId>) -> Result<(), TransferError> {
-        self.now = now.monotonic;
-        if self.leading.is_none() {
-            return Err(TransferError::NotLeader(self.raft.leader()));
-        }
+        self.local.now = now.monotonic;
+        let Some(leading) = &mut self.leading else {
+            return Err(TransferError::NotLeader(self.local.election.leader()));
+        };
         let to = match to {
-            Some(to) if !self.raft.voters().contains(&to) => {
+            Some(to) if !self.local.election.voters().contains(&to) => {
                 return Err(TransferError::NotVoter(to));
             }
-            Some(to) if to == self.config.id => return Ok(()),
-            Some(to) if !self.live_voters().any(|member| member.id == to) => {
+            Some(to) if to == self.local.config.id => return Ok(()),
+            Some(to) if !leading.live_voters(&self.local).any(|member| member.id == to) => {
                 return Err(TransferError::Silent(to));
             }
             Some(to) => to,
-            None if self.is_lone_voter() => return Err(TransferError::Alone),
-            None => return self.transfer_to_best(EventReason::Requested),
+            None if self.local.election.is_lone_voter() => return Err(TransferError::Alone),
+            None => return leading.transfer_to_best(&mut self.local, EventReason::Requested),
         };
-        self.begin_transfer(to, EventReason::Requested);
+        leading.begin_transfer(&mut self.local, to, EventReason::Requested);
         Ok(())
-    }
-
-    /// Starts a leadership transfer to the most up-to-date voter.
-    pub(crate) fn transfer_to_best(&mut self, reason: EventReason) -> Result<(), TransferError> {
-        let best = self.live_voters().max_by_key(|member| member.matched);
-        let to = best.ok_or(TransferError::AllSilent)?.id;
-        self.begin_transfer(to, reason);
-        Ok(())
-    }
-
-    /// Returns the other voters that have responded within an election timeout.
-    fn live_voters(&self) -> impl Iterator<Item = &Progress> {
-        let (now, timeout) = (self.now, self.config.election_timeout);
-        let is_recent = move |last_contact: Instant| now.since(last_contact) < timeout;
-        let members = self.leading.iter().flat_map(|leading| &leading.members);
-        members.filter(move |member| member.is_voter && member.last_contact.is_some_and(is_recent))
-    }
-
-    fn begin_transfer(&mut self, to: NodeId, reason: EventReason) {
-        self.events.record(self.raft.term(), EventKind::TransferStarted(to), reason);
-        let deadline = self.now.after(self.config.election_timeout);
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        leading.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
     }
 
     /// Whether a transfer is in progress, so that writes must wait.
@@ -84,10 +78,10 @@ impl Node {
 
     /// Sends `TimeoutNow` to the target once it has the whole log.
     pub(crate) fn continue_transfer(&mut self) {
-        let last = self.log.end().index;
+        let last = self.local.log.end().index;
         // A leader that is no longer a voter first commits its remaining writes.
-        let may_wait = !self.raft.is_voter() && self.log.committed() < last;
-        if self.log.open_bytes() > 0 || may_wait {
+        let may_wait = !self.local.election.is_voter() && self.local.log.committed() < last;
+        if self.local.log.open_bytes() > 0 || may_wait {
             return;
         }
         let leading = self.leading.as_mut().expect("this node is the leader");
@@ -98,41 +92,69 @@ impl Node {
         let has_all = leading.member_mut(transfer.to).is_some_and(|member| member.matched == last);
         if has_all {
             leading.transfer = Some(Transfer { is_timeout_now_sent: true, ..transfer });
-            let term = self.raft.term();
-            self.send(transfer.to, Message::TimeoutNow { term });
+            let term = self.local.election.term();
+            self.local.send(transfer.to, Message::TimeoutNow { term });
         }
     }
+}
 
-    /// Aborts a transfer that has timed out, and starts one if the local disk has stalled.
-    pub(crate) fn tick_transfer(&mut self) {
-        let (now, durable) = (self.now, self.log.durable_lsn());
-        let is_idle = self.log.staged_bytes() == 0;
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        if let Some(late) = leading.transfer.filter(|transfer| now >= transfer.deadline) {
+impl Leading {
+    /// Starts a leadership transfer to the most up-to-date voter.
+    pub(super) fn transfer_to_best(
+        &mut self,
+        local: &mut Local,
+        reason: EventReason,
+    ) -> Result<(), TransferError> {
+        let best = self.live_voters(local).max_by_key(|member| member.matched);
+        let to = best.ok_or(TransferError::AllSilent)?.id;
+        self.begin_transfer(local, to, reason);
+        Ok(())
+    }
+
+    /// Returns the other voters that have responded within an election timeout.
+    fn live_voters(&self, local: &Local) -> impl Iterator<Item = &Progress> + use<'_> {
+        let (now, timeout) = (local.now, local.config.election_timeout);
+        let is_recent = move |last_contact: Instant| now.since(last_contact) < timeout;
+        self.members
+            .iter()
+            .filter(move |member| member.is_voter && member.last_contact.is_some_and(is_recent))
+    }
+
+    fn begin_transfer(&mut self, local: &mut Local, to: NodeId, reason: EventReason) {
+        local.events.record(local.election.term(), EventKind::TransferStarted(to), reason);
+        let deadline = local.now.after(local.config.election_timeout);
+        self.transfer = Some(Transfer { to, deadline, is_timeout_now_sent: false });
+    }
+
+    /// Aborts a transfer that has timed out, and starts one if the local disk has stalled. Fails
+    /// with the reason why the leader must step down.
+    pub(super) fn tick_transfer(&mut self, local: &mut Local) -> Result<(), EventReason> {
+        let (now, durable) = (local.now, local.log.durable_lsn());
+        let is_idle = local.log.staged_bytes() == 0;
+        if let Some(late) = self.transfer.filter(|transfer| now >= transfer.deadline) {
             let aborted = EventKind::TransferAborted(late.to);
-            self.events.record(self.raft.term(), aborted, EventReason::TransferTimeout);
-            if !self.raft.is_voter() {
-                self.step_down(EventReason::NotVoter);
-                return;
+            local.events.record(local.election.term(), aborted, EventReason::TransferTimeout);
+            if !local.election.is_voter() {
+                return Err(EventReason::NotVoter);
             }
-            leading.transfer = None;
+            self.transfer = None;
         }
-        if is_idle || leading.durable_since.0 != durable {
-            leading.durable_since = (durable, now);
-            return;
+        if is_idle || self.durable_since.0 != durable {
+            self.durable_since = (durable, now);
+            return Ok(());
         }
-        if leading.transfer.is_some() || now.since(leading.durable_since.1) < STALL_MAX {
-            return;
+        if self.transfer.is_some() || now.since(self.durable_since.1) < STALL_MAX {
+            return Ok(());
         }
         // Another voter is no better if its disk is stuck, too.
-        let own = self.log.durable();
-        let better = self.live_voters().filter(|member| member.durable > own);
+        let own = local.log.durable();
+        let better = self.live_voters(local).filter(|member| member.durable > own);
         let best = better.max_by_key(|member| member.durable).map(|member| member.id);
         if let Some(best) = best {
             // Restart the stall timer to delay the next attempt.
-            let leading = self.leading.as_mut().expect("this node is the leader");
-            leading.durable_since = (durable, now);
-            self.begin_transfer(best, EventReason::DiskStalled);
+            self.durable_since = (durable, now);
+            self.begin_transfer(local, best, EventReason::DiskStalled);
         }
+        Ok(())
     }
 }

@@ -2,18 +2,18 @@
 //! lets requests wait during a handover. The state machine checks each entry again.
 
 use kvorum_commands::reach::Target;
+use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::shards::{Envelope, Message, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
-
-use super::throttle::Gate;
-use crate::node::Node;
-use crate::output::Refusal;
-use crate::time::Now;
-use kvorum_crash::inject_bug;
 use kvorum_state::shards::extension::{ExtraEnvelope, ExtraStep};
 use kvorum_state::shards::{Route, route};
 use kvorum_state::store::VERSION_END;
+
+use super::throttle::Gate;
+use crate::node::Node;
+use crate::refusal::Refusal;
+use crate::time::Now;
 
 /// Returns the envelope of a step from another group. A call that names no command needs no
 /// permission, so it must not count as a step.
@@ -130,13 +130,18 @@ impl Node {
         if envelope.index >= VERSION_END.0 / 2 {
             return Err(Refusal::Sharded("the sender's log index is too high"));
         }
-        while let missing @ 1.. = (envelope.index + 1).saturating_sub(self.log.next_index().0) {
-            self.seal_open(self.raft.term(), now);
-            if !self.capacity.request(BATCH_HEADER_BYTES) {
-                return if self.capacity.is_last() { Err(Refusal::DiskFull) } else { Ok(false) };
+        while let missing @ 1.. =
+            (envelope.index + 1).saturating_sub(self.raft.log().next_index().0)
+        {
+            self.seal_open(now);
+            if !self.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
+                return if self.raft.log().capacity().is_last() {
+                    Err(Refusal::DiskFull)
+                } else {
+                    Ok(false)
+                };
             }
-            let gap = self.log.skip(self.raft.term(), missing.try_into().unwrap_or(u32::MAX));
-            self.keep_record(gap);
+            self.raft.skip(missing.try_into().unwrap_or(u32::MAX));
         }
         Ok(true)
     }

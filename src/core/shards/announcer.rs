@@ -13,11 +13,11 @@ use kvorum_protocol::shards::{
     Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
     Users,
 };
+use kvorum_state::store::Store;
 
 use super::{Backoff, Lane, Leader, Outgoing};
 use crate::node::Node;
 use crate::time::Instant;
-use kvorum_state::store::Store;
 
 /// The facts about this group that are not in its record.
 #[derive(Default)]
@@ -214,7 +214,7 @@ impl Node {
         if is_waiting && schedule.held_until_ms > 0 {
             match schedule.held_until_ms.saturating_sub(self.state.read_time.0) {
                 0 => _ = self.append_step(leader, Step::Hold(0)),
-                left_ms => leader.wake(self.now.after(Duration::from_millis(left_ms))),
+                left_ms => leader.wake(self.raft.now().after(Duration::from_millis(left_ms))),
             }
         }
         if self.shards.description.revision == 0 {
@@ -225,7 +225,7 @@ impl Node {
         }
         for (to, stamp) in self.outdated(&leader.announcer) {
             let retry_at = leader.announcer.recipients.entry(to).or_default().backoff.until;
-            if retry_at > self.now {
+            if retry_at > self.raft.now() {
                 leader.wake(retry_at);
             } else if self.is_lane_free(to, Lane::Announce) {
                 let step = self.announcement(&leader.announcer, to, &stamp);

@@ -8,10 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Deref;
 
 use kvorum_collections::{Changes, Large, Pieces};
+use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::{DATABASES, LEASES};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
-
-use kvorum_crash::inject_bug;
 use kvorum_state::shards::items::MovedItem;
 use kvorum_state::store::leases::{Lock, Terms};
 use kvorum_state::store::{EncodedItem, Fields, Form, Item, Name, name_of, slot_of};

@@ -32,27 +32,27 @@ use std::time::Duration;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Departure, Envelope, GroupMember, Phase, Record, Step, StepError};
 use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
+use kvorum_state::shards::extension::ExtraEnvelope;
+use kvorum_state::shards::published::Published;
 
 use crate::node::Node;
+use crate::shards::announcer::{Announcer, Description};
+use crate::shards::mover::Mover;
+use crate::shards::purger::Purger;
+use crate::shards::relay::Relay;
+use crate::shards::suspension::Findings;
+use crate::shards::upkeep::Upkeep;
 use crate::time::{Instant, Now};
 
 pub(crate) use admission::envelope_of;
-use announcer::{Announcer, Description};
-use kvorum_state::shards::extension::ExtraEnvelope;
 pub use kvorum_state::shards::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
     absent_groups, encode_extended, is_complete,
 };
 pub use kvorum_state::shards::items::encode_backup_item;
-use kvorum_state::shards::published::Published;
-use mover::Mover;
-use purger::Purger;
 pub use reconcile::{Holdings, Reconciliation, reconcile};
-use relay::Relay;
-use suspension::Findings;
 pub use suspension::{LOST, RESTORED, Rejection, Trust, without_code};
 pub(crate) use suspension::{OUTDATED, REMOVED};
-use upkeep::Upkeep;
 
 /// The delay before a failed step is first sent again. It doubles up to the maximum.
 const RETRY_MIN: Duration = Duration::from_millis(2);
@@ -175,16 +175,16 @@ impl Node {
 
     /// Reports the outcome of a [`StepRequest`].
     pub fn step_replied(&mut self, now: &Now, id: u64, outcome: Result<(), StepError>) {
-        self.now = now.monotonic;
+        self.raft.set_now(now);
         let found = self.shards.in_flight.extract_if(.., |_, (own, _)| *own == id).next();
         let Some(mut leader) = self.shards.leader.take() else { return };
-        leader.wake(self.now);
+        leader.wake(self.raft.now());
         match found {
             Some(((group, Lane::Announce), (_, true))) => {
-                leader.announcer.on_reply(self.now, group, &outcome);
+                leader.announcer.on_reply(self.raft.now(), group, &outcome);
             }
             Some(((group, Lane::Upkeep), (_, true))) => {
-                leader.upkeep.on_reply(self.now, group, &outcome);
+                leader.upkeep.on_reply(self.raft.now(), group, &outcome);
             }
             Some(((_, Lane::Move), (_, true))) => self.on_move_reply(&mut leader.mover, outcome),
             _ => {}
@@ -223,7 +223,7 @@ impl Node {
             || leader.own_entry.is_some_and(|index| index <= self.applied())
             || self.shards.description.has_other_users(&self.state.store)
             || !self.state.store.published.is_empty();
-        if has_news { self.now } else { leader.wake_at }
+        if has_news { self.raft.now() } else { leader.wake_at }
     }
 
     /// Whether the leader may act on its state. An outdated one would spread old users and keys.
@@ -249,7 +249,7 @@ impl Node {
     #[inline(never)]
     fn take_due_steps(&mut self) {
         self.update_suspension();
-        let is_due = self.shards_deadline() <= self.now;
+        let is_due = self.shards_deadline() <= self.raft.now();
         let has_new_users = self.shards.description.follow_users(&self.state.store);
         let may_work = self.may_work() && (is_due || has_new_users);
         let Some(mut leader) = self.shards.leader.take_if(|_| may_work) else { return };
@@ -296,11 +296,11 @@ impl Node {
         }
         let own = self.state.store.record().map_or(0, |record| record.map.own);
         let call = self.encode_step(own, step, &[]);
-        if !self.is_transferring() {
+        if !self.raft.is_transferring() {
             leader.own_entry = self.push_own(&Command::new(Op::Call(Call::trusted(&call))));
         }
         if leader.own_entry.is_none() {
-            leader.wake(self.now.after(RETRY_MAX / 10));
+            leader.wake(self.raft.now().after(RETRY_MAX / 10));
         }
         leader.own_entry.is_some()
     }
@@ -309,13 +309,13 @@ impl Node {
     /// requests. While clients are active, it pauses for as long as the step has taken.
     fn yield_until(&self, began: (Instant, u64)) -> Instant {
         match self.shards.client_requests == began.1 {
-            true => self.now,
-            false => self.now.after(self.now.since(began.0).min(YIELD_MAX)),
+            true => self.raft.now(),
+            false => self.raft.now().after(self.raft.now().since(began.0).min(YIELD_MAX)),
         }
     }
 
     /// Returns the argument for a later [`yield_until`](Node::yield_until).
     fn begin_work(&self) -> (Instant, u64) {
-        (self.now, self.shards.client_requests)
+        (self.raft.now(), self.shards.client_requests)
     }
 }

@@ -7,19 +7,19 @@
 
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
+use kvorum_protocol::shards;
 use kvorum_protocol::shards::{
-    self, Departure, Envelope, Move, Offer, Phase, Piece, Progress, Step, StepError, Verdict,
-    hash_slot,
+    Departure, Envelope, Move, Offer, Phase, Piece, Progress, Step, StepError, Verdict, hash_slot,
 };
+use kvorum_state::State;
+use kvorum_state::shards::extension::ExtraStep;
 
 use super::copier::{Copier, Pinned};
 use super::throttle::Gate;
 use super::{Backoff, Lane, Leader, Outgoing, RETRY_MAX, outcome_of};
 use crate::node::Node;
 use crate::time::Instant;
-use kvorum_crash::inject_bug;
-use kvorum_state::State;
-use kvorum_state::shards::extension::ExtraStep;
 
 /// Writers wait at most this long for a fence, or for a piece while they are throttled.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
@@ -179,7 +179,7 @@ impl Node {
         let (number, mover) = (departure.order.number, &mut leader.mover);
         let fence = (departure.phase() == Phase::Fenced).then_some(departure.index);
         if fence != mover.fence.map(|(index, _)| index) {
-            mover.fence = fence.map(|index| (index, self.now.after(PAUSE_MAX)));
+            mover.fence = fence.map(|index| (index, self.raft.now().after(PAUSE_MAX)));
         }
         mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
         if mover.attempt.is_some() && self.state.store.tracker().is_none() {
@@ -200,7 +200,7 @@ impl Node {
             // The other slots must not wait while a large key is sent again.
             let attempt = mover.attempt.as_mut();
             let is_heavy = attempt.is_some_and(|it| it.gate.hold(&it.copier.heavy_slots));
-            if ready_for.is_none() || is_heavy || lifted_at <= self.now {
+            if ready_for.is_none() || is_heavy || lifted_at <= self.raft.now() {
                 return Some(Step::Lift(number));
             }
             leader.wake(lifted_at);
@@ -210,7 +210,7 @@ impl Node {
             return None;
         }
         let next_at = match mover.attempt {
-            _ if mover.backoff.until > self.now && fence.is_none() => mover.backoff.until,
+            _ if mover.backoff.until > self.raft.now() && fence.is_none() => mover.backoff.until,
             None => self.open_attempt(mover, &departure.order),
             Some(_) => {
                 if fence.is_none() && self.end_round(mover) {
@@ -218,7 +218,7 @@ impl Node {
                 }
                 let encoded = self.encode_piece(mover, &departure.order, fence);
                 encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
-                self.now
+                self.raft.now()
             }
         };
         if leader.mover.pending.is_none() {
@@ -231,7 +231,7 @@ impl Node {
     fn open_attempt(&mut self, mover: &mut Mover, order: &Move) -> Instant {
         let store = &mut self.state.store;
         if !store.is_settled() || store.is_counting() {
-            return self.now.after(RETRY_MAX);
+            return self.raft.now().after(RETRY_MAX);
         }
         store.begin_tracking(order.slots.clone());
         mover.attempts += 1;
@@ -255,7 +255,7 @@ impl Node {
             memory_bytes: store.totals(order.slots.iter()).bytes,
             cluster_version: self.state.metadata.version.into(),
         })));
-        self.now
+        self.raft.now()
     }
 
     /// Starts the next round if one has ended. Returns true if the fence is due instead.
@@ -316,11 +316,11 @@ impl Node {
         if let Some((sent_at, _)) = pending.began {
             let stalled_at = sent_at.after(PAUSE_MAX);
             match mover.gate().filter(|gate| gate.is_throttling()) {
-                Some(gate) if stalled_at <= self.now => gate.open(),
+                Some(gate) if stalled_at <= self.raft.now() => gate.open(),
                 Some(_) => leader.wake(stalled_at),
                 None => {}
             }
-        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > self.now {
+        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > self.raft.now() {
             let retry_at = mover.backoff.until;
             leader.wake(retry_at);
         } else if self.is_lane_free(target, Lane::Move) {
@@ -331,7 +331,7 @@ impl Node {
             let outgoing = Outgoing { envelope, ..Outgoing::default() };
             self.send_step(target, Lane::Move, outgoing, &pending.items);
             if mover.gate().is_some_and(|gate| gate.is_throttling()) {
-                leader.wake(self.now.after(PAUSE_MAX));
+                leader.wake(self.raft.now().after(PAUSE_MAX));
             }
         }
     }
@@ -341,7 +341,7 @@ impl Node {
         // The step may have been replaced by one that waits for the lane.
         let Some(began) = mover.pending.as_mut().and_then(|it| it.began.take()) else { return };
         let Err(error) = outcome else { return self.on_acknowledged(mover, began) };
-        mover.backoff.fail(self.now);
+        mover.backoff.fail(self.raft.now());
         mover.gate().into_iter().for_each(Gate::open);
         let departure = self.state.store.record().and_then(|record| record.departure.as_ref());
         let target = departure.map_or(0, |departure| departure.order.target);

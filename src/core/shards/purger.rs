@@ -4,13 +4,13 @@
 //! the same index.
 
 use kvorum_protocol::shards::{Purge, Step};
+use kvorum_state::import::is_holding;
+use kvorum_state::store::{SHARDS, name_of};
 
 use super::copier::VISITED_SOFT;
 use super::{Leader, RETRY_MAX};
 use crate::node::Node;
 use crate::time::Instant;
-use kvorum_state::import::is_holding;
-use kvorum_state::store::{SHARDS, name_of};
 
 /// The names in an entry take this fraction of a piece, which makes for about as many keys.
 const NAMES_PART: usize = 4;
@@ -43,12 +43,12 @@ impl Node {
         }
         // The held copy of a hash has a name of its own, which may be in a foreign slot.
         if !store.is_settled() || is_holding(store, store.time()) {
-            purger.next_at = self.now.after(RETRY_MAX);
+            purger.next_at = self.raft.now().after(RETRY_MAX);
         }
         let (bytes_max, mut visited) = (self.config.piece_bytes / NAMES_PART, 0);
         let has_enough =
             |it: &Purger| it.bytes > bytes_max || it.part == SHARDS && !it.names.is_empty();
-        while purger.next_at <= self.now && visited < VISITED_SOFT && !has_enough(purger) {
+        while purger.next_at <= self.raft.now() && visited < VISITED_SOFT && !has_enough(purger) {
             let part = purger.part % SHARDS;
             let (items, count) = store.items_in(part).expect("it is a part of the table");
             let mut leftovers = items.filter(|item| store.is_leftover(item.database(), item.key()));
@@ -62,7 +62,7 @@ impl Node {
             visited += count.max(1);
         }
         if !has_enough(purger) {
-            let next_at = purger.next_at.max(self.now);
+            let next_at = purger.next_at.max(self.raft.now());
             return leader.wake(next_at);
         }
         let names = std::mem::take(&mut purger.names);

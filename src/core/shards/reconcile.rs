@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::shards::{Map, ROOT, SLOTS, SlotSet};
-
 use kvorum_state::shards::extension::HeldCopy;
 
 /// The state of one group that has survived.

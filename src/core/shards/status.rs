@@ -2,10 +2,10 @@
 
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::shards::{Status, Totals};
-
-use crate::node::Node;
 use kvorum_state::shards::extension::StatusExtension;
 use kvorum_state::shards::holds_data;
+
+use crate::node::Node;
 
 impl Node {
     /// Returns the additions to [`shard_status`](Node::shard_status).

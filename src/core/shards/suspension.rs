@@ -6,16 +6,16 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
 use kvorum_protocol::{LogIndex, Term};
-
-use super::reconcile::owners;
-use crate::node::Node;
-use crate::output::Refusal;
-use kvorum_crash::inject_bug;
 use kvorum_state::shards::extension::is_complete;
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::{SlotState, Store};
+
+use super::reconcile::owners;
+use crate::node::Node;
+use crate::refusal::Refusal;
 
 /// The error of a restored group.
 pub const RESTORED: &str = "CLUSTERDOWN this group was restored, and its store is not complete \
@@ -184,7 +184,7 @@ impl Node {
     fn note_new_findings(&mut self) {
         self.shards.findings.cached = None;
         self.update_suspension();
-        self.shards.leader.iter_mut().for_each(|leader| leader.wake(self.now));
+        self.shards.leader.iter_mut().for_each(|leader| leader.wake(self.raft.now()));
         self.state.store.advance_slots_generation();
     }
 

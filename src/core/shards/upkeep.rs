@@ -9,11 +9,11 @@ use std::time::Duration;
 
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
+use kvorum_state::shards::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 
 use super::{Backoff, Lane, Leader, Outgoing, outcome_of};
 use crate::node::Node;
 use crate::time::Instant;
-use kvorum_state::shards::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 
 /// The interval between two probes of a group.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -100,7 +100,7 @@ impl Node {
     pub fn propose_secret(&mut self, secret: String) {
         if let Some(leader) = &mut self.shards.leader {
             leader.upkeep.proposal = Some(secret);
-            leader.wake(self.now);
+            leader.wake(self.raft.now());
         }
     }
 
@@ -149,7 +149,7 @@ impl Node {
         for group in blockers {
             let since = leader.upkeep.recipients.get(&group).and_then(|it| it.silent_since);
             match since.map_or(Instant::NEVER, |since| since.after(SILENCE_MAX)) {
-                stalled_at if stalled_at <= self.now => step = Some(ExtraStep::Stall(group)),
+                stalled_at if stalled_at <= self.raft.now() => step = Some(ExtraStep::Stall(group)),
                 stalled_at => leader.wake(stalled_at),
             }
         }
@@ -181,7 +181,7 @@ impl Node {
 
     fn send_upkeep(&mut self, leader: &mut Leader, group: u32, purpose: Purpose) {
         let recipient = leader.upkeep.recipients.entry(group).or_default();
-        if recipient.backoff.until > self.now {
+        if recipient.backoff.until > self.raft.now() {
             let retry_at = recipient.backoff.until;
             return leader.wake(retry_at);
         }
@@ -189,7 +189,7 @@ impl Node {
             return;
         }
         (recipient.sent, recipient.silent_since) =
-            (Some(purpose), recipient.silent_since.or(Some(self.now)));
+            (Some(purpose), recipient.silent_since.or(Some(self.raft.now())));
         let store = &self.state.store;
         let step: Outgoing = match purpose {
             Purpose::Probe => ExtraStep::Probe(()).into(),

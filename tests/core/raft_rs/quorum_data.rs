@@ -4,7 +4,7 @@
 
 use std::collections::BTreeMap;
 
-use kvorum::core::{Raft, majority, reached_by};
+use kvorum::core::{Election, majority, reached_by};
 use kvorum_protocol::{NodeId, Term};
 
 use crate::support::package::package;
@@ -69,7 +69,7 @@ fn committed(case: &Case, voters: &[u16]) -> String {
 
 fn vote(case: &Case, voters: &[u16]) -> String {
     let ids: Vec<NodeId> = voters.iter().copied().map(NodeId).collect();
-    let mut raft = Raft::new(ids[0], ids, Term(1), None);
+    let mut raft = Election::new(ids[0], ids, Term(1), None);
     for (voter, vote) in case.said(voters, "votes") {
         match vote {
             "y" => raft.grant(NodeId(voter)),

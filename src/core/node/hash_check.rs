@@ -15,8 +15,8 @@ use std::time::Duration;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::node::{Node, Violation};
-use crate::raft::quorum::majority;
+use crate::node::Node;
+use crate::raft::{Violation, majority};
 use crate::time::Instant;
 
 /// Number of checkpoints kept, which limits how far a node may be ahead of a hash request.
@@ -245,6 +245,12 @@ pub(crate) struct StateHashes {
     disagreement: Option<Disagreement>,
     /// A mismatch without a majority has been reported. It is reported only once.
     has_reported_split: bool,
+    /// The checks of the current leadership.
+    checks: HashCheck,
+    /// The checkpoint whose hash the leader has requested, until it is applied.
+    requested_hash_at: Option<LogIndex>,
+    /// The last checkpoint and hash sent to the leader.
+    sent_hash: Option<(LogIndex, u64)>,
 }
 
 impl StateHashes {
@@ -252,7 +258,14 @@ impl StateHashes {
     /// every `interval` entries.
     pub(crate) fn new(interval: u64, applied: LogIndex) -> StateHashes {
         let checkpoints = Checkpoints::new(interval, applied);
-        StateHashes { checkpoints, disagreement: None, has_reported_split: false }
+        StateHashes {
+            checkpoints,
+            disagreement: None,
+            has_reported_split: false,
+            checks: HashCheck::default(),
+            requested_hash_at: None,
+            sent_hash: None,
+        }
     }
 
     /// Notes that the entry at `index` was applied. Calls `hash` only at a checkpoint.
@@ -270,6 +283,16 @@ impl StateHashes {
             self.disagreement = Some(Disagreement::Split { index, own, other });
         }
     }
+
+    /// Forgets the requests of the previous term's leader.
+    pub(crate) fn begin_term(&mut self) {
+        (self.requested_hash_at, self.sent_hash) = (None, None);
+    }
+
+    /// Forgets the checks of this node's leadership.
+    pub(crate) fn end_leadership(&mut self) {
+        self.checks = HashCheck::default();
+    }
 }
 
 impl Node {
@@ -279,22 +302,19 @@ impl Node {
         self.hashes.disagreement.take()
     }
 
-    // The leader
-
     /// Periodically requests all members' hashes at the last checkpoint.
     pub(crate) fn request_hashes(&mut self) {
         let Some((index, own_hash)) = self.hashes.checkpoints.last() else { return };
-        let (now, own) = (self.now, self.config.id);
-        let Some(leading) = &mut self.leading else { return };
-        if leading.members.is_empty() || !leading.hash_check.is_due(index, now) {
+        let (now, own) = (self.raft.now(), self.config.id);
+        if self.raft.progress().next().is_none() || !self.hashes.checks.is_due(index, now) {
             return;
         }
         let voters = self.raft.voters();
-        let unsettled = leading.hash_check.last().filter(|last| {
+        let unsettled = self.hashes.checks.last().filter(|last| {
             last.is_disputed(voters) && !matches!(last.verdict(voters), Verdict::Majority(_))
         });
         let unsettled = unsettled.map(|check| check.index);
-        leading.hash_check.start(index, own, own_hash, now);
+        self.hashes.checks.start(index, own, own_hash, now);
         self.send_to_others(&Message::StateHashRequest { term: self.raft.term(), index });
         if let Some(index) = unsettled {
             self.announce_split(index);
@@ -302,8 +322,7 @@ impl Node {
     }
 
     pub(crate) fn on_state_hash_reply(&mut self, from: NodeId, index: LogIndex, hash: u64) {
-        let Some(leading) = &mut self.leading else { return };
-        let Some(check) = leading.hash_check.answer(from, index, hash) else { return };
+        let Some(check) = self.hashes.checks.answer(from, index, hash) else { return };
         match check.verdict(self.raft.voters()) {
             Verdict::Majority(majority) => {
                 let (own, outvoted) = (check.own, check.take_outvoted(majority));
@@ -321,13 +340,12 @@ impl Node {
         }
         let term = self.raft.term();
         let message = Message::StateDiffers { term, index, hash: majority, is_majority: true };
-        self.send(id, message);
+        self.raft.send(id, message);
     }
 
     /// Notifies all members that no hash has a majority, so that each reports it.
     fn announce_split(&mut self, index: LogIndex) {
-        let leading = self.leading.as_mut().expect("this node is the leader");
-        let Some(check) = leading.hash_check.mark_split(index) else { return };
+        let Some(check) = self.hashes.checks.mark_split(index) else { return };
         let own = check.own;
         let other = check.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
         let other = other.expect("not all of them agree");
@@ -337,33 +355,29 @@ impl Node {
     }
 
     fn send_to_others(&mut self, message: &Message) {
-        let leading = self.leading.as_ref().expect("this node is the leader");
-        let others: Vec<NodeId> = leading.members.iter().map(|member| member.id).collect();
-        others.into_iter().for_each(|id| self.send(id, message.clone()));
+        let others: Vec<NodeId> = self.raft.progress().map(|member| member.id).collect();
+        others.into_iter().for_each(|id| self.raft.send(id, message.clone()));
     }
-
-    // Followers and learners
 
     /// A lagging member keeps the first request and ignores later ones. Otherwise it would never
     /// reply until it had caught up.
     pub(crate) fn on_state_hash_request(&mut self, index: LogIndex) {
-        self.following.requested_hash_at.get_or_insert(index);
+        self.hashes.requested_hash_at.get_or_insert(index);
     }
 
     /// Replies to the leader's hash request once the checkpoint has been applied.
     pub(crate) fn send_state_hash(&mut self) {
-        let applied = self.log.applied();
-        let Some(index) = self.following.requested_hash_at.take_if(|index| *index <= applied)
-        else {
+        let applied = self.raft.log().applied();
+        let Some(index) = self.hashes.requested_hash_at.take_if(|index| *index <= applied) else {
             return;
         };
         let (Some(leader), Some(hash)) = (self.raft.leader(), self.hashes.checkpoints.at(index))
         else {
             return;
         };
-        self.following.sent_hash = Some((index, hash));
+        self.hashes.sent_hash = Some((index, hash));
         let term = self.raft.term();
-        self.send(leader, Message::StateHashReply { term, index, hash });
+        self.raft.send(leader, Message::StateHashReply { term, index, hash });
     }
 
     pub(crate) fn on_state_differs(
@@ -386,7 +400,7 @@ impl Node {
 
     /// Returns the hash that this node has reported, or would report, for `index`.
     fn own_hash_at(&self, index: LogIndex) -> Option<u64> {
-        let sent = self.following.sent_hash.filter(|(at, _)| *at == index);
+        let sent = self.hashes.sent_hash.filter(|(at, _)| *at == index);
         sent.map(|(_, hash)| hash).or_else(|| self.hashes.checkpoints.at(index))
     }
 }

@@ -19,17 +19,15 @@
 use std::fmt;
 use std::time::Duration;
 
+use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogTimeMs, NodeId};
 
-use crate::node::Node;
+use crate::raft::local::Local;
 use crate::raft::quorum::{majority, reached_by};
 use crate::time::{Instant, Now};
-use kvorum_crash::inject_bug;
-
-/// The cluster version from which members exchange clocks.
-const SINCE_CLUSTER_VERSION: u16 = 2;
 
 /// With at most this many voters, a wrong clock cannot be outvoted, so the leader's is used.
 const OWN_CLOCK_VOTERS_MAX: usize = 2;
@@ -196,93 +194,157 @@ impl Clocks {
         }
         is_due
     }
-}
-
-impl Node {
-    /// The log time that the next batch would get if this node sealed it now.
-    #[must_use]
-    pub fn log_time_now(&self, now: &Now) -> LogTimeMs {
-        let last = self.log.end().time;
-        if !self.has_shared_time() {
-            return last.max(LogTimeMs(now.wall_ms));
-        }
-        let voters = self.raft.voters();
-        let count = majority(voters.len());
-        inject_bug!(self, FastestClockDecides, count = 1);
-        self.clocks.log_time(self.config.id, (count, voters), last, now)
-    }
-
-    /// Returns the log time for the batch being sealed, and records it as assigned.
-    pub(crate) fn take_log_time(&mut self, now: &Now) -> LogTimeMs {
-        let promised = std::mem::take(&mut self.clocks.promised);
-        let time = self.log_time_now(now).max(promised);
-        self.clocks.assign(time, now.monotonic);
-        time
-    }
-
-    /// Updates the time that reads observe.
-    pub(crate) fn update_read_time(&mut self, now: &Now) {
-        self.state.read_time = self.log_time_now(now);
-    }
-
-    /// Whether the voters exchange clocks. After a restart, the entry that raised the cluster
-    /// version may not be applied yet; the versions that the voters support then decide.
-    fn has_shared_time(&self) -> bool {
-        inject_bug!(self, LeadersClockDecides, return false);
-        let voters = self.raft.voters();
-        let knows = |voter: &&NodeId| **voter == self.config.id || self.wants_clocks(**voter);
-        self.state.metadata.version >= SINCE_CLUSTER_VERSION
-            || voters.len() > OWN_CLOCK_VOTERS_MAX
-                && voters.iter().filter(knows).count() >= majority(voters.len())
-    }
-
-    fn wants_clocks(&self, member: NodeId) -> bool {
-        self.versions.of(member).is_some_and(|known| known >= SINCE_CLUSTER_VERSION)
-    }
-
-    /// Checks whether the local wall clock has jumped.
-    pub(crate) fn check_clock_jump(&mut self, now: &Now) {
-        let jump = self.clocks.read_own(now, self.log.end().time);
-        if self.raft.is_voter() && self.raft.voters().len() <= OWN_CLOCK_VOTERS_MAX {
-            self.clocks.jump = jump.or(self.clocks.jump);
-        }
-    }
 
     /// Returns how many milliseconds each other voter's clock is ahead of the local one. Network
     /// latency makes those clocks appear slow.
     pub fn clock_offsets(&self, now: &Now) -> impl Iterator<Item = (NodeId, i64)> {
-        self.clocks.others.iter().map(|(id, reading)| {
+        self.others.iter().map(|(id, reading)| {
             (*id, reading.carried_to(now.monotonic).wrapping_sub(now.wall_ms).cast_signed())
         })
     }
 
     /// Takes the last jump of the local clock, if log time follows that clock.
-    pub fn take_clock_jump(&mut self) -> Option<ClockJump> {
-        self.clocks.jump.take()
+    pub(crate) fn take_jump(&mut self) -> Option<ClockJump> {
+        self.jump.take()
+    }
+}
+
+impl Local {
+    /// Returns the log time for the batch being sealed, and records it as assigned.
+    pub(super) fn take_log_time(&mut self, now: &Now, cluster_version: u16) -> LogTimeMs {
+        let promised = std::mem::take(&mut self.clocks.promised);
+        let time = self.log_time(now, cluster_version).max(promised);
+        self.clocks.assign(time, now.monotonic);
+        time
+    }
+
+    /// Whether the voters exchange clocks. After a restart, the entry that raised the cluster
+    /// version may not be applied yet; the versions that the voters support then decide.
+    fn has_shared_time(&self, cluster_version: u16) -> bool {
+        inject_bug!(self, LeadersClockDecides, return false);
+        let voters = self.election.voters();
+        let knows = |voter: &&NodeId| **voter == self.config.id || self.wants_clocks(**voter);
+        Rules::of(cluster_version).exchanges_clocks
+            || voters.len() > OWN_CLOCK_VOTERS_MAX
+                && voters.iter().filter(knows).count() >= majority(voters.len())
+    }
+
+    fn wants_clocks(&self, member: NodeId) -> bool {
+        self.versions.get(&member).is_some_and(|known| Rules::of(*known).exchanges_clocks)
+    }
+
+    /// Checks whether the local wall clock has jumped.
+    pub(super) fn check_clock_jump(&mut self, now: &Now) {
+        let jump = self.clocks.read_own(now, self.log.end().time);
+        if self.election.is_voter() && self.election.voters().len() <= OWN_CLOCK_VOTERS_MAX {
+            self.clocks.jump = jump.or(self.clocks.jump);
+        }
     }
 
     /// Sends this node's clock to `to`, unless it was sent recently.
-    pub(crate) fn send_clock(&mut self, to: &[NodeId]) {
+    pub(super) fn send_clock(&mut self, to: &[NodeId]) {
         if self.clocks.begin_sending(self.now, self.config.heartbeat) {
             to.iter().for_each(|member| self.send_clock_now(*member));
         }
     }
 
     /// Sends this node's clock to a member whose version supports it.
-    pub(crate) fn send_clock_now(&mut self, to: NodeId) {
+    pub(super) fn send_clock_now(&mut self, to: NodeId) {
         let Some(own) = self.clocks.own.filter(|_| self.wants_clocks(to)) else { return };
-        let (term, wall_ms) = (self.raft.term(), own.carried_to(self.now));
+        let (term, wall_ms) = (self.election.term(), own.carried_to(self.now));
         self.send(to, Message::Clock { term, wall_ms });
     }
 
-    pub(crate) fn on_clock(&mut self, from: NodeId, wall_ms: u64) {
+    pub(super) fn on_clock(&mut self, from: NodeId, wall_ms: u64) {
         self.clocks.record(from, wall_ms, self.now);
         if self.clocks.others.len() > usize::from(VOTERS_MAX) {
-            let voters = self.raft.voters();
+            let voters = self.election.voters();
             self.clocks.others.retain(|(id, _)| voters.contains(id));
         }
+    }
+
+    /// The log time that the next batch would get if this node sealed it now.
+    #[must_use]
+    pub(super) fn log_time(&self, now: &Now, cluster_version: u16) -> LogTimeMs {
+        let last = self.log.end().time;
+        if !self.has_shared_time(cluster_version) {
+            return last.max(LogTimeMs(now.wall_ms));
+        }
+        let voters = self.election.voters();
+        let count = majority(voters.len());
+        inject_bug!(self, FastestClockDecides, count = 1);
+        self.clocks.log_time(self.config.id, (count, voters), last, now)
     }
 }
 
 #[cfg(test)]
-mod tests;
+mod tests {
+    use super::*;
+
+    fn now(&self, at: usize) -> Now {
+        Now {
+            monotonic: Instant::default().after(Duration::from_millis(self.elapsed_ms)),
+            wall_ms: (START_MS + self.elapsed_ms).checked_add_signed(self.offsets_ms[at]).unwrap(),
+        }
+    }
+
+    #[test]
+    fn one_or_two_voters_follow_the_leaders_clock() {
+        for voters in [&[NodeId(1)][..], &[NodeId(1), NodeId(2)]] {
+            let mut clocks = Clocks::default();
+            clocks.record(NodeId(2), 1, Instant::default());
+            let time = |clocks: &mut Clocks, last, elapsed_ms, wall_ms| {
+                let now = now(elapsed_ms, wall_ms);
+                let count = majority(voters.len());
+                let time = clocks.log_time(NodeId(1), (count, voters), LogTimeMs(last), &now);
+                clocks.assign(time, now.monotonic);
+                time.0
+            };
+            assert_eq!(time(&mut clocks, 0, 0, 5000), 5000);
+            assert_eq!(time(&mut clocks, 5000, 100, 5100), 5100);
+            // Set back by four seconds: on its own course, however often it is asked.
+            let mut last = 5100;
+            for elapsed_ms in 101..1100 {
+                last = time(&mut clocks, last, elapsed_ms, 1000 + elapsed_ms);
+            }
+            assert_eq!(last, 5100 + 899);
+            assert_eq!(time(&mut clocks, last, 1100, 9000), 9000);
+            // A restart: the log remembers what the clock does not.
+            let mut clocks = Clocks::default();
+            assert_eq!(time(&mut clocks, 9000, 0, 50), 9000);
+            assert_eq!(time(&mut clocks, 9000, 1000, 1050), 9900);
+        }
+    }
+
+    #[test]
+    fn a_jump_of_more_than_a_minute_is_told_once() {
+        let mut clocks = Clocks::default();
+        let log_end = LogTimeMs(1_000_000);
+        assert_eq!(clocks.read_own(&now(0, 1_500_000), log_end), None);
+        assert_eq!(clocks.read_own(&now(1000, 1_561_000), log_end), None);
+        assert_eq!(
+            clocks.read_own(&now(2000, 1_762_000), log_end),
+            Some(ClockJump::Forward(200_000))
+        );
+        assert_eq!(clocks.read_own(&now(3000, 1_763_000), log_end), None);
+        assert_eq!(clocks.read_own(&now(4000, 1_664_000), log_end), Some(ClockJump::Back(100_000)));
+        // It was set back between two readings.
+        let mut clocks = Clocks::default();
+        assert_eq!(clocks.read_own(&now(0, 900_000), log_end), Some(ClockJump::Back(100_000)));
+        assert_eq!(clocks.read_own(&now(1, 900_001), log_end), None);
+    }
+
+    #[test]
+    fn no_number_is_too_large() {
+        let mut clocks = Clocks::default();
+        let voters = [NodeId(1), NodeId(2), NodeId(3)];
+        for id in [2, 3] {
+            clocks.record(NodeId(id), u64::MAX, Instant::default());
+        }
+        let far = now(u64::MAX / 1_000_000, u64::MAX);
+        let time = clocks.log_time(NodeId(1), (2, &voters), LogTimeMs(1), &far);
+        clocks.assign(time, far.monotonic);
+        assert_eq!(time, LogTimeMs(u64::MAX));
+        assert_eq!(clocks.log_time(NodeId(1), (2, &voters), time, &far), time);
+    }
+}

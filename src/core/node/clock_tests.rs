@@ -1,9 +1,12 @@
 //! Clocks that are wrong, in clusters whose messages arrive at once.
 
-use kvorum_protocol::{Member, MemberList, Role, cluster_version};
+use std::time::Duration;
 
-use super::*;
-use crate::{NextSegment, NodeConfig, Options, Output, Record, Recovery, ReplyTo};
+use kvorum_protocol::{Member, MemberList, NodeId, Role, cluster_version};
+
+use crate::{
+    Instant, NextSegment, Node, NodeConfig, Now, Options, Output, Record, Recovery, ReplyTo,
+};
 
 const DAY_MS: i64 = 86_400_000;
 
@@ -45,13 +48,6 @@ impl World {
         }
     }
 
-    fn now(&self, at: usize) -> Now {
-        Now {
-            monotonic: Instant::default().after(Duration::from_millis(self.elapsed_ms)),
-            wall_ms: (START_MS + self.elapsed_ms).checked_add_signed(self.offsets_ms[at]).unwrap(),
-        }
-    }
-
     /// Runs one turn of each node. Messages arrive in the same millisecond.
     fn turn(&mut self) {
         for at in 0..self.nodes.len() {
@@ -71,7 +67,7 @@ impl World {
                     self.times.push((term, first, header.log_time.0));
                 }
             }
-            node.set_log_capacity(node.log.durable_lsn(), 1 << 30, NextSegment::Ready);
+            node.set_log_capacity(node.raft().log().durable_lsn(), 1 << 30, NextSegment::Ready);
             for (to, message) in out.messages.drain(..) {
                 let other = usize::from(to.0) - 1;
                 if self.is_up[other] {
@@ -120,7 +116,7 @@ impl World {
         let foretold = self.nodes[leader].log_time_now(&now);
         let _ = self.nodes[leader].write(&now, to, &command, &Options::default());
         self.turn();
-        let last = self.nodes[leader].log.end().time;
+        let last = self.nodes[leader].raft().log().end().time;
         assert_eq!(last, foretold);
         let [time, right] =
             [last.0, START_MS + self.elapsed_ms].map(|ms| i64::try_from(ms).unwrap());
@@ -235,49 +231,6 @@ fn now(elapsed_ms: u64, wall_ms: u64) -> Now {
 }
 
 #[test]
-fn one_or_two_voters_follow_the_leaders_clock() {
-    for voters in [&[NodeId(1)][..], &[NodeId(1), NodeId(2)]] {
-        let mut clocks = Clocks::default();
-        clocks.record(NodeId(2), 1, Instant::default());
-        let time = |clocks: &mut Clocks, last, elapsed_ms, wall_ms| {
-            let now = now(elapsed_ms, wall_ms);
-            let count = majority(voters.len());
-            let time = clocks.log_time(NodeId(1), (count, voters), LogTimeMs(last), &now);
-            clocks.assign(time, now.monotonic);
-            time.0
-        };
-        assert_eq!(time(&mut clocks, 0, 0, 5000), 5000);
-        assert_eq!(time(&mut clocks, 5000, 100, 5100), 5100);
-        // Set back by four seconds: on its own course, however often it is asked.
-        let mut last = 5100;
-        for elapsed_ms in 101..1100 {
-            last = time(&mut clocks, last, elapsed_ms, 1000 + elapsed_ms);
-        }
-        assert_eq!(last, 5100 + 899);
-        assert_eq!(time(&mut clocks, last, 1100, 9000), 9000);
-        // A restart: the log remembers what the clock does not.
-        let mut clocks = Clocks::default();
-        assert_eq!(time(&mut clocks, 9000, 0, 50), 9000);
-        assert_eq!(time(&mut clocks, 9000, 1000, 1050), 9900);
-    }
-}
-
-#[test]
-fn a_jump_of_more_than_a_minute_is_told_once() {
-    let mut clocks = Clocks::default();
-    let log_end = LogTimeMs(1_000_000);
-    assert_eq!(clocks.read_own(&now(0, 1_500_000), log_end), None);
-    assert_eq!(clocks.read_own(&now(1000, 1_561_000), log_end), None);
-    assert_eq!(clocks.read_own(&now(2000, 1_762_000), log_end), Some(ClockJump::Forward(200_000)));
-    assert_eq!(clocks.read_own(&now(3000, 1_763_000), log_end), None);
-    assert_eq!(clocks.read_own(&now(4000, 1_664_000), log_end), Some(ClockJump::Back(100_000)));
-    // It was set back between two readings.
-    let mut clocks = Clocks::default();
-    assert_eq!(clocks.read_own(&now(0, 900_000), log_end), Some(ClockJump::Back(100_000)));
-    assert_eq!(clocks.read_own(&now(1, 900_001), log_end), None);
-}
-
-#[test]
 fn only_clocks_that_count_are_reported() {
     for (voters, is_told) in [(1, true), (2, true), (3, false)] {
         let mut world = World::new(&vec![0; voters]);
@@ -287,18 +240,4 @@ fn only_clocks_that_count_are_reported() {
         assert_eq!(world.nodes[0].take_clock_jump().is_some(), is_told, "{voters} voters");
         assert_eq!(world.nodes[0].take_clock_jump(), None);
     }
-}
-
-#[test]
-fn no_number_is_too_large() {
-    let mut clocks = Clocks::default();
-    let voters = [NodeId(1), NodeId(2), NodeId(3)];
-    for id in [2, 3] {
-        clocks.record(NodeId(id), u64::MAX, Instant::default());
-    }
-    let far = now(u64::MAX / 1_000_000, u64::MAX);
-    let time = clocks.log_time(NodeId(1), (2, &voters), LogTimeMs(1), &far);
-    clocks.assign(time, far.monotonic);
-    assert_eq!(time, LogTimeMs(u64::MAX));
-    assert_eq!(clocks.log_time(NodeId(1), (2, &voters), time, &far), time);
 }

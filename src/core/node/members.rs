@@ -1,0 +1,102 @@
+//! Requests to change the members.
+
+use std::time::Duration;
+
+use kvorum_protocol::{Change, Command, LogIndex, MemberList, Op};
+
+use crate::node::Node;
+use crate::output::ReplyTo;
+use crate::raft::{ChangeRefusal, Needed, RaftRole};
+use crate::refusal::Refusal;
+use crate::time::Now;
+
+impl Node {
+    /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,
+    /// with the index of the new list, arrives in [`Output::replies`](crate::Output::replies)
+    /// once it is committed. If `base` is given, it must be the index of the current list.
+    ///
+    /// # Errors
+    /// The reason for the rejection; nothing is changed.
+    pub fn change_members(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        change: &Change,
+        base: Option<LogIndex>,
+        timeout: Option<Duration>,
+    ) -> Result<LogIndex, ChangeRefusal> {
+        self.raft.set_now(now);
+        let list = self.raft.changed_list(change, base)?;
+        if !self.has_capacity_for_list(&list) {
+            let refusal = if self.raft.log().capacity().is_last() {
+                Refusal::DiskFull
+            } else {
+                Refusal::Busy
+            };
+            return Err(ChangeRefusal::Refused(refusal));
+        }
+        let index = self.append_members(now, list);
+        let deadline = now.monotonic.after(timeout.unwrap_or(self.config.quorum_timeout));
+        self.pending.writes.push(index, Needed::Majority, to, deadline);
+        Ok(index)
+    }
+
+    /// Updates the advertised addresses of a single node, so that others can join it. Returns false
+    /// if there are other members or the node is not yet a ready leader.
+    pub fn move_lone(&mut self, now: &Now, client: &str, peer: &str) -> bool {
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
+        let is_ready =
+            self.raft.log().committed() >= first_index && self.raft.membership().is_settled();
+        if !self.raft.membership().is_alone() || !is_ready {
+            return false;
+        }
+        let list = self.raft.membership().list().moved(self.config.id, client, peer);
+        self.append_members(now, list);
+        true
+    }
+
+    /// Appends a list with updated addresses; `list` must have the same members and roles. Returns
+    /// false if the caller must retry later.
+    pub fn move_members(&mut self, now: &Now, list: &MemberList) -> bool {
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
+        let is_ready =
+            self.raft.log().committed() >= first_index && self.raft.membership().is_settled();
+        if !is_ready || !self.has_capacity_for_list(list) || self.raft.is_transferring() {
+            return false;
+        }
+        self.append_members(now, list.clone());
+        true
+    }
+
+    /// Seals the open batch, and appends a member list after it.
+    pub(crate) fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
+        self.seal_open(now);
+        let limit = self.batch_memory_limit();
+        let index = self.raft.append_members(now, self.cluster_version(), limit, list);
+        self.follow_raft();
+        index
+    }
+
+    /// The members in force: the last list in the log, committed or not.
+    #[must_use]
+    pub fn members(&self) -> &MemberList {
+        self.raft.membership().list()
+    }
+
+    /// Retires a node that the cluster has removed and no longer contacts. The node stops sending
+    /// requests and campaigning, and redirects clients to the last known leader.
+    pub fn retire(&mut self, now: &Now) {
+        self.raft.retire(now);
+        self.follow_raft();
+        let refusal = self.raft.election().not_leader();
+        self.pending.queries.fail_all(|to| self.outbox.refuse(to, refusal));
+        self.fail_forwarded();
+    }
+
+    fn has_capacity_for_list(&self, list: &MemberList) -> bool {
+        let mut bytes = Vec::new();
+        list.encode(&mut bytes);
+        let command = Command::new(Op::Membership(&bytes));
+        self.raft.log().capacity().holds_both(self.raft.log().open_bytes(), command.encoded_len())
+    }
+}

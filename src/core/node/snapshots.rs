@@ -1,0 +1,143 @@
+//! Takes snapshots of the state, and replaces the state with the leader's snapshot.
+//!
+//! The core chooses the snapshot point and walks the table; the shell writes the file. Once a
+//! member's shell has received and verified such a file, [`Node::install`] releases the old state.
+//! The new state is built afterwards, so the two are never in memory together.
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::LogIndex;
+use kvorum_state::State;
+use kvorum_state::sessions::{SessionBounds, SessionSlice};
+use kvorum_state::store::WalkSlice;
+
+use crate::node::Node;
+use crate::snapshot::SnapshotHead;
+use crate::time::Now;
+
+impl Node {
+    /// Starts a snapshot of the current state. Returns `None` if the state is not ready, for
+    /// example in the middle of a batch; retry after the next [`poll`](Node::poll).
+    ///
+    /// # Panics
+    /// When another snapshot is in progress.
+    pub fn begin_snapshot(&mut self) -> Option<SnapshotHead> {
+        if self.is_loading() {
+            return None;
+        }
+        let is_behind = self.raft.log().applied() != self.raft.log().committed();
+        self.raft.log_mut().set_snapshot_waiting(is_behind);
+        if is_behind || !self.state.store.is_settled() {
+            return None;
+        }
+        let end = self.raft.log().committed_end();
+        inject_bug!(self, SnapshotOfLaterIndex, end = *self.raft.log().end());
+        self.state.sessions.begin_walk(end.index);
+        self.state.store.begin_walk(end.index);
+        let (members_index, members) = self.raft.membership().committed();
+        Some(SnapshotHead {
+            end,
+            members: members.clone(),
+            members_index,
+            terms: self.raft.log().terms().between(LogIndex(1), end.index.next()),
+            hash_seed: 0,
+            state_hash: self.state.hash(),
+            keys: self.state.store.len() as u64,
+            metadata: self.state.metadata,
+        })
+    }
+
+    /// Appends about `bytes_max` bytes of the snapshot's sessions, visiting at most `slots_max`
+    /// table slots. Must be called until all sessions are written.
+    pub fn walk_snapshot_sessions(
+        &mut self,
+        slots_max: usize,
+        bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> SessionSlice {
+        inject_bug!(self, SnapshotLosesSessions, return self.state.sessions.skip_walk());
+        inject_bug!(self, SnapshotOfUsedSessions, self.state.sessions.forget_cut());
+        self.state.sessions.walk(slots_max, bytes_max, out)
+    }
+
+    /// Appends about `bytes_max` bytes of the snapshot's items, visiting at most `buckets_max`
+    /// buckets.
+    pub fn walk_snapshot(
+        &mut self,
+        buckets_max: usize,
+        bytes_max: usize,
+        out: &mut Vec<u8>,
+    ) -> WalkSlice {
+        self.state.store.walk(buckets_max, bytes_max, out)
+    }
+
+    /// Returns the size of the pre-images: old versions of items that changed before the walk
+    /// reached them.
+    #[must_use]
+    pub fn stray_bytes(&self) -> usize {
+        self.state.store.stray_bytes()
+    }
+
+    /// Takes some pre-images and returns their count and encoding, or `None` if none are left.
+    pub fn take_strays(&mut self) -> Option<(u32, Vec<u8>)> {
+        inject_bug!(self, SnapshotMissesPreImage, return None);
+        self.state.store.take_strays()
+    }
+
+    /// Ends a completed or aborted snapshot. Returns its buffers, which may be slow to drop.
+    pub fn end_snapshot(&mut self) -> impl Send + use<> {
+        (self.state.sessions.end_walk(), self.state.store.end_walk())
+    }
+
+    /// Replaces the state and the log with a snapshot whose file is durable. Returns the old state,
+    /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
+    pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
+        self.raft.set_now(now);
+        let SnapshotHead { end, terms, members, members_index, .. } = head;
+        if !self.raft.install(end, terms, (members_index, members)) {
+            inject_bug!(
+                self,
+                LateSnapshotReplacesState && end.term <= self.raft.term() && !self.raft.is_leader(),
+                return Some(self.unload())
+            );
+            return None;
+        }
+        self.follow_raft();
+        self.fail_overtaken(end.term);
+        Some(self.unload())
+    }
+
+    /// Takes the state and leaves an empty one.
+    fn unload(&mut self) -> State {
+        let State { store, metadata, .. } = &self.state;
+        let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
+        rest.history = self.state.history.restarted();
+        rest.scripts.inherit(&mut self.state.scripts);
+        self.raft.log_mut().begin_loading();
+        let former = std::mem::replace(&mut self.state, rest);
+        inject_bug!(self, HistorySurvivesInstall, former = self.with_history_of(former));
+        former
+    }
+
+    /// Sets the state loaded from the most recently installed snapshot.
+    ///
+    /// # Panics
+    /// When no snapshot is being loaded.
+    pub fn loaded(&mut self, mut state: State) {
+        self.raft.log_mut().end_loading();
+        state.scripts.inherit(&mut self.state.scripts);
+        state.history = std::mem::take(&mut self.state.history);
+        // All nodes must order their keys identically, so that a SCAN can resume on any of them.
+        state.store.rekey(self.state.store.secret());
+        self.state = state;
+        inject_bug!(self, EtcdIndexLostAtInstall, self.state.store.etcd = Default::default());
+        self.set_notices(self.notices());
+        inject_bug!(self.seed_state());
+    }
+
+    /// Whether the state is empty because that of an installed snapshot is being loaded.
+    #[inline]
+    #[must_use]
+    pub fn is_loading(&self) -> bool {
+        self.raft.log().is_loading()
+    }
+}

@@ -1,0 +1,58 @@
+//! The state that all roles share.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Lsn, NodeId};
+use rand::rngs::SmallRng;
+
+use crate::raft::clock::Clocks;
+use crate::raft::election_timer::ElectionTimer;
+use crate::raft::log::Log;
+use crate::raft::membership::Membership;
+use crate::raft::outbox::{Outbox, Record};
+use crate::raft::recorder::EventRecorder;
+use crate::raft::role::Election;
+use crate::raft::throttle::Throttle;
+use crate::raft::{RaftConfig, Transition};
+use crate::time::Instant;
+
+/// This member's log, vote and output. The code of the leader and of the follower borrows it.
+pub(super) struct Local {
+    pub(super) config: RaftConfig,
+    pub(super) election: Election,
+    pub(super) election_timer: ElectionTimer,
+    pub(super) log: Log,
+    pub(super) membership: Membership,
+    pub(super) clocks: Clocks,
+    pub(super) throttle: Throttle,
+    /// The time of the last event.
+    pub(super) now: Instant,
+    pub(super) rng: SmallRng,
+    pub(super) events: EventRecorder,
+    /// The highest cluster version that each member has reported since this process started.
+    pub(super) versions: BTreeMap<NodeId, u16>,
+    pub(super) outbox: Outbox,
+    pub(super) transitions: VecDeque<Transition>,
+    /// The injected bug, if any.
+    #[cfg(feature = "seeded-bugs")]
+    pub(super) bug: Option<kvorum_crash::injected_bugs::Bug>,
+}
+
+impl Local {
+    pub(super) fn keep_record(&mut self, (lsn, record): (Lsn, Record)) {
+        if let Record::Batch(batch) = &record {
+            self.log.capacity.use_up(batch.bytes().len());
+            self.throttle.note_written(batch.bytes().len());
+        }
+        self.outbox.ready.records.push((lsn, record));
+    }
+
+    /// Sends a message as soon as the current term and vote are durable.
+    pub(super) fn send(&mut self, to: NodeId, message: Message) {
+        let gate = self.election.vote_lsn();
+        inject_bug!(self, VoteBeforeDurable, gate = self.early_gate(&message));
+        self.outbox.send(to, message, gate, self.log.durable_lsn());
+    }
+}

@@ -1,0 +1,174 @@
+//! Elections and replication among three members, without a state machine.
+
+use kvorum_protocol::{Command, Member, Op, Role, cluster_version};
+
+use super::*;
+
+struct Cluster {
+    members: Vec<Raft>,
+    now: Now,
+    /// The member whose messages are lost in both directions.
+    isolated: Option<NodeId>,
+    /// The members whose records do not become durable.
+    stalled: Vec<NodeId>,
+}
+
+const IDS: [NodeId; 3] = [NodeId(1), NodeId(2), NodeId(3)];
+
+fn start(id: NodeId) -> Raft {
+    let member = |id| Member {
+        id,
+        role: Role::Voter,
+        client: format!("client:{id}"),
+        peer: format!("peer:{id}"),
+    };
+    let lists = vec![(LogIndex(0), MemberList::new(IDS.map(member).into()).unwrap())];
+    let config = RaftConfig {
+        id,
+        heartbeat: Duration::from_millis(50),
+        election_timeout: Duration::from_millis(300),
+        resend_timeout: Duration::from_millis(300),
+        promotion_lag_max: 0,
+        log_cache_bytes: 1 << 20,
+        seed: id.0.into(),
+        quorums: [Quorum::Majority; 2],
+    };
+    Raft::new(config, Stored { lists, log_capacity_bytes: 1 << 30, ..Stored::default() })
+}
+
+impl Cluster {
+    /// Starts the members, and waits for the first election.
+    fn elected() -> Cluster {
+        let members = IDS.map(start).into();
+        let mut cluster =
+            Cluster { members, now: Now::default(), isolated: None, stalled: Vec::new() };
+        cluster.run();
+        cluster
+    }
+
+    fn member(&mut self, id: NodeId) -> &mut Raft {
+        &mut self.members[usize::from(id.0) - 1]
+    }
+
+    /// Runs for five seconds.
+    fn run(&mut self) {
+        for _ in 0..500 {
+            self.now.monotonic = self.now.monotonic.after(Duration::from_millis(10));
+            IDS.into_iter().for_each(|id| self.turn(id));
+        }
+    }
+
+    fn turn(&mut self, id: NodeId) {
+        let (now, isolated, is_stalled) = (self.now, self.isolated, self.stalled.contains(&id));
+        let raft = self.member(id);
+        raft.tick(&now);
+        raft.decide();
+        while let Some(transition) = raft.next_transition() {
+            if let Transition::Elected = transition {
+                raft.log_mut().push(&Command::new(Op::Noop));
+            }
+        }
+        if raft.log().open_entries() > 0 {
+            raft.seal(&now, cluster_version::NEWEST, MemoryLimit::default());
+        }
+        if raft.is_leader() {
+            raft.continue_transfer();
+            raft.replicate();
+        } else {
+            raft.acknowledge();
+        }
+        if !is_stalled && let Some((lsn, _)) = std::mem::take(&mut raft.ready().records).pop() {
+            raft.log_mut().mark_durable(lsn);
+        }
+        for (to, message) in std::mem::take(&mut raft.ready().messages) {
+            let is_lost = isolated == Some(id) || isolated == Some(to);
+            if !is_lost && self.member(to).accept(&now, id, &message).unwrap() {
+                self.member(to).step(id, message).unwrap();
+            }
+        }
+    }
+
+    /// Returns the only leader.
+    fn leader(&mut self) -> NodeId {
+        let leaders: Vec<_> = IDS.into_iter().filter(|id| self.member(*id).is_leader()).collect();
+        assert_eq!(leaders.len(), 1);
+        leaders[0]
+    }
+
+    fn followers(&mut self) -> Vec<NodeId> {
+        IDS.into_iter().filter(|id| !self.member(*id).is_leader()).collect()
+    }
+
+    fn propose(&mut self, leader: NodeId) -> LogIndex {
+        self.member(leader).log_mut().push(&Command::new(Op::Noop))
+    }
+
+    /// Asserts that all members follow `leader`, and have committed its whole log.
+    fn assert_converged(&mut self, leader: NodeId) {
+        let end = *self.member(leader).log().end();
+        for raft in &self.members {
+            assert_eq!((raft.leader(), raft.log().committed_end()), (Some(leader), end));
+        }
+    }
+}
+
+#[test]
+fn one_leader_is_elected_and_replicates_its_entries() {
+    let mut cluster = Cluster::elected();
+    let leader = cluster.leader();
+    let index = cluster.propose(leader);
+    cluster.run();
+    assert_eq!(cluster.member(leader).log().committed(), index);
+    cluster.assert_converged(leader);
+}
+
+#[test]
+fn an_entry_commits_only_once_it_is_durable_on_a_majority() {
+    let mut cluster = Cluster::elected();
+    let leader = cluster.leader();
+    cluster.stalled = cluster.followers();
+    let index = cluster.propose(leader);
+    cluster.run();
+    assert!(cluster.member(leader).log().committed() < index);
+    cluster.stalled.pop();
+    cluster.run();
+    assert_eq!(cluster.member(leader).log().committed(), index);
+}
+
+#[test]
+fn a_new_leader_replaces_the_uncommitted_entries_of_an_isolated_one() {
+    let mut cluster = Cluster::elected();
+    let old = cluster.leader();
+    cluster.isolated = Some(old);
+    let index = cluster.propose(old);
+    cluster.run();
+    let new = cluster.leader();
+    assert_ne!(new, old);
+    let old_term = cluster.member(old).log().terms().term_at(index).unwrap();
+    cluster.isolated = None;
+    cluster.run();
+    assert!(cluster.member(old).log().terms().term_at(index) > Some(old_term));
+    cluster.assert_converged(new);
+}
+
+#[test]
+fn pre_vote_keeps_a_returning_follower_from_deposing_the_leader() {
+    let mut cluster = Cluster::elected();
+    let leader = cluster.leader();
+    let term = cluster.member(leader).term();
+    cluster.isolated = cluster.followers().pop();
+    cluster.run();
+    cluster.isolated = None;
+    cluster.run();
+    assert_eq!(cluster.member(leader).term(), term);
+    cluster.assert_converged(leader);
+}
+
+#[test]
+fn a_transfer_makes_its_target_the_leader() {
+    let mut cluster = Cluster::elected();
+    let (leader, target, now) = (cluster.leader(), cluster.followers()[0], cluster.now);
+    cluster.member(leader).transfer(&now, Some(target)).unwrap();
+    cluster.run();
+    cluster.assert_converged(target);
+}

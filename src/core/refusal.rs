@@ -1,0 +1,156 @@
+//! The reasons for which a request fails.
+
+use kvorum_protocol::resp::{IMPORTING, WRONG_TYPE};
+use kvorum_protocol::{ErrorCode, MemberList, NodeId, Response};
+
+/// The reason why the core rejected or abandoned a request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// No leader is known; not applied.
+    NoLeader,
+    /// Another node is the leader; not applied here.
+    NotLeader {
+        /// The leader.
+        leader: NodeId,
+    },
+    /// Leadership was lost before the write reached its quorum; it may still be applied.
+    LeaderChanged,
+    /// The write timed out waiting for its quorum; it may still be applied.
+    QuorumTimeout,
+    /// The read timed out waiting for its quorum.
+    ReadTimeout,
+    /// The requested quorum exceeds the number of voters.
+    QuorumTooLarge {
+        /// How many voters there are.
+        voters: u8,
+    },
+    /// `--memory-max` is reached; not applied.
+    MemoryLimit,
+    /// The log's disk is full; not applied.
+    DiskFull,
+    /// The node has had too much in flight for too long; not applied.
+    Busy,
+    /// The write's session has expired or is unknown; this attempt is not applied.
+    SessionExpired,
+    /// The sequence number is below the session's window; this attempt is not applied.
+    SequenceTooOld,
+    /// The reply of a GET_MANY exceeds the size limit.
+    ReplyTooLarge,
+    /// The key of a GET or STRLEN holds a collection.
+    WrongType,
+    /// A member may run a release that does not know the command; not applied.
+    OldMembers,
+    /// One request is larger than any batch may be; not applied.
+    RequestTooLarge,
+    /// A requested snapshot could not be written.
+    SnapshotFailed,
+    /// Another group of a sharded store owns a key; not applied.
+    Moved {
+        /// The key's slot.
+        slot: u16,
+    },
+    /// This group does not allow the request, for this reason; not applied.
+    Sharded(&'static str),
+    /// The user was changed after the request was authorized; not applied.
+    Denied,
+    /// An import follows a Redis; not applied.
+    ReadOnly,
+}
+
+impl Refusal {
+    /// The code that every protocol reports.
+    #[must_use]
+    pub fn code(self) -> ErrorCode {
+        match self {
+            Refusal::NoLeader | Refusal::NotLeader { .. } => ErrorCode::NoLeader,
+            Refusal::LeaderChanged => ErrorCode::LeaderChanged,
+            Refusal::QuorumTimeout | Refusal::ReadTimeout => ErrorCode::QuorumTimeout,
+            Refusal::QuorumTooLarge { .. } | Refusal::SequenceTooOld => ErrorCode::BadRequest,
+            Refusal::OldMembers | Refusal::WrongType | Refusal::ReadOnly => ErrorCode::BadRequest,
+            Refusal::Denied => ErrorCode::Denied,
+            Refusal::Moved { .. } | Refusal::Sharded(_) => ErrorCode::BadRequest,
+            Refusal::SessionExpired => ErrorCode::SessionExpired,
+            Refusal::Busy | Refusal::SnapshotFailed => ErrorCode::Busy,
+            Refusal::MemoryLimit => ErrorCode::MemoryLimit,
+            Refusal::DiskFull => ErrorCode::DiskFull,
+            Refusal::ReplyTooLarge | Refusal::RequestTooLarge => ErrorCode::TooLarge,
+        }
+    }
+
+    /// Returns the human-readable error message.
+    #[must_use]
+    pub fn message(self) -> &'static str {
+        match self {
+            Refusal::NoLeader => "no leader is known, not applied; try again soon",
+            Refusal::NotLeader { .. } => "this node is not the leader, not applied",
+            Refusal::LeaderChanged => {
+                "the leader changed before the reply; the write may still be applied"
+            }
+            Refusal::QuorumTimeout => {
+                "the write did not reach its quorum in time; it may still be applied"
+            }
+            Refusal::ReadTimeout => "the read did not reach its quorum in time",
+            Refusal::QuorumTooLarge { .. } => "the quorum is larger than the number of voters",
+            Refusal::MemoryLimit => {
+                "the memory limit (--memory-max) is reached, not applied; delete keys or raise it"
+            }
+            Refusal::DiskFull => {
+                "the log's disk is full, not applied; reads still work; free space and try again"
+            }
+            Refusal::Busy => "too many writes are pending, not applied; try again later",
+            Refusal::SessionExpired => {
+                "the session has expired or is unknown; this attempt of the write is not applied"
+            }
+            Refusal::SequenceTooOld => {
+                "the sequence number is below the session's window; this attempt is not applied"
+            }
+            Refusal::OldMembers => {
+                "not all members are known to run a release that has this command, not applied"
+            }
+            Refusal::WrongType => WRONG_TYPE,
+            Refusal::ReadOnly => IMPORTING,
+            Refusal::Moved { .. } => "another group of the store owns the key, not applied",
+            Refusal::Sharded(cause) => cause,
+            Refusal::Denied => {
+                "this user was changed or deleted, and may not run the command any more"
+            }
+            Refusal::ReplyTooLarge => "the values together are too large for one reply",
+            Refusal::RequestTooLarge => "the request is too large for one log entry",
+            Refusal::SnapshotFailed => {
+                "no snapshot was written; see the node's log for the cause, and try again later"
+            }
+        }
+    }
+
+    /// Returns the error response. `members` provides the leader's address for redirects.
+    #[must_use]
+    pub fn response(self, members: &MemberList) -> Response<'_> {
+        if let Refusal::NotLeader { leader } = self
+            && let Some(leader) = members.get(leader)
+        {
+            return Response::NotLeader { leader: &leader.client };
+        }
+        Response::Error { code: self.code(), message: self.message() }
+    }
+}
+
+impl From<Refusal> for kvorum_etcd::Error {
+    fn from(refusal: Refusal) -> Self {
+        match refusal {
+            Refusal::NoLeader | Refusal::NotLeader { .. } => Self::NoLeader,
+            Refusal::LeaderChanged => Self::LeaderChanged,
+            Refusal::MemoryLimit | Refusal::DiskFull => Self::NoSpace,
+            Refusal::Denied => Self::PermissionDenied,
+            Refusal::Busy => Self::TooManyRequests,
+            Refusal::OldMembers | Refusal::QuorumTooLarge { .. } => Self::NotCapable,
+            Refusal::RequestTooLarge => Self::RequestTooLarge,
+            Refusal::QuorumTimeout | Refusal::ReadTimeout => Self::Timeout,
+            // These concern other requests. A timeout promises nothing about the outcome.
+            Refusal::SessionExpired | Refusal::SequenceTooOld | Refusal::ReplyTooLarge => {
+                Self::Timeout
+            }
+            Refusal::WrongType | Refusal::ReadOnly | Refusal::SnapshotFailed => Self::Timeout,
+            Refusal::Moved { .. } | Refusal::Sharded(_) => Self::Timeout,
+        }
+    }
+}
