@@ -40,16 +40,14 @@
 //! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
 //! an action that must still wait.
 
-mod authorization;
-mod forwarding;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
 mod node;
 mod output;
-mod pending;
 mod raft;
 mod recovery;
 mod refusal;
+mod requests;
 mod salvage;
 mod sampling;
 pub mod shards;
@@ -57,7 +55,6 @@ pub mod snapshot;
 mod time;
 mod values;
 
-pub use authorization::{Authentication, Principal};
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
 pub use node::hash_check::Disagreement;
@@ -65,8 +62,6 @@ pub use node::{
     Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, WriteOutcome, Writers,
 };
 pub use output::{Answer, Output, Reply, ReplyTo, TimedWrite};
-pub use pending::eviction::Evict;
-pub use pending::replica_wait::Wait;
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
     Keepalive, LogEnd, MemberProgress, NextSegment, RECORD_OVERHEAD_BYTES, Raft, RaftRole, Record,
@@ -74,6 +69,9 @@ pub use raft::{
 };
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;
+pub use requests::authorization::{Authentication, Principal};
+pub use requests::eviction::Evict;
+pub use requests::replica_wait::Wait;
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;
 pub use shards::{Lane, StepRequest};

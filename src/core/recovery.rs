@@ -15,8 +15,8 @@ use kvorum_state::apply::{apply, for_each_entry};
 use kvorum_state::sessions::SessionBounds;
 use kvorum_state::store::HashSecret;
 
-use crate::authorization::last_user_change_in;
 use crate::raft::{EntryId, LogEnd, LogStart, Terms};
+use crate::requests::authorization::last_user_change_in;
 use crate::snapshot::SnapshotHead;
 
 /// The state of a log replay. Records arrive in LSN order, and the WAL has checked that they are

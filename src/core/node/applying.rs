@@ -17,8 +17,8 @@ use kvorum_state::apply::{Entry, apply, for_each_entry};
 use kvorum_state::outcome::Outcome;
 
 use super::Node;
-use crate::forwarding::Match;
 use crate::output::{Answer, Output, Reply, TimedWrite};
+use crate::requests::forwarding::Match;
 use crate::sampling::Stopwatch;
 use crate::time::Instant;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
-use crate::pending::eviction::Evict;
 use crate::raft::RaftConfig;
+use crate::requests::eviction::Evict;
 
 /// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
 /// entries.

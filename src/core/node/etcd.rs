@@ -5,10 +5,10 @@ use kvorum_etcd::View;
 use kvorum_protocol::{LogIndex, Response};
 
 use super::Node;
-use crate::forwarding::empty_read;
 use crate::node::requests::{Options, ReadContext, ReadOutcome};
 use crate::output::ReplyTo;
 use crate::refusal::Refusal;
+use crate::requests::forwarding::empty_read;
 use crate::time::Now;
 
 /// The most memory for compacted history that this node's readers need.

@@ -20,18 +20,18 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::{LogIndex, LogTimeMs, Lsn, Quorum, Term};
 use kvorum_state::State;
 
-use crate::authorization::{UserChanges, credentials_of};
 use crate::node::applying::Applying;
 use crate::node::hash_check::StateHashes;
 use crate::node::status::ReadCounts;
 use crate::output::{Output, Replies};
-use crate::pending::compaction::Compactor;
-use crate::pending::eviction::Evictor;
-use crate::pending::expiry::Expiry;
-use crate::pending::queues::PendingRequests;
 use crate::raft::{ClockJump, NextSegment, Raft, Stored, majority};
 use crate::recovery::Recovery;
 use crate::refusal::Refusal;
+use crate::requests::authorization::{UserChanges, credentials_of};
+use crate::requests::compaction::Compactor;
+use crate::requests::eviction::Evictor;
+use crate::requests::expiry::Expiry;
+use crate::requests::queues::PendingRequests;
 use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
@@ -90,7 +90,7 @@ pub struct Node {
     pub(super) bug: Option<kvorum_crash::injected_bugs::Bug>,
     /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
     #[cfg(feature = "seeded-bugs")]
-    pub(super) kept_rounds: crate::pending::read_rounds::Rounds,
+    pub(super) kept_rounds: crate::requests::read_rounds::Rounds,
 }
 
 impl Node {
@@ -132,7 +132,7 @@ impl Node {
             #[cfg(feature = "seeded-bugs")]
             bug: None,
             #[cfg(feature = "seeded-bugs")]
-            kept_rounds: crate::pending::read_rounds::Rounds::default(),
+            kept_rounds: crate::requests::read_rounds::Rounds::default(),
             config,
         };
         node.state.history.set_bytes_max(node.config.history_bytes_max());

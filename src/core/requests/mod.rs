@@ -14,9 +14,11 @@
 //! - [`replica_wait`] implements `WAIT` and `WAITAOF`.
 //! - `lookup` executes reads against the state.
 
+pub(crate) mod authorization;
 pub(crate) mod compaction;
 pub mod eviction;
 pub(crate) mod expiry;
+pub(crate) mod forwarding;
 pub(crate) mod forwards;
 pub(crate) mod lease_clock;
 pub(crate) mod lookup;

@@ -11,8 +11,8 @@ use std::collections::VecDeque;
 use kvorum_protocol::LogIndex;
 
 use crate::output::{Answer, ReplyTo};
-use crate::pending::read_queue::TimeoutScan;
 use crate::raft::Needed;
+use crate::requests::read_queue::TimeoutScan;
 use crate::time::Instant;
 
 /// The W of a write that waits for all voters, whatever their number is by then.

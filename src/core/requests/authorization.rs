@@ -18,8 +18,8 @@ use kvorum_state::store::Store;
 
 use crate::node::Node;
 use crate::output::{Answer, Output, Reply, ReplyTo};
-use crate::pending::read_queue::OwnedRead;
 use crate::refusal::Refusal;
+use crate::requests::read_queue::OwnedRead;
 use crate::shards::envelope_of;
 
 /// The first byte of an encoded principal. No command has this opcode.

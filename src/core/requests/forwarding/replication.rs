@@ -8,9 +8,9 @@ use kvorum_protocol::{LogIndex, NodeId};
 
 use crate::node::Node;
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
-use crate::pending::write_queue::ALL_VOTERS;
 use crate::raft::reached_by;
 use crate::refusal::Refusal;
+use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::Instant;
 
 /// The first interval between polls. It doubles up to the heartbeat interval.

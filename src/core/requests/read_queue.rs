@@ -6,10 +6,10 @@ use std::time::Duration;
 use kvorum_protocol::command::{Call, Transaction};
 use kvorum_protocol::{KeyList, LogIndex, Read};
 
-use crate::forwarding::UnansweredRead;
 use crate::output::{Replies, ReplyTo};
 use crate::raft::Condition;
 use crate::refusal::Refusal;
+use crate::requests::forwarding::UnansweredRead;
 use crate::time::Instant;
 
 /// A read that may be answered once its index is applied, from exactly that state.

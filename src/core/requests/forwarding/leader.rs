@@ -8,10 +8,10 @@ use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
-use crate::authorization::Principal;
 use crate::node::Node;
 use crate::raft::RaftRole;
 use crate::refusal::Refusal;
+use crate::requests::authorization::Principal;
 use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED};
 use crate::time::Now;
 

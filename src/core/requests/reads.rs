@@ -12,12 +12,12 @@ use kvorum_state::State;
 
 use crate::node::{Node, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Reply};
-use crate::pending::lookup::{as_string, look_up, look_up_into, value_bytes};
-use crate::pending::read_index::Kind;
-use crate::pending::read_queue::{OwnedRead, PendingRead};
-use crate::pending::read_rounds::FollowerQuery;
 use crate::raft::{Condition, EntryId, Needed, RaftRole};
 use crate::refusal::Refusal;
+use crate::requests::lookup::{as_string, look_up, look_up_into, value_bytes};
+use crate::requests::read_index::Kind;
+use crate::requests::read_queue::{OwnedRead, PendingRead};
+use crate::requests::read_rounds::FollowerQuery;
 use crate::time::{Instant, Now};
 use crate::values::value_response;
 

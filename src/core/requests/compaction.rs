@@ -11,7 +11,7 @@ use kvorum_etcd::messages::{CompactionRequest, PurgeRequest};
 use kvorum_protocol::LogIndex;
 
 use crate::node::Node;
-use crate::pending::memory::margin;
+use crate::requests::memory::margin;
 use crate::time::Instant;
 
 /// The history outlives its retention by at most this fraction of it.

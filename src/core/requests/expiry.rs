@@ -16,8 +16,8 @@ use kvorum_state::import::is_holding;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
-use crate::pending::lease_clock::LeaseClock;
 use crate::raft::RaftRole;
+use crate::requests::lease_clock::LeaseClock;
 use crate::time::{Instant, Now};
 
 /// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and

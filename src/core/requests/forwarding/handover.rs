@@ -7,13 +7,13 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::{Batch, LogIndex, Term};
 
 use super::reads::HeldRead;
-use crate::authorization::Principal;
-use crate::forwarding::leader::Origins;
 use crate::node::Node;
 use crate::output::ReplyTo;
-use crate::pending::read_queue::OwnedRead;
-use crate::pending::write_queue::PendingWrite;
 use crate::refusal::Refusal;
+use crate::requests::authorization::Principal;
+use crate::requests::forwarding::leader::Origins;
+use crate::requests::read_queue::OwnedRead;
+use crate::requests::write_queue::PendingWrite;
 use crate::time::Instant;
 
 /// A read that a leader has not confirmed.

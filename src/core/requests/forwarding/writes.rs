@@ -12,11 +12,11 @@ use kvorum_state::apply::Entry;
 use kvorum_state::outcome::Outcome;
 
 use super::leader::refusal_of;
-use crate::authorization::Principal;
 use crate::node::{Node, Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
-use crate::pending::write_queue::ALL_VOTERS;
 use crate::refusal::Refusal;
+use crate::requests::authorization::Principal;
+use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::{Instant, Now};
 
 /// Commands are encoded into shared buffers of this size.

@@ -41,13 +41,13 @@ use kvorum_protocol::SessionSequence;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::peer::ForwardReport;
 
-use crate::forwarding::reads::Reads;
-use crate::forwarding::replication::Replication;
-use crate::forwarding::writes::Writes;
 use crate::node::Node;
 use crate::output::{Output, Replies, ReplyTo};
-use crate::pending::read_queue::{OwnedRead, TimeoutScan};
 use crate::refusal::Refusal;
+use crate::requests::forwarding::reads::Reads;
+use crate::requests::forwarding::replication::Replication;
+use crate::requests::forwarding::writes::Writes;
+use crate::requests::read_queue::{OwnedRead, TimeoutScan};
 use crate::time::{Instant, Now};
 
 pub(crate) use handover::UnansweredRead;

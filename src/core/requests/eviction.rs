@@ -14,7 +14,7 @@ use kvorum_protocol::{Command, LogIndex, Op};
 use kvorum_state::store::{Item, Measure, Store};
 
 use crate::node::Node;
-use crate::pending::memory::margin;
+use crate::requests::memory::margin;
 use crate::time::Instant;
 
 /// The most keys that one entry evicts, and the most when writers are about to wait for it.

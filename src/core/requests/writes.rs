@@ -12,14 +12,14 @@ use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{Command, Copies, LogIndex, Op, Quorum, SessionSequence};
 use kvorum_state::import::is_following;
 
-use crate::authorization::{Principal, changes_users};
 use crate::node::{Node, Options, WriteOutcome};
 use crate::output::{Answer, Output, Reply, ReplyTo};
-use crate::pending::forwards::NOBODY;
-use crate::pending::replica_wait::Wait;
-use crate::pending::write_queue::ALL_VOTERS;
 use crate::raft::{Needed, majority};
 use crate::refusal::Refusal;
+use crate::requests::authorization::{Principal, changes_users};
+use crate::requests::forwards::NOBODY;
+use crate::requests::replica_wait::Wait;
+use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::{Instant, Now};
 
 /// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to

@@ -1,5 +1,5 @@
 //! Sends pub/sub messages and replicated settings to the leader until the cluster version allows
-//! [`forwarding`](crate::forwarding), as earlier releases do. The leader
+//! [`forwarding`](crate::requests::forwarding), as earlier releases do. The leader
 //! appends an entry for each and returns its index; the follower replies when it has applied that
 //! entry.
 //!

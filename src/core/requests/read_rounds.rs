@@ -11,11 +11,11 @@ use std::ops::Range;
 
 use kvorum_protocol::{LogIndex, NodeId, Read};
 
-use crate::forwarding::UnansweredRead;
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
-use crate::pending::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
 use crate::raft::Condition;
 use crate::refusal::Refusal;
+use crate::requests::forwarding::UnansweredRead;
+use crate::requests::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
 use crate::time::Instant;
 use crate::values::Values;
 

@@ -6,16 +6,16 @@ use std::time::Duration;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;
 
-use crate::forwarding::{Forwarding, Origins};
 use crate::node::Node;
 use crate::output::{Answer, Replies};
-use crate::pending::forwards::Forwards;
-use crate::pending::read_index::ReadQueries;
-use crate::pending::read_queue::PendingReads;
-use crate::pending::read_rounds::Rounds;
-use crate::pending::replica_wait::Waits;
-use crate::pending::write_queue::PendingWrites;
 use crate::refusal::Refusal;
+use crate::requests::forwarding::{Forwarding, Origins};
+use crate::requests::forwards::Forwards;
+use crate::requests::read_index::ReadQueries;
+use crate::requests::read_queue::PendingReads;
+use crate::requests::read_rounds::Rounds;
+use crate::requests::replica_wait::Waits;
+use crate::requests::write_queue::PendingWrites;
 use crate::time::Instant;
 
 /// The requests that wait for a reply, in one queue per kind.

@@ -17,10 +17,10 @@ use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
 
 use crate::node::{Node, Options, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
-use crate::pending::lookup::{look_up_into, value_bytes};
-use crate::pending::read_queue::OwnedRead;
-use crate::pending::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
 use crate::refusal::Refusal;
+use crate::requests::lookup::{look_up_into, value_bytes};
+use crate::requests::read_queue::OwnedRead;
+use crate::requests::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
 use crate::time::{Instant, Now};
 
 /// The connection under which barriers are answered. The shell never sees it.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_protocol::{LogIndex, NodeId, Read, Term};
 
 use crate::output::ReplyTo;
-use crate::pending::read_queue::{OwnedRead, SCAN_INTERVAL};
+use crate::requests::read_queue::{OwnedRead, SCAN_INTERVAL};
 use crate::time::Instant;
 
 /// Maximum number of queries in flight. Further reads accumulate in the next query.

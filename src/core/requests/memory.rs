@@ -13,8 +13,8 @@ use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 
 use crate::node::Node;
-use crate::pending::eviction::Evict;
 use crate::refusal::Refusal;
+use crate::requests::eviction::Evict;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
