@@ -3,17 +3,18 @@
 //! that drives it and performs its I/O is called the shell.
 //!
 //! # Modules
-//! - `node`: the [`Node`], its inputs and its [`Output`].
-//! - `raft`: the log, elections, replication, membership and state hash checks.
-//! - `pending`: pending requests, from admission to reply.
-//! - `forwarding`: requests at a follower, and those that outlive a leadership.
-//! - `authorization`: keeps a request from passing a change of its user.
-//! - [`state`]: the state machine, which holds the keys and client sessions.
+//! Each module uses only those listed before it.
+//! - `raft`: [`Raft`], with the log, elections, replication and membership.
+//! - `machine`: the [`Machine`], which joins Raft with the applied [`state`].
+//! - `duties`: expiry, eviction, compaction and state hash checks.
 //! - [`shards`]: the leader's work in a sharded store, such as moving slots.
-//! - `recovery`: rebuilds a node from its snapshot and log.
+//! - `legacy`: code that serves only older releases.
+//! - `requests`: client requests, from admission to reply, and their forwarding.
+//! - `recovery`: rebuilds the state from a snapshot and the log.
+//! - `node`: the [`Node`], which composes all of these and produces the [`Output`].
 //!
 //! # The path of a SET
-//! 1. [`Node::write`] (`pending/writes.rs`) admits the command: it assigns an index in the open
+//! 1. [`Node::write`] (`requests/writes.rs`) admits the command: it assigns an index in the open
 //!    batch of the log and queues the pending write.
 //! 2. Once per turn, [`Node::seal`] closes the batch into a WAL record and sends the same bytes to
 //!    the other members (`raft/leading.rs`).
@@ -25,7 +26,7 @@
 //!    [`sessions`](state::sessions) and answered without being applied again.
 //!
 //! # The path of a GET
-//! [`Node::read`] (`pending/reads.rs`) replies from the store immediately on a single node or with
+//! [`Node::read`] (`requests/reads.rs`) replies from the store immediately on a single node or with
 //! R = 1. A cluster's leader also reads immediately, but holds the reply until a heartbeat round
 //! confirms its leadership. A follower requests a read index and waits until it has applied it.
 //!
@@ -40,9 +41,12 @@
 //! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
 //! an action that must still wait.
 
-#[cfg(feature = "seeded-bugs")]
-mod injected_bugs;
+mod config;
+mod duties;
+mod legacy;
+mod machine;
 mod node;
+mod options;
 mod output;
 mod raft;
 mod recovery;
@@ -53,14 +57,14 @@ mod sampling;
 pub mod shards;
 pub mod snapshot;
 mod time;
-mod values;
 
+pub use config::{Evict, NodeConfig};
+pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;
-pub use node::hash_check::Disagreement;
-pub use node::{
-    Node, NodeConfig, NodeStatus, Options, ReadContext, ReadOutcome, WriteOutcome, Writers,
-};
+pub use machine::Machine;
+pub use node::{Node, NodeStatus, Writers};
+pub use options::{Options, ReadContext, ReadOutcome, WriteOutcome};
 pub use output::{Answer, Output, Reply, ReplyTo, TimedWrite};
 pub use raft::{
     ChangeRefusal, ClockJump, ClusterEvent, Election, EntryId, EventKind, EventReason, Fetch,
@@ -70,7 +74,6 @@ pub use raft::{
 pub use recovery::{Recovery, ReplayError};
 pub use refusal::Refusal;
 pub use requests::authorization::{Authentication, Principal};
-pub use requests::eviction::Evict;
 pub use requests::replica_wait::Wait;
 pub use salvage::SalvagedState;
 pub use sampling::Sampling;

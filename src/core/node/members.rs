@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kvorum_protocol::{Change, Command, LogIndex, MemberList, Op};
+use kvorum_protocol::{Change, Command, LogIndex, MemberList, Op, Term};
 
 use crate::node::Node;
 use crate::output::ReplyTo;
@@ -11,6 +11,14 @@ use crate::refusal::Refusal;
 use crate::time::Now;
 
 impl Node {
+    /// Appends the initial member list in term 0. This first entry is identical on every node.
+    pub(super) fn bootstrap(&mut self) {
+        let (id, list) = (self.machine.config.id, self.machine.config.members.clone());
+        assert!(list.get(id).is_some(), "node {id} is not a member");
+        assert_eq!(self.machine.raft.term(), Term(0), "an empty log knows no term");
+        self.append_members(&Now::default(), list);
+    }
+
     /// Appends a membership change in a batch of its own. It takes effect immediately. The reply,
     /// with the index of the new list, arrives in [`Output::replies`](crate::Output::replies)
     /// once it is committed. If `base` is given, it must be the index of the current list.
@@ -25,10 +33,10 @@ impl Node {
         base: Option<LogIndex>,
         timeout: Option<Duration>,
     ) -> Result<LogIndex, ChangeRefusal> {
-        self.raft.set_now(now);
-        let list = self.raft.changed_list(change, base)?;
+        self.machine.raft.set_now(now);
+        let list = self.machine.raft.changed_list(change, base)?;
         if !self.has_capacity_for_list(&list) {
-            let refusal = if self.raft.log().capacity().is_last() {
+            let refusal = if self.machine.raft.log().capacity().is_last() {
                 Refusal::DiskFull
             } else {
                 Refusal::Busy
@@ -36,21 +44,24 @@ impl Node {
             return Err(ChangeRefusal::Refused(refusal));
         }
         let index = self.append_members(now, list);
-        let deadline = now.monotonic.after(timeout.unwrap_or(self.config.quorum_timeout));
-        self.pending.writes.push(index, Needed::Majority, to, deadline);
+        let deadline = now.monotonic.after(timeout.unwrap_or(self.machine.config.quorum_timeout));
+        self.requests.writes.push(index, Needed::Majority, to, deadline);
         Ok(index)
     }
 
     /// Updates the advertised addresses of a single node, so that others can join it. Returns false
     /// if there are other members or the node is not yet a ready leader.
     pub fn move_lone(&mut self, now: &Now, client: &str, peer: &str) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
-        let is_ready =
-            self.raft.log().committed() >= first_index && self.raft.membership().is_settled();
-        if !self.raft.membership().is_alone() || !is_ready {
+        let RaftRole::Leader { first_index } = self.machine.raft.election().role() else {
+            return false;
+        };
+        let is_ready = self.machine.raft.log().committed() >= first_index
+            && self.machine.raft.membership().is_settled();
+        if !self.machine.raft.membership().is_alone() || !is_ready {
             return false;
         }
-        let list = self.raft.membership().list().moved(self.config.id, client, peer);
+        let list =
+            self.machine.raft.membership().list().moved(self.machine.config.id, client, peer);
         self.append_members(now, list);
         true
     }
@@ -58,10 +69,12 @@ impl Node {
     /// Appends a list with updated addresses; `list` must have the same members and roles. Returns
     /// false if the caller must retry later.
     pub fn move_members(&mut self, now: &Now, list: &MemberList) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
-        let is_ready =
-            self.raft.log().committed() >= first_index && self.raft.membership().is_settled();
-        if !is_ready || !self.has_capacity_for_list(list) || self.raft.is_transferring() {
+        let RaftRole::Leader { first_index } = self.machine.raft.election().role() else {
+            return false;
+        };
+        let is_ready = self.machine.raft.log().committed() >= first_index
+            && self.machine.raft.membership().is_settled();
+        if !is_ready || !self.has_capacity_for_list(list) || self.machine.raft.is_transferring() {
             return false;
         }
         self.append_members(now, list.clone());
@@ -69,10 +82,11 @@ impl Node {
     }
 
     /// Seals the open batch, and appends a member list after it.
-    pub(crate) fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
-        self.seal_open(now);
-        let limit = self.batch_memory_limit();
-        let index = self.raft.append_members(now, self.cluster_version(), limit, list);
+    fn append_members(&mut self, now: &Now, list: MemberList) -> LogIndex {
+        self.machine.seal_open(now);
+        let limit = self.machine.batch_memory_limit();
+        let index =
+            self.machine.raft.append_members(now, self.machine.cluster_version(), limit, list);
         self.follow_raft();
         index
     }
@@ -80,23 +94,27 @@ impl Node {
     /// The members in force: the last list in the log, committed or not.
     #[must_use]
     pub fn members(&self) -> &MemberList {
-        self.raft.membership().list()
+        self.machine.raft.membership().list()
     }
 
     /// Retires a node that the cluster has removed and no longer contacts. The node stops sending
     /// requests and campaigning, and redirects clients to the last known leader.
     pub fn retire(&mut self, now: &Now) {
-        self.raft.retire(now);
+        self.machine.raft.retire(now);
         self.follow_raft();
-        let refusal = self.raft.election().not_leader();
-        self.pending.queries.fail_all(|to| self.outbox.refuse(to, refusal));
-        self.fail_forwarded();
+        let refusal = self.machine.raft.election().not_leader();
+        self.requests.queries.fail_all(|to| self.requests.replies.refuse(to, refusal));
+        self.requests.forwarding.fail_all(&self.machine, &mut self.requests.replies);
     }
 
     fn has_capacity_for_list(&self, list: &MemberList) -> bool {
         let mut bytes = Vec::new();
         list.encode(&mut bytes);
         let command = Command::new(Op::Membership(&bytes));
-        self.raft.log().capacity().holds_both(self.raft.log().open_bytes(), command.encoded_len())
+        self.machine
+            .raft
+            .log()
+            .capacity()
+            .holds_both(self.machine.raft.log().open_bytes(), command.encoded_len())
     }
 }

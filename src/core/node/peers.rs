@@ -1,23 +1,48 @@
 //! Passes the messages of other members to their handlers, and reacts to Raft's transitions.
 
+use kvorum_crash::inject_bug;
 use kvorum_protocol::NodeId;
 use kvorum_protocol::peer::Message;
+use kvorum_state::State;
 
+use crate::legacy::forwards::{NOBODY, on_publish_request};
 use crate::node::Node;
+use crate::options::Options;
 use crate::raft::{Transition, Violation};
+use crate::snapshot::SnapshotHead;
 use crate::time::Now;
 
 impl Node {
+    /// Replaces the state and the log with a snapshot whose file is durable. Returns the old state,
+    /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
+    pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
+        self.machine.raft.set_now(now);
+        let SnapshotHead { end, terms, members, members_index, .. } = head;
+        if !self.machine.raft.install(end, terms, (members_index, members)) {
+            inject_bug!(
+                self.machine,
+                LateSnapshotReplacesState
+                    && end.term <= self.machine.raft.term()
+                    && !self.machine.raft.is_leader(),
+                return Some(self.machine.unload())
+            );
+            return None;
+        }
+        self.follow_raft();
+        self.requests.forwarding.fail_overtaken(&mut self.requests.replies, end.term);
+        Some(self.machine.unload())
+    }
+
     /// Reports that the process of `member` is dead: its connection broke and reconnecting was
     /// refused. Must not be called for possible network failures.
     pub fn member_lost(&mut self, now: &Now, member: NodeId) {
-        self.raft.member_lost(now, member);
+        self.machine.raft.member_lost(now, member);
         self.follow_raft();
     }
 
     /// Reports a new connection to `member`. Messages sent earlier may have been lost.
     pub fn member_connected(&mut self, now: &Now, member: NodeId) {
-        self.raft.member_connected(now, member);
+        self.machine.raft.member_connected(now, member);
         self.follow_raft();
     }
 
@@ -28,7 +53,7 @@ impl Node {
     /// # Errors
     /// When no correct node would send the message. The shell must close the connection.
     pub fn receive(&mut self, now: &Now, from: NodeId, message: Message) -> Result<(), Violation> {
-        let is_current = self.raft.accept(now, from, &message)?;
+        let is_current = self.machine.raft.accept(now, from, &message)?;
         self.follow_raft();
         if !is_current {
             return Ok(());
@@ -43,34 +68,45 @@ impl Node {
         match message {
             Message::ReadIndexRequest { id, .. } => {
                 // The read index depends on the log time, and the last tick may be long ago.
-                self.update_read_time(now);
-                self.on_read_index_request(from, id);
+                self.machine.update_read_time(now);
+                self.requests.on_read_index_request(&mut self.machine, from, id);
             }
             Message::ReadIndexReply { term, id, index } => {
-                self.pending.queries.answer(id, from, term, index)
+                self.requests.queries.answer(id, from, term, index)
             }
             Message::DurableReply { id, last, last_term, .. } => {
-                self.pending.queries.answer(id, from, last_term, last);
+                self.requests.queries.answer(id, from, last_term, last);
             }
             Message::StateHashRequest { index, .. } => {
-                self.raft.follow(from)?;
-                self.on_state_hash_request(index);
+                self.machine.raft.follow(from)?;
+                self.hashes.on_state_hash_request(index);
             }
             Message::StateHashReply { index, hash, .. } => {
-                self.on_state_hash_reply(from, index, hash);
+                self.hashes.on_state_hash_reply(&mut self.machine, from, index, hash);
             }
             Message::StateDiffers { index, hash, is_majority, .. } => {
-                self.raft.follow(from)?;
-                self.on_state_differs(index, hash, is_majority)?;
+                self.machine.raft.follow(from)?;
+                self.hashes.on_state_differs(index, hash, is_majority)?;
             }
-            Message::KeysRead { hashes, .. } => self.state.store.note_reported_reads(&hashes),
-            Message::PublishReply { id, index, .. } => self.on_publish_reply(id, index),
+            Message::KeysRead { hashes, .. } => {
+                self.machine.state.store.note_reported_reads(&hashes)
+            }
+            Message::PublishReply { id, index, .. } => {
+                self.requests.forwards.on_publish_reply(&mut self.requests.replies, id, index)
+            }
             Message::PublishRequest { id, call, .. } => {
-                self.on_publish_request(now, from, id, &call)?;
+                on_publish_request(&mut self.machine, from, id, &call, |machine, command| {
+                    let (shards, options) = (&mut self.shards, Options::default());
+                    self.requests.write_as(machine, shards, now, NOBODY, command, &options, None)
+                })?;
             }
-            Message::Forward(forward) => self.on_forward(now, from, forward),
-            Message::ForwardReport(report) => self.on_forward_report(from, report),
-            other => self.raft.step(from, other)?,
+            Message::Forward(forward) => {
+                self.requests.on_forward(&mut self.machine, &mut self.shards, now, from, forward)
+            }
+            Message::ForwardReport(report) => {
+                self.requests.forwarding.on_forward_report(&mut self.machine, from, report)
+            }
+            other => self.machine.raft.step(from, other)?,
         }
         Ok(())
     }
@@ -78,7 +114,7 @@ impl Node {
     /// Reacts to the transitions that the last call of Raft has made.
     #[inline]
     pub(super) fn follow_raft(&mut self) {
-        while let Some(transition) = self.raft.next_transition() {
+        while let Some(transition) = self.machine.raft.next_transition() {
             self.on_transition(transition);
         }
     }
@@ -88,27 +124,27 @@ impl Node {
         match transition {
             Transition::NewTerm => {
                 self.hashes.begin_term();
-                self.pending.forwarding.report = None;
-                self.pending.queries.repeat();
+                self.requests.forwarding.report = None;
+                self.requests.queries.repeat();
             }
-            Transition::LeaderLost => self.pending.queries.repeat(),
+            Transition::LeaderLost => self.requests.queries.repeat(),
             Transition::Connected => {
-                self.probe_now();
-                self.pending.queries.repeat();
+                self.requests.forwarding.probe_now(&self.machine);
+                self.requests.queries.repeat();
             }
             Transition::Elected => {
-                let first_index = self.push_first_entry();
+                let first_index = self.machine.push_first_entry();
                 self.expiry.begin_leadership();
                 self.evictor.begin_leadership();
                 self.compactor.begin_leadership();
-                self.begin_shard_leadership(first_index);
-                self.begin_leadership();
+                self.shards.begin_leadership(&mut self.machine, first_index);
+                self.requests.begin_leadership(&self.machine);
             }
             Transition::SteppedDown { term, open } => {
                 self.hashes.end_leadership();
-                self.hand_over_requests(term, open);
+                self.requests.hand_over_requests(&self.machine, term, open);
             }
-            Transition::Members { majority } => self.pending.writes.set_majority(majority),
+            Transition::Members { majority } => self.requests.writes.set_majority(majority),
         }
     }
 }

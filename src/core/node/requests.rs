@@ -1,60 +1,157 @@
-//! Request options and the immediate outcomes of requests.
+//! The interface for client requests.
 
-use std::time::Duration;
+use kvorum_protocol::{Command, Copies, LogIndex, Read};
 
-use kvorum_protocol::{LogIndex, Quorum, Response};
-use kvorum_state::store::{Item, KeyHash};
-
-use crate::output::ReplyTo;
+use crate::node::Node;
+use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
+use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
+use crate::requests::admission::write_capacity_bytes;
+use crate::requests::authorization::Principal;
+use crate::requests::replica_wait::Wait;
+use crate::time::Now;
 
-/// Per-request options. `None` selects the node's default.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Options {
-    /// W or R.
-    pub quorum: Option<Quorum>,
-    /// Maximum time to wait for the quorum.
-    pub timeout: Option<Duration>,
-}
+impl Node {
+    /// Whether a connection has a forwarded write that is not applied yet.
+    #[must_use]
+    pub fn has_forwarded_writes(&self, connection: u64) -> bool {
+        self.requests.forwarding.awaited_write(connection).is_some()
+    }
 
-/// The origin and options of a read.
-#[derive(Clone, Copy, Debug)]
-pub struct ReadContext {
-    /// The destination of a deferred reply.
-    pub to: ReplyTo,
-    /// The connection's last write, which must be applied before the read.
-    pub after: LogIndex,
-    /// The hash of the read's first argument as a key of database 0, if the prefetch computed it.
-    pub hash: Option<KeyHash>,
-    /// The read quorum and timeout.
-    pub options: Options,
-}
+    /// Like [`write_as`](Node::write_as), for a write that no user change affects.
+    #[inline]
+    pub fn write(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        command: &Command<'_>,
+        options: &Options,
+    ) -> WriteOutcome {
+        self.write_as(now, to, command, options, None)
+    }
 
-/// The immediate outcome of a write.
-#[derive(Clone, Copy, Debug)]
-pub enum WriteOutcome {
-    /// Appended at this index, which later reads on the connection wait for. The reply arrives in
-    /// [`Output::replies`](crate::Output::replies) once the entry is durable on W voters.
-    Waiting(LogIndex),
-    /// Queued for the leader. The reply arrives in the same way, and the index in
-    /// [`Output::forwarded`](crate::Output::forwarded).
-    Forwarded,
-    /// Backpressure: too much is waiting for the disk. Retry when the log reports progress.
-    Later,
-    /// Rejected. The write is not in the log and never will be.
-    Refused(Refusal),
-}
+    /// Starts a linearizable read of nothing. Once it is answered, [`etcd`](Node::etcd) includes
+    /// every write that was acknowledged before this call.
+    ///
+    /// # Errors
+    /// The reason for rejecting the read.
+    #[inline]
+    pub fn etcd_barrier(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+    ) -> Result<ReadOutcome<'static>, Refusal> {
+        self.requests.etcd_barrier(&mut self.machine, &mut self.shards, now, to)
+    }
 
-/// The immediate outcome of a read.
-#[derive(Debug)]
-pub enum ReadOutcome<'a> {
-    /// The response and, for a GET, the item that holds its value.
-    Ready(Response<'a>, Option<&'a Item>),
-    /// The reply arrives in [`Output::replies`](crate::Output::replies).
-    Waiting {
-        /// Current size of the reply's values. Writes in flight may change it.
-        value_bytes: usize,
-    },
-    /// Backpressure: too many reads are pending. Retry when the log reports progress.
-    Later,
+    /// Returns the last user change for which this node has held writes as the leader, or 0.
+    #[inline]
+    #[must_use]
+    pub fn last_user_change(&self) -> LogIndex {
+        self.requests.admission.last_user_change()
+    }
+
+    /// Whether this leader holds the writes of clients until it has applied a user change.
+    #[inline]
+    #[must_use]
+    pub fn awaits_user_change(&self) -> bool {
+        self.requests.admission.awaits_user_change(&self.machine)
+    }
+
+    /// Refuses the pending reads for which `is_denied` returns true. The shell calls this after a
+    /// poll that has changed the users, and before the next one.
+    #[inline]
+    pub fn refuse_reads(
+        &mut self,
+        out: &mut Output,
+        is_denied: impl FnMut(ReplyTo, &Read<'_>) -> bool,
+    ) {
+        self.requests.refuse_reads(out, is_denied)
+    }
+
+    /// Whether a request that [forwards](crate::ReplyTo::forwards) may have to be retried later. A
+    /// new leader takes none until it has executed those that it held as a follower.
+    #[inline]
+    #[must_use]
+    pub fn is_forwarding_full(&self) -> bool {
+        self.requests.forwarding.is_forwarding_full(&self.machine)
+    }
+
+    /// Returns the number of writes that this node has yet to forward or to see applied.
+    #[must_use]
+    #[inline]
+    pub fn forwarded_writes(&self) -> usize {
+        self.requests.forwarding.forwarded_writes()
+    }
+
+    /// Whether the next tick of this leader has forwarded writes to append.
+    #[inline]
+    #[must_use]
+    pub fn has_queued_writes(&self) -> bool {
+        self.requests.has_queued_writes(&self.machine)
+    }
+
+    /// Answers a read, or defers it until its quorum is reached and [`ReadContext::after`] is
+    /// applied, so that it sees that write and no later write of its connection. Replies are built
+    /// in `scratch`.
+    ///
+    /// # Errors
+    /// The reason for rejecting the read.
+    #[inline(always)]
+    pub fn read<'a>(
+        &'a mut self,
+        now: &Now,
+        context: &ReadContext,
+        read: &Read<'_>,
+        scratch: &'a mut Vec<u8>,
+    ) -> Result<ReadOutcome<'a>, Refusal> {
+        self.requests.read(&mut self.machine, &mut self.shards, now, context, read, scratch)
+    }
+
+    /// Whether the limit on pending reads would make [`read`](Node::read) return
+    /// [`Later`](ReadOutcome::Later) for a read that waits for `after`.
+    #[inline]
+    #[must_use]
+    pub fn is_full_of_reads(&self, after: LogIndex) -> bool {
+        self.requests.is_full_of_reads(&self.machine, after)
+    }
+
+    /// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
+    #[must_use]
+    #[inline]
+    pub fn write_capacity_bytes(&self) -> usize {
+        write_capacity_bytes(&self.machine)
+    }
+
+    /// Admits a write into the log, or returns why it was not admitted. The caller has authorized
+    /// it for `principal`.
+    #[inline]
+    pub fn write_as(
+        &mut self,
+        now: &Now,
+        to: ReplyTo,
+        command: &Command<'_>,
+        options: &Options,
+        principal: Option<Principal<'_>>,
+    ) -> WriteOutcome {
+        self.requests.write_as(
+            &mut self.machine,
+            &mut self.shards,
+            now,
+            to,
+            command,
+            options,
+            principal,
+        )
+    }
+
+    /// Returns the durable copies of an entry if they satisfy `wait`. Otherwise returns `None`, and
+    /// the reply arrives in [`Output::replies`] once they do or the wait times out.
+    ///
+    /// # Errors
+    /// This node neither leads nor forwards, or too many waits are pending.
+    #[inline]
+    pub fn wait(&mut self, now: &Now, to: ReplyTo, wait: Wait) -> Result<Option<Copies>, Refusal> {
+        self.requests.wait(&self.machine, now, to, wait)
+    }
 }

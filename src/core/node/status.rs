@@ -1,12 +1,13 @@
 //! Getters for the status of a node.
 
+use kvorum_etcd::View;
 use kvorum_protocol::{LogIndex, NodeId, Term};
 use kvorum_state::State;
-use kvorum_state::sessions::Sessions;
 use kvorum_state::store::Store;
 
+use crate::config::NodeConfig;
+use crate::machine::Machine;
 use crate::node::Node;
-use crate::node::config::NodeConfig;
 use crate::raft::{Raft, RaftRole};
 
 /// The figures that STATUS and INFO show.
@@ -42,22 +43,6 @@ pub struct NodeStatus {
     pub reads_missed: u64,
 }
 
-/// Counts the GETs that found their key, and those that did not.
-#[derive(Default)]
-pub(crate) struct ReadCounts {
-    hits: u64,
-    misses: u64,
-}
-
-impl ReadCounts {
-    /// Counts one GET.
-    #[inline(always)]
-    pub(crate) fn count(&mut self, is_hit: bool) {
-        self.hits += u64::from(is_hit);
-        self.misses += u64::from(!is_hit);
-    }
-}
-
 /// The writes in flight on a leader.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Writers {
@@ -74,81 +59,62 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn leader(&self) -> Option<NodeId> {
-        self.raft.leader()
+        self.machine.raft.leader()
     }
 
     /// The keys of the state, for prefetching and for counting them.
     #[inline]
     #[must_use]
     pub fn store(&self) -> &Store {
-        &self.state.store
-    }
-
-    /// The sessions of the state.
-    #[must_use]
-    pub fn sessions(&self) -> &Sessions {
-        &self.state.sessions
+        &self.machine.state.store
     }
 
     /// Returns the state machine.
     #[must_use]
     pub fn state(&self) -> &State {
-        &self.state
-    }
-
-    /// Whether this node is the leader and has applied the first entry of its term.
-    #[must_use]
-    pub fn is_ready(&self) -> bool {
-        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
-        first_index <= self.applied()
+        &self.machine.state
     }
 
     /// Whether this node is the leader, ready or not.
     #[inline]
     #[must_use]
     pub fn leads(&self) -> bool {
-        self.raft.is_leader()
-    }
-
-    /// Returns the index of the last applied entry.
-    #[inline]
-    #[must_use]
-    pub fn applied(&self) -> LogIndex {
-        self.raft.log().applied()
+        self.machine.raft.is_leader()
     }
 
     /// Returns the counts of writes in flight.
     #[inline]
     #[must_use]
     pub fn writers(&self) -> Writers {
-        let (open, open_bytes) = (self.raft.log().open_entries(), self.raft.log().open_bytes());
-        Writers { waiting: self.pending.writes.count(), open, open_bytes }
+        let (open, open_bytes) =
+            (self.machine.raft.log().open_entries(), self.machine.raft.log().open_bytes());
+        Writers { waiting: self.requests.writes.count(), open, open_bytes }
     }
 
     /// Returns the configuration.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {
-        &self.config
+        &self.machine.config
     }
 
     /// The figures that STATUS and INFO show.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
         NodeStatus {
-            role: self.raft.election().role(),
-            term: self.raft.term(),
-            leader: self.raft.leader(),
-            committed: self.raft.log().committed(),
-            applied: self.raft.log().applied(),
-            last: self.raft.log().end().index,
-            durable: self.raft.log().durable(),
-            keys: self.state.store.keys(),
-            sessions: self.state.sessions.len(),
-            memory_bytes: self.state.bytes(),
-            ended: self.state.ended,
-            evicted: self.state.evicted,
-            reads_found: self.read_counts.hits,
-            reads_missed: self.read_counts.misses,
+            role: self.machine.raft.election().role(),
+            term: self.machine.raft.term(),
+            leader: self.machine.raft.leader(),
+            committed: self.machine.raft.log().committed(),
+            applied: self.machine.raft.log().applied(),
+            last: self.machine.raft.log().end().index,
+            durable: self.machine.raft.log().durable(),
+            keys: self.machine.state.store.keys(),
+            sessions: self.machine.state.sessions.len(),
+            memory_bytes: self.machine.state.bytes(),
+            ended: self.machine.state.ended,
+            evicted: self.machine.state.evicted,
+            reads_found: self.requests.read_counts.hits,
+            reads_missed: self.requests.read_counts.misses,
         }
     }
 
@@ -156,12 +122,53 @@ impl Node {
     #[inline]
     #[must_use]
     pub fn raft(&self) -> &Raft {
-        &self.raft
+        &self.machine.raft
     }
 
     /// Returns the node's Raft state, for the events that concern nothing else.
     #[inline]
     pub fn raft_mut(&mut self) -> &mut Raft {
-        &mut self.raft
+        &mut self.machine.raft
+    }
+
+    /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
+    #[inline]
+    #[must_use]
+    pub fn etcd(&self) -> Option<View<'_>> {
+        self.machine.etcd()
+    }
+
+    /// Returns the cluster version that is in effect.
+    #[must_use]
+    #[inline]
+    pub fn cluster_version(&self) -> u16 {
+        self.machine.cluster_version()
+    }
+
+    /// Whether this node is the leader and has applied the first entry of its term.
+    #[must_use]
+    #[inline]
+    pub fn is_ready(&self) -> bool {
+        self.machine.is_ready()
+    }
+
+    /// Returns the index of the last applied entry.
+    #[inline]
+    #[must_use]
+    pub fn applied(&self) -> LogIndex {
+        self.machine.applied()
+    }
+
+    /// Returns the replicated state machine.
+    #[inline]
+    #[must_use]
+    pub fn machine(&self) -> &Machine {
+        &self.machine
+    }
+
+    /// Returns the replicated state machine, for snapshots and local settings.
+    #[inline]
+    pub fn machine_mut(&mut self) -> &mut Machine {
+        &mut self.machine
     }
 }

@@ -148,7 +148,7 @@ pub struct Log {
     pub(super) capacity: LogCapacity,
     /// A snapshot is due, and can only start once all committed entries are applied.
     is_snapshot_waiting: bool,
-    /// The log continues after a snapshot whose keys are not [loaded](Node::loaded) yet.
+    /// The log continues after a snapshot whose keys are not [loaded](crate::Machine::loaded) yet.
     is_loading: bool,
     /// The injected bug, if any.
     #[cfg(feature = "seeded-bugs")]

@@ -337,7 +337,7 @@ impl Raft {
         &self.local.outbox.ready.records
     }
 
-    /// Whether [`seal`](Node::seal) would output any records.
+    /// Whether [`seal`](crate::Node::seal) would output any records.
     #[must_use]
     pub fn has_records(&self) -> bool {
         !self.local.outbox.ready.records.is_empty() || self.local.log.open_bytes() > 0

@@ -40,7 +40,7 @@ pub enum Record {
 }
 
 /// A request to read entries from disk for a lagging member. The shell responds with one call of
-/// [`Node::fetched`](super::Node::fetched). Each member has at most one fetch outstanding.
+/// [`Raft::fetched`](super::Raft::fetched). Each member has at most one fetch outstanding.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Fetch {
     /// The member that needs the entries.
@@ -58,7 +58,7 @@ pub struct Fetch {
 }
 
 /// A request to read a snapshot chunk for a member that needs compacted entries. The shell responds
-/// with one call of [`Node::snapshot_fetched`](super::Node::snapshot_fetched). Each member has at
+/// with one call of [`Raft::snapshot_fetched`](super::Raft::snapshot_fetched). Each member has at
 /// most one such fetch outstanding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFetch {

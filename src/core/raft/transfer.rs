@@ -43,7 +43,7 @@ pub enum TransferError {
 
 impl Raft {
     /// Starts a leadership transfer to `to`, or to the most up-to-date voter. The result shows in
-    /// the [`status`](Node::status), and writes wait meanwhile. The transfer is aborted after an
+    /// the [`status`](crate::Node::status), and writes wait meanwhile. The transfer is aborted after an
     /// election timeout.
     ///
     /// # Errors

@@ -7,18 +7,17 @@
 //! - A write carries its [`Principal`] to the leader, which authorizes it again if the user has
 //!   changed.
 //! - After a user change or the end of a secret, no pending read is executed before the next poll.
-//!   Meanwhile the shell [refuses](Node::refuse_reads) the reads that are no longer permitted.
+//!   Meanwhile the shell [refuses](crate::Node::refuse_reads) the reads that are no longer permitted.
 
 use kvorum_commands::acl::{DEFAULT, User};
-use kvorum_crash::inject_bug;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{Envelope, Step};
 use kvorum_protocol::{Batch, Command, LogIndex, Op, Read, Request};
-use kvorum_state::store::Store;
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::output::{Answer, Output, Reply, ReplyTo};
 use crate::refusal::Refusal;
+use crate::requests::Requests;
 use crate::requests::read_queue::OwnedRead;
 use crate::shards::envelope_of;
 
@@ -88,23 +87,6 @@ impl<'a> Principal<'a> {
     }
 }
 
-/// The user changes that requests must not pass.
-#[derive(Debug)]
-pub(crate) struct UserChanges {
-    /// The last entry in this leader's log that may change users.
-    pub(crate) last: LogIndex,
-    /// The [credentials](credentials_of) at the end of the last poll.
-    pub(crate) reported: (u64, u64),
-    /// The fingerprint of the users when this leader last replicated.
-    pub(crate) announced: Option<u64>,
-}
-
-/// Returns the fingerprint of the users, and the version before which all secrets have ended.
-#[inline]
-pub(crate) fn credentials_of(store: &Store) -> (u64, u64) {
-    (store.print_of(USERS), store.extension().confirmed_secret_version)
-}
-
 /// Whether a command is an `ACL` write other than `ACL RUN`, or brings the root's users to a group
 /// of a sharded store.
 #[inline]
@@ -130,91 +112,9 @@ pub(crate) fn last_user_change_in(batch: &Batch) -> Option<LogIndex> {
 
 const DENIED: Answer = Answer::Refused(Refusal::Denied);
 
-impl Node {
-    /// Returns the fingerprint of the applied users.
-    #[inline]
-    #[must_use]
-    pub fn users_print(&self) -> u64 {
-        self.state.store.print_of(USERS)
-    }
-
-    /// Returns the last user change for which this node has held writes as the leader, or 0.
-    #[inline]
-    #[must_use]
-    pub fn last_user_change(&self) -> LogIndex {
-        self.user_changes.last
-    }
-
-    /// Whether this leader holds the writes of clients until it has applied a user change.
-    #[inline]
-    #[must_use]
-    pub fn awaits_user_change(&self) -> bool {
-        inject_bug!(self, WritesPassUserChange, return false);
-        (self.user_changes.last > self.raft.log().applied() || self.is_loading())
-            && self.raft.is_leader()
-    }
-
-    /// Finds the user changes that earlier leaders have left in the log of a new one.
-    pub(crate) fn find_user_changes(&mut self) {
-        self.user_changes.announced = None;
-        let batches = self.raft.log().batches_from(self.raft.log().applied().next());
-        self.user_changes.last = batches.filter_map(last_user_change_in).last().unwrap_or_default();
-    }
-
-    /// Checks a write that was authorized against other users than the applied ones.
-    ///
-    /// # Errors
-    /// The reason for refusing it.
-    #[cold]
-    pub(crate) fn authorize_again(
-        &self,
-        principal: Principal<'_>,
-        command: &Command<'_>,
-    ) -> Result<(), Refusal> {
-        let Principal { name, authentication, version, .. } = principal;
-        if authentication == Authentication::Unknown {
-            return Err(Refusal::Busy);
-        }
-        let is_default = name == DEFAULT.as_bytes();
-        let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
-        let is_permitted = match self.state.store.item(USERS, name) {
-            None => is_default,
-            // A role may have changed, which the member checks as below.
-            Some(item) if is_etcd && !User::parse(item.value()).etcd().roles().is_empty() => false,
-            Some(item) if item.version() == version => true,
-            // The user was deleted or disabled since.
-            Some(item) if item.created() > version && version > LogIndex(0) => false,
-            // An etcd token ends with its password. The member checks it, and repeats the write.
-            Some(_) if is_etcd => false,
-            Some(item) => {
-                let user = User::parse(item.value());
-                let is_authenticated = match authentication {
-                    Authentication::Anonymous => user.needs_no_password(),
-                    other => other == Authentication::Confirmed,
-                };
-                is_authenticated && user.still_permits(name, &Request::Write(*command))
-            }
-        };
-        if is_permitted { Ok(()) } else { Err(Refusal::Denied) }
-    }
-
-    /// Whether the users have changed since the last poll, so that pending reads must wait.
-    #[inline]
-    pub(crate) fn has_unreported_users(&self) -> bool {
-        self.user_changes.reported != credentials_of(&self.state.store)
-    }
-
-    /// Ends a poll, after which the shell looks at the users.
-    #[inline]
-    pub(crate) fn report_users(&mut self) {
-        if !self.is_loading() {
-            self.user_changes.reported = credentials_of(&self.state.store);
-        }
-    }
-
-    /// Refuses the pending reads for which `is_denied` returns true. The shell calls this after a
-    /// poll that has changed the users, and before the next one.
-    pub fn refuse_reads(
+impl Requests {
+    /// Refuses the pending reads for which `is_denied` returns true.
+    pub(crate) fn refuse_reads(
         &mut self,
         out: &mut Output,
         mut is_denied: impl FnMut(ReplyTo, &Read<'_>) -> bool,
@@ -224,18 +124,47 @@ impl Node {
             out.replies.extend(is_denied.then_some(Reply { to, answer: DENIED }));
             !is_denied
         };
-        self.pending.reads.retain(|read| keep(read.to, &read.read));
-        self.pending.queries.retain(&mut keep);
-        self.pending.forwarding.retain_reads(keep);
+        self.reads.retain(|read| keep(read.to, &read.read));
+        self.queries.retain(&mut keep);
+        self.forwarding.retain_reads(keep);
     }
+}
 
-    /// Lets all members apply a change of users at once, because each authorizes its own clients.
-    pub(crate) fn announce_users(&mut self) {
-        let users = self.users_print();
-        if self.user_changes.announced.replace(users).is_some_and(|former| former != users) {
-            self.raft.await_commit(None, self.raft.log().committed());
-        }
+/// Checks a write that was authorized against other users than the applied ones.
+///
+/// # Errors
+/// The reason for refusing it.
+#[cold]
+pub(super) fn authorize_again(
+    machine: &Machine,
+    principal: Principal<'_>,
+    command: &Command<'_>,
+) -> Result<(), Refusal> {
+    let Principal { name, authentication, version, .. } = principal;
+    if authentication == Authentication::Unknown {
+        return Err(Refusal::Busy);
     }
+    let is_default = name == DEFAULT.as_bytes();
+    let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
+    let is_permitted = match machine.state.store.item(USERS, name) {
+        None => is_default,
+        // A role may have changed, which the member checks as below.
+        Some(item) if is_etcd && !User::parse(item.value()).etcd().roles().is_empty() => false,
+        Some(item) if item.version() == version => true,
+        // The user was deleted or disabled since.
+        Some(item) if item.created() > version && version > LogIndex(0) => false,
+        // An etcd token ends with its password. The member checks it, and repeats the write.
+        Some(_) if is_etcd => false,
+        Some(item) => {
+            let user = User::parse(item.value());
+            let is_authenticated = match authentication {
+                Authentication::Anonymous => user.needs_no_password(),
+                other => other == Authentication::Confirmed,
+            };
+            is_authenticated && user.still_permits(name, &Request::Write(*command))
+        }
+    };
+    if is_permitted { Ok(()) } else { Err(Refusal::Denied) }
 }
 
 #[cfg(test)]

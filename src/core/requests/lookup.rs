@@ -7,9 +7,8 @@ use kvorum_protocol::{KeyList, LogIndex, Read, Response, ValueList, ValueListBui
 use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
-use crate::output::Answer;
+use crate::output::{Answer, Values};
 use crate::refusal::Refusal;
-use crate::values::Values;
 
 /// Looks up each key as MGET does: a collection counts as absent.
 fn get_each<'a>(

@@ -1,34 +1,162 @@
-//! Pending requests, which wait for log capacity, for replication, or for confirmation that a read
-//! is linearizable.
+//! Client requests, from admission to reply.
 //!
-//! - `queues` holds the queues of all kinds, and times their requests out.
-//! - `writes` admits and answers writes, which wait in the `write_queue`.
+//! - `writes` takes and answers writes. `admission` lets them into the log, and they wait in the
+//!   `write_queue`. `replica_wait` implements `WAIT` and `WAITAOF`.
 //! - `reads` answers or defers reads. A leader confirms its leadership with a heartbeat round
 //!   (`read_rounds`). A follower requests a read index (`read_index`) and waits until that is
-//!   applied (`read_queue`).
-//! - `version_upgrade` raises the cluster version for commands that need it; `expiry` removes
-//!   expired keys; `memory` enforces the memory limit, and `eviction` evicts keys at that limit.
-//! - `compaction` compacts and purges the history of the etcd keyspace.
-//! - `lease_clock` keeps time in which no renewal was possible from counting against leases.
-//! - `forwards` sends pub/sub messages and settings to the leader during a rolling upgrade.
-//! - [`replica_wait`] implements `WAIT` and `WAITAOF`.
-//! - `lookup` executes reads against the state.
+//!   applied (`read_queue`). `read_time` hides expired keys, and `lookup` executes the read.
+//! - `forwarding` serves writes on a follower, and keeps requests alive during an election.
+//! - `authorization` keeps a request from passing a change of its user.
 
+pub(crate) mod admission;
 pub(crate) mod authorization;
-pub(crate) mod compaction;
-pub mod eviction;
-pub(crate) mod expiry;
 pub(crate) mod forwarding;
-pub(crate) mod forwards;
-pub(crate) mod lease_clock;
-pub(crate) mod lookup;
-mod memory;
-pub(crate) mod queues;
-pub(crate) mod read_index;
-pub(crate) mod read_queue;
-pub(crate) mod read_rounds;
-pub(crate) mod reads;
-pub mod replica_wait;
-mod version_upgrade;
-pub(crate) mod write_queue;
+mod lookup;
+mod read_index;
+mod read_queue;
+mod read_rounds;
+mod read_time;
+mod reads;
+pub(crate) mod replica_wait;
+mod write_queue;
 mod writes;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::LogIndex;
+
+use crate::legacy::forwards::Forwards;
+use crate::machine::Machine;
+use crate::output::{Answer, Replies};
+use crate::refusal::Refusal;
+use crate::requests::admission::Admission;
+use crate::requests::forwarding::{Forwarding, Origins};
+use crate::requests::read_index::ReadQueries;
+use crate::requests::read_queue::PendingReads;
+use crate::requests::read_rounds::Rounds;
+use crate::requests::reads::ReadCounts;
+use crate::requests::replica_wait::Waits;
+use crate::requests::write_queue::PendingWrites;
+use crate::time::Instant;
+
+/// The requests that wait for a reply, in one queue per kind.
+
+pub(crate) struct Requests {
+    pub(crate) writes: PendingWrites,
+    kept_replies: KeptReplies,
+    pub(crate) reads: PendingReads,
+    pub(crate) queries: ReadQueries,
+    rounds: Rounds,
+    origins: Origins,
+    pub(crate) waits: Waits,
+    pub(crate) forwards: Forwards,
+    pub(crate) forwarding: Forwarding,
+    /// No read or write times out before this.
+    timeouts_resume_at: Instant,
+    pub(crate) admission: Admission,
+    pub(crate) replies: Replies,
+    pub(crate) read_counts: ReadCounts,
+    /// Reads from an earlier leadership, kept only by `ReadsSurviveLeadership`.
+    #[cfg(feature = "seeded-bugs")]
+    kept_rounds: Rounds,
+}
+
+impl Requests {
+    /// Creates empty queues for a cluster whose majority is `majority`.
+    pub(crate) fn new(majority: usize, first_query_id: u64) -> Requests {
+        Requests {
+            writes: PendingWrites::new(majority),
+            kept_replies: KeptReplies::default(),
+            reads: PendingReads::default(),
+            queries: ReadQueries::new(first_query_id),
+            rounds: Rounds::default(),
+            origins: Origins::default(),
+            waits: Waits::default(),
+            forwards: Forwards::default(),
+            forwarding: Forwarding::new(first_query_id),
+            timeouts_resume_at: Instant::default(),
+            admission: Admission::default(),
+            replies: Replies::default(),
+            read_counts: ReadCounts::default(),
+            #[cfg(feature = "seeded-bugs")]
+            kept_rounds: Rounds::default(),
+        }
+    }
+
+    /// Keeps reads and writes from timing out before `until`.
+    pub(crate) fn suspend_timeouts(&mut self, until: Instant) {
+        self.timeouts_resume_at = self.timeouts_resume_at.max(until);
+    }
+
+    /// Fails the reads and writes that have exceeded their timeout, the writes with `refusal`.
+    #[inline]
+    pub(crate) fn time_out(&mut self, now: Instant, refusal: Refusal) {
+        if now < self.timeouts_resume_at {
+            return;
+        }
+        let replies = &mut self.replies;
+        self.writes.time_out(now, |to| replies.refuse(to, refusal));
+        self.reads.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
+        self.queries.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
+        self.forwarding.time_out(now, replies);
+        self.rounds.time_out(now, |to| replies.refuse(to, Refusal::ReadTimeout));
+    }
+
+    /// Returns the time of the next timeout or retry. `query_timeout` is the initial retry timeout
+    /// of a follower's query.
+    #[inline]
+    pub(crate) fn deadline(&self, is_leader: bool, query_timeout: Duration) -> Instant {
+        let unconfirmed =
+            if is_leader { self.rounds.deadline() } else { self.queries.deadline(query_timeout) };
+        let first = self.writes.deadline().min(self.reads.deadline()).min(unconfirmed);
+        let first = first.min(self.forwarding.deadline());
+        first.max(self.timeouts_resume_at).min(self.waits.deadline()).min(self.forwards.deadline())
+    }
+
+    /// Prepares for the requests of a new leadership.
+    pub(crate) fn begin_leadership(&mut self, machine: &Machine) {
+        self.admission.find_user_changes(machine);
+        self.admission.find_last_import(machine);
+        // A read still waiting for the previous leader's read index could observe this leader's
+        // writes.
+        self.queries.fail_all(|to| self.replies.refuse(to, Refusal::NoLeader));
+        inject_bug!(
+            machine,
+            ReadsSurviveLeadership,
+            self.rounds = std::mem::take(&mut self.kept_rounds)
+        );
+    }
+}
+
+/// The command replies of applied writes that still wait for a write quorum above the majority.
+#[derive(Default)]
+pub(crate) struct KeptReplies {
+    /// By entry index, each with the index at which the write took effect.
+    replies: BTreeMap<LogIndex, (LogIndex, Vec<u8>)>,
+}
+
+impl KeptReplies {
+    /// Keeps the reply of the write at `index`, and returns the answer that stands in for it.
+    pub(crate) fn keep(&mut self, index: LogIndex, version: LogIndex, reply: Vec<u8>) -> Answer {
+        self.replies.insert(index, (version, reply));
+        Answer::KeptReply { index }
+    }
+
+    /// Moves a kept reply to `values`, and returns the answer that refers to it. Returns any other
+    /// answer unchanged.
+    pub(crate) fn release(&mut self, answer: Answer, values: &mut Vec<u8>) -> Answer {
+        let Answer::KeptReply { index } = answer else { return answer };
+        let (version, mut reply) = self.replies.remove(&index).expect("the reply was kept");
+        let start = values.len();
+        values.append(&mut reply);
+        Answer::Reply { version, start, end: values.len() }
+    }
+
+    /// Drops all replies.
+    #[inline]
+    pub(crate) fn clear(&mut self) {
+        self.replies.clear();
+    }
+}

@@ -212,14 +212,14 @@ impl PendingReads {
     pub(crate) fn end_leadership(
         &mut self,
         unanswered: &mut Vec<UnansweredRead>,
-        outbox: &mut Replies,
+        replies: &mut Replies,
     ) {
         self.retain(|&PendingRead { to, ref read, condition, deadline, arrival }| {
             if to.forwards {
                 let read = OwnedRead::new(&read.borrow());
                 unanswered.push(UnansweredRead { to, read, deadline, arrival });
             } else if condition.is_some() {
-                outbox.refuse(to, Refusal::NoLeader);
+                replies.refuse(to, Refusal::NoLeader);
             }
             !to.forwards && condition.is_none()
         });

@@ -11,13 +11,12 @@ use std::ops::Range;
 
 use kvorum_protocol::{LogIndex, NodeId, Read};
 
-use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
+use crate::output::{Answer, Output, Replies, Reply, ReplyTo, Values};
 use crate::raft::Condition;
 use crate::refusal::Refusal;
 use crate::requests::forwarding::UnansweredRead;
 use crate::requests::read_queue::{OwnedRead, ReadKind, SCAN_INTERVAL};
 use crate::time::Instant;
-use crate::values::Values;
 
 /// The capacity for keys that a reused group keeps.
 const KEPT_KEY_BYTES: usize = 64 << 10;
@@ -199,18 +198,18 @@ impl Rounds {
 
     /// Ends the leadership, and returns the reads of forwarding connections that must be executed
     /// again. Fails the others.
-    pub(crate) fn end(self, applied: LogIndex, outbox: &mut Replies) -> Vec<UnansweredRead> {
+    pub(crate) fn end(self, applied: LogIndex, replies: &mut Replies) -> Vec<UnansweredRead> {
         let mut unanswered = Vec::new();
         for mut held in self.held {
-            let moved = outbox.values.append(&mut held.values);
+            let moved = replies.values.append(&mut held.values);
             for HeldReply { reply, deadline, arrival, kind, keys } in held.replies {
                 let to = reply.to;
                 if !to.forwards {
-                    outbox.refuse(to, Refusal::NoLeader);
+                    replies.refuse(to, Refusal::NoLeader);
                 } else if arrival <= applied {
                     // This leader has committed an entry that it appended after the read arrived,
                     // which confirms the read as a round would.
-                    outbox.reply(to, moved(reply.answer));
+                    replies.reply(to, moved(reply.answer));
                 } else {
                     let read = OwnedRead::from_parts(kind, &held.keys[keys]);
                     unanswered.push(UnansweredRead { to, read, deadline, arrival });

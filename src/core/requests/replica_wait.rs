@@ -102,7 +102,7 @@ impl Waits {
         &mut self,
         committed: LogIndex,
         number_at: impl Fn(LogIndex) -> Option<u64>,
-        outbox: &mut Replies,
+        replies: &mut Replies,
     ) {
         self.pending.retain_mut(|PendingWait { to, wait, write, .. }| {
             if let Some(number) = number_at(wait.index) {
@@ -110,7 +110,7 @@ impl Waits {
             }
             let is_kept = to.forwards && (write.is_some() || wait.index <= committed);
             if !is_kept {
-                outbox.refuse(*to, Refusal::LeaderChanged);
+                replies.refuse(*to, Refusal::LeaderChanged);
             }
             is_kept
         });

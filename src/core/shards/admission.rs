@@ -11,8 +11,9 @@ use kvorum_state::shards::{Route, route};
 use kvorum_state::store::VERSION_END;
 
 use super::throttle::Gate;
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::refusal::Refusal;
+use crate::shards::Shards;
 use crate::time::Now;
 
 /// Returns the envelope of a step from another group. A call that names no command needs no
@@ -29,7 +30,7 @@ pub(crate) fn envelope_of<E: Message + Default>(command: &Command<'_>) -> Option
     E::decode(words.next().filter(|_| call.len() == arity)?).ok()
 }
 
-impl Node {
+impl Shards {
     /// Returns whether a write may be appended now. If not, it must be retried.
     ///
     /// # Errors
@@ -37,18 +38,24 @@ impl Node {
     #[inline(never)]
     pub(crate) fn admit_to_slots(
         &mut self,
+        machine: &mut Machine,
         now: &Now,
         command: &Command<'_>,
     ) -> Result<bool, Refusal> {
         if let Some(envelope) = envelope_of(command) {
-            return self.admit_step(now, &envelope, &envelope_of(command).unwrap_or_default());
+            return self.admit_step(
+                machine,
+                now,
+                &envelope,
+                &envelope_of(command).unwrap_or_default(),
+            );
         }
-        self.shards.client_requests += 1;
-        let is_ready = self.is_ready();
-        let gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
+        self.client_requests += 1;
+        let is_ready = machine.is_ready();
+        let gate = self.leader.as_mut().and_then(|leader| leader.mover.gate());
         let is_etcd = matches!(command.op, Op::Call(call) if call.is_etcd());
         let (mut is_gated, mut is_held, mut has_keys, mut has_users) = (false, false, false, false);
-        let state = &mut self.state;
+        let state = &mut machine.state;
         let scratch = (state.metadata.version, state.read_args.get_mut());
         let route = route(&state.store, &Request::Write(*command), scratch, |target| {
             *(if target == Target::Users { &mut has_users } else { &mut has_keys }) = true;
@@ -60,20 +67,21 @@ impl Node {
                 other => other == Target::Flush,
             });
         });
-        if has_keys && !self.check_suspension()?
-            || (has_users || is_etcd) && !self.check_superseded()?
+        if has_keys && !self.check_suspension(machine)?
+            || (has_users || is_etcd) && !self.check_superseded(machine)?
         {
             return Ok(false);
         }
         let has_session = command.session.is_some();
-        inject_bug!(self, MovedBeforeSession, has_session = false);
+        inject_bug!(machine, MovedBeforeSession, has_session = false);
         let is_forwarded = command.session.is_some_and(SessionSequence::is_forwarded);
-        let is_source = self.state.store.record().is_some_and(|record| record.departure.is_some());
+        let is_source =
+            machine.state.store.record().is_some_and(|record| record.departure.is_some());
         match route {
             // A member's forwarded writes are one queue, which has the writes to other slots too.
             Route::Serve if is_held && is_forwarded => Err(Refusal::Busy),
             Route::Serve if is_gated => {
-                let gate = self.shards.leader.as_mut().and_then(|leader| leader.mover.gate());
+                let gate = self.leader.as_mut().and_then(|leader| leader.mover.gate());
                 Ok(!is_held && gate.is_none_or(Gate::admit))
             }
             Route::Serve => Ok(true),
@@ -91,6 +99,7 @@ impl Node {
     /// Checks that the group may take a step, and skips the log past the sender's.
     fn admit_step(
         &mut self,
+        machine: &mut Machine,
         now: &Now,
         envelope: &Envelope,
         extra: &ExtraEnvelope,
@@ -99,16 +108,16 @@ impl Node {
         let is_new_work =
             matches!(envelope.step, Some(Open(_) | Piece(_) | Plan(_) | Remove(_) | Reserve(_)))
                 || matches!(extra.step, Some(ExtraStep::Abandon(_)));
-        if is_new_work && !self.check_superseded()? {
+        if is_new_work && !self.check_superseded(machine)? {
             return Ok(false);
         }
-        let record = self.state.store.record();
+        let record = machine.state.store.record();
         let Some(record) =
             record.filter(|it| (envelope.store, envelope.to) == (it.map.store, it.map.own))
         else {
             return Ok(true);
         };
-        match self.shards.description.cluster {
+        match self.description.cluster {
             own if extra.cluster == 0 || extra.cluster == own => {}
             0 => return Ok(false),
             _ => {
@@ -117,31 +126,31 @@ impl Node {
                 ));
             }
         }
-        if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, self.config.memory_max) {
+        if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, machine.config.memory_max) {
             // The keys of an earlier attempt are deleted first, and the offer is then repeated.
-            let is_clean = record.arrival.is_none() && self.state.store.leftovers() == 0;
-            if is_clean && offer.memory_bytes.saturating_add(self.state.bytes() as u64) > max {
+            let is_clean = record.arrival.is_none() && machine.state.store.leftovers() == 0;
+            if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {
                 return Err(Refusal::Sharded(
                     "the slots do not fit into its --memory-max; raise it, or move fewer slots",
                 ));
             }
         }
-        inject_bug!(self, VersionsNotRaised, return Ok(true));
+        inject_bug!(machine, VersionsNotRaised, return Ok(true));
         if envelope.index >= VERSION_END.0 / 2 {
             return Err(Refusal::Sharded("the sender's log index is too high"));
         }
         while let missing @ 1.. =
-            (envelope.index + 1).saturating_sub(self.raft.log().next_index().0)
+            (envelope.index + 1).saturating_sub(machine.raft.log().next_index().0)
         {
-            self.seal_open(now);
-            if !self.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
-                return if self.raft.log().capacity().is_last() {
+            machine.seal_open(now);
+            if !machine.raft.log_mut().request_capacity(BATCH_HEADER_BYTES) {
+                return if machine.raft.log().capacity().is_last() {
                     Err(Refusal::DiskFull)
                 } else {
                     Ok(false)
                 };
             }
-            self.raft.skip(missing.try_into().unwrap_or(u32::MAX));
+            machine.raft.skip(missing.try_into().unwrap_or(u32::MAX));
         }
         Ok(true)
     }
@@ -151,16 +160,20 @@ impl Node {
     /// # Errors
     /// The reason for refusing it.
     #[inline(never)]
-    pub(crate) fn admit_read_to_slots(&mut self, read: &Read<'_>) -> Result<bool, Refusal> {
-        self.shards.client_requests += 1;
+    pub(crate) fn admit_read_to_slots(
+        &mut self,
+        machine: &Machine,
+        read: &Read<'_>,
+    ) -> Result<bool, Refusal> {
+        self.client_requests += 1;
         let mut has_keys = false;
-        let route = self.state.route_read(read, |target| has_keys |= target != Target::Users);
-        if has_keys && !self.check_suspension()? {
+        let route = machine.state.route_read(read, |target| has_keys |= target != Target::Users);
+        if has_keys && !self.check_suspension(machine)? {
             return Ok(false);
         }
         match route {
             Route::Awaited(_) => Ok(false),
-            Route::Moved(_) if self.leads() && !self.is_ready() => Ok(false),
+            Route::Moved(_) if machine.raft.is_leader() && !machine.is_ready() => Ok(false),
             other => Refusal::of_route(other).map_or(Ok(true), Err),
         }
     }

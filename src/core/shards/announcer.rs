@@ -7,7 +7,6 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_protocol::ClusterId;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::shards::{
     Announcement, Group, GroupMember, Map, Move, MoveState, ROOT, Record, Step, StepError, User,
@@ -15,8 +14,10 @@ use kvorum_protocol::shards::{
 };
 use kvorum_state::store::Store;
 
-use super::{Backoff, Lane, Leader, Outgoing};
-use crate::node::Node;
+use super::{Backoff, Leader, Outgoing};
+use crate::machine::Machine;
+use crate::output::Lane;
+use crate::shards::Shards;
 use crate::time::Instant;
 
 /// The facts about this group that are not in its record.
@@ -120,19 +121,20 @@ impl Announcer {
     }
 }
 
-impl Node {
+impl Shards {
     /// Returns the move that the root should order from a group. Its target must have the users
     /// before it gets any data. The root does not read the reply to its own order, so it gives one
     /// only when it takes part in no other move, or can set that aside.
     fn order_for<'r>(
         &self,
+        machine: &Machine,
         announcer: &Announcer,
         record: &'r Record,
         to: u32,
     ) -> Option<&'r Move> {
-        let users = Some(self.shards.description.users.0);
+        let users = Some(self.description.users.0);
         let is_busy = to == ROOT
-            && self.state.metadata.version < RELEASE_0_1_3
+            && !machine.state.metadata.rules().repairs_shards
             && (record.departure.is_some() || record.arrival.is_some());
         record.schedule.moves.iter().filter(|it| it.source == to).find(|it| match it.state() {
             MoveState::Running if is_busy => false,
@@ -144,14 +146,14 @@ impl Node {
     }
 
     /// Returns the groups that have not acknowledged their current announcement, with its stamp.
-    fn outdated(&self, announcer: &Announcer) -> Vec<(u32, Stamp)> {
-        let Some(record) = self.state.store.record() else { return Vec::new() };
-        let (map, description) = (&record.map, &self.shards.description);
+    fn outdated(&self, machine: &Machine, announcer: &Announcer) -> Vec<(u32, Stamp)> {
+        let Some(record) = machine.state.store.record() else { return Vec::new() };
+        let (map, description) = (&record.map, &self.description);
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         let roster = (others.clone().count(), map.removed.len());
-        let gains = (record.last_taken, self.state.store.extension().gains);
-        let is_root_upgraded = self.state.store.extension().upgraded.contains(&ROOT);
-        let version = (self.state.metadata.version, is_root_upgraded);
+        let gains = (record.last_taken, machine.state.store.extension().gains);
+        let is_root_upgraded = machine.state.store.extension().upgraded.contains(&ROOT);
+        let version = (machine.state.metadata.version, is_root_upgraded);
         let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
             let is_from_root = map.own == ROOT && to != ROOT;
             let stamp = Stamp {
@@ -159,8 +161,10 @@ impl Node {
                 gains: if to == map.own { (0, 0) } else { gains },
                 cluster_version: if to == ROOT || is_from_root { version } else { (0, false) },
                 verdict: if to == ROOT { record.verdict.number } else { 0 },
-                order: self.order_for(announcer, record, to).map(|it| (it.number, it.state())),
-                users: is_from_root.then(|| self.state.store.print_of(USERS)),
+                order: self
+                    .order_for(machine, announcer, record, to)
+                    .map(|it| (it.number, it.state())),
+                users: is_from_root.then(|| machine.state.store.print_of(USERS)),
                 roster: is_from_root.then_some(roster),
             };
             (to, stamp)
@@ -169,13 +173,19 @@ impl Node {
     }
 
     /// Returns the groups that have not acknowledged their current announcement.
-    pub(super) fn uninformed(&self, announcer: &Announcer) -> Vec<u32> {
-        self.outdated(announcer).into_iter().map(|(group, _)| group).collect()
+    pub(super) fn uninformed(&self, machine: &Machine, announcer: &Announcer) -> Vec<u32> {
+        self.outdated(machine, announcer).into_iter().map(|(group, _)| group).collect()
     }
 
-    fn announcement(&self, announcer: &Announcer, to: u32, stamp: &Stamp) -> Outgoing {
-        let record = self.state.store.record().expect("the store is sharded");
-        let (whole, description) = (&record.map, &self.shards.description);
+    fn announcement(
+        &self,
+        machine: &Machine,
+        announcer: &Announcer,
+        to: u32,
+        stamp: &Stamp,
+    ) -> Outgoing {
+        let record = machine.state.store.record().expect("the store is sharded");
+        let (whole, description) = (&record.map, &self.description);
         let known = announcer.acknowledged(to);
         let mut map = Map { store: whole.store, own: whole.own, ..Map::default() };
         if stamp.roster != known.roster {
@@ -186,17 +196,17 @@ impl Node {
         let group = Group {
             number: whole.own,
             cluster: description.cluster,
-            term: self.raft.term().0,
+            term: machine.raft.term().0,
             revision: description.revision,
-            leader: self.config.id.0.into(),
+            leader: machine.config.id.0.into(),
             members: description.members.clone(),
         };
         map.merge(&Map { groups: vec![group], ..Map::default() });
-        let users = || Users { version: self.applied().0, users: description.users.1.clone() };
+        let users = || Users { version: machine.applied().0, users: description.users.1.clone() };
         let mut step = Outgoing::from(Step::Announce(Announcement {
             map,
             verdict: (to == ROOT).then(|| record.verdict.clone()),
-            order: self.order_for(announcer, record, to).cloned(),
+            order: self.order_for(machine, announcer, record, to).cloned(),
             users: (stamp.users != known.users).then(users),
         }));
         step.extra.cluster_version = stamp.cluster_version.0.into();
@@ -207,32 +217,32 @@ impl Node {
     }
 
     /// Sends the announcements that are due, and ends the root's hold when its time is over.
-    pub(super) fn announce(&mut self, leader: &mut Leader) {
-        let Some(record) = self.state.store.record() else { return };
+    pub(super) fn announce(&mut self, machine: &mut Machine, leader: &mut Leader) {
+        let Some(record) = machine.state.store.record() else { return };
         let (store, own, schedule) = (record.map.store, record.map.own, &record.schedule);
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {
-            match schedule.held_until_ms.saturating_sub(self.state.read_time.0) {
-                0 => _ = self.append_step(leader, Step::Hold(0)),
-                left_ms => leader.wake(self.raft.now().after(Duration::from_millis(left_ms))),
+            match schedule.held_until_ms.saturating_sub(machine.state.read_time.0) {
+                0 => _ = leader.append_step(machine, Step::Hold(0)),
+                left_ms => leader.wake(machine.raft.now().after(Duration::from_millis(left_ms))),
             }
         }
-        if self.shards.description.revision == 0 {
+        if self.description.revision == 0 {
             return;
         }
         if std::mem::replace(&mut leader.announcer.store, store) != store {
             leader.announcer.recipients.clear();
         }
-        for (to, stamp) in self.outdated(&leader.announcer) {
+        for (to, stamp) in self.outdated(machine, &leader.announcer) {
             let retry_at = leader.announcer.recipients.entry(to).or_default().backoff.until;
-            if retry_at > self.raft.now() {
+            if retry_at > machine.raft.now() {
                 leader.wake(retry_at);
             } else if self.is_lane_free(to, Lane::Announce) {
-                let step = self.announcement(&leader.announcer, to, &stamp);
+                let step = self.announcement(machine, &leader.announcer, to, &stamp);
                 if to != own {
-                    self.send_step(to, Lane::Announce, step, &[]);
+                    self.send_step(machine, to, Lane::Announce, step, &[]);
                     leader.announcer.recipients.entry(to).or_default().note_sent(stamp);
-                } else if self.append_step(leader, step) {
+                } else if leader.append_step(machine, step) {
                     // The entry is committed unless this leadership ends.
                     leader.announcer.recipients.entry(to).or_default().acknowledged = stamp;
                 }

@@ -21,7 +21,6 @@ mod mover;
 mod purger;
 mod reconcile;
 mod relay;
-mod status;
 mod suspension;
 mod throttle;
 mod upkeep;
@@ -30,12 +29,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Departure, Envelope, GroupMember, Phase, Record, Step, StepError};
+use kvorum_protocol::limits::LEASES;
+use kvorum_protocol::shards::{
+    Departure, Envelope, GroupMember, Phase, Record, Status, Step, StepError, Totals,
+};
 use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
 use kvorum_state::shards::extension::ExtraEnvelope;
+use kvorum_state::shards::holds_data;
 use kvorum_state::shards::published::Published;
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::shards::announcer::{Announcer, Description};
 use crate::shards::mover::Mover;
 use crate::shards::purger::Purger;
@@ -44,6 +47,7 @@ use crate::shards::suspension::Findings;
 use crate::shards::upkeep::Upkeep;
 use crate::time::{Instant, Now};
 
+pub use crate::output::{Lane, StepRequest};
 pub(crate) use admission::envelope_of;
 pub use kvorum_state::shards::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
@@ -60,32 +64,6 @@ const RETRY_MAX: Duration = Duration::from_millis(200);
 
 /// The longest pause that background work makes for the sake of clients.
 const YIELD_MAX: Duration = Duration::from_millis(20);
-
-/// A step for another group. Its outcome must be passed to [`Node::step_replied`].
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StepRequest {
-    /// Identifies the request.
-    pub id: u64,
-    /// The number of the group, whose addresses are in the map.
-    pub group: u32,
-    /// The lane. Each lane of each group has at most one request in flight.
-    pub lane: Lane,
-    /// The encoded [`Call`], which is a write.
-    pub call: Vec<u8>,
-}
-
-/// A sequence of steps to one group that does not wait for the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub enum Lane {
-    /// Announcements.
-    Announce,
-    /// The steps of a move.
-    Move,
-    /// Pub/sub messages. Unlike other steps, these must not be applied twice.
-    Publish,
-    /// The outcomes of earlier moves, the secret and probes.
-    Upkeep,
-}
 
 /// A step of either kind, with the other fields of its envelope.
 #[derive(Default)]
@@ -165,157 +143,223 @@ impl Leader {
     fn wake(&mut self, at: Instant) {
         self.wake_at = self.wake_at.min(at);
     }
+
+    /// Appends a step to this group's log. Returns false if it has to wait; the leader is then
+    /// woken again.
+    fn append_step(&mut self, machine: &mut Machine, step: impl Into<Outgoing>) -> bool {
+        if self.own_entry.is_some() {
+            return false;
+        }
+        let own = machine.state.store.record().map_or(0, |record| record.map.own);
+        let call = encode_step(machine, own, step, &[]);
+        if !machine.raft.is_transferring() {
+            self.own_entry = machine.push_own(&Command::new(Op::Call(Call::trusted(&call))));
+        }
+        if self.own_entry.is_none() {
+            self.wake(machine.raft.now().after(RETRY_MAX / 10));
+        }
+        self.own_entry.is_some()
+    }
 }
 
-impl Node {
-    /// Reports the group's cluster id and members. A leader announces nothing before this call.
-    pub fn describe_group(&mut self, cluster: ClusterId, members: Vec<GroupMember>) {
-        self.shards.description.set_members(cluster, members);
+impl Shards {
+    /// Reports the group's cluster id and members.
+    pub(crate) fn describe_group(&mut self, cluster: ClusterId, members: Vec<GroupMember>) {
+        self.description.set_members(cluster, members);
     }
 
     /// Reports the outcome of a [`StepRequest`].
-    pub fn step_replied(&mut self, now: &Now, id: u64, outcome: Result<(), StepError>) {
-        self.raft.set_now(now);
-        let found = self.shards.in_flight.extract_if(.., |_, (own, _)| *own == id).next();
-        let Some(mut leader) = self.shards.leader.take() else { return };
-        leader.wake(self.raft.now());
+    pub(crate) fn step_replied(
+        &mut self,
+        machine: &mut Machine,
+        now: &Now,
+        id: u64,
+        outcome: Result<(), StepError>,
+    ) {
+        machine.raft.set_now(now);
+        let found = self.in_flight.extract_if(.., |_, (own, _)| *own == id).next();
+        let Some(mut leader) = self.leader.take() else { return };
+        leader.wake(machine.raft.now());
         match found {
             Some(((group, Lane::Announce), (_, true))) => {
-                leader.announcer.on_reply(self.raft.now(), group, &outcome);
+                leader.announcer.on_reply(machine.raft.now(), group, &outcome);
             }
             Some(((group, Lane::Upkeep), (_, true))) => {
-                leader.upkeep.on_reply(self.raft.now(), group, &outcome);
+                leader.upkeep.on_reply(machine.raft.now(), group, &outcome);
             }
-            Some(((_, Lane::Move), (_, true))) => self.on_move_reply(&mut leader.mover, outcome),
+            Some(((_, Lane::Move), (_, true))) => {
+                self.on_move_reply(machine, &mut leader.mover, outcome)
+            }
             _ => {}
         }
-        self.shards.leader = Some(leader);
+        self.leader = Some(leader);
     }
 
     /// Discards the state of an earlier leadership.
-    pub(crate) fn end_shard_leadership(&mut self) {
-        if let Some(mut leader) = self.shards.leader.take() {
-            leader.mover.end_attempt(&mut self.state);
-            self.shards.in_flight.values_mut().for_each(|(_, is_current)| *is_current = false);
+    fn end_leadership(&mut self, machine: &mut Machine) {
+        if let Some(mut leader) = self.leader.take() {
+            leader.mover.end_attempt(&mut machine.state);
+            self.in_flight.values_mut().for_each(|(_, is_current)| *is_current = false);
         }
-        self.state.store.published = Published::default();
+        machine.state.store.published = Published::default();
     }
 
     /// Starts a leadership whose first entry has this index.
-    pub(crate) fn begin_shard_leadership(&mut self, first: LogIndex) {
-        self.end_shard_leadership();
-        self.shards.leader = Some(Box::default());
-        self.state.store.published = Published::after(first);
+    pub(crate) fn begin_leadership(&mut self, machine: &mut Machine, first: LogIndex) {
+        self.end_leadership(machine);
+        self.leader = Some(Box::default());
+        machine.state.store.published = Published::after(first);
     }
 
     /// Returns when the leader must next tick for sharding.
     #[inline]
-    pub(crate) fn shards_deadline(&self) -> Instant {
-        let leader = self.shards.leader.as_ref().filter(|_| self.state.store.is_sharded());
-        leader.map_or(Instant::NEVER, |leader| self.deadline_of(leader))
+    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
+        let leader = self.leader.as_ref().filter(|_| machine.state.store.is_sharded());
+        leader.map_or(Instant::NEVER, |leader| self.deadline_of(machine, leader))
     }
 
-    fn deadline_of(&self, leader: &Leader) -> Instant {
-        if !self.may_work() {
+    fn deadline_of(&self, machine: &Machine, leader: &Leader) -> Instant {
+        if !self.may_work(machine) {
             return Instant::NEVER;
         }
-        let has_news = leader.seen != self.shard_versions()
-            || leader.own_entry.is_some_and(|index| index <= self.applied())
-            || self.shards.description.has_other_users(&self.state.store)
-            || !self.state.store.published.is_empty();
-        if has_news { self.raft.now() } else { leader.wake_at }
+        let has_news = leader.seen != self.shard_versions(machine)
+            || leader.own_entry.is_some_and(|index| index <= machine.applied())
+            || self.description.has_other_users(&machine.state.store)
+            || !machine.state.store.published.is_empty();
+        if has_news { machine.raft.now() } else { leader.wake_at }
     }
 
     /// Whether the leader may act on its state. An outdated one would spread old users and keys.
-    fn may_work(&self) -> bool {
-        self.is_ready() && !self.is_midway() && !self.is_asking() && !self.is_superseded()
+    fn may_work(&self, machine: &Machine) -> bool {
+        machine.is_ready()
+            && !machine.is_midway()
+            && !self.is_asking()
+            && !self.is_superseded(machine)
     }
 
-    fn shard_versions(&self) -> (LogIndex, u64) {
-        (self.state.store.record_version(), self.shards.description.revision)
+    fn shard_versions(&self, machine: &Machine) -> (LogIndex, u64) {
+        (machine.state.store.record_version(), self.description.revision)
     }
 
     /// Takes the steps that are due.
     #[inline]
-    pub(crate) fn tick_shards(&mut self) {
-        if self.shards.leader.is_some() && !self.raft.is_leader() {
-            self.end_shard_leadership();
+    pub(crate) fn tick(&mut self, machine: &mut Machine) {
+        if self.leader.is_some() && !machine.raft.is_leader() {
+            self.end_leadership(machine);
         }
-        if self.state.store.is_sharded() {
-            self.take_due_steps();
+        if machine.state.store.is_sharded() {
+            self.take_due_steps(machine);
         }
     }
 
     #[inline(never)]
-    fn take_due_steps(&mut self) {
-        self.update_suspension();
-        let is_due = self.shards_deadline() <= self.raft.now();
-        let has_new_users = self.shards.description.follow_users(&self.state.store);
-        let may_work = self.may_work() && (is_due || has_new_users);
-        let Some(mut leader) = self.shards.leader.take_if(|_| may_work) else { return };
-        (leader.seen, leader.wake_at) = (self.shard_versions(), Instant::NEVER);
-        leader.own_entry.take_if(|index| *index <= self.applied());
+    fn take_due_steps(&mut self, machine: &mut Machine) {
+        self.update_suspension(machine);
+        let is_due = self.deadline(machine) <= machine.raft.now();
+        let has_new_users = self.description.follow_users(&machine.state.store);
+        let may_work = self.may_work(machine) && (is_due || has_new_users);
+        let Some(mut leader) = self.leader.take_if(|_| may_work) else { return };
+        (leader.seen, leader.wake_at) = (self.shard_versions(machine), Instant::NEVER);
+        leader.own_entry.take_if(|index| *index <= machine.applied());
         // In the order of their urgency, because only one appends to the own log at a time.
-        self.drive_move(&mut leader);
-        self.announce(&mut leader);
-        self.keep_up(&mut leader);
-        self.purge(&mut leader);
-        self.relay(&mut leader.relay);
-        self.shards.leader = Some(leader);
-    }
-
-    /// Returns the call of a step for a group. Only a piece has `items`.
-    fn encode_step(&self, to: u32, step: impl Into<Outgoing>, items: &[u8]) -> Vec<u8> {
-        let Outgoing { mut envelope, mut extra } = step.into();
-        if let Some(Record { map, .. }) = self.state.store.record() {
-            (envelope.store, envelope.to) = (map.store, to);
-            extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
-        }
-        envelope.encode_extended_call(&extra, items)
+        self.drive_move(machine, &mut leader);
+        self.announce(machine, &mut leader);
+        self.keep_up(machine, &mut leader);
+        self.purge(machine, &mut leader);
+        self.relay(machine, &mut leader.relay);
+        self.leader = Some(leader);
     }
 
     fn is_lane_free(&self, group: u32, lane: Lane) -> bool {
-        !self.shards.in_flight.contains_key(&(group, lane))
+        !self.in_flight.contains_key(&(group, lane))
     }
 
     /// Sends a step on a free lane. Only a piece has `items`.
-    fn send_step(&mut self, group: u32, lane: Lane, step: impl Into<Outgoing>, items: &[u8]) {
-        let call = self.encode_step(group, step, items);
-        let shards = &mut self.shards;
+    fn send_step(
+        &mut self,
+        machine: &Machine,
+        group: u32,
+        lane: Lane,
+        step: impl Into<Outgoing>,
+        items: &[u8],
+    ) {
+        let call = encode_step(machine, group, step, items);
+        let shards = self;
         shards.last_id += 1;
         let id = shards.last_id;
         assert!(shards.in_flight.insert((group, lane), (id, true)).is_none(), "the lane is free");
         shards.requests.push(StepRequest { id, group, lane, call });
     }
 
-    /// Appends a step to this group's log. Returns false if it has to wait; the leader is then
-    /// woken again.
-    fn append_step(&mut self, leader: &mut Leader, step: impl Into<Outgoing>) -> bool {
-        if leader.own_entry.is_some() {
-            return false;
-        }
-        let own = self.state.store.record().map_or(0, |record| record.map.own);
-        let call = self.encode_step(own, step, &[]);
-        if !self.raft.is_transferring() {
-            leader.own_entry = self.push_own(&Command::new(Op::Call(Call::trusted(&call))));
-        }
-        if leader.own_entry.is_none() {
-            leader.wake(self.raft.now().after(RETRY_MAX / 10));
-        }
-        leader.own_entry.is_some()
-    }
-
     /// Returns when background work may go on after a step that `began` with this count of client
     /// requests. While clients are active, it pauses for as long as the step has taken.
-    fn yield_until(&self, began: (Instant, u64)) -> Instant {
-        match self.shards.client_requests == began.1 {
-            true => self.raft.now(),
-            false => self.raft.now().after(self.raft.now().since(began.0).min(YIELD_MAX)),
+    fn yield_until(&self, machine: &Machine, began: (Instant, u64)) -> Instant {
+        match self.client_requests == began.1 {
+            true => machine.raft.now(),
+            false => machine.raft.now().after(machine.raft.now().since(began.0).min(YIELD_MAX)),
         }
     }
 
-    /// Returns the argument for a later [`yield_until`](Node::yield_until).
-    fn begin_work(&self) -> (Instant, u64) {
-        (self.raft.now(), self.shards.client_requests)
+    /// Returns the argument for a later `yield_until`.
+    fn begin_work(&self, machine: &Machine) -> (Instant, u64) {
+        (machine.raft.now(), self.client_requests)
     }
+
+    /// Returns the additions to [`shard_status`](crate::Node::shard_status).
+    pub(crate) fn shard_status_extension(&self, machine: &Machine) -> StatusExtension {
+        let (record, extension) = (machine.state.store.record(), machine.state.store.extension());
+        let leader = self.leader.as_ref().filter(|_| machine.raft.is_leader());
+        StatusExtension {
+            copies: record.map(|record| extension.all_copies(record)).unwrap_or_default(),
+            suspension: self.suspension(machine).map(str::to_owned),
+            index: machine.applied().0,
+            secret_version: extension.secret_version,
+            is_rotating: extension.is_rotating(),
+            lacking_secret: leader.map(|it| it.upkeep.lacking_secret(machine)).unwrap_or_default(),
+            join_token: None,
+            users_version: record.map_or(0, |record| record.users_version),
+        }
+    }
+
+    /// Returns the node's report, without the fields that the server fills in.
+    pub(crate) fn shard_status(&self, machine: &Machine) -> Status {
+        let store = &machine.state.store;
+        let (record, leader) =
+            (store.record(), self.leader.as_ref().filter(|_| machine.raft.is_leader()));
+        let departure = record.and_then(|record| record.departure.clone());
+        let totals = match record.filter(|_| !store.is_counting()) {
+            Some(record) => store.totals(record.map.slots_of(record.map.own).iter()),
+            None => Totals {
+                keys: store.keys() as u64,
+                bytes: store.key_bytes(),
+                leases: if store.counts_leases() { store.count(LEASES).1 as u64 } else { 0 },
+            },
+        };
+        let mover = leader.filter(|_| departure.is_some()).map(|leader| &leader.mover);
+        Status {
+            map: record.map(|record| record.map.clone()),
+            schedule: record.map(|record| record.schedule.clone()).unwrap_or_default(),
+            departure,
+            progress: mover.map(|mover| mover.progress(&machine.state)),
+            time_ms: store.time().max(machine.state.read_time).0,
+            totals,
+            memory_bytes: machine.state.bytes() as u64,
+            memory_max: machine.config.memory_max,
+            uninformed: leader
+                .map(|leader| self.uninformed(machine, &leader.announcer))
+                .unwrap_or_default(),
+            holds_data: holds_data(store),
+            ..Status::default()
+        }
+    }
+}
+
+/// Returns the call of a step for a group. Only a piece has `items`.
+fn encode_step(machine: &Machine, to: u32, step: impl Into<Outgoing>, items: &[u8]) -> Vec<u8> {
+    let Outgoing { mut envelope, mut extra } = step.into();
+    if let Some(Record { map, .. }) = machine.state.store.record() {
+        (envelope.store, envelope.to) = (map.store, to);
+        extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
+    }
+    envelope.encode_extended_call(&extra, items)
 }

@@ -17,8 +17,10 @@ use kvorum_state::shards::extension::ExtraStep;
 
 use super::copier::{Copier, Pinned};
 use super::throttle::Gate;
-use super::{Backoff, Lane, Leader, Outgoing, RETRY_MAX, outcome_of};
-use crate::node::Node;
+use super::{Backoff, Leader, Outgoing, RETRY_MAX, outcome_of};
+use crate::machine::Machine;
+use crate::output::Lane;
+use crate::shards::Shards;
 use crate::time::Instant;
 
 /// Writers wait at most this long for a fence, or for a piece while they are throttled.
@@ -75,7 +77,7 @@ struct Pending {
     items: Vec<u8>,
     /// The index of the fence, if the step has the totals.
     fence: Option<u64>,
-    /// Set while it is in flight: see [`Node::begin_work`].
+    /// Set while it is in flight: see `begin_work`.
     began: Option<(Instant, u64)>,
 }
 
@@ -124,48 +126,16 @@ impl Mover {
             "a lease without a slot uses a key in slot {slot}; revoke the lease, or let it expire"
         ));
     }
-}
-
-impl Node {
-    /// Takes the next step of the move, if one is due.
-    pub(super) fn drive_move(&mut self, leader: &mut Leader) {
-        let departure = self.state.store.record().and_then(|record| record.departure.clone());
-        let number = departure.as_ref().map_or(0, |it| it.order.number);
-        if number != leader.mover.number {
-            leader.mover.end_attempt(&mut self.state);
-            leader.mover = Mover { number, ..Mover::default() };
-        }
-        let Some(departure) = departure else { return };
-        let map = self.state.store.record().map(|record| &record.map);
-        if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
-            // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
-            (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
-        }
-        let step = match departure.phase() {
-            // The entry may be a step of this move, which the state does not show yet.
-            _ if leader.own_entry.is_some() => None,
-            Phase::Copying | Phase::Fenced => self.copy(leader, &departure).map(Outgoing::from),
-            Phase::Given | Phase::Aborted => {
-                self.conclude(&mut leader.mover, outcome_of(&departure))
-            }
-        };
-        if let Some(step) = step {
-            let is_fence = matches!(step.envelope.step, Some(Step::Fence(_)));
-            let is_closed = self.append_step(leader, step) && is_fence;
-            leader.mover.gate().into_iter().for_each(|gate| gate.is_closed = is_closed);
-        }
-        self.send_pending(leader, departure.order.target);
-    }
 
     /// Reports the outcome to the target. Returns `Finish` once it is confirmed, and the leftovers
     /// are deleted.
-    fn conclude(&mut self, mover: &mut Mover, outcome: Step) -> Option<Outgoing> {
-        mover.end_attempt(&mut self.state);
-        if !mover.is_confirmed && mover.pending.is_none() {
-            (mover.pending, mover.backoff) = (Some(Pending::new(outcome)), Backoff::default());
+    fn conclude(&mut self, machine: &mut Machine, outcome: Step) -> Option<Outgoing> {
+        self.end_attempt(&mut machine.state);
+        if !self.is_confirmed && self.pending.is_none() {
+            (self.pending, self.backoff) = (Some(Pending::new(outcome)), Backoff::default());
         }
-        let (store, number) = (&self.state.store, mover.number);
-        if !mover.is_confirmed {
+        let (store, number) = (&machine.state.store, self.number);
+        if !self.is_confirmed {
             None
         } else if store.extension().copies.iter().any(|copy| copy.number == number) {
             Some(ExtraStep::Confirm(number).into())
@@ -174,70 +144,17 @@ impl Node {
         }
     }
 
-    /// Advances an uncommitted move. Returns the step for the own log, if one is due.
-    fn copy(&mut self, leader: &mut Leader, departure: &Departure) -> Option<Step> {
-        let (number, mover) = (departure.order.number, &mut leader.mover);
-        let fence = (departure.phase() == Phase::Fenced).then_some(departure.index);
-        if fence != mover.fence.map(|(index, _)| index) {
-            mover.fence = fence.map(|index| (index, self.raft.now().after(PAUSE_MAX)));
-        }
-        mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
-        if mover.attempt.is_some() && self.state.store.tracker().is_none() {
-            mover.restart(&mut self.state, "the source was flushed, or too many keys have changed");
-        }
-        if mover.failure.is_some() {
-            return Some(Step::Abort(Verdict { number, failure: mover.failure.clone() }));
-        }
-        if let Some((index, lifted_at)) = mover.fence {
-            let ready_for = mover.attempt.as_ref().map(|attempt| attempt.ready_for);
-            if ready_for == Some(fence) {
-                inject_bug!(self, TakeWithoutGive, {
-                    let take = Pending::new(Step::Take(departure.handover()));
-                    mover.pending.get_or_insert(take);
-                });
-                return Some(Step::Give(index));
-            }
-            // The other slots must not wait while a large key is sent again.
-            let attempt = mover.attempt.as_mut();
-            let is_heavy = attempt.is_some_and(|it| it.gate.hold(&it.copier.heavy_slots));
-            if ready_for.is_none() || is_heavy || lifted_at <= self.raft.now() {
-                return Some(Step::Lift(number));
-            }
-            leader.wake(lifted_at);
-        }
-        let mover = &mut leader.mover;
-        if mover.pending.is_some() {
-            return None;
-        }
-        let next_at = match mover.attempt {
-            _ if mover.backoff.until > self.raft.now() && fence.is_none() => mover.backoff.until,
-            None => self.open_attempt(mover, &departure.order),
-            Some(_) => {
-                if fence.is_none() && self.end_round(mover) {
-                    return Some(Step::Fence(number));
-                }
-                let encoded = self.encode_piece(mover, &departure.order, fence);
-                encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
-                self.raft.now()
-            }
-        };
-        if leader.mover.pending.is_none() {
-            leader.wake(next_at);
-        }
-        None
-    }
-
     /// Starts an attempt if the table allows it. Otherwise returns when to try again.
-    fn open_attempt(&mut self, mover: &mut Mover, order: &Move) -> Instant {
-        let store = &mut self.state.store;
+    fn open_attempt(&mut self, machine: &mut Machine, order: &Move) -> Instant {
+        let store = &mut machine.state.store;
         if !store.is_settled() || store.is_counting() {
-            return self.raft.now().after(RETRY_MAX);
+            return machine.raft.now().after(RETRY_MAX);
         }
         store.begin_tracking(order.slots.clone());
-        mover.attempts += 1;
-        let (number, term) = (order.number, self.raft.term().0);
-        let id = shards::Attempt { number, term, count: mover.attempts };
-        mover.attempt = Some(Attempt {
+        self.attempts += 1;
+        let (number, term) = (order.number, machine.raft.term().0);
+        let id = shards::Attempt { number, term, count: self.attempts };
+        self.attempt = Some(Attempt {
             id,
             copier: Copier::default(),
             gate: Gate::new(order.slots.clone()),
@@ -248,20 +165,20 @@ impl Node {
             last_round_pieces: u64::MAX,
             ready_for: None,
         });
-        mover.pending = Some(Pending::new(Step::Open(Offer {
+        self.pending = Some(Pending::new(Step::Open(Offer {
             attempt: id,
             source: order.source,
             slots: order.slots.clone(),
             memory_bytes: store.totals(order.slots.iter()).bytes,
-            cluster_version: self.state.metadata.version.into(),
+            cluster_version: machine.state.metadata.version.into(),
         })));
-        self.raft.now()
+        machine.raft.now()
     }
 
     /// Starts the next round if one has ended. Returns true if the fence is due instead.
-    fn end_round(&mut self, mover: &mut Mover) -> bool {
-        let attempt = mover.attempt.as_mut().expect("an attempt runs");
-        if !attempt.copier.has_ended_round(&self.state) || !attempt.items.is_empty() {
+    fn end_round(&mut self, machine: &mut Machine) -> bool {
+        let attempt = self.attempt.as_mut().expect("an attempt runs");
+        if !attempt.copier.has_ended_round(&machine.state) || !attempt.items.is_empty() {
             return false;
         }
         let start = (attempt.pieces, attempt.copier.keys);
@@ -274,19 +191,19 @@ impl Node {
             attempt.gate.tighten(keys, pieces);
         }
         (attempt.round_start, attempt.last_round_pieces) = (start, pieces);
-        attempt.copier.begin_round(&mut self.state);
+        attempt.copier.begin_round(&mut machine.state);
         false
     }
 
     /// Adds items to the next piece, and makes it the pending step once it is complete.
     fn encode_piece(
         &mut self,
-        mover: &mut Mover,
+        machine: &mut Machine,
         order: &Move,
         fence: Option<u64>,
     ) -> Result<(), Pinned> {
-        let Attempt { id, copier, items, pieces, .. } = mover.attempt.as_mut().expect("it runs");
-        let (state, piece_bytes) = (&mut self.state, self.config.piece_bytes);
+        let Attempt { id, copier, items, pieces, .. } = self.attempt.as_mut().expect("it runs");
+        let (state, piece_bytes) = (&mut machine.state, machine.config.piece_bytes);
         if fence.is_some() && copier.has_ended_round(state) {
             copier.begin_round(state);
         }
@@ -303,63 +220,97 @@ impl Node {
         if fence.is_some() || items.len() >= piece_bytes || has_ended && !items.is_empty() {
             let totals = fence.map(|_| state.store.totals(order.slots.iter()));
             let step = Step::Piece(Piece { attempt: *id, sequence: *pieces, totals });
-            mover.pending =
-                Some(Pending { step, items: std::mem::take(items), fence, began: None });
+            self.pending = Some(Pending { step, items: std::mem::take(items), fence, began: None });
         }
         Ok(())
     }
+}
+
+impl Shards {
+    /// Takes the next step of the move, if one is due.
+    pub(super) fn drive_move(&mut self, machine: &mut Machine, leader: &mut Leader) {
+        let departure = machine.state.store.record().and_then(|record| record.departure.clone());
+        let number = departure.as_ref().map_or(0, |it| it.order.number);
+        if number != leader.mover.number {
+            leader.mover.end_attempt(&mut machine.state);
+            leader.mover = Mover { number, ..Mover::default() };
+        }
+        let Some(departure) = departure else { return };
+        let map = machine.state.store.record().map(|record| &record.map);
+        if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
+            // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
+            (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
+        }
+        let step = match departure.phase() {
+            // The entry may be a step of this move, which the state does not show yet.
+            _ if leader.own_entry.is_some() => None,
+            Phase::Copying | Phase::Fenced => copy(machine, leader, &departure).map(Outgoing::from),
+            Phase::Given | Phase::Aborted => leader.mover.conclude(machine, outcome_of(&departure)),
+        };
+        if let Some(step) = step {
+            let is_fence = matches!(step.envelope.step, Some(Step::Fence(_)));
+            let is_closed = leader.append_step(machine, step) && is_fence;
+            leader.mover.gate().into_iter().for_each(|gate| gate.is_closed = is_closed);
+        }
+        self.send_pending(machine, leader, departure.order.target);
+    }
 
     /// Sends the pending step, unless it is in flight or has to wait.
-    fn send_pending(&mut self, leader: &mut Leader, target: u32) {
+    fn send_pending(&mut self, machine: &Machine, leader: &mut Leader, target: u32) {
         let mover = &mut leader.mover;
         let Some(pending) = &mut mover.pending else { return };
         if let Some((sent_at, _)) = pending.began {
             let stalled_at = sent_at.after(PAUSE_MAX);
             match mover.gate().filter(|gate| gate.is_throttling()) {
-                Some(gate) if stalled_at <= self.raft.now() => gate.open(),
+                Some(gate) if stalled_at <= machine.raft.now() => gate.open(),
                 Some(_) => leader.wake(stalled_at),
                 None => {}
             }
-        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > self.raft.now() {
+        } else if !mover.backoff.delay.is_zero() && mover.backoff.until > machine.raft.now() {
             let retry_at = mover.backoff.until;
             leader.wake(retry_at);
         } else if self.is_lane_free(target, Lane::Move) {
-            pending.began = Some(self.begin_work());
-            let (index, time_ms) = (self.applied().0, self.state.read_time.0);
+            pending.began = Some(self.begin_work(machine));
+            let (index, time_ms) = (machine.applied().0, machine.state.read_time.0);
             let step = Some(pending.step.clone());
             let envelope = Envelope { index, time_ms, step, ..Envelope::default() };
             let outgoing = Outgoing { envelope, ..Outgoing::default() };
-            self.send_step(target, Lane::Move, outgoing, &pending.items);
+            self.send_step(machine, target, Lane::Move, outgoing, &pending.items);
             if mover.gate().is_some_and(|gate| gate.is_throttling()) {
-                leader.wake(self.raft.now().after(PAUSE_MAX));
+                leader.wake(machine.raft.now().after(PAUSE_MAX));
             }
         }
     }
 
     /// Takes the target's reply to the last step sent.
-    pub(super) fn on_move_reply(&mut self, mover: &mut Mover, outcome: Result<(), StepError>) {
+    pub(super) fn on_move_reply(
+        &self,
+        machine: &mut Machine,
+        mover: &mut Mover,
+        outcome: Result<(), StepError>,
+    ) {
         // The step may have been replaced by one that waits for the lane.
         let Some(began) = mover.pending.as_mut().and_then(|it| it.began.take()) else { return };
-        let Err(error) = outcome else { return self.on_acknowledged(mover, began) };
-        mover.backoff.fail(self.raft.now());
+        let Err(error) = outcome else { return self.on_acknowledged(machine, mover, began) };
+        mover.backoff.fail(machine.raft.now());
         mover.gate().into_iter().for_each(Gate::open);
-        let departure = self.state.store.record().and_then(|record| record.departure.as_ref());
+        let departure = machine.state.store.record().and_then(|record| record.departure.as_ref());
         let target = departure.map_or(0, |departure| departure.order.target);
         let cause = format!("group {target}: {}", error.cause());
         match error {
             // The outcome of a move is final, so the target gets it until it acknowledges it.
             _ if mover.attempt.is_none() => {}
             StepError::Retry(_) => {}
-            StepError::Restart(_) => mover.restart(&mut self.state, &cause),
+            StepError::Restart(_) => mover.restart(&mut machine.state, &cause),
             StepError::Refused(_) => {
-                mover.end_attempt(&mut self.state);
+                mover.end_attempt(&mut machine.state);
                 mover.failure = Some(cause.clone());
             }
         }
         mover.waits_for = Some(cause);
     }
 
-    fn on_acknowledged(&mut self, mover: &mut Mover, began: (Instant, u64)) {
+    fn on_acknowledged(&self, machine: &mut Machine, mover: &mut Mover, began: (Instant, u64)) {
         let pending = mover.pending.take().expect("a step was in flight");
         (mover.backoff, mover.waits_for) = (Backoff::default(), None);
         let Some(attempt) = &mut mover.attempt else {
@@ -371,10 +322,63 @@ impl Node {
         attempt.ready_for = pending.fence;
         if attempt.gate.is_throttling() {
             attempt.gate.refill();
-            self.state.store.advance_slots_generation();
+            machine.state.store.advance_slots_generation();
         } else if attempt.last_round_pieces == u64::MAX {
             // Later rounds do not yield, because they race with the writers.
-            mover.backoff.until = self.yield_until(began);
+            mover.backoff.until = self.yield_until(machine, began);
         }
     }
+}
+
+/// Advances an uncommitted move. Returns the step for the own log, if one is due.
+fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Option<Step> {
+    let (number, mover) = (departure.order.number, &mut leader.mover);
+    let fence = (departure.phase() == Phase::Fenced).then_some(departure.index);
+    if fence != mover.fence.map(|(index, _)| index) {
+        mover.fence = fence.map(|index| (index, machine.raft.now().after(PAUSE_MAX)));
+    }
+    mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
+    if mover.attempt.is_some() && machine.state.store.tracker().is_none() {
+        mover.restart(&mut machine.state, "the source was flushed, or too many keys have changed");
+    }
+    if mover.failure.is_some() {
+        return Some(Step::Abort(Verdict { number, failure: mover.failure.clone() }));
+    }
+    if let Some((index, lifted_at)) = mover.fence {
+        let ready_for = mover.attempt.as_ref().map(|attempt| attempt.ready_for);
+        if ready_for == Some(fence) {
+            inject_bug!(machine, TakeWithoutGive, {
+                let take = Pending::new(Step::Take(departure.handover()));
+                mover.pending.get_or_insert(take);
+            });
+            return Some(Step::Give(index));
+        }
+        // The other slots must not wait while a large key is sent again.
+        let attempt = mover.attempt.as_mut();
+        let is_heavy = attempt.is_some_and(|it| it.gate.hold(&it.copier.heavy_slots));
+        if ready_for.is_none() || is_heavy || lifted_at <= machine.raft.now() {
+            return Some(Step::Lift(number));
+        }
+        leader.wake(lifted_at);
+    }
+    let mover = &mut leader.mover;
+    if mover.pending.is_some() {
+        return None;
+    }
+    let next_at = match mover.attempt {
+        _ if mover.backoff.until > machine.raft.now() && fence.is_none() => mover.backoff.until,
+        None => mover.open_attempt(machine, &departure.order),
+        Some(_) => {
+            if fence.is_none() && mover.end_round(machine) {
+                return Some(Step::Fence(number));
+            }
+            let encoded = mover.encode_piece(machine, &departure.order, fence);
+            encoded.unwrap_or_else(|pinned| mover.refuse(pinned));
+            machine.raft.now()
+        }
+    };
+    if leader.mover.pending.is_none() {
+        leader.wake(next_at);
+    }
+    None
 }

@@ -9,7 +9,8 @@ use kvorum_state::store::{SHARDS, name_of};
 
 use super::copier::VISITED_SOFT;
 use super::{Leader, RETRY_MAX};
-use crate::node::Node;
+use crate::machine::Machine;
+use crate::shards::Shards;
 use crate::time::Instant;
 
 /// The names in an entry take this fraction of a piece, which makes for about as many keys.
@@ -23,15 +24,15 @@ pub(super) struct Purger {
     /// The leftovers for the next entry, and their size.
     names: Vec<Vec<u8>>,
     bytes: usize,
-    /// The start of the entry in flight: see [`Node::begin_work`].
+    /// The start of the entry in flight: see `begin_work`.
     began: Option<(Instant, u64)>,
     next_at: Instant,
 }
 
-impl Node {
+impl Shards {
     /// Searches some more of the table, and appends an entry once it has enough leftovers.
-    pub(super) fn purge(&mut self, leader: &mut Leader) {
-        let (store, purger) = (&self.state.store, &mut leader.purger);
+    pub(super) fn purge(&self, machine: &mut Machine, leader: &mut Leader) {
+        let (store, purger) = (&machine.state.store, &mut leader.purger);
         if store.leftovers() == 0 {
             return *purger = Purger::default();
         }
@@ -39,16 +40,17 @@ impl Node {
             return;
         }
         if let Some(began) = purger.began.take() {
-            purger.next_at = self.yield_until(began);
+            purger.next_at = self.yield_until(machine, began);
         }
         // The held copy of a hash has a name of its own, which may be in a foreign slot.
         if !store.is_settled() || is_holding(store, store.time()) {
-            purger.next_at = self.raft.now().after(RETRY_MAX);
+            purger.next_at = machine.raft.now().after(RETRY_MAX);
         }
-        let (bytes_max, mut visited) = (self.config.piece_bytes / NAMES_PART, 0);
+        let (bytes_max, mut visited) = (machine.config.piece_bytes / NAMES_PART, 0);
         let has_enough =
             |it: &Purger| it.bytes > bytes_max || it.part == SHARDS && !it.names.is_empty();
-        while purger.next_at <= self.raft.now() && visited < VISITED_SOFT && !has_enough(purger) {
+        while purger.next_at <= machine.raft.now() && visited < VISITED_SOFT && !has_enough(purger)
+        {
             let part = purger.part % SHARDS;
             let (items, count) = store.items_in(part).expect("it is a part of the table");
             let mut leftovers = items.filter(|item| store.is_leftover(item.database(), item.key()));
@@ -62,12 +64,12 @@ impl Node {
             visited += count.max(1);
         }
         if !has_enough(purger) {
-            let next_at = purger.next_at.max(self.raft.now());
+            let next_at = purger.next_at.max(machine.raft.now());
             return leader.wake(next_at);
         }
         let names = std::mem::take(&mut purger.names);
-        (purger.bytes, purger.began) = (0, Some(self.begin_work()));
+        (purger.bytes, purger.began) = (0, Some(self.begin_work(machine)));
         // If the log is full, the next pass over the table finds these names again.
-        self.append_step(leader, Step::Purge(Purge { names }));
+        leader.append_step(machine, Step::Purge(Purge { names }));
     }
 }

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use kvorum_protocol::shards::Step;
 use kvorum_state::shards::published::Queue;
 
-use super::Lane;
-use crate::node::Node;
+use crate::machine::Machine;
+use crate::output::Lane;
+use crate::shards::Shards;
 
 /// The messages that wait for each group.
 #[derive(Default)]
@@ -17,11 +18,11 @@ pub(super) struct Relay {
     queues: BTreeMap<u32, Queue>,
 }
 
-impl Node {
+impl Shards {
     /// Queues the new messages for all other groups, and sends those whose lane is free.
-    pub(super) fn relay(&mut self, relay: &mut Relay) {
-        let new = self.state.store.published.take();
-        let map = &self.state.store.record().expect("the store is sharded").map;
+    pub(super) fn relay(&mut self, machine: &mut Machine, relay: &mut Relay) {
+        let new = machine.state.store.published.take();
+        let map = &machine.state.store.record().expect("the store is sharded").map;
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         for group in others.take_while(|_| !new.is_empty()) {
             let queue = relay.queues.entry(group.number).or_default();
@@ -30,7 +31,13 @@ impl Node {
         relay.queues.retain(|group, queue| !queue.is_empty() && map.group(*group).is_some());
         for (group, queue) in &mut relay.queues {
             if self.is_lane_free(*group, Lane::Publish) {
-                self.send_step(*group, Lane::Publish, Step::Publish(queue.take_step()), &[]);
+                self.send_step(
+                    machine,
+                    *group,
+                    Lane::Publish,
+                    Step::Publish(queue.take_step()),
+                    &[],
+                );
             }
         }
     }

@@ -10,12 +10,12 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
 use kvorum_protocol::{LogIndex, Term};
 use kvorum_state::shards::extension::is_complete;
-use kvorum_state::shards::holds_data;
 use kvorum_state::store::{SlotState, Store};
 
 use super::reconcile::owners;
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::refusal::Refusal;
+use crate::shards::Shards;
 
 /// The error of a restored group.
 pub const RESTORED: &str = "CLUSTERDOWN this group was restored, and its store is not complete \
@@ -109,95 +109,107 @@ impl Findings {
     }
 }
 
-impl Node {
+impl Shards {
     /// Reports the cluster id and the map of the server at the address of a group's member; `None`
-    /// if it is not sharded. Returns whether it is that member.
-    pub fn witness(&mut self, group: u32, address: &str, found: Option<(u64, &Map)>) -> Trust {
-        let Some(Record { map: own, .. }) = self.state.store.record() else { return Trust::Down };
+    /// if it is not sharded.
+    pub(crate) fn witness(
+        &mut self,
+        machine: &mut Machine,
+        group: u32,
+        address: &str,
+        found: Option<(u64, &Map)>,
+    ) -> Trust {
+        let Some(Record { map: own, .. }) = machine.state.store.record() else {
+            return Trust::Down;
+        };
         let (store, cluster) = (own.store, own.group(group).map(|it| it.cluster));
-        inject_bug!(self, EmptyGroupTrusted && found.is_none(), return Trust::Member);
-        inject_bug!(self, OtherStoreTrusted, store = found.map_or(store, |it| it.1.store));
+        inject_bug!(machine, EmptyGroupTrusted && found.is_none(), return Trust::Member);
+        inject_bug!(machine, OtherStoreTrusted, store = found.map_or(store, |it| it.1.store));
         // Two restores of one backup differ only in their cluster ids.
         let is_member = |(id, map): &(u64, &Map)| {
             (Some(*id), map.store, map.own) == (cluster, store, group) && map.is_valid()
         };
         let Some((_, map)) = found.filter(is_member) else { return Trust::Foreign };
-        self.shards.findings.rejections.remove(address);
-        let witnessed = &mut self.shards.findings.witnessed;
+        self.findings.rejections.remove(address);
+        let witnessed = &mut self.findings.witnessed;
         if witnessed.store != map.store {
             // No group has the number 0, so a merge takes all claims.
             *witnessed = Map { store: map.store, ..Map::default() };
         }
         witnessed.merge(&Map { groups: Vec::new(), ..map.clone() });
-        self.note_new_findings();
+        self.note_new_findings(machine);
         Trust::Member
     }
 
     /// Reports the root's index at which a member of another group has received the users.
-    pub fn witness_users(&mut self, version: LogIndex) {
-        if let Some(record) = self.state.store.record().filter(|it| it.map.own == ROOT) {
-            let (store, known) = (record.map.store, &mut self.shards.findings.users_version);
+    pub(crate) fn witness_users(&mut self, machine: &mut Machine, version: LogIndex) {
+        if let Some(record) = machine.state.store.record().filter(|it| it.map.own == ROOT) {
+            let (store, known) = (record.map.store, &mut self.findings.users_version);
             *known = (store, if known.0 == store { version.max(known.1) } else { version });
-            self.note_new_findings();
+            self.note_new_findings(machine);
         }
     }
 
     /// Whether this node of the root lacks entries whose users another group has.
     #[inline]
-    fn lacks_users(&self) -> bool {
-        let Findings { users_version: (store, version), short_in, .. } = self.shards.findings;
-        (self.applied() < version || short_in == Some(self.raft.term()))
-            && self.state.store.record().is_some_and(|record| record.map.store == store)
+    fn lacks_users(&self, machine: &Machine) -> bool {
+        let Findings { users_version: (store, version), short_in, .. } = self.findings;
+        (machine.applied() < version || short_in == Some(machine.raft.term()))
+            && machine.state.store.record().is_some_and(|record| record.map.store == store)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
-    pub fn note_rejection(&mut self, address: &str, rejection: Rejection, secret: (u64, u64)) {
-        self.shards.findings.rejections.insert(address.into(), (rejection, secret));
-        self.note_new_findings();
+    pub(crate) fn note_rejection(
+        &mut self,
+        machine: &mut Machine,
+        address: &str,
+        rejection: Rejection,
+        secret: (u64, u64),
+    ) {
+        self.findings.rejections.insert(address.into(), (rejection, secret));
+        self.note_new_findings(machine);
     }
 
     /// Reports whether a store expects one of its groups at this node, which is not sharded.
-    pub fn set_lost(&mut self, is_lost: bool) {
-        self.shards.findings.is_lost = is_lost;
-        self.note_new_findings();
+    pub(crate) fn set_lost(&mut self, machine: &mut Machine, is_lost: bool) {
+        self.findings.is_lost = is_lost;
+        self.note_new_findings(machine);
     }
 
     /// Whether requests need the admission of a sharded store.
     #[inline]
-    pub(crate) fn checks_slots(&self) -> bool {
-        self.state.store.is_sharded() || self.shards.findings.is_lost
+    pub(crate) fn checks_slots(&self, machine: &Machine) -> bool {
+        machine.state.store.is_sharded() || self.findings.is_lost
     }
 
     /// Whether the store has gone on without this node's data.
-    #[must_use]
-    pub fn is_superseded(&self) -> bool {
-        self.suspension().is_some_and(|cause| cause != RESTORED)
+    pub(crate) fn is_superseded(&self, machine: &Machine) -> bool {
+        self.suspension(machine).is_some_and(|cause| cause != RESTORED)
     }
 
     /// Makes the requests for slots wait while the other groups are first asked.
-    pub fn set_asking(&mut self, is_asking: bool) {
-        if std::mem::replace(&mut self.shards.findings.is_asking, is_asking) != is_asking {
-            self.note_new_findings();
+    pub(crate) fn set_asking(&mut self, machine: &mut Machine, is_asking: bool) {
+        if std::mem::replace(&mut self.findings.is_asking, is_asking) != is_asking {
+            self.note_new_findings(machine);
         }
     }
 
-    fn note_new_findings(&mut self) {
-        self.shards.findings.cached = None;
-        self.update_suspension();
-        self.shards.leader.iter_mut().for_each(|leader| leader.wake(self.raft.now()));
-        self.state.store.advance_slots_generation();
+    fn note_new_findings(&mut self, machine: &mut Machine) {
+        self.findings.cached = None;
+        self.update_suspension(machine);
+        self.leader.iter_mut().for_each(|leader| leader.wake(machine.raft.now()));
+        machine.state.store.advance_slots_generation();
     }
 
     /// Whether the requests for slots wait for the first answers.
     #[inline]
-    #[must_use]
-    pub fn is_asking(&self) -> bool {
-        self.shards.findings.is_asking
+    pub(crate) fn is_asking(&self) -> bool {
+        self.findings.is_asking
     }
 
     /// Records which server responds at the client address of a group's member.
-    pub fn set_trust(&mut self, group: u32, address: &str, trust: Trust) {
-        let members = self.shards.findings.distrusted.entry(group).or_default();
+    pub(crate) fn set_trust(&mut self, group: u32, address: &str, trust: Trust) {
+        let members = self.findings.distrusted.entry(group).or_default();
         _ = match trust {
             Trust::Member => members.remove(address),
             Trust::Down | Trust::Foreign => members.insert(address.into(), trust),
@@ -205,47 +217,44 @@ impl Node {
     }
 
     /// Returns which server responds at the client address of a group's member.
-    #[must_use]
-    pub fn trust(&self, group: u32, address: &str) -> Trust {
-        let members = self.shards.findings.distrusted.get(&group);
+    pub(crate) fn trust(&self, group: u32, address: &str) -> Trust {
+        let members = self.findings.distrusted.get(&group);
         members.and_then(|members| members.get(address)).copied().unwrap_or(Trust::Member)
     }
 
-    /// Whether the cluster is neither sharded nor holds any data.
-    #[must_use]
-    pub fn is_blank(&self) -> bool {
-        !self.is_loading() && !self.state.store.is_sharded() && !holds_data(&self.state.store)
-    }
-
     /// Returns the error with which this node refuses all slots, if it does.
-    #[must_use]
-    pub fn suspension(&self) -> Option<&'static str> {
-        self.suspension_by_record().or_else(|| self.lacks_users().then_some(OUTDATED))
+    pub(crate) fn suspension(&self, machine: &Machine) -> Option<&'static str> {
+        self.suspension_by_record(machine).or_else(|| self.lacks_users(machine).then_some(OUTDATED))
     }
 
-    fn suspension_by_record(&self) -> Option<&'static str> {
-        let (findings, store) = (&self.shards.findings, &self.state.store);
+    fn suspension_by_record(&self, machine: &Machine) -> Option<&'static str> {
+        let (findings, store) = (&self.findings, &machine.state.store);
         match findings.cached {
             Some((version, cause)) if version == store.record_version() => cause,
             _ => findings.suspension(store),
         }
     }
 
-    /// Keeps the [suspension](Node::suspension) for later calls, and returns it.
+    /// Keeps the [suspension](crate::Node::suspension) for later calls, and returns it.
     #[inline]
-    pub(super) fn update_suspension(&mut self) -> Option<&'static str> {
-        let (cause, version) = (self.suspension_by_record(), self.state.store.record_version());
-        self.shards.findings.cached = Some((version, cause));
-        if self.lacks_users() && self.is_ready() {
-            self.shards.findings.short_in = Some(self.raft.term());
+    pub(super) fn update_suspension(&mut self, machine: &Machine) -> Option<&'static str> {
+        let (cause, version) =
+            (self.suspension_by_record(machine), machine.state.store.record_version());
+        self.findings.cached = Some((version, cause));
+        if self.lacks_users(machine) && machine.is_ready() {
+            self.findings.short_in = Some(machine.raft.term());
         }
-        self.suspension()
+        self.suspension(machine)
     }
 
-    /// Like [`check_suspension`](Node::check_suspension), for the users and the etcd keyspace. At a
+    /// Like `check_suspension`, for the users and the etcd keyspace. At a
     /// restored root, these do not depend on the other groups.
-    pub(crate) fn check_superseded(&mut self) -> Result<bool, Refusal> {
-        if self.suspension() == Some(RESTORED) { Ok(true) } else { self.check_suspension() }
+    pub(crate) fn check_superseded(&mut self, machine: &Machine) -> Result<bool, Refusal> {
+        if self.suspension(machine) == Some(RESTORED) {
+            Ok(true)
+        } else {
+            self.check_suspension(machine)
+        }
     }
 
     /// Returns whether a request for slots may go on now. If not, it must be retried.
@@ -253,11 +262,11 @@ impl Node {
     /// # Errors
     /// The node is suspended.
     #[inline]
-    pub(super) fn check_suspension(&mut self) -> Result<bool, Refusal> {
-        match self.update_suspension() {
-            None => Ok(!self.shards.findings.is_asking),
+    pub(super) fn check_suspension(&mut self, machine: &Machine) -> Result<bool, Refusal> {
+        match self.update_suspension(machine) {
+            None => Ok(!self.findings.is_asking),
             // Any node but a ready leader may merely be catching up with its own group.
-            Some(OUTDATED) if !self.is_ready() => Ok(false),
+            Some(OUTDATED) if !machine.is_ready() => Ok(false),
             Some(cause) => Err(Refusal::Sharded(cause)),
         }
     }

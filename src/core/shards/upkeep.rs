@@ -7,12 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
 use kvorum_state::shards::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 
-use super::{Backoff, Lane, Leader, Outgoing, outcome_of};
-use crate::node::Node;
+use super::{Backoff, Leader, Outgoing, outcome_of};
+use crate::machine::Machine;
+use crate::output::Lane;
+use crate::shards::Shards;
 use crate::time::Instant;
 
 /// The interval between two probes of a group.
@@ -79,6 +80,39 @@ impl Upkeep {
             }
         }
     }
+
+    /// Returns the groups that have yet to confirm the secret, while the root is replacing it.
+    pub(super) fn lacking_secret(&self, machine: &Machine) -> Vec<u32> {
+        self.groups_behind(machine, |recipient| recipient.secret_version)
+    }
+
+    /// Returns the groups whose `version` is not that of the secret, during a rotation.
+    fn groups_behind(&self, machine: &Machine, version: fn(&Recipient) -> Option<u64>) -> Vec<u32> {
+        let (record, extension) = (machine.state.store.record(), machine.state.store.extension());
+        let root = record.filter(|it| it.map.own == ROOT && extension.is_rotating());
+        let groups = root.iter().flat_map(|it| &it.map.groups).map(|group| group.number);
+        let version = |group| self.recipients.get(&group).and_then(version);
+        groups.filter(|it| *it != ROOT && version(*it) != Some(extension.secret_version)).collect()
+    }
+
+    /// Returns the root's next step in a rotation. It waits for the groups that may refuse secrets,
+    /// because a rotation would lock them out, and not for others that are down.
+    fn rotation_step(&self, machine: &Machine, lacking: &[u32]) -> Option<ExtraStep> {
+        let (record, extension) = (machine.state.store.record()?, machine.state.store.extension());
+        let version = extension.secret_version;
+        if !extension.is_rotation_due {
+            let is_over =
+                self.groups_behind(machine, |recipient| recipient.only_version).is_empty();
+            let has_former = record.map.own == ROOT && extension.is_rotating();
+            return (is_over && has_former).then_some(ExtraStep::ForgetSecrets(version));
+        }
+        let is_down = |group| {
+            self.recipients.get(group).is_some_and(|it| it.is_unreachable)
+                && extension.upgraded.contains(group)
+        };
+        let text = self.proposal.clone().filter(|_| lacking.iter().all(is_down))?;
+        Some(ExtraStep::SetSecret(Secret { version: version + 1, text }))
+    }
 }
 
 /// Returns the groups of the running moves for which a move of other groups waits.
@@ -88,46 +122,31 @@ fn blockers(schedule: &Schedule) -> BTreeSet<u32> {
     groups.filter(|group| in_state(MoveState::Waiting).any(|it| !it.involves(*group))).collect()
 }
 
-impl Node {
+impl Shards {
     /// Whether this node is about to rotate the secret, and needs a new one.
-    #[must_use]
-    pub fn wants_secret(&self) -> bool {
-        let leader = self.shards.leader.as_ref().filter(|it| it.upkeep.proposal.is_none());
-        leader.is_some() && self.state.store.extension().is_rotation_due
+    pub(crate) fn wants_secret(&self, machine: &Machine) -> bool {
+        let leader = self.leader.as_ref().filter(|it| it.upkeep.proposal.is_none());
+        leader.is_some() && machine.state.store.extension().is_rotation_due
     }
 
     /// Supplies a random secret for the next rotation.
-    pub fn propose_secret(&mut self, secret: String) {
-        if let Some(leader) = &mut self.shards.leader {
+    pub(crate) fn propose_secret(&mut self, machine: &Machine, secret: String) {
+        if let Some(leader) = &mut self.leader {
             leader.upkeep.proposal = Some(secret);
-            leader.wake(self.raft.now());
+            leader.wake(machine.raft.now());
         }
-    }
-
-    /// Returns the groups that have yet to confirm the secret, while the root is replacing it.
-    pub(super) fn lacking_secret(&self, upkeep: &Upkeep) -> Vec<u32> {
-        self.groups_behind(upkeep, |recipient| recipient.secret_version)
-    }
-
-    /// Returns the groups whose `version` is not that of the secret, during a rotation.
-    fn groups_behind(&self, upkeep: &Upkeep, version: fn(&Recipient) -> Option<u64>) -> Vec<u32> {
-        let (record, extension) = (self.state.store.record(), self.state.store.extension());
-        let root = record.filter(|it| it.map.own == ROOT && extension.is_rotating());
-        let groups = root.iter().flat_map(|it| &it.map.groups).map(|group| group.number);
-        let version = |group| upkeep.recipients.get(&group).and_then(version);
-        groups.filter(|it| *it != ROOT && version(*it) != Some(extension.secret_version)).collect()
     }
 
     /// Takes the steps that are due.
-    pub(super) fn keep_up(&mut self, leader: &mut Leader) {
-        let Some(record) = self.state.store.record() else { return };
-        if self.state.metadata.version < RELEASE_0_1_3 || !is_complete(&record.map) {
+    pub(super) fn keep_up(&mut self, machine: &mut Machine, leader: &mut Leader) {
+        let Some(record) = machine.state.store.record() else { return };
+        if !machine.state.metadata.rules().repairs_shards || !is_complete(&record.map) {
             return;
         }
-        let (extension, upkeep) = (self.state.store.extension(), &mut leader.upkeep);
+        let (extension, upkeep) = (machine.state.store.extension(), &mut leader.upkeep);
         let departures = extension.departures.iter().map(|it| &it.order);
         upkeep.confirmed.retain(|number| departures.clone().any(|it| it.number == *number));
-        let (mut blockers, lacking) = (blockers(&record.schedule), self.lacking_secret(upkeep));
+        let (mut blockers, lacking) = (blockers(&record.schedule), upkeep.lacking_secret(machine));
         blockers.remove(&ROOT);
         // A later purpose of a group replaces an earlier one.
         let mut purposes: BTreeMap<_, _> =
@@ -136,52 +155,45 @@ impl Node {
         purposes.extend(unconfirmed.map(|it| (it.target, Purpose::Outcome(it.number))));
         purposes.extend(lacking.iter().map(|it| (*it, Purpose::Secret(extension.secret_version))));
         if lacking.is_empty() && !extension.is_rotation_due {
-            let groups = self.groups_behind(upkeep, |recipient| recipient.only_version).into_iter();
+            let groups =
+                upkeep.groups_behind(machine, |recipient| recipient.only_version).into_iter();
             purposes.extend(groups.map(|it| (it, Purpose::Forget(extension.secret_version))));
         }
         for (_, recipient) in upkeep.recipients.iter_mut().filter(|it| !purposes.contains_key(it.0))
         {
             recipient.silent_since = None;
         }
-        purposes.into_iter().for_each(|(group, purpose)| self.send_upkeep(leader, group, purpose));
+        purposes
+            .into_iter()
+            .for_each(|(group, purpose)| self.send_upkeep(machine, leader, group, purpose));
 
         let mut step = leader.upkeep.confirmed.first().map(|number| ExtraStep::Confirm(*number));
         for group in blockers {
             let since = leader.upkeep.recipients.get(&group).and_then(|it| it.silent_since);
             match since.map_or(Instant::NEVER, |since| since.after(SILENCE_MAX)) {
-                stalled_at if stalled_at <= self.raft.now() => step = Some(ExtraStep::Stall(group)),
+                stalled_at if stalled_at <= machine.raft.now() => {
+                    step = Some(ExtraStep::Stall(group))
+                }
                 stalled_at => leader.wake(stalled_at),
             }
         }
-        if let Some(step) = step.or_else(|| self.rotation_step(&leader.upkeep, &lacking)) {
+        if let Some(step) = step.or_else(|| leader.upkeep.rotation_step(machine, &lacking)) {
             let is_rotation = matches!(step, ExtraStep::SetSecret(_));
-            if self.append_step(leader, step) && is_rotation {
+            if leader.append_step(machine, step) && is_rotation {
                 leader.upkeep.proposal = None;
             }
         }
     }
 
-    /// Returns the root's next step in a rotation. It waits for the groups that may refuse secrets,
-    /// because a rotation would lock them out, and not for others that are down.
-    fn rotation_step(&self, upkeep: &Upkeep, lacking: &[u32]) -> Option<ExtraStep> {
-        let (record, extension) = (self.state.store.record()?, self.state.store.extension());
-        let version = extension.secret_version;
-        if !extension.is_rotation_due {
-            let is_over = self.groups_behind(upkeep, |recipient| recipient.only_version).is_empty();
-            let has_former = record.map.own == ROOT && extension.is_rotating();
-            return (is_over && has_former).then_some(ExtraStep::ForgetSecrets(version));
-        }
-        let is_down = |group| {
-            upkeep.recipients.get(group).is_some_and(|it| it.is_unreachable)
-                && extension.upgraded.contains(group)
-        };
-        let text = upkeep.proposal.clone().filter(|_| lacking.iter().all(is_down))?;
-        Some(ExtraStep::SetSecret(Secret { version: version + 1, text }))
-    }
-
-    fn send_upkeep(&mut self, leader: &mut Leader, group: u32, purpose: Purpose) {
+    fn send_upkeep(
+        &mut self,
+        machine: &Machine,
+        leader: &mut Leader,
+        group: u32,
+        purpose: Purpose,
+    ) {
         let recipient = leader.upkeep.recipients.entry(group).or_default();
-        if recipient.backoff.until > self.raft.now() {
+        if recipient.backoff.until > machine.raft.now() {
             let retry_at = recipient.backoff.until;
             return leader.wake(retry_at);
         }
@@ -189,8 +201,8 @@ impl Node {
             return;
         }
         (recipient.sent, recipient.silent_since) =
-            (Some(purpose), recipient.silent_since.or(Some(self.raft.now())));
-        let store = &self.state.store;
+            (Some(purpose), recipient.silent_since.or(Some(machine.raft.now())));
+        let store = &machine.state.store;
         let step: Outgoing = match purpose {
             Purpose::Probe => ExtraStep::Probe(()).into(),
             Purpose::Forget(version) => ExtraStep::ForgetSecrets(version).into(),
@@ -202,10 +214,10 @@ impl Node {
                 let mut departures = store.extension().departures.iter();
                 let departure = departures.find(|it| it.order.number == number);
                 let mut step = Outgoing::from(outcome_of(departure.expect("it was just found")));
-                step.envelope.index = self.applied().0;
+                step.envelope.index = machine.applied().0;
                 step
             }
         };
-        self.send_step(group, Lane::Upkeep, step, &[]);
+        self.send_step(machine, group, Lane::Upkeep, step, &[]);
     }
 }

@@ -7,9 +7,10 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::{Batch, LogIndex, Term};
 
 use super::reads::HeldRead;
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::output::ReplyTo;
 use crate::refusal::Refusal;
+use crate::requests::Requests;
 use crate::requests::authorization::Principal;
 use crate::requests::forwarding::leader::Origins;
 use crate::requests::read_queue::OwnedRead;
@@ -26,46 +27,62 @@ pub(crate) struct UnansweredRead {
     pub(crate) arrival: LogIndex,
 }
 
-impl Node {
+impl Requests {
     /// Holds the requests of forwarding connections, and fails the others, because another leader
     /// may replace their entries. `open` is the batch of `term` that was not sealed.
-    pub(crate) fn hand_over_requests(&mut self, term: Term, open: Option<Batch>) {
-        self.pending.origins = Origins::default();
-        let rounds = std::mem::take(&mut self.pending.rounds);
+    pub(crate) fn hand_over_requests(
+        &mut self,
+        machine: &Machine,
+        term: Term,
+        open: Option<Batch>,
+    ) {
+        self.origins = Origins::default();
+        let rounds = std::mem::take(&mut self.rounds);
         inject_bug!(
-            self,
+            machine,
             ReadsSurviveLeadership,
             rounds = std::mem::replace(&mut self.kept_rounds, rounds)
         );
-        let first_number = self.pending.forwarding.writes.next_number();
-        let indexes = self.hand_over_writes(term, open);
+        let first_number = self.forwarding.writes.next_number();
+        let indexes = self.hand_over_writes(machine, term, open);
         let number_from = |index| first_number + indexes.partition_point(|it| *it < index) as u64;
-        let mut reads = rounds.end(self.raft.log().applied(), &mut self.outbox);
-        self.pending.reads.end_leadership(&mut reads, &mut self.outbox);
+        let mut reads = rounds.end(machine.raft.log().applied(), &mut self.replies);
+        self.reads.end_leadership(&mut reads, &mut self.replies);
         reads.sort_by_key(|read| read.arrival);
         for UnansweredRead { to, read, deadline, arrival } in reads {
             let before = number_from(arrival);
             let held = HeldRead { to, read, deadline, after: before - 1, before };
-            self.pending.forwarding.reads.push(held, false);
-            self.pending.forwarding.timeouts.note(deadline);
+            self.forwarding.reads.push(held, false);
+            self.forwarding.timeouts.note(deadline);
         }
-        let (committed, outbox) = (self.raft.log().committed(), &mut self.outbox);
+        let (committed, replies) = (machine.raft.log().committed(), &mut self.replies);
         let number_at = |index| indexes.binary_search(&index).ok().map(|_| number_from(index));
-        self.pending.waits.end_leadership(committed, number_at, outbox);
+        self.waits.end_leadership(committed, number_at, replies);
     }
 
     /// Returns the indexes of the writes that now wait to be applied or sent again.
-    fn hand_over_writes(&mut self, term: Term, open: Option<Batch>) -> Vec<LogIndex> {
-        inject_bug!(self, WaitersSurviveLeadership, return Vec::new());
+    fn hand_over_writes(
+        &mut self,
+        machine: &Machine,
+        term: Term,
+        open: Option<Batch>,
+    ) -> Vec<LogIndex> {
+        inject_bug!(machine, WaitersSurviveLeadership, return Vec::new());
         let mut unapplied: Vec<PendingWrite> = Vec::new();
-        for write in self.pending.writes.drain().collect::<Vec<_>>() {
+        for write in self.writes.drain().collect::<Vec<_>>() {
             match (write.answer, write.voters) {
-                _ if !write.to.forwards => self.outbox.refuse(write.to, Refusal::LeaderChanged),
+                _ if !write.to.forwards => self.replies.refuse(write.to, Refusal::LeaderChanged),
                 (Some(answer), Some(voters)) => {
                     let mut reply = Vec::new();
-                    let answer = self.pending.kept_replies.release(answer, &mut reply);
+                    let answer = self.kept_replies.release(answer, &mut reply);
                     let entry = (write.index, voters);
-                    self.await_replication(write.to, write.deadline, entry, (answer, reply));
+                    self.forwarding.await_replication(
+                        machine,
+                        write.to,
+                        write.deadline,
+                        entry,
+                        (answer, reply),
+                    );
                 }
                 _ => unapplied.push(write),
             }
@@ -73,10 +90,11 @@ impl Node {
         unapplied.sort_unstable_by_key(|write| write.index);
         // The log has no user names. It has no unapplied user change before a client's write
         // either, so these are the users that have permitted all the writes.
-        let principal = Some(Principal::unknown(self.users_print()));
-        let batches = self.raft.log().batches_from(self.raft.log().applied().next()).chain(&open);
+        let principal = Some(Principal::unknown(machine.users_print()));
+        let batches =
+            machine.raft.log().batches_from(machine.raft.log().applied().next()).chain(&open);
         let mut entries = batches.flat_map(Batch::entries);
-        let forwarding = &mut self.pending.forwarding;
+        let forwarding = &mut self.forwarding;
         for write in &unapplied {
             let (_, command) = entries.find(|it| it.0 == write.index).expect("it is not applied");
             forwarding.writes.push(write.to, write.deadline, (&command, principal), write.voters);

@@ -8,11 +8,15 @@ use kvorum_protocol::limits::{BATCH_BYTES_SOFT, FORWARDING_BYTES_SOFT, Limits};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, SessionSequence};
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::raft::RaftRole;
 use crate::refusal::Refusal;
+use crate::requests::Requests;
+use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
-use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED};
+use crate::requests::forwarding::replication::durable_at_leader;
+use crate::requests::read_time::time_for_any;
+use crate::shards::{LOST, OUTDATED, REMOVED, RESTORED, Shards};
 use crate::time::Now;
 
 /// The reasons that a report can give, by their codes.
@@ -69,6 +73,63 @@ impl Origins {
     pub(super) fn has_queued(&self) -> bool {
         self.queued_bytes > 0
     }
+
+    /// Appends the queued writes of all origins, as far as the log has capacity.
+    pub(super) fn append_forwarded_writes(
+        &mut self,
+        machine: &mut Machine,
+        shards: &mut Shards,
+        admission: &mut Admission,
+        now: &Now,
+    ) {
+        // A read that precedes one of these writes is executed right before its entry, and must
+        // not see an expired key there.
+        if machine.raft.is_transferring() || time_for_any(machine).is_none() {
+            return;
+        }
+        let mut refused = Vec::new();
+        let first = self.by_id.keys().take_while(|id| Some(**id) <= self.last_change).count();
+        let mut in_turn: Vec<_> = self.by_id.iter_mut().collect();
+        in_turn.rotate_left(first);
+        for (&id, origin) in in_turn {
+            let last_change = admission.last_user_change();
+            while let Some(bytes) = origin.queue.front() {
+                let name = SessionSequence { session: id, sequence: origin.processed };
+                match append_forwarded(machine, shards, admission, now, name, bytes) {
+                    Ok(None) => break,
+                    Ok(Some(index)) => origin.last_index = index,
+                    Err(refusal) => {
+                        if refusal == Refusal::Denied {
+                            // The member must have the new users when it answers its client.
+                            origin.last_index = origin.last_index.max(machine.raft.log().applied());
+                        }
+                        let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
+                        let (code, is_first) =
+                            (code.map_or(0, |it| it.0), refused.last() != Some(&id));
+                        // One code stands for all refusals in a report.
+                        origin.refusal = if is_first || origin.refusal == code { code } else { 0 };
+                        refused.extend(is_first.then_some(id));
+                    }
+                }
+                self.queued_bytes -= bytes.len();
+                origin.queue.pop_front();
+                origin.processed += 1;
+            }
+            if admission.last_user_change() != last_change {
+                self.last_change = Some(id);
+            }
+            machine.raft.await_commit(Some(origin.member), origin.last_index);
+        }
+        refused.into_iter().for_each(|id| self.report_to(machine, id, None));
+    }
+
+    fn report_to(&self, machine: &mut Machine, origin: u64, resend_from: Option<u64>) {
+        let &Origin { member, processed, last_index, refusal, .. } = &self.by_id[&origin];
+        let (term, durable) = (machine.raft.term(), durable_at_leader(machine));
+        let report =
+            ForwardReport { term, origin, resend_from, processed, last_index, refusal, durable };
+        machine.raft.send(member, Message::ForwardReport(report));
+    }
 }
 
 /// Whether a command is one that a client could have sent to this node.
@@ -84,18 +145,25 @@ fn is_valid(command: &Command<'_>) -> bool {
     is_of_client && command.fits_in_entry() && (is_etcd || command.check(&Limits::MAX).is_ok())
 }
 
-impl Node {
+impl Requests {
     /// Takes a member's writes, or answers its probe.
-    pub(crate) fn on_forward(&mut self, now: &Now, from: NodeId, forward: Forward) {
+    pub(crate) fn on_forward(
+        &mut self,
+        machine: &mut Machine,
+        shards: &mut Shards,
+        now: &Now,
+        from: NodeId,
+        forward: Forward,
+    ) {
         let Forward { origin: id, first, commands, .. } = forward;
-        let RaftRole::Leader { first_index } = self.raft.election().role() else { return };
-        let queued_bytes_max = self.raft.progress().count() * FORWARDING_BYTES_SOFT;
-        if !self.raft.progress().any(|member| member.id == from) {
+        let RaftRole::Leader { first_index } = machine.raft.election().role() else { return };
+        let queued_bytes_max = machine.raft.progress().count() * FORWARDING_BYTES_SOFT;
+        if !machine.raft.progress().any(|member| member.id == from) {
             return;
         }
         // The member may wait for the first entry of this term, to learn which writes to resend.
-        self.raft.await_commit(Some(from), first_index);
-        let Origins { by_id, queued_bytes, .. } = &mut self.pending.origins;
+        machine.raft.await_commit(Some(from), first_index);
+        let Origins { by_id, queued_bytes, .. } = &mut self.origins;
         let origin = by_id.entry(id).or_insert_with(|| Origin {
             member: from,
             processed: 0,
@@ -105,93 +173,41 @@ impl Node {
         });
         let received = origin.received();
         if commands.is_empty() {
-            return self.report_to(id, (first > received).then_some(received));
+            return self.origins.report_to(machine, id, (first > received).then_some(received));
         }
         // A later probe reveals the dropped writes, and the member transmits them again.
         if first > received || *queued_bytes > queued_bytes_max {
             return;
         }
         let repeated = usize::try_from(received - first).unwrap_or(usize::MAX);
-        inject_bug!(self, AppendsRepeatedForward, repeated = 0);
+        inject_bug!(machine, AppendsRepeatedForward, repeated = 0);
         let is_large = commands.iter().any(|command| command.len() > BATCH_BYTES_SOFT);
         for command in commands.into_iter().skip(repeated) {
             *queued_bytes += command.len();
             origin.queue.push_back(command);
         }
-        self.update_read_time(now);
+        machine.update_read_time(now);
         if is_large {
             // Checking it takes long, and the server can send keepalives only during a tick.
-            self.pending.forwarding.retry_at = self.raft.now();
+            self.forwarding.retry_at = machine.raft.now();
         } else {
-            self.append_queued_writes(now);
+            self.append_queued_writes(machine, shards, now);
         }
     }
+}
 
-    /// Appends the queued writes of all origins, as far as the log has capacity.
-    pub(super) fn append_forwarded_writes(&mut self, now: &Now) {
-        // A read that precedes one of these writes is executed right before its entry, and must
-        // not see an expired key there.
-        if self.raft.is_transferring() || self.time_for_any().is_none() {
-            return;
-        }
-        let mut origins = std::mem::take(&mut self.pending.origins);
-        let mut refused = Vec::new();
-        let first = origins.by_id.keys().take_while(|id| Some(**id) <= origins.last_change).count();
-        let mut in_turn: Vec<_> = origins.by_id.iter_mut().collect();
-        in_turn.rotate_left(first);
-        for (&id, origin) in in_turn {
-            let last_change = self.last_user_change();
-            while let Some(bytes) = origin.queue.front() {
-                let name = SessionSequence { session: id, sequence: origin.processed };
-                match self.append_forwarded(now, name, bytes) {
-                    Ok(None) => break,
-                    Ok(Some(index)) => origin.last_index = index,
-                    Err(refusal) => {
-                        if refusal == Refusal::Denied {
-                            // The member must have the new users when it answers its client.
-                            origin.last_index = origin.last_index.max(self.raft.log().applied());
-                        }
-                        let code = (0..).zip(REFUSALS).find(|(_, known)| *known == refusal);
-                        let (code, is_first) =
-                            (code.map_or(0, |it| it.0), refused.last() != Some(&id));
-                        // One code stands for all refusals in a report.
-                        origin.refusal = if is_first || origin.refusal == code { code } else { 0 };
-                        refused.extend(is_first.then_some(id));
-                    }
-                }
-                origins.queued_bytes -= bytes.len();
-                origin.queue.pop_front();
-                origin.processed += 1;
-            }
-            if self.last_user_change() != last_change {
-                origins.last_change = Some(id);
-            }
-            self.raft.await_commit(Some(origin.member), origin.last_index);
-        }
-        self.pending.origins = origins;
-        refused.into_iter().for_each(|id| self.report_to(id, None));
-    }
-
-    /// Appends one write under its name, like [`append_write`](Node::append_write).
-    fn append_forwarded(
-        &mut self,
-        now: &Now,
-        name: SessionSequence,
-        bytes: &[u8],
-    ) -> Result<Option<LogIndex>, Refusal> {
-        let (principal, bytes) = Principal::split(bytes).ok_or(Refusal::Busy)?;
-        inject_bug!(self, TrustsLaggingMember, principal = None);
-        let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
-        let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
-        self.append_write(now, &command, principal, true)
-    }
-
-    fn report_to(&mut self, origin: u64, resend_from: Option<u64>) {
-        let &Origin { member, processed, last_index, refusal, .. } =
-            &self.pending.origins.by_id[&origin];
-        let (term, durable) = (self.raft.term(), self.durable_on_members());
-        let report =
-            ForwardReport { term, origin, resend_from, processed, last_index, refusal, durable };
-        self.raft.send(member, Message::ForwardReport(report));
-    }
+/// Appends one write under its name, like `append_write`.
+fn append_forwarded(
+    machine: &mut Machine,
+    shards: &mut Shards,
+    admission: &mut Admission,
+    now: &Now,
+    name: SessionSequence,
+    bytes: &[u8],
+) -> Result<Option<LogIndex>, Refusal> {
+    let (principal, bytes) = Principal::split(bytes).ok_or(Refusal::Busy)?;
+    inject_bug!(machine, TrustsLaggingMember, principal = None);
+    let command = Command::decode(bytes).map(|it| Command { session: Some(name), ..it });
+    let command = command.ok().filter(is_valid).ok_or(Refusal::Busy)?;
+    admission.append_write(machine, shards, now, &command, principal, true)
 }

@@ -38,21 +38,22 @@ mod writes;
 use std::time::Duration;
 
 use kvorum_protocol::SessionSequence;
-use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::peer::ForwardReport;
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::output::{Output, Replies, ReplyTo};
 use crate::refusal::Refusal;
+use crate::requests::Requests;
 use crate::requests::forwarding::reads::Reads;
 use crate::requests::forwarding::replication::Replication;
 use crate::requests::forwarding::writes::Writes;
 use crate::requests::read_queue::{OwnedRead, TimeoutScan};
+use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
 pub(crate) use handover::UnansweredRead;
 pub(crate) use leader::Origins;
-pub(crate) use reads::empty_read;
+pub(crate) use reads::{empty_read, last_entry_up_to};
 pub(crate) use writes::Match;
 
 /// The interval at which a leader retries writes for which it has no capacity.
@@ -110,112 +111,95 @@ impl Forwarding {
 
     /// Fails the requests whose deadline has passed.
     #[inline]
-    pub(crate) fn time_out(&mut self, now: Instant, outbox: &mut Replies) {
+    pub(crate) fn time_out(&mut self, now: Instant, replies: &mut Replies) {
         if self.deadline() > now {
             return;
         }
-        let earliest = (self.writes.fail_until(now, Refusal::QuorumTimeout, outbox))
-            .min(self.reads.fail_until(now, Refusal::ReadTimeout, outbox))
-            .min(self.replication.fail_until(now, Refusal::QuorumTimeout, outbox));
+        let earliest = (self.writes.fail_until(now, Refusal::QuorumTimeout, replies))
+            .min(self.reads.fail_until(now, Refusal::ReadTimeout, replies))
+            .min(self.replication.fail_until(now, Refusal::QuorumTimeout, replies));
         self.timeouts.again(earliest, now);
     }
-}
 
-impl Node {
-    /// Whether this node may hold requests until it has a leader.
+    /// Whether a request that [forwards](crate::ReplyTo::forwards) may have to be retried later.
     #[inline]
-    pub(crate) fn may_hold_requests(&self) -> bool {
-        !self.raft.membership().is_alone()
-            && !self.raft.election().is_retired()
-            && self.members().get(self.config.id).is_some()
-    }
-
-    /// Whether this node forwards writes while it is not the leader. It does unless a member is
-    /// known to run a release without forwarding.
-    #[inline]
-    #[must_use]
-    pub fn forwards_writes(&self) -> bool {
-        self.may_hold_requests()
-            && (self.state.metadata.version >= FORWARDING
-                || self.oldest_members(FORWARDING).all(|(_, known)| known.is_none()))
-    }
-
-    /// Whether a request that [forwards](crate::ReplyTo::forwards) may have to be retried later. A
-    /// new leader takes none until it has executed those that it held as a follower.
-    #[inline]
-    #[must_use]
-    pub fn is_forwarding_full(&self) -> bool {
-        let Forwarding { writes, reads, .. } = &self.pending.forwarding;
-        match self.raft.is_leader() {
-            true => !self.pending.forwarding.is_idle(),
+    pub(crate) fn is_forwarding_full(&self, machine: &Machine) -> bool {
+        let Forwarding { writes, reads, .. } = &self;
+        match machine.raft.is_leader() {
+            true => !self.is_idle(),
             false => writes.is_full() || reads.is_full(),
         }
     }
 
     /// Returns the number of writes that this node has yet to forward or to see applied.
-    #[must_use]
-    pub fn forwarded_writes(&self) -> usize {
-        self.pending.forwarding.writes.len()
+    pub(crate) fn forwarded_writes(&self) -> usize {
+        self.writes.len()
     }
 
-    /// Whether a connection has a forwarded write that is not applied yet.
-    #[must_use]
-    pub fn has_forwarded_writes(&self, connection: u64) -> bool {
-        self.awaited_write(connection).is_some()
+    /// Answers the requests that need no further entry. Returns true if `out` fills up first.
+    pub(crate) fn answer_forwarded(&mut self, machine: &mut Machine, out: &mut Output) -> bool {
+        self.take_barrier_replies(out);
+        self.answer_reported_refusals(machine, out);
+        self.answer_replicated(machine, out);
+        self.answer_confirmed_reads(machine, out)
     }
 
+    /// Fails all requests, because this node will not apply their entries.
+    pub(crate) fn fail_all(&mut self, machine: &Machine, replies: &mut Replies) {
+        let (refusal, all) = (machine.raft.election().not_leader(), Instant::NEVER);
+        let Forwarding { writes, reads, replication, .. } = self;
+        writes.fail_until(all, Refusal::LeaderChanged, replies);
+        reads.fail_until(all, refusal, replies);
+        replication.fail_until(all, Refusal::LeaderChanged, replies);
+    }
+}
+
+impl Requests {
     /// Appends the queued writes of this leader and of the other members.
-    pub(crate) fn append_queued_writes(&mut self, now: &Now) {
-        if self.has_queued_writes() {
-            self.append_own_writes(now);
-            self.append_forwarded_writes(now);
-            let delay = if self.has_queued_writes() { ADMISSION_RETRY } else { Duration::ZERO };
-            self.pending.forwarding.retry_at = self.raft.now().after(delay);
+    pub(crate) fn append_queued_writes(
+        &mut self,
+        machine: &mut Machine,
+        shards: &mut Shards,
+        now: &Now,
+    ) {
+        if self.has_queued_writes(machine) {
+            self.forwarding.append_own_writes(
+                machine,
+                shards,
+                &mut self.admission,
+                &mut self.replies,
+                now,
+            );
+            self.origins.append_forwarded_writes(machine, shards, &mut self.admission, now);
+            let delay =
+                if self.has_queued_writes(machine) { ADMISSION_RETRY } else { Duration::ZERO };
+            self.forwarding.retry_at = machine.raft.now().after(delay);
         }
     }
 
     /// Whether the next tick of this leader has forwarded writes to append.
     #[inline]
-    #[must_use]
-    pub fn has_queued_writes(&self) -> bool {
-        self.raft.is_leader()
-            && (self.pending.origins.has_queued()
-                || self.pending.forwarding.writes.may_send(self.raft.term()))
+    pub(crate) fn has_queued_writes(&self, machine: &Machine) -> bool {
+        machine.raft.is_leader()
+            && (self.origins.has_queued() || self.forwarding.writes.may_send(machine.raft.term()))
     }
 
     /// Returns when the next tick or poll has writes to append or a probe to send.
     #[inline]
-    pub(crate) fn forwarding_deadline(&self) -> Instant {
-        match self.raft.is_leader() {
-            true if self.has_queued_writes() => self.pending.forwarding.retry_at,
+    pub(crate) fn forwarding_deadline(&self, machine: &Machine) -> Instant {
+        match machine.raft.is_leader() {
+            true if self.has_queued_writes(machine) => self.forwarding.retry_at,
             true => Instant::NEVER,
-            false => self.probe_deadline(),
+            false => self.forwarding.probe_deadline(machine, &self.waits),
         }
     }
 
     /// Sends the new writes to the leader, and starts the confirmation of the new reads.
-    pub(crate) fn submit_forwarded(&mut self) {
-        if !self.raft.is_leader() {
-            self.send_writes();
-            self.send_probe();
+    pub(crate) fn submit_forwarded(&mut self, machine: &mut Machine) {
+        if !machine.raft.is_leader() {
+            self.forwarding.send_writes(machine, &mut self.replies);
+            self.forwarding.send_probe(machine, &self.waits);
         }
-        self.start_barrier();
-    }
-
-    /// Answers the requests that need no further entry. Returns true if `out` fills up first.
-    pub(crate) fn answer_forwarded(&mut self, out: &mut Output) -> bool {
-        self.take_barrier_replies(out);
-        self.answer_reported_refusals(out);
-        self.answer_replicated(out);
-        self.answer_confirmed_reads(out)
-    }
-
-    /// Fails all requests, because this node will not apply their entries.
-    pub(crate) fn fail_forwarded(&mut self) {
-        let (refusal, all) = (self.raft.election().not_leader(), Instant::NEVER);
-        let Forwarding { writes, reads, replication, .. } = &mut self.pending.forwarding;
-        writes.fail_until(all, Refusal::LeaderChanged, &mut self.outbox);
-        reads.fail_until(all, refusal, &mut self.outbox);
-        replication.fail_until(all, Refusal::LeaderChanged, &mut self.outbox);
+        self.start_barrier(machine);
     }
 }

@@ -15,9 +15,12 @@ use std::collections::{BTreeMap, VecDeque};
 use kvorum_crash::inject_bug;
 use kvorum_protocol::{KeyList, LogIndex, Quorum, Read};
 
-use crate::node::{Node, Options, POLL_VALUES_BYTES_SOFT, ReadContext, ReadOutcome};
-use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
+use crate::machine::Machine;
+use crate::options::{Options, ReadContext, ReadOutcome};
+use crate::output::{Answer, Output, POLL_VALUES_BYTES_SOFT, Replies, Reply, ReplyTo};
 use crate::refusal::Refusal;
+use crate::requests::Requests;
+use crate::requests::forwarding::Forwarding;
 use crate::requests::lookup::{look_up_into, value_bytes};
 use crate::requests::read_queue::OwnedRead;
 use crate::requests::reads::{WAITING_READS_BYTES_SOFT, WAITING_READS_MAX};
@@ -100,13 +103,13 @@ impl Reads {
         &mut self,
         time: Instant,
         refusal: Refusal,
-        outbox: &mut Replies,
+        replies: &mut Replies,
     ) -> Instant {
         let mut earliest = Instant::NEVER;
         self.retain(|read| {
             match read.deadline > time {
                 true => earliest = earliest.min(read.deadline),
-                false => outbox.refuse(read.to, refusal),
+                false => replies.refuse(read.to, refusal),
             }
             read.deadline > time
         });
@@ -140,81 +143,50 @@ fn low_bits(number: u64) -> u32 {
     number as u32
 }
 
-impl Node {
+impl Forwarding {
     /// Queues the read of a forwarding connection. Returns `None` if it takes the ordinary path.
     pub(crate) fn hold_read(
         &mut self,
+        machine: &Machine,
         now: &Now,
-        asker: &ReadContext,
+        context: &ReadContext,
         read: &Read<'_>,
         quorum: Quorum,
     ) -> Option<ReadOutcome<'static>> {
-        if self.raft.is_leader() {
-            return self.is_forwarding_full().then_some(ReadOutcome::Later);
+        if machine.raft.is_leader() {
+            return self.is_forwarding_full(machine).then_some(ReadOutcome::Later);
         }
-        let after = self.pending.forwarding.writes.last_of(asker.to.connection);
-        inject_bug!(self, ReadMissesForwardedWrite, after = None);
+        let after = self.writes.last_of(context.to.connection);
+        inject_bug!(machine, ReadMissesForwardedWrite, after = None);
         let is_local = quorum == Quorum::Count(1);
         let is_ordinary = match is_local {
-            true => self.last_entry_up_to(asker.after) <= self.applied() && !self.is_midway(),
-            false => quorum != self.barrier_quorum() || !self.may_hold_requests(),
+            true => {
+                last_entry_up_to(machine, context.after) <= machine.applied()
+                    && !machine.is_midway()
+            }
+            false => quorum != machine.config.barrier_quorum() || !machine.may_hold_requests(),
         };
         if is_ordinary && after.is_none() {
             return None;
         }
-        let forwarding = &mut self.pending.forwarding;
+        let forwarding = self;
         if forwarding.reads.is_full() {
             return Some(ReadOutcome::Later);
         }
-        let timeout = asker.options.timeout.unwrap_or(self.config.quorum_timeout);
-        let (to, deadline) = (asker.to, now.monotonic.after(timeout));
+        let timeout = context.options.timeout.unwrap_or(machine.config.quorum_timeout);
+        let (to, deadline) = (context.to, now.monotonic.after(timeout));
         let (after, before) = (after.unwrap_or(0), forwarding.writes.next_number());
         let held = HeldRead { to, read: OwnedRead::new(read), deadline, after, before };
         // A local read gets here without a queued write if its node was the leader, and has
         // answered a write with W below a majority. A barrier follows that write, if it survives.
         forwarding.reads.push(held, is_local && after > 0);
         forwarding.timeouts.note(deadline);
-        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&self.state, read) })
-    }
-
-    /// Limits the index of a connection's last write to the log, from which it may be truncated.
-    #[inline]
-    pub(crate) fn last_entry_up_to(&self, index: LogIndex) -> LogIndex {
-        index.min(LogIndex(self.raft.log().next_index().0 - 1))
-    }
-
-    /// Returns the read quorum of barriers, which are never local.
-    pub(crate) fn barrier_quorum(&self) -> Quorum {
-        match self.config.read_quorum {
-            Quorum::Count(1) => Quorum::Majority,
-            quorum => quorum,
-        }
-    }
-
-    /// Starts a barrier if a read needs one. Without a leader, a later poll tries again.
-    pub(super) fn start_barrier(&mut self) {
-        let reads = &self.pending.forwarding.reads;
-        if !reads.needs_barrier || reads.unconfirmed.is_empty() {
-            return;
-        }
-        let number = reads.barriers + 1;
-        let options = Options { quorum: Some(self.barrier_quorum()), timeout: None };
-        let to = ReplyTo::new(BARRIERS, low_bits(number));
-        let asker = ReadContext { to, after: LogIndex(0), hash: None, options };
-        let now = Now { monotonic: self.raft.now(), ..Now::default() };
-        let outcome = self.defer(&now, &asker, &empty_read());
-        let reads = &mut self.pending.forwarding.reads;
-        match outcome {
-            None => reads.confirm(|_, _| true),
-            Some(Ok(ReadOutcome::Waiting { .. })) => reads.in_flight += 1,
-            Some(_) => return,
-        }
-        (reads.barriers, reads.needs_barrier) = (number, false);
+        Some(ReadOutcome::Waiting { value_bytes: value_bytes(&machine.state, read) })
     }
 
     /// Removes the replies to barriers from the output, and confirms their reads.
     pub(super) fn take_barrier_replies(&mut self, out: &mut Output) {
-        let reads = &mut self.pending.forwarding.reads;
+        let reads = &mut self.reads;
         if reads.in_flight == 0 {
             return;
         }
@@ -232,39 +204,49 @@ impl Node {
     /// Answers the reads that precede the write `number`, which is applied next. Returns true if
     /// `out` fills up first.
     #[inline]
-    pub(super) fn answer_reads_before(&mut self, number: u64, out: &mut Output) -> bool {
-        inject_bug!(self, ReadSeesLaterWrite, return false);
-        if self.pending.forwarding.reads.is_empty() {
+    pub(super) fn answer_reads_before(
+        &mut self,
+        machine: &mut Machine,
+        number: u64,
+        out: &mut Output,
+    ) -> bool {
+        inject_bug!(machine, ReadSeesLaterWrite, return false);
+        if self.reads.is_empty() {
             return false;
         }
-        self.pending.forwarding.reads.confirm(|_, read| read.before <= number);
-        self.answer_confirmed_reads(out)
+        self.reads.confirm(|_, read| read.before <= number);
+        self.answer_confirmed_reads(machine, out)
     }
 
     /// Answers the confirmed reads whose connections' writes are applied. Returns true if `out`
     /// fills up or the slice ends first.
     #[inline]
-    pub(crate) fn answer_confirmed_reads(&mut self, out: &mut Output) -> bool {
-        let may_run = !self.applying.is_paused() && !self.is_midway() && !self.is_loading();
-        if self.pending.forwarding.reads.is_empty() || !may_run {
+    pub(crate) fn answer_confirmed_reads(
+        &mut self,
+        machine: &mut Machine,
+        out: &mut Output,
+    ) -> bool {
+        let may_run =
+            !machine.applying.is_paused() && !machine.is_midway() && !machine.is_loading();
+        if self.reads.is_empty() || !may_run {
             return false;
         }
-        if self.has_unreported_users() {
+        if machine.has_unreported_users() {
             return true;
         }
-        let steps_end = self.steps() + self.config.slice_steps;
-        let number = self.pending.forwarding.writes.first_number();
-        while let Some(held) = self.pending.forwarding.reads.take_before(number) {
+        let steps_end = machine.steps() + machine.config.slice_steps;
+        let number = self.writes.first_number();
+        while let Some(held) = self.reads.take_before(number) {
             let answer = look_up_into(
-                &self.state,
+                &machine.state,
                 &held.read.borrow(),
                 held.to.connection,
                 None,
                 &mut out.values,
             );
             out.replies.push(Reply { to: held.to, answer });
-            if self.steps() >= steps_end {
-                self.applying.pause();
+            if machine.steps() >= steps_end {
+                machine.applying.pause();
                 return true;
             }
             if out.values.total_bytes() >= POLL_VALUES_BYTES_SOFT {
@@ -273,4 +255,33 @@ impl Node {
         }
         false
     }
+}
+
+impl Requests {
+    /// Starts a barrier if a read needs one. Without a leader, a later poll tries again.
+    pub(super) fn start_barrier(&mut self, machine: &mut Machine) {
+        let reads = &self.forwarding.reads;
+        if !reads.needs_barrier || reads.unconfirmed.is_empty() {
+            return;
+        }
+        let number = reads.barriers + 1;
+        let options = Options { quorum: Some(machine.config.barrier_quorum()), timeout: None };
+        let to = ReplyTo::new(BARRIERS, low_bits(number));
+        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
+        let now = Now { monotonic: machine.raft.now(), ..Now::default() };
+        let outcome = self.defer(machine, &now, &context, &empty_read());
+        let reads = &mut self.forwarding.reads;
+        match outcome {
+            None => reads.confirm(|_, _| true),
+            Some(Ok(ReadOutcome::Waiting { .. })) => reads.in_flight += 1,
+            Some(_) => return,
+        }
+        (reads.barriers, reads.needs_barrier) = (number, false);
+    }
+}
+
+/// Limits the index of a connection's last write to the log, from which it may be truncated.
+#[inline]
+pub(crate) fn last_entry_up_to(machine: &Machine, index: LogIndex) -> LogIndex {
+    index.min(LogIndex(machine.raft.log().next_index().0 - 1))
 }

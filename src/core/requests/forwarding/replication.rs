@@ -6,10 +6,13 @@ use std::time::Duration;
 use kvorum_protocol::peer::{Forward, Message};
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::raft::reached_by;
 use crate::refusal::Refusal;
+use crate::requests::forwarding::Forwarding;
+use crate::requests::forwarding::writes::forwarding_leader;
+use crate::requests::replica_wait::Waits;
 use crate::requests::write_queue::ALL_VOTERS;
 use crate::time::Instant;
 
@@ -42,53 +45,52 @@ impl Replication {
         &mut self,
         time: Instant,
         refusal: Refusal,
-        outbox: &mut Replies,
+        replies: &mut Replies,
     ) -> Instant {
         let late = self.writes.extract_if(.., |write| write.deadline <= time);
-        late.for_each(|write| outbox.refuse(write.to, refusal));
+        late.for_each(|write| replies.refuse(write.to, refusal));
         self.writes.iter().map(|write| write.deadline).min().unwrap_or(Instant::NEVER)
     }
 }
 
-impl Node {
+impl Forwarding {
     /// Returns the last durable index of each member, as far as this node knows it. The entries
     /// are those of the current leader's log.
-    pub(crate) fn durable_on_members(&self) -> Vec<(NodeId, LogIndex)> {
-        if let Some(report) = &self.pending.forwarding.report {
+    pub(crate) fn durable_on_members(&self, machine: &Machine) -> Vec<(NodeId, LogIndex)> {
+        if let Some(report) = &self.report {
             return report.durable.clone();
         }
-        let others = self.raft.progress().map(|member| (member.id, member.durable));
-        let own = self.raft.is_leader().then(|| (self.config.id, self.raft.log().durable()));
-        others.chain(own).collect()
+        durable_at_leader(machine)
     }
 
     /// Holds the answer to the write at `index` until `voters` voters have stored it.
     pub(super) fn await_replication(
         &mut self,
+        machine: &Machine,
         to: ReplyTo,
         deadline: Instant,
         (index, voters): (LogIndex, usize),
         (answer, reply): (Answer, Vec<u8>),
     ) {
         let write = AppliedWrite { to, deadline, index, voters, answer, reply };
-        self.pending.forwarding.replication.writes.push(write);
-        self.pending.forwarding.timeouts.note(deadline);
-        self.poll_soon();
+        self.replication.writes.push(write);
+        self.timeouts.note(deadline);
+        self.poll_soon(machine);
     }
 
     /// Answers the writes that have reached their W.
-    pub(super) fn answer_replicated(&mut self, out: &mut Output) {
-        if self.pending.forwarding.replication.writes.is_empty() {
+    pub(super) fn answer_replicated(&mut self, machine: &Machine, out: &mut Output) {
+        if self.replication.writes.is_empty() {
             return;
         }
-        let (voters, mut durable) = (self.raft.voters(), self.durable_on_members());
+        let (voters, mut durable) = (machine.raft.voters(), self.durable_on_members(machine));
         durable.retain(|(id, _)| voters.contains(id));
         let is_replicated = |write: &mut AppliedWrite| {
             let needed = if write.voters == ALL_VOTERS { voters.len() } else { write.voters };
             let held = reached_by(needed, durable.iter().map(|(_, index)| *index));
             held.is_some_and(|held| held >= write.index)
         };
-        for mut write in self.pending.forwarding.replication.writes.extract_if(.., is_replicated) {
+        for mut write in self.replication.writes.extract_if(.., is_replicated) {
             if let Answer::Reply { start, end, .. } = &mut write.answer {
                 *start = out.values.bytes.len();
                 out.values.bytes.append(&mut write.reply);
@@ -99,33 +101,33 @@ impl Node {
     }
 
     /// Restarts polling at the shortest interval, for a new request.
-    pub(crate) fn poll_soon(&mut self) {
-        let replication = &mut self.pending.forwarding.replication;
-        (replication.poll_at, replication.interval) = (self.raft.now(), POLL_INTERVAL_MIN);
+    pub(crate) fn poll_soon(&mut self, machine: &Machine) {
+        let replication = &mut self.replication;
+        (replication.poll_at, replication.interval) = (machine.raft.now(), POLL_INTERVAL_MIN);
     }
 
     /// Probes in the next poll, because the leader or the connection to it is new.
-    pub(crate) fn probe_now(&mut self) {
-        self.pending.forwarding.writes.probe_at = self.raft.now();
-        self.poll_soon();
+    pub(crate) fn probe_now(&mut self, machine: &Machine) {
+        self.writes.probe_at = machine.raft.now();
+        self.poll_soon(machine);
     }
 
     /// Probes for lost writes unless one is applied within a query timeout.
     #[inline]
-    pub(super) fn postpone_probe(&mut self) {
-        self.pending.forwarding.writes.probe_at = self.raft.now().after(self.query_timeout());
+    pub(super) fn postpone_probe(&mut self, machine: &Machine) {
+        self.writes.probe_at = machine.raft.now().after(machine.config.query_timeout());
     }
 
     /// Returns when a node that is not the leader sends its next probe.
     #[inline]
-    pub(super) fn probe_deadline(&self) -> Instant {
-        let forwarding = &self.pending.forwarding;
-        let polls = !forwarding.replication.writes.is_empty() || self.pending.waits.count() > 0;
+    pub(super) fn probe_deadline(&self, machine: &Machine, waits: &Waits) -> Instant {
+        let forwarding = &self;
+        let polls = !forwarding.replication.writes.is_empty() || waits.count() > 0;
         let poll_at = if polls { forwarding.replication.poll_at } else { Instant::NEVER };
         let probe_at =
             if forwarding.has_sent() { forwarding.writes.probe_at } else { Instant::NEVER };
         let first = poll_at.min(probe_at);
-        if first < Instant::NEVER && self.forwarding_leader().is_some() {
+        if first < Instant::NEVER && forwarding_leader(machine).is_some() {
             first
         } else {
             Instant::NEVER
@@ -133,31 +135,39 @@ impl Node {
     }
 
     /// Sends a probe if one is due.
-    pub(super) fn send_probe(&mut self) {
-        if self.probe_deadline() > self.raft.now() {
+    pub(super) fn send_probe(&mut self, machine: &mut Machine, waits: &Waits) {
+        if self.probe_deadline(machine, waits) > machine.raft.now() {
             return;
         }
-        let Some(leader) = self.forwarding_leader() else { return };
-        self.postpone_probe();
-        let (term, forwarding) = (self.raft.term(), &mut self.pending.forwarding);
+        let Some(leader) = forwarding_leader(machine) else { return };
+        self.postpone_probe(machine);
+        let (term, forwarding) = (machine.raft.term(), self);
         let interval = forwarding.replication.interval.max(POLL_INTERVAL_MIN);
-        forwarding.replication.poll_at = self.raft.now().after(interval);
-        forwarding.replication.interval = (2 * interval).min(self.config.heartbeat);
+        forwarding.replication.poll_at = machine.raft.now().after(interval);
+        forwarding.replication.interval = (2 * interval).min(machine.config.heartbeat);
         let (origin, first) = (forwarding.origin, forwarding.writes.next_sequence(term));
-        self.raft
+        machine
+            .raft
             .send(leader, Message::Forward(Forward { term, origin, first, commands: Vec::new() }));
     }
 
     /// Returns the number of the write that a connection's `WAIT` refers to, if it is not applied.
     pub(crate) fn awaited_write(&self, connection: u64) -> Option<u64> {
-        self.pending.forwarding.writes.last_of(connection)
+        self.writes.last_of(connection)
     }
 
     /// Gives an index to the `WAIT` requests whose writes are applied by now.
-    pub(crate) fn locate_awaited_writes(&mut self) {
-        let first_number = self.pending.forwarding.writes.first_number();
-        if self.pending.waits.locate(first_number, self.raft.log().applied()) {
-            self.poll_soon();
+    pub(crate) fn locate_awaited_writes(&mut self, machine: &Machine, waits: &mut Waits) {
+        let first_number = self.writes.first_number();
+        if waits.locate(first_number, machine.raft.log().applied()) {
+            self.poll_soon(machine);
         }
     }
+}
+
+/// Returns the last durable index of each member. Empty unless this node is the leader.
+pub(super) fn durable_at_leader(machine: &Machine) -> Vec<(NodeId, LogIndex)> {
+    let others = machine.raft.progress().map(|member| (member.id, member.durable));
+    let own = machine.raft.is_leader().then(|| (machine.config.id, machine.raft.log().durable()));
+    others.chain(own).collect()
 }

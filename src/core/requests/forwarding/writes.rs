@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::{Bytes, BytesMut};
 use kvorum_crash::inject_bug;
-use kvorum_protocol::cluster_version::{FORWARDING, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
 use kvorum_protocol::limits::{APPEND_BYTES_SOFT, FORWARDING_BYTES_SOFT, FORWARDING_WRITES_MAX};
 use kvorum_protocol::peer::{Forward, ForwardReport, Message};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Quorum, SessionSequence, Term};
@@ -12,11 +12,17 @@ use kvorum_state::apply::Entry;
 use kvorum_state::outcome::Outcome;
 
 use super::leader::refusal_of;
-use crate::node::{Node, Options, WriteOutcome};
+use crate::machine::Machine;
+use crate::options::{Options, WriteOutcome};
 use crate::output::{Answer, Output, Replies, Reply, ReplyTo};
 use crate::refusal::Refusal;
+use crate::requests::Requests;
+use crate::requests::admission::Admission;
 use crate::requests::authorization::Principal;
+use crate::requests::forwarding::Forwarding;
+use crate::requests::read_time::time_for_any;
 use crate::requests::write_queue::ALL_VOTERS;
+use crate::shards::Shards;
 use crate::time::{Instant, Now};
 
 /// Commands are encoded into shared buffers of this size.
@@ -162,10 +168,10 @@ impl Writes {
         &mut self,
         time: Instant,
         unknown: Refusal,
-        outbox: &mut Replies,
+        replies: &mut Replies,
     ) -> Instant {
         let (mut earliest, sent) = (Instant::NEVER, self.sent);
-        self.fail_if(outbox, |at, write| {
+        self.fail_if(replies, |at, write| {
             if write.deadline > time {
                 earliest = earliest.min(write.deadline);
                 return None;
@@ -178,14 +184,14 @@ impl Writes {
     /// Fails each unanswered write for which `refusal` returns one, given its place in the queue.
     fn fail_if(
         &mut self,
-        outbox: &mut Replies,
+        replies: &mut Replies,
         mut refusal: impl FnMut(usize, &Write) -> Option<Refusal>,
     ) {
         for (at, write) in self.queue.iter_mut().enumerate() {
             if let Some(to) = write.to
                 && let Some(refusal) = refusal(at, write)
             {
-                outbox.refuse(to, refusal);
+                replies.refuse(to, refusal);
                 release(&mut self.last_of, write);
                 write.to = None;
             }
@@ -229,18 +235,19 @@ pub(crate) enum Match {
     OutputFull,
 }
 
-impl Node {
+impl Forwarding {
     /// Queues a write on a node that is not the leader.
     pub(crate) fn forward_write(
         &mut self,
+        machine: &Machine,
         now: &Now,
         to: ReplyTo,
         command: &Command<'_>,
         options: &Options,
         principal: Option<Principal<'_>>,
     ) -> WriteOutcome {
-        let quorum = options.quorum.unwrap_or(self.config.write_quorum);
-        let voters = match self.quorum_size(quorum) {
+        let quorum = options.quorum.unwrap_or(machine.config.write_quorum);
+        let voters = match machine.quorum_size(quorum) {
             Ok(voters) => voters,
             Err(refusal) => return WriteOutcome::Refused(refusal),
         };
@@ -250,11 +257,11 @@ impl Node {
         }
         // An older leader would close the connection at such a frame.
         if matches!(command.op, Op::Transaction(transaction) if transaction.is_large())
-            && !self.supports(RELEASE_0_1_3)
+            && !machine.supports(RELEASE_0_1_3)
         {
             return WriteOutcome::Refused(Refusal::OldMembers);
         }
-        if self.pending.forwarding.writes.is_full() {
+        if self.writes.is_full() {
             return WriteOutcome::Later;
         }
         let voters = match quorum {
@@ -262,61 +269,58 @@ impl Node {
             Quorum::Count(_) => Some(voters),
             Quorum::Majority => None,
         };
-        let deadline = now.monotonic.after(options.timeout.unwrap_or(self.config.quorum_timeout));
-        self.pending.forwarding.writes.push(to, deadline, (command, principal), voters);
-        self.pending.forwarding.timeouts.note(deadline);
+        let deadline =
+            now.monotonic.after(options.timeout.unwrap_or(machine.config.quorum_timeout));
+        self.writes.push(to, deadline, (command, principal), voters);
+        self.timeouts.note(deadline);
         WriteOutcome::Forwarded
     }
 
     /// Sends the unsent writes to the leader, or refuses them if it cannot take them.
-    pub(super) fn send_writes(&mut self) {
-        let term = self.raft.term();
-        let writes = &self.pending.forwarding.writes;
-        inject_bug!(self, ResendsBeforeOutcome && writes.has_sent() && writes.term < term, {
-            self.pending.forwarding.writes.sent = 0;
-            return self.pending.forwarding.writes.drop_answered();
+    pub(super) fn send_writes(&mut self, machine: &mut Machine, replies: &mut Replies) {
+        let term = machine.raft.term();
+        let writes = &self.writes;
+        inject_bug!(machine, ResendsBeforeOutcome && writes.has_sent() && writes.term < term, {
+            self.writes.sent = 0;
+            return self.writes.drop_answered();
         });
         if !writes.may_send(term) {
             return;
         }
-        let (can_forward, refusal) = (self.forwards_writes(), self.raft.election().not_leader());
-        let leader = self.forwarding_leader();
-        let writes = &mut self.pending.forwarding.writes;
+        let (can_forward, refusal) =
+            (machine.forwards_writes(), machine.raft.election().not_leader());
+        let leader = forwarding_leader(machine);
+        let writes = &mut self.writes;
         let first = writes.sent;
         if !can_forward {
-            return writes.fail_if(&mut self.outbox, |at, _| (at >= first).then_some(refusal));
+            return writes.fail_if(replies, |at, _| (at >= first).then_some(refusal));
         }
         // Until it has caught up, this node may get a snapshot, which would hide the outcomes.
-        let Some(leader) = leader.filter(|_| self.raft.has_caught_up()) else { return };
+        let Some(leader) = leader.filter(|_| machine.raft.has_caught_up()) else { return };
         (writes.next_sequence, writes.term) = (writes.next_sequence(term), term);
-        inject_bug!(self, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
+        inject_bug!(machine, ForwardsInReverse, writes.queue.make_contiguous()[first..].reverse());
         for write in writes.queue.range_mut(first..) {
             write.position = writes.next_sequence;
             writes.next_sequence += 1;
         }
         (writes.sent, writes.is_own_term) = (writes.queue.len(), false);
         if first == 0 {
-            self.postpone_probe();
+            self.postpone_probe(machine);
         }
-        self.transmit(leader, first);
-    }
-
-    /// Returns the leader, if it is another node that understands forwarded writes.
-    pub(super) fn forwarding_leader(&self) -> Option<NodeId> {
-        let leader = self.raft.leader().filter(|leader| *leader != self.config.id)?;
-        (self.raft.version_of(leader) >= Some(FORWARDING)).then_some(leader)
+        self.transmit(machine, leader, first);
     }
 
     /// Transmits the sent writes from place `from` in the queue on.
-    fn transmit(&mut self, leader: NodeId, mut from: usize) {
-        let (term, origin) = (self.raft.term(), self.pending.forwarding.origin);
-        let takes_principals = self.raft.version_of(leader) >= Some(RELEASE_0_1_3);
+    fn transmit(&self, machine: &mut Machine, leader: NodeId, mut from: usize) {
+        let (term, origin) = (machine.raft.term(), self.origin);
+        let takes_principals =
+            machine.raft.version_of(leader).is_some_and(|it| Rules::of(it).checks_forwarded_users);
         let encode = |write: &Write| match takes_principals {
             true => write.command.clone(),
             false => write.command.slice_ref(write.split().1),
         };
-        while from < self.pending.forwarding.writes.sent {
-            let writes = &self.pending.forwarding.writes;
+        while from < self.writes.sent {
+            let writes = &self.writes;
             let mut bytes = 0;
             let some = writes.queue.range(from..writes.sent).take_while(|write| {
                 let fits = bytes < APPEND_BYTES_SOFT;
@@ -326,49 +330,59 @@ impl Node {
             let commands: Vec<Bytes> = some.map(encode).collect();
             let first = writes.queue[from].position;
             from += commands.len();
-            self.raft.send(leader, Message::Forward(Forward { term, origin, first, commands }));
+            machine.raft.send(leader, Message::Forward(Forward { term, origin, first, commands }));
         }
     }
 
     /// Takes the leader's report, and transmits the writes that it is missing.
-    pub(crate) fn on_forward_report(&mut self, from: NodeId, report: ForwardReport) {
-        let writes = &self.pending.forwarding.writes;
-        if report.origin != self.pending.forwarding.origin || self.raft.leader() != Some(from) {
+    pub(crate) fn on_forward_report(
+        &mut self,
+        machine: &mut Machine,
+        from: NodeId,
+        report: ForwardReport,
+    ) {
+        let writes = &self.writes;
+        if report.origin != self.origin || machine.raft.leader() != Some(from) {
             return;
         }
         if let Some((missing, first)) = report.resend_from.zip(writes.first_position())
             && writes.term == report.term
         {
-            self.transmit(from, missing.saturating_sub(first).try_into().unwrap_or(usize::MAX));
+            self.transmit(
+                machine,
+                from,
+                missing.saturating_sub(first).try_into().unwrap_or(usize::MAX),
+            );
         }
-        if self
-            .pending
-            .forwarding
-            .report
-            .as_ref()
-            .is_none_or(|last| last.processed <= report.processed)
-        {
-            self.pending.forwarding.report = Some(report);
+        if self.report.as_ref().is_none_or(|last| last.processed <= report.processed) {
+            self.report = Some(report);
         }
     }
 
     /// Appends the writes that this leader has queued as a follower.
-    pub(super) fn append_own_writes(&mut self, now: &Now) {
-        let term = self.raft.term();
-        if !self.pending.forwarding.writes.may_send(term) || self.time_for_any().is_none() {
+    pub(super) fn append_own_writes(
+        &mut self,
+        machine: &mut Machine,
+        shards: &mut Shards,
+        admission: &mut Admission,
+        replies: &mut Replies,
+        now: &Now,
+    ) {
+        let term = machine.raft.term();
+        if !self.writes.may_send(term) || time_for_any(machine).is_none() {
             return;
         }
-        while self.pending.forwarding.writes.may_send(term) {
-            let at = self.pending.forwarding.writes.sent;
-            let bytes = self.pending.forwarding.writes.queue[at].command.clone();
+        while self.writes.may_send(term) {
+            let at = self.writes.sent;
+            let bytes = self.writes.queue[at].command.clone();
             let (principal, command) = Principal::split(&bytes).expect("this node has encoded it");
             let command = Command::decode(command).expect("this node has encoded it");
-            match self.append_write(now, &command, principal, true) {
-                Ok(Some(index)) => self.pending.forwarding.writes.mark_appended(term, index),
+            match admission.append_write(machine, shards, now, &command, principal, true) {
+                Ok(Some(index)) => self.writes.mark_appended(term, index),
                 Ok(None) => return,
                 Err(refusal) => {
-                    let write = self.pending.forwarding.writes.remove(at);
-                    write.to.into_iter().for_each(|to| self.outbox.refuse(to, refusal));
+                    let write = self.writes.remove(at);
+                    write.to.into_iter().for_each(|to| replies.refuse(to, refusal));
                 }
             }
         }
@@ -376,9 +390,14 @@ impl Node {
 
     /// Prepares for the next entry, which has `term`: settles the writes that it rules out, and
     /// answers the reads that must not see it.
-    pub(crate) fn match_entry(&mut self, term: Term, entry: &Entry<'_>, out: &mut Output) -> Match {
-        let (origin, writes) =
-            (self.pending.forwarding.origin, &mut self.pending.forwarding.writes);
+    pub(crate) fn match_entry(
+        &mut self,
+        machine: &mut Machine,
+        term: Term,
+        entry: &Entry<'_>,
+        out: &mut Output,
+    ) -> Match {
+        let (origin, writes) = (self.origin, &mut self.writes);
         if term > writes.term {
             writes.sent = 0;
             writes.drop_answered();
@@ -389,82 +408,104 @@ impl Node {
             Some(name) if name.session == origin => name.sequence,
             _ => return Match::Other,
         };
-        self.refuse_below(position, out);
-        let writes = &self.pending.forwarding.writes;
+        self.refuse_below(machine, position, out);
+        let writes = &self.writes;
         if writes.first_position() != Some(position) {
             return Match::Other;
         }
-        match self.answer_reads_before(writes.first_number(), out) {
+        match self.answer_reads_before(machine, writes.first_number(), out) {
             true => Match::OutputFull,
             false => Match::Own,
         }
     }
 
-    /// Returns the reply address of the entry being applied, if a client of this node has sent it.
-    pub(crate) fn sender_of(&self, index: LogIndex, role: Match) -> Option<ReplyTo> {
-        match role {
-            Match::Own => self.pending.forwarding.writes.queue.front()?.to,
-            _ => self.pending.writes.sender_of(index),
-        }
-    }
-
     /// Answers the first write, whose entry has just been applied.
-    pub(crate) fn answer_own_entry(&mut self, outcome: Outcome, out: &mut Output) {
-        let write = self.pending.forwarding.writes.remove(0);
-        self.postpone_probe();
+    pub(crate) fn answer_own_entry(
+        &mut self,
+        machine: &Machine,
+        outcome: Outcome,
+        out: &mut Output,
+    ) {
+        let write = self.writes.remove(0);
+        self.postpone_probe(machine);
         let Some(to) = write.to else { return };
         out.forwarded.push((to.connection, outcome.version));
         // The commit proves no more: the leader may have fewer voters than this node knows.
         match write.voters.filter(|voters| *voters > 1) {
             None => {
-                let answer = Answer::of(outcome, &self.state.reply, &mut out.values.bytes);
+                let answer = Answer::of(outcome, &machine.state.reply, &mut out.values.bytes);
                 out.replies.push(Reply { to, answer });
             }
             Some(voters) => {
                 let mut reply = Vec::new();
-                let answer = Answer::of(outcome, &self.state.reply, &mut reply);
+                let answer = Answer::of(outcome, &machine.state.reply, &mut reply);
                 let index = outcome.version;
-                self.await_replication(to, write.deadline, (index, voters), (answer, reply));
+                self.await_replication(
+                    machine,
+                    to,
+                    write.deadline,
+                    (index, voters),
+                    (answer, reply),
+                );
             }
         }
     }
 
     /// Fails the writes that the leader has processed without appending them.
-    pub(super) fn answer_reported_refusals(&mut self, out: &mut Output) {
-        if let Some(report) = &self.pending.forwarding.report
-            && report.term == self.pending.forwarding.writes.term
-            && report.last_index <= self.raft.log().applied()
+    pub(super) fn answer_reported_refusals(&mut self, machine: &Machine, out: &mut Output) {
+        if let Some(report) = &self.report
+            && report.term == self.writes.term
+            && report.last_index <= machine.raft.log().applied()
         {
-            self.refuse_below(report.processed, out);
+            self.refuse_below(machine, report.processed, out);
         }
     }
 
     /// Fails the sent writes before a position, which will never be in the log.
-    fn refuse_below(&mut self, position: u64, out: &mut Output) {
-        while self.pending.forwarding.writes.first_position().is_some_and(|it| it < position) {
-            let Some(to) = self.pending.forwarding.writes.remove(0).to else { continue };
-            let refusal =
-                match self.pending.forwarding.report.as_ref().map(|it| refusal_of(it.refusal)) {
-                    Some(Refusal::OldMembers) => self.raft.election().not_leader(),
-                    refusal => refusal.unwrap_or(Refusal::Busy),
-                };
+    fn refuse_below(&mut self, machine: &Machine, position: u64, out: &mut Output) {
+        while self.writes.first_position().is_some_and(|it| it < position) {
+            let Some(to) = self.writes.remove(0).to else { continue };
+            let refusal = match self.report.as_ref().map(|it| refusal_of(it.refusal)) {
+                Some(Refusal::OldMembers) => machine.raft.election().not_leader(),
+                refusal => refusal.unwrap_or(Refusal::Busy),
+            };
             out.replies.push(Reply { to, answer: Answer::Refused(refusal) });
         }
     }
 
     /// Fails the requests that a snapshot, whose last entry has `term`, may have overtaken.
-    pub(crate) fn fail_overtaken(&mut self, term: Term) {
-        let forwarding = &mut self.pending.forwarding;
+    pub(crate) fn fail_overtaken(&mut self, replies: &mut Replies, term: Term) {
+        let forwarding = self;
         let sent = forwarding.writes.sent;
         if sent == 0 || term < forwarding.writes.term {
             return;
         }
         let unknown = |at, _: &Write| (at < sent).then_some(Refusal::LeaderChanged);
-        forwarding.writes.fail_if(&mut self.outbox, unknown);
-        forwarding.reads.fail_until(Instant::NEVER, Refusal::ReadTimeout, &mut self.outbox);
+        forwarding.writes.fail_if(replies, unknown);
+        forwarding.reads.fail_until(Instant::NEVER, Refusal::ReadTimeout, replies);
         if term > forwarding.writes.term {
             forwarding.writes.sent = 0;
             forwarding.writes.drop_answered();
         }
     }
+}
+
+impl Requests {
+    /// Returns the reply address of the entry being applied, if a client of this node has sent it.
+    pub(crate) fn sender_of(&self, index: LogIndex, role: Match) -> Option<ReplyTo> {
+        match role {
+            Match::Own => self.forwarding.writes.queue.front()?.to,
+            _ => self.writes.sender_of(index),
+        }
+    }
+}
+
+/// Returns the leader, if it is another node that understands forwarded writes.
+pub(super) fn forwarding_leader(machine: &Machine) -> Option<NodeId> {
+    let leader = machine.raft.leader().filter(|leader| *leader != machine.config.id)?;
+    machine
+        .raft
+        .version_of(leader)
+        .is_some_and(|it| Rules::of(it).forwards_writes)
+        .then_some(leader)
 }

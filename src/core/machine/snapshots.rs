@@ -1,7 +1,7 @@
 //! Takes snapshots of the state, and replaces the state with the leader's snapshot.
 //!
 //! The core chooses the snapshot point and walks the table; the shell writes the file. Once a
-//! member's shell has received and verified such a file, [`Node::install`] releases the old state.
+//! member's shell has received and verified such a file, [`Node::install`](crate::Node::install) releases the old state.
 //! The new state is built afterwards, so the two are never in memory together.
 
 use kvorum_crash::inject_bug;
@@ -10,13 +10,12 @@ use kvorum_state::State;
 use kvorum_state::sessions::{SessionBounds, SessionSlice};
 use kvorum_state::store::WalkSlice;
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::snapshot::SnapshotHead;
-use crate::time::Now;
 
-impl Node {
+impl Machine {
     /// Starts a snapshot of the current state. Returns `None` if the state is not ready, for
-    /// example in the middle of a batch; retry after the next [`poll`](Node::poll).
+    /// example in the middle of a batch; retry after the next [`poll`](crate::Node::poll).
     ///
     /// # Panics
     /// When another snapshot is in progress.
@@ -88,26 +87,8 @@ impl Node {
         (self.state.sessions.end_walk(), self.state.store.end_walk())
     }
 
-    /// Replaces the state and the log with a snapshot whose file is durable. Returns the old state,
-    /// which must be dropped before loading the snapshot, or `None` if the snapshot is obsolete.
-    pub fn install(&mut self, now: &Now, head: SnapshotHead) -> Option<State> {
-        self.raft.set_now(now);
-        let SnapshotHead { end, terms, members, members_index, .. } = head;
-        if !self.raft.install(end, terms, (members_index, members)) {
-            inject_bug!(
-                self,
-                LateSnapshotReplacesState && end.term <= self.raft.term() && !self.raft.is_leader(),
-                return Some(self.unload())
-            );
-            return None;
-        }
-        self.follow_raft();
-        self.fail_overtaken(end.term);
-        Some(self.unload())
-    }
-
     /// Takes the state and leaves an empty one.
-    fn unload(&mut self) -> State {
+    pub(crate) fn unload(&mut self) -> State {
         let State { store, metadata, .. } = &self.state;
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
         rest.history = self.state.history.restarted();

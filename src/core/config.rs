@@ -5,7 +5,6 @@ use std::time::Duration;
 use kvorum_protocol::{MemberList, NodeId, Quorum};
 
 use crate::raft::RaftConfig;
-use crate::requests::eviction::Evict;
 
 /// See [`NodeConfig::promotion_lag_max`]. Under load, even a healthy member lags by a few thousand
 /// entries.
@@ -25,6 +24,20 @@ pub const CHECKPOINT_ENTRIES: u64 = 4096;
 
 /// A few milliseconds of work, which is short compared with the heartbeat interval.
 const SLICE_STEPS: u64 = 250_000;
+
+/// The eviction policy.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Evict {
+    /// No eviction: writes are refused.
+    #[default]
+    None,
+    /// The keys that expire first. Keys without a TTL stay.
+    Ttl,
+    /// The least recently used keys.
+    Lru,
+    /// The least frequently used keys.
+    Lfu,
+}
 
 /// The configuration of a node.
 #[derive(Clone, Debug)]
@@ -124,12 +137,23 @@ impl NodeConfig {
             quorums: [self.write_quorum, self.read_quorum],
         }
     }
-}
 
-impl NodeConfig {
     /// Returns the size limit of the watch history, reduced under a memory limit in favour of keys.
     pub(super) fn history_bytes_max(&self) -> usize {
         let part = self.memory_max.map_or(u64::MAX, |max| max / HISTORY_PART);
         usize::try_from(part).unwrap_or(usize::MAX).min(self.history_bytes)
+    }
+
+    /// Returns the read quorum of barriers, which are never local.
+    pub(crate) fn barrier_quorum(&self) -> Quorum {
+        match self.read_quorum {
+            Quorum::Count(1) => Quorum::Majority,
+            quorum => quorum,
+        }
+    }
+
+    /// Returns the initial retry timeout of a query.
+    pub(crate) fn query_timeout(&self) -> Duration {
+        self.heartbeat * 3
     }
 }

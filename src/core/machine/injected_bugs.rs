@@ -5,10 +5,9 @@ use kvorum_protocol::{Command, LogIndex, LogTimeMs};
 use kvorum_state::State;
 use kvorum_state::history::Position;
 
-use crate::node::Node;
-use crate::raft::RaftRole;
+use crate::machine::Machine;
 
-impl Node {
+impl Machine {
     /// Switches a bug on.
     pub fn seed_bug(&mut self, bug: Bug) {
         self.bug = Some(bug);
@@ -20,7 +19,7 @@ impl Node {
     }
 
     /// Injects the bug into a newly created state.
-    pub(crate) fn seed_state(&mut self) {
+    pub(super) fn seed_state(&mut self) {
         let has_it = |bug: &Bug| !bug.is_of_one_node() || self.config.id == ODD_NODE;
         self.state.bug = self.bug.filter(has_it);
         self.state.store.bug = self.state.bug;
@@ -36,11 +35,6 @@ impl Node {
         self.state.store.advance(self.raft.log().applied(), LogTimeMs(wall_ms));
     }
 
-    /// Whether this node is a candidate.
-    pub(crate) fn is_candidate(&self) -> bool {
-        self.raft.election().role() == RaftRole::Candidate
-    }
-
     /// Makes a follower forget the outcome of a session write.
     pub(crate) fn forget_outcome(&mut self, command: &Command<'_>) {
         if let Some(name) = command.session
@@ -51,14 +45,14 @@ impl Node {
     }
 
     /// Keeps the old history despite the gap.
-    pub(crate) fn with_history_of(&mut self, mut former: State) -> State {
+    pub(super) fn with_history_of(&mut self, mut former: State) -> State {
         self.state.history = std::mem::take(&mut former.history);
         former
     }
 
-    /// Returns the first position at or after `told` that the history still has.
-    pub(crate) fn position_from(&self, told: LogIndex) -> Option<Position> {
-        let mut following = (told.0..=self.applied().max(told).0).map(LogIndex);
-        following.find_map(|told| self.state.history.position(told, self.applied()))
+    /// Returns the first position at or after `index` that the history still has.
+    pub(super) fn position_from(&self, index: LogIndex) -> Option<Position> {
+        let mut following = (index.0..=self.applied().max(index).0).map(LogIndex);
+        following.find_map(|index| self.state.history.position(index, self.applied()))
     }
 }

@@ -1,4 +1,6 @@
-//! Raises the cluster version when a command needs a newer one.
+//! The cluster version. The leader raises it when a command needs a newer one and all members
+//! support that. A member that holds the version reports the held one, so a leader of any release
+//! treats it like a member of an older release.
 
 use kvorum_commands::VersionFacts;
 use kvorum_crash::inject_bug;
@@ -6,10 +8,10 @@ use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
 use kvorum_protocol::{Command, LogIndex, NodeId, Op, Term, cluster_version};
 use kvorum_state::settings;
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::refusal::Refusal;
 
-impl Node {
+impl Machine {
     /// Ensures that the cluster runs at least `version`, and fails while a member may not support
     /// it. Raises to the highest version that all members support, so that the command gets later
     /// fixes too.
@@ -95,8 +97,7 @@ impl Node {
     }
 
     /// Returns the cluster version that is in effect.
-    #[must_use]
-    pub fn cluster_version(&self) -> u16 {
+    pub(crate) fn cluster_version(&self) -> u16 {
         self.state.metadata.version
     }
 
@@ -126,9 +127,11 @@ impl Node {
     /// Returns each member with the highest version that it accepts, or with `None` if there has
     /// been no handshake with it.
     fn member_versions(&self) -> impl Iterator<Item = (NodeId, Option<u16>)> {
-        self.members().members().iter().map(|member| match member.id == self.config.id {
-            true => (member.id, Some(self.accepted_version())),
-            false => (member.id, self.raft.version_of(member.id)),
+        self.raft.membership().list().members().iter().map(|member| {
+            match member.id == self.config.id {
+                true => (member.id, Some(self.accepted_version())),
+                false => (member.id, self.raft.version_of(member.id)),
+            }
         })
     }
 
@@ -165,7 +168,7 @@ mod tests {
     use kvorum_protocol::{Member, MemberList, Role};
 
     use super::*;
-    use crate::{NodeConfig, Recovery};
+    use crate::{Node, NodeConfig, Recovery};
 
     #[test]
     fn a_member_counts_as_old_until_it_reports_its_version() {

@@ -15,7 +15,7 @@ use std::time::Duration;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, NodeId};
 
-use crate::node::Node;
+use crate::machine::Machine;
 use crate::raft::{Violation, majority};
 use crate::time::Instant;
 
@@ -293,91 +293,98 @@ impl StateHashes {
     pub(crate) fn end_leadership(&mut self) {
         self.checks = HashCheck::default();
     }
-}
 
-impl Node {
-    /// Takes the unreported state mismatch, if any. An [outvoted](Disagreement::Outvoted) node must
-    /// not send any further reply or message.
-    pub fn take_disagreement(&mut self) -> Option<Disagreement> {
-        self.hashes.disagreement.take()
+    /// Takes the unreported state mismatch, if any.
+    pub(crate) fn take_disagreement(&mut self) -> Option<Disagreement> {
+        self.disagreement.take()
     }
 
     /// Periodically requests all members' hashes at the last checkpoint.
-    pub(crate) fn request_hashes(&mut self) {
-        let Some((index, own_hash)) = self.hashes.checkpoints.last() else { return };
-        let (now, own) = (self.raft.now(), self.config.id);
-        if self.raft.progress().next().is_none() || !self.hashes.checks.is_due(index, now) {
+    pub(crate) fn request_hashes(&mut self, machine: &mut Machine) {
+        let Some((index, own_hash)) = self.checkpoints.last() else { return };
+        let (now, own) = (machine.raft.now(), machine.config.id);
+        if machine.raft.progress().next().is_none() || !self.checks.is_due(index, now) {
             return;
         }
-        let voters = self.raft.voters();
-        let unsettled = self.hashes.checks.last().filter(|last| {
+        let voters = machine.raft.voters();
+        let unsettled = self.checks.last().filter(|last| {
             last.is_disputed(voters) && !matches!(last.verdict(voters), Verdict::Majority(_))
         });
         let unsettled = unsettled.map(|check| check.index);
-        self.hashes.checks.start(index, own, own_hash, now);
-        self.send_to_others(&Message::StateHashRequest { term: self.raft.term(), index });
+        self.checks.start(index, own, own_hash, now);
+        send_to_others(machine, &Message::StateHashRequest { term: machine.raft.term(), index });
         if let Some(index) = unsettled {
-            self.announce_split(index);
+            self.announce_split(machine, index);
         }
     }
 
-    pub(crate) fn on_state_hash_reply(&mut self, from: NodeId, index: LogIndex, hash: u64) {
-        let Some(check) = self.hashes.checks.answer(from, index, hash) else { return };
-        match check.verdict(self.raft.voters()) {
+    pub(crate) fn on_state_hash_reply(
+        &mut self,
+        machine: &mut Machine,
+        from: NodeId,
+        index: LogIndex,
+        hash: u64,
+    ) {
+        let Some(check) = self.checks.answer(from, index, hash) else { return };
+        match check.verdict(machine.raft.voters()) {
             Verdict::Majority(majority) => {
                 let (own, outvoted) = (check.own, check.take_outvoted(majority));
-                outvoted.into_iter().for_each(|id| self.outvote(id, index, own, majority));
+                outvoted.into_iter().for_each(|id| self.outvote(machine, id, index, own, majority));
             }
-            Verdict::Split => self.announce_split(index),
+            Verdict::Split => self.announce_split(machine, index),
             Verdict::Open => {}
         }
     }
 
-    fn outvote(&mut self, id: NodeId, index: LogIndex, own: u64, majority: u64) {
-        if id == self.config.id {
-            self.hashes.report_outvoted(index, own, majority);
+    fn outvote(
+        &mut self,
+        machine: &mut Machine,
+        id: NodeId,
+        index: LogIndex,
+        own: u64,
+        majority: u64,
+    ) {
+        if id == machine.config.id {
+            self.report_outvoted(index, own, majority);
             return;
         }
-        let term = self.raft.term();
+        let term = machine.raft.term();
         let message = Message::StateDiffers { term, index, hash: majority, is_majority: true };
-        self.raft.send(id, message);
+        machine.raft.send(id, message);
     }
 
     /// Notifies all members that no hash has a majority, so that each reports it.
-    fn announce_split(&mut self, index: LogIndex) {
-        let Some(check) = self.hashes.checks.mark_split(index) else { return };
+    fn announce_split(&mut self, machine: &mut Machine, index: LogIndex) {
+        let Some(check) = self.checks.mark_split(index) else { return };
         let own = check.own;
         let other = check.answers.iter().map(|(_, hash)| *hash).find(|hash| *hash != own);
         let other = other.expect("not all of them agree");
-        let term = self.raft.term();
-        self.send_to_others(&Message::StateDiffers { term, index, hash: own, is_majority: false });
-        self.hashes.report_split(index, own, other);
-    }
-
-    fn send_to_others(&mut self, message: &Message) {
-        let others: Vec<NodeId> = self.raft.progress().map(|member| member.id).collect();
-        others.into_iter().for_each(|id| self.raft.send(id, message.clone()));
+        let term = machine.raft.term();
+        send_to_others(
+            machine,
+            &Message::StateDiffers { term, index, hash: own, is_majority: false },
+        );
+        self.report_split(index, own, other);
     }
 
     /// A lagging member keeps the first request and ignores later ones. Otherwise it would never
     /// reply until it had caught up.
     pub(crate) fn on_state_hash_request(&mut self, index: LogIndex) {
-        self.hashes.requested_hash_at.get_or_insert(index);
+        self.requested_hash_at.get_or_insert(index);
     }
 
     /// Replies to the leader's hash request once the checkpoint has been applied.
-    pub(crate) fn send_state_hash(&mut self) {
-        let applied = self.raft.log().applied();
-        let Some(index) = self.hashes.requested_hash_at.take_if(|index| *index <= applied) else {
+    pub(crate) fn send_state_hash(&mut self, machine: &mut Machine) {
+        let applied = machine.raft.log().applied();
+        let Some(index) = self.requested_hash_at.take_if(|index| *index <= applied) else {
             return;
         };
-        let (Some(leader), Some(hash)) = (self.raft.leader(), self.hashes.checkpoints.at(index))
-        else {
+        let (Some(leader), Some(hash)) = (machine.raft.leader(), self.checkpoints.at(index)) else {
             return;
         };
-        self.hashes.sent_hash = Some((index, hash));
-        let term = self.raft.term();
-        self.raft.send(leader, Message::StateHashReply { term, index, hash });
+        self.sent_hash = Some((index, hash));
+        let term = machine.raft.term();
+        machine.raft.send(leader, Message::StateHashReply { term, index, hash });
     }
 
     pub(crate) fn on_state_differs(
@@ -392,17 +399,22 @@ impl Node {
             true if own == hash => {
                 return Err(Violation("it reports a mismatch although the hashes are equal"));
             }
-            true => self.hashes.report_outvoted(index, own, hash),
-            false => self.hashes.report_split(index, own, hash),
+            true => self.report_outvoted(index, own, hash),
+            false => self.report_split(index, own, hash),
         }
         Ok(())
     }
 
     /// Returns the hash that this node has reported, or would report, for `index`.
     fn own_hash_at(&self, index: LogIndex) -> Option<u64> {
-        let sent = self.hashes.sent_hash.filter(|(at, _)| *at == index);
-        sent.map(|(_, hash)| hash).or_else(|| self.hashes.checkpoints.at(index))
+        let sent = self.sent_hash.filter(|(at, _)| *at == index);
+        sent.map(|(_, hash)| hash).or_else(|| self.checkpoints.at(index))
     }
+}
+
+fn send_to_others(machine: &mut Machine, message: &Message) {
+    let others: Vec<NodeId> = machine.raft.progress().map(|member| member.id).collect();
+    others.into_iter().for_each(|id| machine.raft.send(id, message.clone()));
 }
 
 #[cfg(test)]

@@ -6,15 +6,15 @@ use kvorum_protocol::{LogIndex, Notices};
 use kvorum_state::history::{Notification, Position, Step};
 use kvorum_state::settings;
 
-use super::Node;
+use crate::machine::Machine;
 
-impl Node {
-    /// Returns the history position after entry `told`, or `None` if later entries have been
+impl Machine {
+    /// Returns the history position after entry `index`, or `None` if later entries have been
     /// dropped.
     #[must_use]
-    pub fn position(&self, told: LogIndex) -> Option<Position> {
-        inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(told));
-        self.state.history.position(told, self.applied())
+    pub fn position(&self, index: LogIndex) -> Option<Position> {
+        inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(index));
+        self.state.history.position(index, self.applied())
     }
 
     /// Returns the history position after the last applied entry.
@@ -57,7 +57,7 @@ impl Node {
     }
 
     /// Whether the log has removed all expired keys. If so, a watcher that has received all events
-    /// up to [`applied`](Node::applied) knows exactly which keys exist.
+    /// up to [`applied`](crate::Node::applied) knows exactly which keys exist.
     #[must_use]
     pub fn has_reported_expiry(&self) -> bool {
         let time = self.state.store.time();

@@ -10,24 +10,43 @@
 use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
-use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 
-use crate::node::Node;
+use crate::config::Evict;
+use crate::machine::Machine;
 use crate::refusal::Refusal;
-use crate::requests::eviction::Evict;
 
 /// The margin is this fraction of the limit, and at least `MARGIN_BYTES_MIN`.
 const MARGIN_PART: u64 = 16;
 const MARGIN_BYTES_MIN: u64 = 256 << 10;
 
 /// Returns the margin for a memory limit.
-pub(super) fn margin(memory_max: u64) -> u64 {
+pub(crate) fn margin(memory_max: u64) -> u64 {
     (memory_max / MARGIN_PART).max(MARGIN_BYTES_MIN)
 }
 
-impl Node {
+impl Machine {
+    /// Sets the memory limit; see [`NodeConfig::memory_max`].
+    pub fn set_memory_max(&mut self, bytes: Option<u64>) {
+        self.config.memory_max = bytes;
+        self.state.history.set_bytes_max(self.config.history_bytes_max());
+    }
+
+    /// Returns whether eviction is expected to free memory for further writes.
+    pub(crate) fn can_evict(&self) -> bool {
+        let is_full = || self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 > max);
+        self.config.evict != Evict::None && !(self.exhausted_until.is_some() && is_full())
+    }
+
+    /// Whether the state has reached the memory limit, and eviction cannot help.
+    #[must_use]
+    pub fn is_out_of_memory(&self) -> bool {
+        let is_full = self.config.memory_max.is_some_and(|max| self.state.bytes() as u64 >= max);
+        is_full && !self.can_evict()
+    }
+
     /// Returns whether there is memory for a write now. If not, it has to wait or is refused.
-    pub(super) fn has_memory(
+    pub(crate) fn has_memory(
         &self,
         max: u64,
         may_wait: bool,
@@ -54,12 +73,12 @@ impl Node {
     }
 
     /// Returns how many more bytes of writes the margin takes.
-    pub(super) fn memory_headroom(&self, max: u64) -> u64 {
+    pub(crate) fn memory_headroom(&self, max: u64) -> u64 {
         margin(max).saturating_sub(self.pending_bytes())
     }
 
     /// Returns the size of the state if all admitted writes were new to it.
-    pub(super) fn projected_memory(&self) -> u64 {
+    pub(crate) fn projected_memory(&self) -> u64 {
         self.state.bytes() as u64 + self.pending_bytes()
     }
 
@@ -70,7 +89,7 @@ impl Node {
     }
 
     fn records_memory_limit(&self) -> bool {
-        self.proposed_version() >= HARDENED
+        Rules::of(self.proposed_version()).checks_memory_on_apply
     }
 
     /// Returns the limit for the batch that is sealed next. It is in terms of the data size that

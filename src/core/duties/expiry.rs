@@ -1,0 +1,166 @@
+//! The leader's entries that remove expired keys and leases.
+
+use std::time::Duration;
+
+use kvorum_commands::remove_expired_import;
+use kvorum_protocol::command::{Reason, Removal, Removed};
+use kvorum_protocol::limits::SETTINGS;
+use kvorum_protocol::{Command, LogIndex, Op};
+use kvorum_state::import::is_holding;
+use kvorum_state::store::Item;
+
+use crate::duties::lease_clock::{LeaseClock, next_lease_tick};
+use crate::machine::Machine;
+use crate::time::{Instant, Now};
+
+/// Base number of keys that one entry removes. Applying it takes a fraction of a millisecond, and
+/// clients are served between entries. The number of TTLs set since the last entry is added, so
+/// that removal keeps up with any expiry rate.
+const REMOVED_SOFT: usize = 384;
+
+/// The base number while clients are writing, because their replies wait for the same turn.
+const REMOVED_BESIDE_WRITES: usize = 96;
+
+/// Additional keys per entry for each second that the oldest key is overdue. A slow disk commits
+/// few entries per second.
+const REMOVED_MORE_A_SECOND: u64 = 32;
+
+/// Maximum number of keys that one entry removes.
+const REMOVED_MAX: usize = 4096;
+
+/// Soft limit on the bytes of key names in one entry.
+const REMOVED_BYTES_SOFT: usize = 64 << 10;
+
+/// Delay before retrying a removal that could not be appended.
+const RETRY_PAUSE: Duration = Duration::from_millis(10);
+
+/// The leader's progress in removing expired keys and leases.
+#[derive(Debug, Default)]
+pub(crate) struct Expiry {
+    /// This leader's last removal entry.
+    last_entry: LogIndex,
+    /// The last removal was deferred, because the log is full or leases may not expire yet.
+    is_deferred: bool,
+    /// The time of the last tick.
+    ticked_at: Instant,
+    /// Expired keys are not removed before this time.
+    paused_until: Instant,
+    pub(super) lease_clock: LeaseClock,
+}
+
+impl Expiry {
+    /// Forgets the entry of an earlier leadership, which may have been truncated.
+    pub(crate) fn begin_leadership(&mut self) {
+        self.last_entry = LogIndex(0);
+    }
+
+    /// Returns when to tick for a key that had `left` to live at the last tick.
+    fn next_tick(&self, left: Duration) -> Instant {
+        self.ticked_at.after(if self.is_deferred { left.max(RETRY_PAUSE) } else { left })
+    }
+
+    /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
+    /// previous removal entry is in flight.
+    pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
+        let first = machine.state.store.first_end().filter(|_| machine.may_remove(self.last_entry));
+        let lease_tick = next_lease_tick(machine, self.ticked_at);
+        let Some(first) = first else { return lease_tick };
+        let left = Duration::from_millis(first.0.saturating_sub(machine.state.read_time.0));
+        self.next_tick(left).min(lease_tick)
+    }
+
+    /// Delays the removal of expired keys, which stay invisible.
+    pub(crate) fn pause_expiry(&mut self, until: Instant) {
+        self.paused_until = until;
+    }
+
+    /// Appends an entry that removes expired keys and leases.
+    pub(crate) fn remove_expired(&mut self, machine: &mut Machine, now: &Now) {
+        self.ticked_at = now.monotonic;
+        let time = machine.state.read_time;
+        machine.state.store.skip_frozen(time);
+        let leases_until = self.lease_clock.tick(machine);
+        self.is_deferred = leases_until.is_none() && machine.state.store.counts_leases();
+        let first = machine.state.store.first_end().filter(|first| *first <= time);
+        if first.is_some() && !machine.may_remove(self.last_entry) {
+            return;
+        }
+        let new_deadlines = machine.state.store.take_new_deadlines();
+        let Some(first) = first else { return };
+        let has_writes = machine.raft.log().next_index() > self.last_entry.next();
+        let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
+        let (mut bytes, mut lease_keys) = (0, 0);
+        let is_paused = now.monotonic < self.paused_until || is_holding(&machine.state.store, time);
+        self.is_deferred |= is_paused;
+        let times = [Some(time).filter(|_| !is_paused), leases_until];
+        let visited_max =
+            if machine.state.store.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
+        let [keys, leases] = machine.state.store.removable(times, visited_max);
+        // A lease expires atomically, however many keys it has.
+        let leases = leases.take_while(|item| {
+            let fits = lease_keys < removed_max;
+            lease_keys += 1 + machine.state.store.keys_ending_with(item);
+            fits
+        });
+        // A removal cannot name the record of an import, which needs an entry of its own.
+        let is_record = |item: &&Item| item.database() == SETTINGS;
+        let mut keys = keys.peekable();
+        let is_record_next = keys.peek().is_some_and(is_record);
+        let keys = keys.take_while(move |item| !is_record(item));
+        let expired = leases.chain(keys).take(removed_max);
+        let expired = expired.take_while(|item| {
+            bytes += item.key().len();
+            bytes <= REMOVED_BYTES_SOFT + item.key().len()
+        });
+        let removed = expired.map(|item| {
+            let (database, version) = (item.database(), item.version());
+            Removed { database, version, key: item.key() }
+        });
+        // Keys of a flushed database are reclaimed without an entry.
+        let mut removed = removed.peekable();
+        // Any entry removes the expired hash fields, even one without keys.
+        let is_empty = removed.peek().is_none();
+        if is_empty && !is_record_next && !machine.state.store.has_expired_fields(time) {
+            return;
+        }
+        let (mut list, mut call) = (Vec::new(), Vec::new());
+        let removal = Removal::encode(Reason::Ended, removed, &mut list);
+        let op = match is_empty && is_record_next {
+            true => Op::Call(remove_expired_import(&mut call)),
+            false => Op::Remove(removal),
+        };
+        match machine.push_own(&Command::new(op)) {
+            Some(index) => self.last_entry = index,
+            None => self.is_deferred = true,
+        }
+        if lease_keys > 0 {
+            // The entry's log time decides whether a lease has expired. It must be the time of this
+            // tick, and not the time after a long command, whose pause is not recorded yet.
+            machine.seal_open(now);
+        }
+    }
+}
+
+/// Returns the maximum number of keys for one entry, when the oldest is overdue by `late_ms`.
+fn removed_max(has_writes: bool, new_deadlines: usize, late_ms: u64) -> usize {
+    let least = new_deadlines + if has_writes { REMOVED_BESIDE_WRITES } else { REMOVED_SOFT };
+    let more = late_ms.saturating_mul(REMOVED_MORE_A_SECOND) / 1000;
+    usize::try_from(more).unwrap_or(REMOVED_MAX).saturating_add(least).min(REMOVED_MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_entry_removes_more_keys_the_longer_they_are_overdue() {
+        let late = |ms| removed_max(false, 0, ms);
+        assert_eq!([0, 999, 2000].map(late), [384, 415, 448]);
+        assert_eq!([3_600_000, u64::MAX].map(late), [REMOVED_MAX; 2]);
+    }
+
+    #[test]
+    fn during_writes_fewer_keys_are_removed_but_more_than_get_a_ttl() {
+        assert_eq!([0, 800].map(|new| removed_max(true, new, 0)), [96, 896]);
+    }
+}

@@ -1,0 +1,106 @@
+//! The leader's part in counting the time of leases: only time in which it can renew them counts.
+//!
+//! - A leader that could not serve renewals for a while records the pause in the log.
+//! - After a change of leader, the outage counts from the last entry of the log. So an idle leader
+//!   appends an empty entry now and then while there are leases.
+
+use std::time::Duration;
+
+use kvorum_protocol::cluster_version::Rules;
+use kvorum_protocol::command::Removed;
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op};
+
+use crate::machine::Machine;
+use crate::time::Instant;
+
+/// How often a leader ticks at least while there are leases.
+const TICK: Duration = Duration::from_millis(50);
+
+/// A longer time without serving renewals is a pause: a long command ran, the process or its
+/// machine slept, the clock was set, or the disk was full. It is half of the shortest TTL.
+const PAUSE_MS: u64 = 500;
+
+/// The shortest time between the last entry and an empty one.
+const MARK_MS_MIN: u64 = 250;
+
+/// That time grows to this fraction of the time for which the log has been idle.
+const MARK_IDLE_PART: u64 = 8;
+
+/// The leader's lease timing state.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseClock {
+    /// The log time up to which renewals were served or a pause is recorded; `None` before the
+    /// first tick of a term.
+    served_until: Option<LogTimeMs>,
+    /// The last empty entry.
+    mark: LogIndex,
+    /// The log time of the last other entry.
+    idle_since: LogTimeMs,
+}
+
+impl LeaseClock {
+    /// Records a pause or the passing of time if needed. Returns the log time up to which leases
+    /// may expire now, if any may. That is the time of the previous tick, because a renewal that
+    /// arrived since then may still be unread.
+    pub(super) fn tick(&mut self, machine: &mut Machine) -> Option<LogTimeMs> {
+        if !machine.raft.is_leader() {
+            *self = LeaseClock::default();
+            return None;
+        }
+        let time = machine.state.read_time;
+        let since = *self.served_until.get_or_insert(machine.raft.log().end().time);
+        // A renewal, or a new lease, may be queued after long entries.
+        let lag_ms = time.0.saturating_sub(machine.state.store.time().0);
+        let lags = !machine.is_ready() || machine.is_between_slices() && lag_ms > PAUSE_MS;
+        if !machine.state.store.counts_leases() {
+            self.served_until = Some(if lags { since } else { time });
+            return None;
+        }
+        if !machine.may_remove(LogIndex(0)) {
+            return None;
+        }
+        if time.0.saturating_sub(since.0) > PAUSE_MS {
+            push_pause(machine, since)?;
+            self.served_until = Some(time);
+            return None;
+        }
+        if lags || !machine.raft.log().capacity().holds(machine.raft.log().open_bytes()) {
+            return None;
+        }
+        self.served_until = Some(time);
+        self.mark_time(machine, time);
+        Some(since.min(time))
+    }
+
+    /// Appends an empty entry if the log has been idle for long enough.
+    fn mark_time(&mut self, machine: &mut Machine, time: LogTimeMs) {
+        let end = machine.raft.log().end();
+        if end.index != self.mark {
+            self.idle_since = end.time;
+        }
+        let wait_ms = end.time.0.saturating_sub(self.idle_since.0) / MARK_IDLE_PART;
+        if time.0.saturating_sub(end.time.0) >= wait_ms.max(MARK_MS_MIN)
+            && machine.state.metadata.rules().pauses_leases
+            && machine.raft.log().open_bytes() == 0
+            && machine.raft.log().applied() == end.index
+            && let Some(index) = machine.push_expiry(None)
+        {
+            self.mark = index;
+        }
+    }
+}
+
+/// Returns when the leader has to tick next for the sake of leases, given its last tick.
+pub(super) fn next_lease_tick(machine: &Machine, ticked_at: Instant) -> Instant {
+    match machine.state.store.counts_leases() {
+        true => ticked_at.after(TICK),
+        false => Instant::NEVER,
+    }
+}
+
+fn push_pause(machine: &mut Machine, since: LogTimeMs) -> Option<LogIndex> {
+    if !Rules::of(machine.proposed_version()).pauses_leases {
+        return machine.push_own(&Command::new(Op::Noop));
+    }
+    machine.push_expiry(Some(Removed::pause(since)))
+}

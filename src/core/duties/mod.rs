@@ -1,0 +1,15 @@
+//! Background work. A duty reads the state, and proposes entries while its node is the leader.
+//!
+//! - `expiry` removes expired keys and leases; `lease_clock` keeps outages from counting against
+//!   leases.
+//! - `eviction` evicts keys at the memory limit.
+//! - `compaction` compacts and purges the history of the etcd keyspace.
+//! - `hash_check` compares the states of the members, and proposes nothing.
+//!
+//! The duties of a sharded store are in [`shards`](crate::shards).
+
+pub(crate) mod compaction;
+pub(crate) mod eviction;
+pub(crate) mod expiry;
+pub(crate) mod hash_check;
+mod lease_clock;

@@ -1,0 +1,3 @@
+//! Code that serves only older releases.
+
+pub(crate) mod forwards;

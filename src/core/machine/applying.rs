@@ -1,0 +1,115 @@
+//! The progress of applying committed entries in slices, and its timing.
+
+use std::ops::ControlFlow;
+use std::time::Duration;
+
+use kvorum_commands::{ScriptTrace, SlowLog};
+use kvorum_crash::inject_bug;
+use kvorum_protocol::batch::BATCH_HEADER_BYTES;
+use kvorum_protocol::{Batch, LogIndex};
+use kvorum_state::apply::for_each_entry;
+
+use crate::machine::Machine;
+use crate::sampling::Stopwatch;
+use crate::time::Instant;
+
+/// Cost of an entry in script steps, excluding its scripts.
+const ENTRY_STEPS: u64 = 25;
+
+/// Cost of each additional key of an entry.
+pub(crate) const KEY_STEPS: u64 = 10;
+
+/// The state of applying, mostly the reasons why the applied index may lag the commit index.
+#[derive(Default)]
+pub(crate) struct Applying {
+    /// The current slice is used up. Nothing is applied until the next tick.
+    is_paused: bool,
+    /// For [`time_writes`](Machine::time_writes).
+    pub(crate) stopwatch: Stopwatch,
+    /// A timed write that takes this long is reported with its arguments.
+    pub(crate) slow_from: Option<Duration>,
+}
+
+impl Applying {
+    /// Whether the current slice is used up.
+    #[inline]
+    pub(crate) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    /// Ends the current slice.
+    pub(crate) fn pause(&mut self) {
+        self.is_paused = true;
+    }
+
+    /// Allows the next slice.
+    pub(crate) fn resume(&mut self) {
+        self.is_paused = false;
+    }
+}
+
+impl Machine {
+    /// Whether committed entries are waiting for the next slice.
+    #[inline]
+    pub(crate) fn is_between_slices(&self) -> bool {
+        inject_bug!(self, ReadsBetweenSlices, return false);
+        self.is_midway() || self.applying.is_paused && self.raft.log().unapplied_bytes() > 0
+    }
+
+    /// Whether an entry is partly applied, so that the keys correspond to no log index.
+    #[inline]
+    #[must_use]
+    pub fn is_midway(&self) -> bool {
+        self.state.slice.is_midway()
+    }
+
+    /// Returns the lowest index at which a read can still be served.
+    #[inline]
+    pub(crate) fn first_readable(&self) -> LogIndex {
+        inject_bug!(self, ReadsWithinEntry, return self.raft.log().applied());
+        if self.is_midway() { self.raft.log().applied().next() } else { self.raft.log().applied() }
+    }
+
+    /// A count that grows with the time spent on entries and scripts.
+    #[inline]
+    pub(crate) fn steps(&self) -> u64 {
+        let keys = self.raft.log().applied().0 * ENTRY_STEPS + self.state.further_keys * KEY_STEPS;
+        keys + self.state.script_steps()
+    }
+
+    /// Enables sampling of the apply time of writes with `clock`. [`Output::timed`] receives the
+    /// results.
+    pub fn time_writes(&mut self, clock: fn() -> Instant) {
+        self.applying.stopwatch = Stopwatch::new(clock);
+        self.set_slow_threshold(SlowLog::default().threshold());
+    }
+
+    /// Times the entry at `index` even if it is not sampled.
+    pub fn time_entry(&mut self, index: LogIndex) {
+        self.applying.stopwatch.mark(index.0);
+    }
+
+    /// Sets the duration from which a timed write is reported with its arguments.
+    pub fn set_slow_threshold(&mut self, slow_from: Option<Duration>) {
+        self.applying.slow_from = slow_from;
+    }
+
+    /// Returns the record of the commands that scripts have called.
+    #[inline]
+    pub fn script_trace(&mut self) -> &mut ScriptTrace {
+        self.state.scripts.trace.get_mut()
+    }
+
+    /// Prefetches the items that a batch will access into the CPU cache.
+    pub fn prefetch(&self, batch: &Batch) {
+        let (first, mut store) = (batch.header().first_index, &self.state.store);
+        let _ = for_each_entry(
+            batch.bytes(),
+            BATCH_HEADER_BYTES,
+            first,
+            &mut store,
+            |it| it,
+            |_, _| ControlFlow::Continue(()),
+        );
+    }
+}

@@ -1,0 +1,215 @@
+//! The replicated state machine: Raft, and the state that its log produces.
+
+pub(crate) mod applying;
+mod etcd;
+#[cfg(feature = "seeded-bugs")]
+mod injected_bugs;
+pub(crate) mod memory;
+mod snapshots;
+mod versions;
+mod watching;
+
+use kvorum_commands::lists_keys;
+use kvorum_protocol::cluster_version::FORWARDING;
+use kvorum_protocol::command::{Call, Reason, Removal, Removed};
+use kvorum_protocol::limits::USERS;
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op, Quorum, Read};
+use kvorum_state::State;
+use kvorum_state::sessions::Sessions;
+use kvorum_state::shards::holds_data;
+use kvorum_state::store::Store;
+
+use crate::config::NodeConfig;
+use crate::machine::applying::Applying;
+use crate::raft::{Raft, RaftRole};
+use crate::refusal::Refusal;
+use crate::time::{Instant, Now};
+
+/// Raft and the applied state of one node. Requests and duties borrow it to read the state and to
+/// propose entries.
+pub struct Machine {
+    pub(crate) config: NodeConfig,
+    pub(crate) raft: Raft,
+    pub(crate) state: State,
+    pub(crate) applying: Applying,
+    /// The cluster version that this leader has proposed in its term, or 0.
+    raised_version: u16,
+    /// The highest cluster version among the entries that recovery did not apply, or 0.
+    recovered_version: u16,
+    /// Set while the memory is over the limit and no key may be evicted: when to search again.
+    pub(crate) exhausted_until: Option<Instant>,
+    /// The [credentials](credentials_of) at the end of the last poll.
+    reported_users: (u64, u64),
+    /// The injected bug, if any.
+    #[cfg(feature = "seeded-bugs")]
+    pub(crate) bug: Option<kvorum_crash::injected_bugs::Bug>,
+}
+
+impl Machine {
+    /// Joins Raft with the recovered state.
+    pub(crate) fn new(
+        config: NodeConfig,
+        raft: Raft,
+        mut state: State,
+        recovered_version: u16,
+    ) -> Machine {
+        state.history.set_bytes_max(config.history_bytes_max());
+        state.history.set_ms_max(config.history_ms);
+        Machine {
+            reported_users: credentials_of(&state.store),
+            config,
+            raft,
+            state,
+            applying: Applying::default(),
+            raised_version: 0,
+            recovered_version,
+            exhausted_until: None,
+            #[cfg(feature = "seeded-bugs")]
+            bug: None,
+        }
+    }
+
+    /// Starts to move the items closer together in memory, in the following ticks.
+    pub fn defragment(&mut self) {
+        self.state.store.start_defragmentation();
+    }
+
+    /// Seals the open batch, unless it is empty.
+    pub(crate) fn seal_open(&mut self, now: &Now) {
+        if self.raft.log().open_bytes() == 0 {
+            return;
+        }
+        let limit = self.batch_memory_limit();
+        self.raft.seal(now, self.cluster_version(), limit);
+    }
+
+    /// Checks that the cluster has enough voters for `quorum`.
+    ///
+    /// # Errors
+    /// [`Refusal::QuorumTooLarge`] if it does not.
+    #[inline]
+    pub fn check_quorum(&self, quorum: Option<Quorum>) -> Result<(), Refusal> {
+        quorum.map_or(Ok(()), |quorum| self.quorum_size(quorum).map(|_| ()))
+    }
+
+    #[inline]
+    pub(crate) fn quorum_size(&self, quorum: Quorum) -> Result<usize, Refusal> {
+        let voters = self.raft.voters().len();
+        quorum.size(voters).ok_or_else(|| Refusal::QuorumTooLarge {
+            voters: u8::try_from(voters).expect("bounded by VOTERS_MAX"),
+        })
+    }
+
+    /// The log time that the next batch would get if this node sealed it now.
+    #[must_use]
+    pub fn log_time_now(&self, now: &Now) -> LogTimeMs {
+        self.raft.log_time(now, self.cluster_version())
+    }
+
+    /// Updates the time that reads observe.
+    pub(crate) fn update_read_time(&mut self, now: &Now) {
+        self.state.read_time = self.log_time_now(now);
+    }
+
+    /// Whether this node may append a removal entry, given the previous one at `last`.
+    pub(crate) fn may_remove(&self, last: LogIndex) -> bool {
+        self.is_ready() && !self.raft.is_transferring() && last <= self.raft.log().applied()
+    }
+
+    /// Adds a leader-generated entry to the open batch, unless the log has no capacity.
+    pub(crate) fn push_own(&mut self, command: &Command<'_>) -> Option<LogIndex> {
+        let bytes = self.raft.log().open_bytes() + command.encoded_len();
+        self.raft.log().capacity().holds(bytes).then(|| self.raft.log_mut().push(command))
+    }
+
+    /// Appends an expiry entry that names at most one thing, unless the log is full.
+    pub(crate) fn push_expiry(&mut self, named: Option<Removed<'_>>) -> Option<LogIndex> {
+        let mut list = Vec::new();
+        let removal = Removal::encode(Reason::Ended, named.into_iter(), &mut list);
+        self.push_own(&Command::new(Op::Remove(removal)))
+    }
+
+    /// The sessions of the state.
+    #[must_use]
+    pub fn sessions(&self) -> &Sessions {
+        &self.state.sessions
+    }
+
+    /// Whether this node is the leader and has applied the first entry of its term.
+    pub(crate) fn is_ready(&self) -> bool {
+        let RaftRole::Leader { first_index } = self.raft.election().role() else { return false };
+        first_index <= self.applied()
+    }
+
+    /// Returns the index of the last applied entry.
+    #[inline]
+    pub(crate) fn applied(&self) -> LogIndex {
+        self.raft.log().applied()
+    }
+
+    /// Returns the fingerprint of the applied users.
+    #[inline]
+    #[must_use]
+    pub fn users_print(&self) -> u64 {
+        self.state.store.print_of(USERS)
+    }
+
+    /// Whether the users have changed since the last poll, so that pending reads must wait.
+    #[inline]
+    pub(crate) fn has_unreported_users(&self) -> bool {
+        self.reported_users != credentials_of(&self.state.store)
+    }
+
+    /// Ends a poll, after which the shell looks at the users.
+    #[inline]
+    pub(crate) fn report_users(&mut self) {
+        if !self.is_loading() {
+            self.reported_users = credentials_of(&self.state.store);
+        }
+    }
+
+    /// Whether this node may hold requests until it has a leader.
+    #[inline]
+    pub(crate) fn may_hold_requests(&self) -> bool {
+        !self.raft.membership().is_alone()
+            && !self.raft.election().is_retired()
+            && self.raft.membership().list().get(self.config.id).is_some()
+    }
+
+    /// Whether this node forwards writes while it is not the leader. It does unless a member is
+    /// known to run a release without forwarding.
+    #[inline]
+    #[must_use]
+    pub fn forwards_writes(&self) -> bool {
+        self.may_hold_requests()
+            && (self.state.metadata.rules().forwards_writes
+                || self.oldest_members(FORWARDING).all(|(_, known)| known.is_none()))
+    }
+
+    /// Whether the ordered key index that a read needs is ready. If not, starts building it.
+    #[inline]
+    pub fn has_order_for(&mut self, read: &Read<'_>) -> bool {
+        match read {
+            Read::Get(_) | Read::GetMany(_) | Read::Exists(_) | Read::Length(_) => true,
+            Read::Call(call) => has_order_of(self, *call),
+            Read::Transaction(reads) => reads.calls(true).all(|call| has_order_of(self, call)),
+        }
+    }
+
+    /// Whether the cluster is neither sharded nor holds any data.
+    #[must_use]
+    pub fn is_blank(&self) -> bool {
+        !self.is_loading() && !self.state.store.is_sharded() && !holds_data(&self.state.store)
+    }
+}
+
+/// Returns the fingerprint of the users, and the version before which all secrets have ended.
+#[inline]
+fn credentials_of(store: &Store) -> (u64, u64) {
+    (store.print_of(USERS), store.extension().confirmed_secret_version)
+}
+
+fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
+    let State { store, metadata, .. } = &mut machine.state;
+    !lists_keys(call) || store.order(metadata.db_index(call.database()))
+}

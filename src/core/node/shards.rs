@@ -1,0 +1,115 @@
+//! The interface for a [sharded store](crate::shards).
+
+use kvorum_protocol::shards::{GroupMember, Map, Status, StepError};
+use kvorum_protocol::{ClusterId, LogIndex};
+use kvorum_state::shards::extension::StatusExtension;
+
+use crate::node::Node;
+use crate::shards::{Rejection, Trust};
+use crate::time::Now;
+
+impl Node {
+    /// Reports the group's cluster id and members. A leader announces nothing before this call.
+    #[inline]
+    pub fn describe_group(&mut self, cluster: ClusterId, members: Vec<GroupMember>) {
+        self.shards.describe_group(cluster, members)
+    }
+
+    /// Reports the outcome of a [`StepRequest`].
+    #[inline]
+    pub fn step_replied(&mut self, now: &Now, id: u64, outcome: Result<(), StepError>) {
+        self.shards.step_replied(&mut self.machine, now, id, outcome)
+    }
+
+    /// Returns the additions to [`shard_status`](Node::shard_status).
+    #[must_use]
+    #[inline]
+    pub fn shard_status_extension(&self) -> StatusExtension {
+        self.shards.shard_status_extension(&self.machine)
+    }
+
+    /// Returns the node's report, without the fields that the server fills in.
+    #[must_use]
+    #[inline]
+    pub fn shard_status(&self) -> Status {
+        self.shards.shard_status(&self.machine)
+    }
+
+    /// Reports the cluster id and the map of the server at the address of a group's member; `None`
+    /// if it is not sharded. Returns whether it is that member.
+    #[inline]
+    pub fn witness(&mut self, group: u32, address: &str, found: Option<(u64, &Map)>) -> Trust {
+        self.shards.witness(&mut self.machine, group, address, found)
+    }
+
+    /// Reports the root's index at which a member of another group has received the users.
+    #[inline]
+    pub fn witness_users(&mut self, version: LogIndex) {
+        self.shards.witness_users(&mut self.machine, version)
+    }
+
+    /// Reports that the member at an address rejects a store's secret with some version.
+    #[inline]
+    pub fn note_rejection(&mut self, address: &str, rejection: Rejection, secret: (u64, u64)) {
+        self.shards.note_rejection(&mut self.machine, address, rejection, secret)
+    }
+
+    /// Reports whether a store expects one of its groups at this node, which is not sharded.
+    #[inline]
+    pub fn set_lost(&mut self, is_lost: bool) {
+        self.shards.set_lost(&mut self.machine, is_lost)
+    }
+
+    /// Whether the store has gone on without this node's data.
+    #[must_use]
+    #[inline]
+    pub fn is_superseded(&self) -> bool {
+        self.shards.is_superseded(&self.machine)
+    }
+
+    /// Makes the requests for slots wait while the other groups are first asked.
+    #[inline]
+    pub fn set_asking(&mut self, is_asking: bool) {
+        self.shards.set_asking(&mut self.machine, is_asking)
+    }
+
+    /// Whether the requests for slots wait for the first answers.
+    #[inline]
+    #[must_use]
+    pub fn is_asking(&self) -> bool {
+        self.shards.is_asking()
+    }
+
+    /// Records which server responds at the client address of a group's member.
+    #[inline]
+    pub fn set_trust(&mut self, group: u32, address: &str, trust: Trust) {
+        self.shards.set_trust(group, address, trust)
+    }
+
+    /// Returns which server responds at the client address of a group's member.
+    #[must_use]
+    #[inline]
+    pub fn trust(&self, group: u32, address: &str) -> Trust {
+        self.shards.trust(group, address)
+    }
+
+    /// Returns the error with which this node refuses all slots, if it does.
+    #[must_use]
+    #[inline]
+    pub fn suspension(&self) -> Option<&'static str> {
+        self.shards.suspension(&self.machine)
+    }
+
+    /// Whether this node is about to rotate the secret, and needs a new one.
+    #[must_use]
+    #[inline]
+    pub fn wants_secret(&self) -> bool {
+        self.shards.wants_secret(&self.machine)
+    }
+
+    /// Supplies a random secret for the next rotation.
+    #[inline]
+    pub fn propose_secret(&mut self, secret: String) {
+        self.shards.propose_secret(&self.machine, secret)
+    }
+}

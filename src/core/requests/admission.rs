@@ -1,0 +1,217 @@
+//! Decides whether a client's write may enter the leader's log.
+
+use kvorum_commands::{cluster_version_of, may_begin_import};
+use kvorum_crash::inject_bug;
+use kvorum_protocol::cluster_version::FORWARDING;
+use kvorum_protocol::limits::BATCH_BYTES_SOFT;
+use kvorum_protocol::{Command, LogIndex, Quorum, SessionSequence};
+use kvorum_state::import::is_following;
+
+use crate::machine::Machine;
+use crate::options::Options;
+use crate::raft::{Needed, majority};
+use crate::refusal::Refusal;
+use crate::requests::authorization::{
+    Principal, authorize_again, changes_users, last_user_change_in,
+};
+use crate::requests::write_queue::ALL_VOTERS;
+use crate::shards::Shards;
+use crate::time::Now;
+
+/// Maximum bytes of writes that are open or not yet durable. Beyond it, writes are subject to
+/// backpressure while reads continue.
+const LOG_BACKLOG_BYTES_MAX: usize = 64 << 20;
+
+/// Maximum bytes of uncommitted writes, which stops a leader that has lost its followers.
+const UNCOMMITTED_BYTES_MAX: usize = 64 << 20;
+
+/// The entries in a leader's log that affect the admission of later writes.
+#[derive(Default)]
+pub(crate) struct Admission {
+    /// The last entry that may change users.
+    last_user_change: LogIndex,
+    /// The last entry that may begin an import.
+    last_import: LogIndex,
+    /// The fingerprint of the users when this leader last replicated.
+    announced_users: Option<u64>,
+}
+
+impl Admission {
+    /// Returns the last user change for which this node has held writes as the leader, or 0.
+    #[inline]
+    pub(crate) fn last_user_change(&self) -> LogIndex {
+        self.last_user_change
+    }
+
+    /// Whether this leader holds the writes of clients until it has applied a user change.
+    #[inline]
+    pub(crate) fn awaits_user_change(&self, machine: &Machine) -> bool {
+        inject_bug!(machine, WritesPassUserChange, return false);
+        (self.last_user_change > machine.raft.log().applied() || machine.is_loading())
+            && machine.raft.is_leader()
+    }
+
+    /// Finds the user changes that earlier leaders have left in the log of a new one.
+    pub(super) fn find_user_changes(&mut self, machine: &Machine) {
+        self.announced_users = None;
+        let batches = machine.raft.log().batches_from(machine.raft.log().applied().next());
+        self.last_user_change = batches.filter_map(last_user_change_in).last().unwrap_or_default();
+    }
+
+    /// Lets all members apply a change of users at once, because each authorizes its own clients.
+    pub(crate) fn announce_users(&mut self, machine: &mut Machine) {
+        let users = machine.users_print();
+        if self.announced_users.replace(users).is_some_and(|former| former != users) {
+            machine.raft.await_commit(None, machine.raft.log().committed());
+        }
+    }
+
+    /// Adds a client's write to the open batch, and returns its index. Returns `None` if it must
+    /// be retried later, which it can only be if it `may_wait`.
+    ///
+    /// # Errors
+    /// The reason for refusing it.
+    #[inline(always)]
+    pub(super) fn append_write(
+        &mut self,
+        machine: &mut Machine,
+        shards: &mut Shards,
+        now: &Now,
+        command: &Command<'_>,
+        principal: Option<Principal<'_>>,
+        may_wait: bool,
+    ) -> Result<Option<LogIndex>, Refusal> {
+        if machine.raft.is_transferring()
+            || machine.raft.log().is_backlogged()
+            || machine.raft.throttle().is_closed()
+        {
+            return Ok(None);
+        }
+        if let Some(principal) = principal {
+            if self.awaits_user_change(machine) {
+                return Ok(None);
+            }
+            if principal.users != machine.users_print() {
+                authorize_again(machine, principal, command)?;
+            }
+        }
+        if shards.checks_slots(machine) && !shards.admit_to_slots(machine, now, command)? {
+            return Ok(None);
+        }
+        // Seal before checking the capacity: each record needs its own header and padding.
+        if machine.raft.log().open_bytes() >= BATCH_BYTES_SOFT {
+            machine.seal_open(now);
+        }
+        let open_bytes = machine.raft.log().open_bytes();
+        if !machine.raft.log_mut().request_capacity(open_bytes + command.encoded_len()) {
+            return if machine.raft.log().capacity().is_last() {
+                Err(Refusal::DiskFull)
+            } else {
+                Ok(None)
+            };
+        }
+        if machine.raft.log().staged_bytes() + open_bytes > LOG_BACKLOG_BYTES_MAX
+            || machine.raft.log().uncommitted_bytes() + open_bytes > UNCOMMITTED_BYTES_MAX
+        {
+            return Ok(None);
+        }
+        let raised = machine.need_version(|| match command.session {
+            Some(name) if name.is_forwarded() => FORWARDING.max(cluster_version_of(&command.op)),
+            _ => cluster_version_of(&command.op),
+        });
+        if let Err(refusal) = raised {
+            // An entry of an earlier leader may still raise the version.
+            return if machine.is_ready() { Err(refusal) } else { Ok(None) };
+        }
+        // After the version is raised, which changes the rule for scripts.
+        if let Some(max) = machine.config.memory_max
+            && !machine.has_memory(max, may_wait, command)?
+        {
+            return Ok(None);
+        }
+        let index = machine.raft.log_mut().push(command);
+        if changes_users(command) {
+            self.last_user_change = index;
+        }
+        if may_begin_import(&command.op) {
+            self.last_import = index;
+        }
+        Ok(Some(index))
+    }
+
+    /// Finds the import entries that earlier leaders have left in the log of a new one.
+    pub(super) fn find_last_import(&mut self, machine: &Machine) {
+        let entries = machine
+            .raft
+            .log()
+            .batches_from(machine.raft.log().applied().next())
+            .flat_map(|it| it.entries());
+        let last = entries.filter(|(_, command)| may_begin_import(&command.op)).last();
+        self.last_import = last.map(|(index, _)| index).unwrap_or_default();
+    }
+
+    /// Returns whether an import may follow a Redis when the next entry is applied.
+    fn may_be_read_only(&self, machine: &Machine) -> bool {
+        self.last_import > machine.raft.log().applied()
+            || machine.is_loading()
+            || is_following(&machine.state.store)
+    }
+
+    /// Validates a write and returns the number of durable copies that it waits for.
+    #[inline]
+    pub(super) fn admit(
+        &self,
+        machine: &mut Machine,
+        command: &Command<'_>,
+        options: &Options,
+    ) -> Result<Needed, Refusal> {
+        if !machine.raft.is_leader() {
+            inject_bug!(
+                machine,
+                RefusedButLogged && machine.raft.election().role() == crate::RaftRole::Candidate,
+                machine.raft.log_mut().push(command)
+            );
+            return Err(machine.raft.election().not_leader());
+        }
+        let quorum = options.quorum.unwrap_or(machine.config.write_quorum);
+        let voters = machine.quorum_size(quorum)?;
+        if !command.fits_in_entry() {
+            return Err(Refusal::RequestTooLarge);
+        }
+        if command.session.is_some_and(SessionSequence::is_forwarded) {
+            return Err(Refusal::SessionExpired);
+        }
+        let majority = majority(machine.raft.voters().len());
+        // A session write that is lost with its leader and retried is applied at a later index.
+        let may_be_retried = command.session.is_some();
+        inject_bug!(machine, SessionAnswersBeforeCommit, may_be_retried = false);
+        // An entry of an earlier leader may give the write's slot away.
+        let may_be_moved = || machine.state.store.is_sharded() && !machine.is_ready();
+        let may_be_refused = || may_be_moved() || self.may_be_read_only(machine);
+        let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
+        inject_bug!(machine, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);
+        Ok(match quorum {
+            _ if voters < majority && (waits_for_commit || may_be_refused()) => Needed::Majority,
+            Quorum::Majority => Needed::Majority,
+            // With one voter, all equals a majority. With more, `All` includes voters added later.
+            Quorum::All if voters == 1 => Needed::Majority,
+            Quorum::All => Needed::Count(ALL_VOTERS),
+            Quorum::Count(_) => Needed::Count(voters),
+        })
+    }
+}
+
+/// Returns how many bytes of writes the disk, the other members and the memory limit allow now.
+pub(crate) fn write_capacity_bytes(machine: &Machine) -> usize {
+    if machine.raft.throttle().is_closed() {
+        return 0;
+    }
+    let (staged, uncommitted) =
+        (machine.raft.log().staged_bytes(), machine.raft.log().uncommitted_bytes());
+    let capacity = LOG_BACKLOG_BYTES_MAX.saturating_sub(staged);
+    let capacity = capacity.min(UNCOMMITTED_BYTES_MAX.saturating_sub(uncommitted));
+    let memory = machine.config.memory_max.map_or(u64::MAX, |max| machine.memory_headroom(max));
+    capacity
+        .saturating_sub(machine.raft.log().open_bytes())
+        .min(memory.try_into().unwrap_or(usize::MAX))
+}

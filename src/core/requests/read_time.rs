@@ -1,0 +1,72 @@
+//! Keeps reads from seeing expired keys.
+//!
+//! Log time determines which keys exist, and every batch carries one. The leader only has to
+//! advance log time when a client could notice: a read that finds a key expired by the leader's
+//! clock waits for an entry with a later log time, as it would for its own write. An idle cluster
+//! without TTLs writes nothing.
+
+use kvorum_crash::inject_bug;
+use kvorum_protocol::{LogIndex, Read};
+use kvorum_state::store::{Item, KeyHash};
+
+use crate::machine::Machine;
+use crate::raft::RaftRole;
+
+/// Returns the index that a read on the leader must wait for so that it sees no expired key: 0
+/// if it need not wait, and `None` if the log currently has no capacity for the entry. `hash`
+/// is the hash of its key, if known.
+#[inline]
+pub(super) fn time_for(
+    machine: &mut Machine,
+    read: &Read<'_>,
+    hash: Option<KeyHash>,
+) -> Option<LogIndex> {
+    let (store, time) = (&machine.state.store, machine.state.read_time);
+    let sees_expired = match read {
+        _ if !store.has_deadlines() => false,
+        _ if store.has_expired_fields(time) => true,
+        Read::Get(key) | Read::Length(key) => {
+            let hash = hash.unwrap_or_else(|| store.hash(key));
+            let deadline = machine.state.item_hashed(hash, key).and_then(Item::deadline);
+            deadline.is_some_and(|deadline| deadline <= time)
+        }
+        _ => store.ends_by(time),
+    };
+    entry_for_time(machine, sees_expired)
+}
+
+/// Like `time_for`, for reads on followers, which may access any key.
+pub(super) fn time_for_any(machine: &mut Machine) -> Option<LogIndex> {
+    entry_for_time(machine, machine.state.store.ends_by(machine.state.read_time))
+}
+
+#[inline]
+fn entry_for_time(machine: &mut Machine, sees_expired: bool) -> Option<LogIndex> {
+    let may_see_expired = sees_expired || has_unapplied_entries(machine);
+    inject_bug!(machine, EndsWithoutEntry, may_see_expired = false);
+    inject_bug!(machine, ShowsDueKeys, may_see_expired = false);
+    if may_see_expired { bring_time_forward(machine) } else { Some(LogIndex(0)) }
+}
+
+/// Whether the leader has yet to apply committed entries or those of earlier leaders. Reads
+/// wait for these, and their TTLs are not known in advance. The oldest cluster version has no
+/// TTLs.
+#[inline]
+fn has_unapplied_entries(machine: &Machine) -> bool {
+    let RaftRole::Leader { first_index } = machine.raft.election().role() else { return false };
+    (machine.is_between_slices() || machine.raft.log().applied().next() < first_index)
+        && machine.state.metadata.rules().has_commands
+}
+
+/// Returns an entry whose log time will be at least the current time: the last one of the open
+/// batch, or a new empty one. Returns `None` while the log has no capacity. On a full disk,
+/// which may last, returns 0, so that the read is served at the existing log time.
+fn bring_time_forward(machine: &mut Machine) -> Option<LogIndex> {
+    machine.raft.clocks_mut().promise(machine.state.read_time);
+    if machine.raft.log().open_bytes() > 0 {
+        return Some(LogIndex(machine.raft.log().next_index().0 - 1));
+    }
+    machine
+        .push_expiry(None)
+        .or_else(|| machine.raft.log().capacity().is_last().then_some(LogIndex(0)))
+}
