@@ -1,7 +1,6 @@
 //! Rebuilds the state from a snapshot and the log.
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
@@ -54,29 +53,18 @@ pub struct Recovery {
 }
 
 /// An intact record that this version cannot replay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReplayError {
     /// A member list cannot be decoded.
+    #[error("the member list: {0}")]
     Members(DecodeError),
     /// A truncation removes committed entries or splits a batch.
+    #[error("it truncates committed entries")]
     Truncation,
     /// The log continues after a snapshot that is missing.
+    #[error("it continues after the snapshot at index {0}, which is missing")]
     SnapshotMissing(LogIndex),
 }
-
-impl fmt::Display for ReplayError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            ReplayError::Members(error) => write!(f, "the member list: {error}"),
-            ReplayError::Truncation => f.write_str("it truncates committed entries"),
-            ReplayError::SnapshotMissing(index) => {
-                write!(f, "it continues after the snapshot at index {index}, which is missing")
-            }
-        }
-    }
-}
-
-impl std::error::Error for ReplayError {}
 
 impl Recovery {
     /// Starts with an empty state. `secret` keys the store's hash function.
@@ -481,7 +469,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_snapshot_covers_is_passed_over_and_the_rest_waits_for_its_decision() {
+    fn entries_in_the_snapshot_are_skipped_and_later_ones_wait_for_their_commit() {
         let log = log(9, |index| 1 + index / 5);
         let mut recovery = loaded(&log, 6);
         recovery.start(Lsn(3), Term(1), None, end_of(&log[2]));
@@ -496,7 +484,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_may_begin_exactly_behind_the_snapshot() {
+    fn a_log_may_begin_right_after_the_snapshot() {
         let log = log(4, |_| 1);
         let mut recovery = loaded(&log, 2);
         recovery.start(Lsn(2), Term(1), Some(NodeId(3)), end_of(&log[1]));
@@ -506,7 +494,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_taken_back_below_the_snapshot_is_never_applied() {
+    fn truncated_entries_below_the_snapshot_are_never_applied() {
         let (good, void) = (log(9, |index| 1 + index / 5), log(8, |_| 1));
         let mut recovery = loaded(&good, 7);
         recovery.start(Lsn(0), Term(1), None, LogEnd::default());
@@ -556,7 +544,7 @@ mod tests {
     }
 
     #[test]
-    fn what_the_snapshot_covers_may_have_been_taken_back_and_come_again() {
+    fn entries_in_the_snapshot_may_be_truncated_and_appended_again() {
         let log = log(9, |_| 1);
         let mut recovery = loaded(&log, 5);
         recovery.start(Lsn(0), Term(1), None, LogEnd::default());

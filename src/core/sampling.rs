@@ -122,14 +122,14 @@ mod tests {
     }
 
     #[test]
-    fn all_are_timed_while_few_come_and_some_while_many_do() {
+    fn all_operations_are_timed_at_low_rates_and_a_sample_at_high_rates() {
         assert_eq!(timed(1000, PAUSE, 1), [1000]);
         let many = timed(128_000, PAUSE / 100_000, 1)[0];
         assert!((900..1100).contains(&many), "{many}");
     }
 
     #[test]
-    fn no_pattern_hides_anything() {
+    fn periodic_workloads_are_sampled_evenly() {
         for pattern in [2, 3, 16, 64, 100, 127, 128, 129, 255, 256] {
             let timed = timed(128 * pattern * 1000, PAUSE / 100_000, pattern);
             let (least, most) = (timed.iter().min().unwrap(), timed.iter().max().unwrap());

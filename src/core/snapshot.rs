@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_survives_encoding_and_no_part_of_it_passes() {
+    fn a_head_round_trips_and_its_prefixes_are_rejected() {
         let bytes = encoded(&head());
         assert_eq!(SnapshotHead::decode(&bytes), Ok(head()));
         for length in 0..bytes.len() {
@@ -155,7 +155,7 @@ mod tests {
     }
 
     #[test]
-    fn the_state_before_the_first_entry_is_one() {
+    fn the_head_of_an_empty_log_is_valid() {
         let (end, members_index) = (LogEnd::default(), LogIndex(0));
         let empty = SnapshotHead { end, members_index, terms: Vec::new(), keys: 0, ..head() };
         assert_eq!(SnapshotHead::decode(&encoded(&empty)), Ok(empty));

@@ -136,7 +136,7 @@ impl World {
 }
 
 #[test]
-fn one_clock_that_is_a_day_off_moves_nothing_whoever_leads() {
+fn one_wrong_clock_does_not_move_log_time_under_any_leader() {
     for off in [DAY_MS, -DAY_MS] {
         for wrong in 0..3 {
             let mut offsets = [0; 3];
@@ -154,7 +154,7 @@ fn one_clock_that_is_a_day_off_moves_nothing_whoever_leads() {
 }
 
 #[test]
-fn two_of_five_clocks_move_nothing() {
+fn two_wrong_clocks_of_five_do_not_move_log_time() {
     let mut world = World::new(&[DAY_MS, 0, -DAY_MS, 0, 0]);
     for leader in 0..5 {
         world.elect(leader);
@@ -164,7 +164,7 @@ fn two_of_five_clocks_move_nothing() {
 }
 
 #[test]
-fn the_clock_of_a_voter_that_is_gone_goes_on_to_count() {
+fn the_clock_of_a_failed_voter_still_counts() {
     let mut world = World::new(&[0, -DAY_MS, 0]);
     world.elect(0);
     world.pass(200);
@@ -232,12 +232,12 @@ fn now(elapsed_ms: u64, wall_ms: u64) -> Now {
 
 #[test]
 fn only_clocks_that_count_are_reported() {
-    for (voters, is_told) in [(1, true), (2, true), (3, false)] {
+    for (voters, is_reported) in [(1, true), (2, true), (3, false)] {
         let mut world = World::new(&vec![0; voters]);
         world.elect(0);
         world.offsets_ms[0] = DAY_MS;
         world.pass(2);
-        assert_eq!(world.nodes[0].take_clock_jump().is_some(), is_told, "{voters} voters");
+        assert_eq!(world.nodes[0].take_clock_jump().is_some(), is_reported, "{voters} voters");
         assert_eq!(world.nodes[0].take_clock_jump(), None);
     }
 }

@@ -317,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_more_than_a_minute_is_told_once() {
+    fn a_jump_of_more_than_a_minute_is_reported_once() {
         let mut clocks = Clocks::default();
         let log_end = LogTimeMs(1_000_000);
         assert_eq!(clocks.read_own(&now(0, 1_500_000), log_end), None);

@@ -185,7 +185,7 @@ mod tests {
     }
 
     #[test]
-    fn another_s_lone_list_does_not_make_a_node_alone() {
+    fn a_node_is_not_alone_in_a_list_of_one_other_member() {
         let [one, ..] = lists();
         assert!(!Membership::new(NodeId(2), vec![(LogIndex(1), one)]).is_alone());
     }

@@ -368,7 +368,7 @@ mod tests {
     /// A member comes back from a crash with all entries, but without the knowledge that they are
     /// the leader's. Only the reply to a probe establishes that.
     #[test]
-    fn a_member_that_has_crashed_is_asked_until_it_has_answered() {
+    fn a_crashed_member_is_probed_until_it_responds() {
         let (start, timeout) = (Instant(0), Duration::from_millis(300));
         let mut member = Progress::new(NodeId(2), true, LogIndex(1), start);
         assert_eq!(member.probe_due(), Some(LogIndex(0)));
@@ -388,7 +388,7 @@ mod tests {
 
     /// A member's part of an earlier leader's snapshot counts only if the files are identical.
     #[test]
-    fn an_acknowledgement_of_another_file_of_the_same_index_is_not_believed() {
+    fn an_acknowledgement_of_another_file_of_the_same_index_is_ignored() {
         let start = Instant(0);
         let mut member = Progress::new(NodeId(2), true, LogIndex(9), start);
         member.install();
@@ -415,7 +415,7 @@ mod tests {
     /// A member whose disk is full appends nothing, and only acknowledges its position.
     /// It must not be sent the whole window again and again.
     #[test]
-    fn a_member_that_takes_nothing_is_left_alone_for_longer_and_longer() {
+    fn resends_to_a_stalled_member_back_off() {
         let timeout = Duration::from_millis(300);
         let mut now = Instant(0);
         let mut member = Progress::new(NodeId(2), true, LogIndex(1), now);

@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_is_reached_by_as_many_as_have_at_least_it() {
+    fn reached_by_returns_the_nth_highest_value() {
         let reached = |count, values: &[u64]| reached_by(count, values.iter().copied());
         assert_eq!(reached(1, &[5]), Some(5));
         assert_eq!(reached(2, &[1, 7, 3]), Some(3));

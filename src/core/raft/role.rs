@@ -370,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn strangers_and_learners_do_not_elect() {
+    fn votes_of_non_members_and_learners_do_not_count() {
         let mut election = Election::new(NodeId(1), voters(3), Term(0), None);
         election.become_candidate(Lsn(1));
         election.grant(NodeId(9));

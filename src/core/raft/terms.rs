@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_forgets_what_was_behind() {
+    fn a_truncation_drops_the_later_terms() {
         let mut terms = terms();
         terms.truncate(LogIndex(4));
         assert_eq!(terms.term_at(LogIndex(4)), Some(Term(4)));

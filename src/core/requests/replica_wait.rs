@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn when_the_time_is_over_the_answer_is_what_is_so() {
+    fn a_timeout_returns_the_current_copies() {
         let mut waits = Waits::default();
         for timeout_ms in [Some(50), None, Some(20)] {
             assert_eq!(waits.admit(at(10), TO, wait(false, 2, timeout_ms), LogIndex(9), &[]), None);

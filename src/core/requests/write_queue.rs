@@ -263,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn a_majority_is_answered_by_being_applied() {
+    fn a_majority_write_is_answered_when_applied() {
         let mut pending = pending();
         assert_eq!(pending.applied(LogIndex(1), |_| written(1)), None);
         assert_eq!(pending.applied(LogIndex(2), |_| written(2)), Some((to(2), written(2))));
@@ -279,7 +279,7 @@ mod tests {
 
     /// A write admitted with W >= majority waits for the commit: its reply may depend on the state.
     #[test]
-    fn a_write_is_not_answered_earlier_because_voters_come() {
+    fn added_voters_do_not_cause_an_early_reply() {
         let mut pending = pending();
         pending.set_majority(4);
         let held = |voters| LogIndex(if voters == 3 { 3 } else { 0 });
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_number_stays_what_it_is_when_a_voter_goes() {
+    fn a_numeric_quorum_survives_the_removal_of_a_voter() {
         // Of four voters; the first asks for a majority, which is three, the second for three.
         let mut pending = PendingWrites::new(3);
         pending.push(LogIndex(1), Needed::Majority, to(1), LATER);
@@ -327,7 +327,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_given_up_is_not_answered_again() {
+    fn a_timed_out_write_is_not_answered_again() {
         let mut pending = pending();
         let mut refused = Vec::new();
         pending.time_out(LATER, |to| refused.push(to));
