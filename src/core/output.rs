@@ -37,7 +37,8 @@ pub struct Output {
     pub forwarded: Vec<(u64, LogIndex)>,
     /// The bytes that the replies refer to.
     pub values: Values,
-    /// How long it took to apply some writes; see [`Machine::time_writes`](crate::Machine::time_writes).
+    /// How long it took to apply some writes; see
+    /// [`Machine::time_writes`](crate::Machine::time_writes).
     pub timed: Vec<TimedWrite>,
 }
 
@@ -371,7 +372,8 @@ pub(super) fn value_response(found: Option<&Item>) -> Response<'_> {
         None => Response::NotFound,
     }
 }
-/// A step for another group. Its outcome must be passed to [`Node::step_replied`](crate::Node::step_replied).
+/// A step for another group. Its outcome must be passed to
+/// [`Node::step_replied`](crate::Node::step_replied).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StepRequest {
     /// Identifies the request.
@@ -380,7 +382,7 @@ pub struct StepRequest {
     pub group: u32,
     /// The lane. Each lane of each group has at most one request in flight.
     pub lane: Lane,
-    /// The encoded [`Call`], which is a write.
+    /// The encoded [`Call`](kvorum_protocol::command::Call), which is a write.
     pub call: Vec<u8>,
 }
 

@@ -77,8 +77,8 @@ impl Machine {
         keys + self.state.script_steps()
     }
 
-    /// Enables sampling of the apply time of writes with `clock`. [`Output::timed`] receives the
-    /// results.
+    /// Enables sampling of the apply time of writes with `clock`.
+    /// [`Output::timed`](crate::Output::timed) receives the results.
     pub fn time_writes(&mut self, clock: fn() -> Instant) {
         self.applying.stopwatch = Stopwatch::new(clock);
         self.set_slow_threshold(SlowLog::default().threshold());

@@ -26,7 +26,7 @@ pub(crate) fn margin(memory_max: u64) -> u64 {
 }
 
 impl Machine {
-    /// Sets the memory limit; see [`NodeConfig::memory_max`].
+    /// Sets the memory limit; see [`NodeConfig::memory_max`](crate::NodeConfig::memory_max).
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
         self.config.memory_max = bytes;
         self.state.history.set_bytes_max(self.config.history_bytes_max());

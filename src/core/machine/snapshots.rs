@@ -1,8 +1,9 @@
 //! Takes snapshots of the state, and replaces the state with the leader's snapshot.
 //!
 //! The core chooses the snapshot point and walks the table; the shell writes the file. Once a
-//! member's shell has received and verified such a file, [`Node::install`](crate::Node::install) releases the old state.
-//! The new state is built afterwards, so the two are never in memory together.
+//! member's shell has received and verified such a file, [`Node::install`](crate::Node::install)
+//! releases the old state. The new state is built afterwards, so the two are never in memory
+//! together.
 
 use kvorum_crash::inject_bug;
 use kvorum_protocol::LogIndex;

@@ -97,7 +97,7 @@ impl Node {
             Message::PublishRequest { id, call, .. } => {
                 on_publish_request(&mut self.machine, from, id, &call, |machine, command| {
                     let (shards, options) = (&mut self.shards, Options::default());
-                    self.requests.write_as(machine, shards, now, NOBODY, command, &options, None)
+                    self.requests.write_as(machine, shards, now, NOBODY, (command, None), &options)
                 })?;
             }
             Message::Forward(forward) => {

@@ -139,9 +139,8 @@ impl Node {
             &mut self.shards,
             now,
             to,
-            command,
+            (command, principal),
             options,
-            principal,
         )
     }
 

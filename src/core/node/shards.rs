@@ -15,7 +15,7 @@ impl Node {
         self.shards.describe_group(cluster, members)
     }
 
-    /// Reports the outcome of a [`StepRequest`].
+    /// Reports the outcome of a [`StepRequest`](crate::StepRequest).
     #[inline]
     pub fn step_replied(&mut self, now: &Now, id: u64, outcome: Result<(), StepError>) {
         self.shards.step_replied(&mut self.machine, now, id, outcome)

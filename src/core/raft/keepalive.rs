@@ -32,8 +32,9 @@ impl Keepalive {
 impl Raft {
     /// Returns the current keepalive; `None` without a leader, or before the term is durable.
     ///
-    /// A leader should [`decide`](crate::Node::decide) first. Its heartbeat then carries the commit index
-    /// of the entries that it is about to apply, so the followers apply them at the same time.
+    /// A leader should [`decide`](crate::Node::decide) first. Its heartbeat then carries the commit
+    /// index of the entries that it is about to apply, so the followers apply them at the same
+    /// time.
     #[must_use]
     pub fn keepalive(&self) -> Option<Keepalive> {
         if self.local.election.vote_lsn() > self.local.log.durable_lsn() {

@@ -217,7 +217,6 @@ impl Leading {
     }
 
     /// Sends the commit index at once to the members whose clients wait for it.
-
     fn announce_awaited_commits(&mut self, local: &mut Local) {
         let (term, commit) = (local.election.term(), local.log.committed());
         let round = self.round;

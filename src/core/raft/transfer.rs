@@ -43,8 +43,8 @@ pub enum TransferError {
 
 impl Raft {
     /// Starts a leadership transfer to `to`, or to the most up-to-date voter. The result shows in
-    /// the [`status`](crate::Node::status), and writes wait meanwhile. The transfer is aborted after an
-    /// election timeout.
+    /// the [`status`](crate::Node::status), and writes wait meanwhile. The transfer is aborted
+    /// after an election timeout.
     ///
     /// # Errors
     /// The reason why the transfer cannot start.

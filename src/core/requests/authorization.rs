@@ -7,7 +7,8 @@
 //! - A write carries its [`Principal`] to the leader, which authorizes it again if the user has
 //!   changed.
 //! - After a user change or the end of a secret, no pending read is executed before the next poll.
-//!   Meanwhile the shell [refuses](crate::Node::refuse_reads) the reads that are no longer permitted.
+//!   Meanwhile the shell [refuses](crate::Node::refuse_reads) the reads that are no longer
+//!   permitted.
 
 use kvorum_commands::acl::{DEFAULT, User};
 use kvorum_protocol::limits::USERS;

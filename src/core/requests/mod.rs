@@ -42,7 +42,6 @@ use crate::requests::write_queue::PendingWrites;
 use crate::time::Instant;
 
 /// The requests that wait for a reply, in one queue per kind.
-
 pub(crate) struct Requests {
     pub(crate) writes: PendingWrites,
     kept_replies: KeptReplies,

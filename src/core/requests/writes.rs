@@ -55,9 +55,8 @@ impl Requests {
         shards: &mut Shards,
         now: &Now,
         to: ReplyTo,
-        command: &Command<'_>,
+        (command, principal): (&Command<'_>, Option<Principal<'_>>),
         options: &Options,
-        principal: Option<Principal<'_>>,
     ) -> WriteOutcome {
         let needed = match self.admission.admit(machine, command, options) {
             Ok(needed) => needed,
