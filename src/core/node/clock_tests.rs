@@ -48,6 +48,13 @@ impl World {
         }
     }
 
+    fn now(&self, at: usize) -> Now {
+        Now {
+            monotonic: Instant::default().after(Duration::from_millis(self.elapsed_ms)),
+            wall_ms: (START_MS + self.elapsed_ms).checked_add_signed(self.offsets_ms[at]).unwrap(),
+        }
+    }
+
     /// Runs one turn of each node. Messages arrive in the same millisecond.
     fn turn(&mut self) {
         for at in 0..self.nodes.len() {
@@ -224,10 +231,6 @@ fn without_clocks_of_others_log_time_follows_the_leaders() {
     let (before, _) = world.write();
     world.pass(100);
     assert_eq!(world.write().0, before);
-}
-
-fn now(elapsed_ms: u64, wall_ms: u64) -> Now {
-    Now { monotonic: Instant::default().after(Duration::from_millis(elapsed_ms)), wall_ms }
 }
 
 #[test]

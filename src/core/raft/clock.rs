@@ -281,11 +281,8 @@ impl Local {
 mod tests {
     use super::*;
 
-    fn now(&self, at: usize) -> Now {
-        Now {
-            monotonic: Instant::default().after(Duration::from_millis(self.elapsed_ms)),
-            wall_ms: (START_MS + self.elapsed_ms).checked_add_signed(self.offsets_ms[at]).unwrap(),
-        }
+    fn now(elapsed_ms: u64, wall_ms: u64) -> Now {
+        Now { monotonic: Instant::default().after(Duration::from_millis(elapsed_ms)), wall_ms }
     }
 
     #[test]
