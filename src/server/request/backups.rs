@@ -1,7 +1,9 @@
 //! Passes requests for snapshots and exports on to the reactor, which replies later.
 
 use kvorum_commands::ExportCommand;
-use kvorum_protocol::cluster_version::{COLLECTIONS, COUNTED_LOOPS, HARDENED, STREAMS, announced};
+use kvorum_protocol::cluster_version::{
+    COLLECTIONS, COUNTED_LOOPS, HARDENED, Rules, STREAMS, announced,
+};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Response, SnapshotRead};
@@ -48,13 +50,13 @@ impl ClientState {
         let to = self.reply_to(turn, tag, Group::Other);
         let version = match self.snapshot_form {
             SnapshotForm::Old(version) | SnapshotForm::Downgraded(version)
-                if version < turn.node.state().metadata.version =>
+                if !Rules::of(version).includes(turn.node.state().metadata.version) =>
             {
                 version
             }
             _ => return turn.group.request_snapshot(SnapshotRequest::Take(to)),
         };
-        if version < HARDENED {
+        if !Rules::of(version).leases_have_owners {
             log::warn!(
                 "{}: this backup or export is made by an older kvorum release, so it omits leases, \
                  leased keys and replicated settings; upgrade the client",

@@ -8,7 +8,7 @@ use kvorum_commands::acl::{DEFAULT, in_name_of, uses_leases};
 use kvorum_commands::reach::{Target, each_target};
 use kvorum_commands::{may_need_all_keys, runs_keyless_script};
 use kvorum_core::{Refusal, ReplyTo};
-use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 use kvorum_protocol::{Request, Response};
@@ -92,7 +92,7 @@ impl ClientState {
         let with_leases = match request {
             Request::Write(_) if needs_user && uses_leases(request) => {
                 match turn.node.version_for_writes() {
-                    Some(version) => version >= HARDENED,
+                    Some(version) => Rules::of(version).leases_have_owners,
                     None => return Outcome::Later,
                 }
             }

@@ -5,6 +5,7 @@ use std::time::Duration;
 use kvorum_commands::CommandNumber;
 use kvorum_core::shards::encode_extended;
 use kvorum_core::{ChangeRefusal, Refusal, TransferError};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
@@ -97,7 +98,7 @@ pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) ->
         None => format!("node {id} has not reported its release"),
     });
     let old = old.collect::<Vec<_>>().join(", ");
-    let message = match turn.node.accepted_version() < version {
+    let message = match !Rules::of(turn.node.accepted_version()).includes(version) {
         true => format!(
             "not applied: this command needs cluster version {version}: {old}; restart the members \
              without --hold-cluster-version"

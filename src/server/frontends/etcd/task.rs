@@ -8,7 +8,7 @@ use kvorum_core::{Authentication, Instant, Principal, Refusal};
 use kvorum_etcd::limits::Limits;
 use kvorum_etcd::messages::ResponseHeader;
 use kvorum_etcd::{Error, View, Write, decode_reply};
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 
 use super::calls::check_write;
@@ -163,9 +163,9 @@ impl Context<'_, '_> {
         Ok(Some(self.channel.encoding.decode(bytes, self.shared.limits)?))
     }
 
-    /// Whether all members can apply the entries of cluster version 9.
-    pub fn has_version_9(&self) -> bool {
-        self.host.node().state().metadata.version >= RELEASE_0_1_3
+    /// Returns the rules of the cluster version.
+    pub fn rules(&self) -> Rules {
+        self.host.node().state().metadata.rules()
     }
 
     /// Returns the limits of a write.

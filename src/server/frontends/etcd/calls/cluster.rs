@@ -88,7 +88,7 @@ impl Changing {
             ChangeError::IsVoter(_) => Error::MemberNotLearner.into(),
             other => Status::refused(other),
         })?;
-        if !context.has_version_9() {
+        if !context.rules().administers_etcd {
             return Err(Status::refused("before cluster version 9, use `kvorum member`"));
         }
         let access = context.caller.share()?;

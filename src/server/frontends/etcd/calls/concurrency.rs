@@ -164,7 +164,7 @@ enum State {
 
 impl State {
     fn entering(context: &Context<'_, '_>, txn: TxnRequest) -> Result<State, Status> {
-        let uncounted = (!context.has_version_9()).then(|| txn.clone());
+        let uncounted = (!context.rules().counts_etcd_locks).then(|| txn.clone());
         let write = if uncounted.is_some() { Write::Txn(txn) } else { Write::Enter(txn) };
         Ok(State::Entering(Submission::new(context, write)?, uncounted))
     }
@@ -218,7 +218,7 @@ impl Candidate {
                 };
                 // The version has risen meanwhile, so a withdrawal of the key may be on its way.
                 if let Some(txn) =
-                    uncounted.take_if(|_| !response.succeeded && context.has_version_9())
+                    uncounted.take_if(|_| !response.succeeded && context.rules().counts_etcd_locks)
                 {
                     self.state = State::entering(context, txn)?;
                     return Ok(None);

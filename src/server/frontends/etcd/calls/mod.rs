@@ -53,7 +53,7 @@ pub fn begin(
 
 /// Whether a member is known to run a release without the etcd keyspace.
 fn has_old_members(node: &Node) -> bool {
-    node.state().metadata.version < ETCD
+    !node.state().metadata.rules().has_etcd
         && node.oldest_members(ETCD).any(|(_, known)| known.is_some())
 }
 

@@ -50,7 +50,7 @@ impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
             self.planned_for = None;
         }
         context.check_administrator()?;
-        if !context.has_version_9() {
+        if !context.rules().administers_etcd {
             return Err(Status::refused("before cluster version 9, use `kvorum user`"));
         }
         let words = (self.plan)(context.host)?;
