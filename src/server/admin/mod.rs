@@ -9,7 +9,6 @@
 //!
 //! The [console](super::console) shares the page's [`files`].
 
-mod disk_monitor;
 pub mod files;
 mod health;
 mod history;

@@ -9,7 +9,6 @@
 
 mod admin;
 mod clients;
-mod fatal;
 mod group;
 mod poller;
 mod shutdown;
@@ -19,9 +18,11 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use kvorum_core::{Instant, Now};
+use kvorum_core::{Disagreement, Instant, Now};
+use kvorum_protocol::peer::Rejection;
 use kvorum_protocol::{LogIndex, Member};
 use kvorum_replica::{Host, LogJob};
+use kvorum_storage::wal::WalError;
 use mio::unix::SourceFd;
 use mio::{Events, Interest, Token};
 
@@ -35,7 +36,6 @@ use crate::stats::latencies::Group;
 use crate::{busy_poll, clock, peer};
 
 pub use clients::SURPLUS_MAX;
-pub use fatal::Fatal;
 pub use group::GroupParts;
 
 use admin::Admin;
@@ -413,4 +413,21 @@ impl Host for Reactor {
         self.dispatch_events(now);
         Ok(())
     }
+}
+
+/// An error that stops the process.
+#[derive(Debug)]
+pub enum Fatal {
+    /// The log cannot be trusted any more.
+    Log(WalError),
+    /// Another member reports that this node's log has lost acknowledged data.
+    DataLost(Rejection),
+    /// This node's state differs from the majority's.
+    Outvoted(Disagreement),
+    /// The cluster has removed this node.
+    Removed,
+    /// The poll itself failed.
+    Poll(io::Error),
+    /// During shutdown, the disk did not complete the last writes within this time.
+    LogStuck(Duration),
 }

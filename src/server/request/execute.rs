@@ -479,7 +479,7 @@ impl ClientState {
         {
             self.snapshot_form = SnapshotForm::Old(version);
         }
-        let asker = ReadContext {
+        let reader = ReadContext {
             to: self.reply_to(turn, tag, Group::of_read(read)),
             after: self.last_write.max(options.min_version),
             hash: options.hash,
@@ -494,10 +494,10 @@ impl ClientState {
         {
             self.unapplied_value_bytes = 0;
         }
-        if turn.node.is_full_of_reads(asker.after) {
+        if turn.node.is_full_of_reads(reader.after) {
             return Ok(ReadOutcome::Later);
         }
-        let outcome = turn.node.read(turn.now, &asker, read, turn.scratch);
+        let outcome = turn.node.read(turn.now, &reader, read, turn.scratch);
         match outcome {
             Ok(ReadOutcome::Later) => return outcome,
             Ok(ReadOutcome::Waiting { value_bytes }) => {

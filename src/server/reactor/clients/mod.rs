@@ -2,15 +2,14 @@
 
 mod acceptor;
 mod blocked;
-mod draining;
 mod presence;
 mod read_ahead;
-mod retry_queue;
 mod sentinel;
 mod services;
 mod shards;
 mod users;
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -29,7 +28,7 @@ use crate::admission::READ_BUFFER_BYTES;
 use crate::auth::HashThread;
 use crate::clock;
 use crate::connection::{Connection, Connections, Next, PushSender};
-use crate::frontends::Port;
+use crate::frontends::{Frontend, Port};
 use crate::listener::Listener;
 use crate::output::OutboxPool;
 use crate::pubsub::PubSub;
@@ -40,7 +39,6 @@ use crate::stats::latencies::reason_of;
 
 use acceptor::{ACCEPTS_PER_TURN, Acceptor, reject};
 use read_ahead::ReadAhead;
-use retry_queue::RetryQueue;
 
 /// The most connections beyond `--connections-max` that stay open to read their error reply.
 pub const SURPLUS_MAX: usize = 32;
@@ -614,5 +612,89 @@ impl Clients {
         for (_, id) in candidates {
             self.connections.enqueue(id);
         }
+    }
+}
+
+/// Connections that are served again after an interval, at the latest.
+pub struct RetryQueue {
+    ids: VecDeque<u64>,
+    interval: Duration,
+    /// `NEVER` exactly while the queue is empty.
+    deadline: Instant,
+}
+
+impl RetryQueue {
+    /// Creates an empty queue.
+    pub fn new(interval: Duration) -> RetryQueue {
+        RetryQueue { ids: VecDeque::new(), interval, deadline: Instant::NEVER }
+    }
+
+    /// Whether no connection waits.
+    pub fn is_empty(&self) -> bool {
+        self.ids.is_empty()
+    }
+
+    /// Returns the time of the next retry.
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Appends a connection. The first one starts the timer.
+    pub fn push(&mut self, id: u64, now: impl FnOnce() -> Instant) {
+        if self.ids.is_empty() {
+            self.deadline = now().after(self.interval);
+        }
+        self.ids.push_back(id);
+    }
+
+    /// Removes the oldest connection. The last one stops the timer.
+    pub fn pop(&mut self) -> Option<u64> {
+        if self.ids.len() == 1 {
+            self.deadline = Instant::NEVER;
+        }
+        self.ids.pop_front()
+    }
+
+    /// Restarts the timer if it has expired, and returns whether it has.
+    pub fn restart_if_expired(&mut self, now: Instant) -> bool {
+        let has_expired = self.deadline <= now;
+        if has_expired {
+            self.deadline = now.after(self.interval);
+        }
+        has_expired
+    }
+}
+
+impl Clients {
+    /// Whether there are no connections.
+    pub fn is_empty(&self) -> bool {
+        self.connections.len() == 0
+    }
+
+    /// Closes each connection whose input is executed up to the end of a request. A blocked
+    /// connection closes too, because its later requests could wait forever. A connection of a
+    /// service announces the shutdown to its client, and then closes itself.
+    pub fn close_drained(&mut self, replica: &Replica) {
+        self.services().for_each(|mut service| service.drain());
+        self.connections.enqueue_if(|connection| {
+            if matches!(connection.frontend(), Frontend::Service(it) if it.has_begun) {
+                return false;
+            }
+            let is_drained = connection.socket_facts().input_bytes == 0;
+            let closes =
+                connection.is_open() && (is_drained || replica.waiters.has(connection.id()));
+            if closes {
+                connection.close();
+            }
+            closes
+        });
+    }
+
+    /// Stops taking requests on all connections. Their pending replies are still sent.
+    pub fn close_all(&mut self) {
+        self.connections.enqueue_if(|connection| {
+            connection.close();
+            true
+        });
     }
 }

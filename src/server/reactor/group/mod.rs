@@ -2,8 +2,6 @@
 
 mod archive;
 mod defragmenter;
-mod isolation;
-mod removal;
 mod snapshots;
 
 use std::io;
@@ -11,8 +9,18 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::{
+    Disagreement, Instant, NextSegment, Node, Now, Options, RaftRole, ReadContext, ReadOutcome,
+    Refusal, ReplyTo,
+};
+use kvorum_protocol::limits::RETIREMENT;
 use kvorum_protocol::peer::Reason;
 use kvorum_protocol::{LogIndex, Quorum};
+use kvorum_replica::barrier_read;
+use kvorum_storage::archive::ArchiveConfig;
+use kvorum_storage::disk::Disk;
+use kvorum_storage::wal::Writer;
+use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail, Snapshots, SnapshotsConfig};
 
 use super::clients::Clients;
 use super::poller::Poller;
@@ -26,20 +34,9 @@ use crate::pubsub::PubSub;
 use crate::request::{GroupContext, ServerContext, Turn};
 use crate::workers::wal::{Fetched, LogReader, LogThread};
 use crate::workers::watchdog::{Activity, Watchdog};
-use kvorum_core::{
-    Disagreement, Instant, NextSegment, Node, Now, Options, RaftRole, ReadContext, ReadOutcome,
-    Refusal, ReplyTo,
-};
-use kvorum_replica::barrier_read;
-use kvorum_storage::archive::ArchiveConfig;
-use kvorum_storage::disk::Disk;
-use kvorum_storage::wal::Writer;
-use kvorum_storage::{GROUP_BYTES_MAX, LogQueue, LogTail, Snapshots, SnapshotsConfig};
 
 use archive::ArchiveDriver;
 use defragmenter::Defragmenter;
-use isolation::Isolation;
-use removal::Removal;
 use snapshots::SnapshotDriver;
 
 /// Commands that block a turn for this long are logged.
@@ -363,5 +360,85 @@ impl RaftGroup {
             log::warn!("long commands blocked all clients of this node for {seconds:.1} s");
         }
         true
+    }
+}
+
+// Tracks this node's removal from the cluster. A removed node redirects its clients for a while,
+// and then exits.
+
+/// Whether and when the cluster has removed this node.
+#[derive(Default)]
+pub struct Removal {
+    /// [`Node::members_version`] at the last check.
+    members_version: u64,
+    removed_at: Option<Instant>,
+}
+
+impl Removal {
+    /// Whether the member list has changed, and no longer has this node. A leader continues until
+    /// it has a successor.
+    fn is_in_log(&mut self, node: &Node) -> bool {
+        let version = node.members_version();
+        if version == self.members_version || node.leads() {
+            return false;
+        }
+        self.members_version = version;
+        node.is_removed()
+    }
+
+    /// Starts the redirect period, unless it has already started.
+    fn record(&mut self, now: Instant) {
+        self.removed_at.get_or_insert(now);
+    }
+
+    /// Returns the end of the redirect period.
+    fn deadline(&self) -> Instant {
+        self.removed_at.map_or(Instant::NEVER, |at| at.after(RETIREMENT))
+    }
+
+    /// Whether this node has been removed.
+    pub fn is_removed(&self) -> bool {
+        self.removed_at.is_some()
+    }
+
+    /// Whether the redirect period has elapsed.
+    pub fn must_exit(&self) -> bool {
+        self.is_removed() && clock::monotonic() >= self.deadline()
+    }
+}
+
+// Detects that this node has lost contact with its cluster.
+//
+// A node without a leader refuses reads, but a subscriber, a watcher or a client-side cache sends
+// no request that could be refused. It would take the silence for an absence of changes. So after
+// a few election timeouts the node closes subscribers and watchers, which reconnect elsewhere, and
+// invalidates all cached keys. Clients that read with R = 1 have accepted stale data, and stay.
+
+/// The number of election timeouts without a leader after which a node counts as isolated. An
+/// ordinary election, even a repeated one, ends long before.
+const ISOLATION_TIMEOUTS: u32 = 8;
+
+/// The timer that runs while this node has no leader.
+#[derive(Default)]
+pub struct Isolation {
+    /// When the node counts as isolated; `None` while it has a leader.
+    deadline: Option<Instant>,
+}
+
+impl Isolation {
+    /// Returns true if clients must be notified now. The election timer wakes the loop meanwhile.
+    #[inline]
+    pub fn check(&mut self, now: &Now, node: &Node) -> bool {
+        if node.leader().is_some() || node.is_alone() {
+            self.deadline = None;
+            return false;
+        }
+        let next = now.monotonic.after(node.config().election_timeout * ISOLATION_TIMEOUTS);
+        let is_isolated = now.monotonic >= *self.deadline.get_or_insert(next);
+        if is_isolated {
+            // Clients that subscribe later are notified in the next round.
+            self.deadline = Some(next);
+        }
+        is_isolated
     }
 }
