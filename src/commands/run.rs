@@ -3,7 +3,7 @@
 //! Replies are *neutral*: RESP3, but with a null array as RESP2's `*-1`, so that every protocol can
 //! convert them ([`encode`](crate::resp::encode()) does so for RESP).
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction};
 use kvorum_protocol::limits::{DATABASES, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
@@ -247,7 +247,7 @@ fn begin<'a>(
 /// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
 /// the 48 bits of a version.
 pub(crate) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
-    if keys.cluster_version() < HARDENED {
+    if !Rules::of(keys.cluster_version()).watch_detects_swaps {
         return version;
     }
     LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)

@@ -1,7 +1,7 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
 use kvorum_collections::Kind;
-use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, IMPORTING, Reply};
@@ -143,7 +143,7 @@ fn work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>) -> usi
             };
             let work = if kind == ScriptWork::RandomKey { 0 } else { KEY_WORK * visited };
             // The fewer keys a database has, the more of the table lies between two of them.
-            let is_counted = keys.cluster_version() >= HARDENED;
+            let is_counted = Rules::of(keys.cluster_version()).hardens_scripts;
             work + if is_counted { table_work(*keys, *number) / all.max(1) * visited } else { 0 }
         }
         _ => 0,
@@ -155,7 +155,11 @@ fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>
     let ScriptKeys::Write(keys, _) = keys else { return 0 };
     match row.about.script_work {
         // The write overlay counts its index and the visited keys.
-        ScriptWork::Scan | ScriptWork::RandomKey if keys.cluster_version() >= HARDENED => 0,
+        ScriptWork::Scan | ScriptWork::RandomKey
+            if Rules::of(keys.cluster_version()).hardens_scripts =>
+        {
+            0
+        }
         // These sort all keys.
         ScriptWork::AllKeys | ScriptWork::Scan | ScriptWork::RandomKey => {
             KEY_WORK * keys.count(keys.database()).keys
@@ -208,7 +212,7 @@ fn run<'a>(
         (Role::ReturnsTime, keys) => put_time(keys.state().time(), reply),
         (_, keys) => {
             let work = work_of(row, keys, args);
-            if keys.state().cluster_version() < COUNTED_LOOPS {
+            if !Rules::of(keys.state().cluster_version()).counts_loops {
                 return run_on_state(row, keys, args, reply).map(|()| *work_done = work);
             }
             let work = work.saturating_add(further_work_of(row, keys, args));

@@ -4,7 +4,7 @@
 //! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
 //! connections act as `default`, which exists implicitly until it is changed.
 
-use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -285,7 +285,7 @@ fn set_user<'a>(
         return Err(CommandError::Words("ERR there are 10000 users, and may not be more"));
     }
     let is_initial = name == DEFAULT && keys.of(USERS).find(name.as_bytes()).is_none();
-    let mut user = match is_initial && keys.cluster_version() >= RELEASE_0_1_3 {
+    let mut user = match is_initial && Rules::of(keys.cluster_version()).keeps_default_user {
         true => User::initial_default(),
         false => before.clone().unwrap_or_default(),
     };
@@ -306,7 +306,7 @@ fn set_user<'a>(
     // A disabled user is stored as a new one, so that a node that learns of this together with a
     // later `on` still closes its connections.
     let is_disabled = before.is_some_and(|before| before.is_on()) && !user.is_on();
-    let is_new = is_disabled && keys.cluster_version() >= RELEASE_0_1_3;
+    let is_new = is_disabled && Rules::of(keys.cluster_version()).disabling_renews_user;
     within(keys, USERS, |users| {
         if is_new {
             users.remove(name.as_bytes());

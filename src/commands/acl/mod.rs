@@ -25,14 +25,15 @@ pub use sentinel::is_sentinel_query;
 pub(super) use user::modifier_version;
 pub use user::{ModifierError, User};
 
-use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use std::fmt;
+
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use crate::table::absent::absent_rows;
 use crate::table::spec::CommandSpec;
 use crate::table::{named, resolve};
 use crate::words::is;
-use std::fmt;
 
 /// The user of a connection that has not authenticated.
 pub const DEFAULT: &str = "default";
@@ -64,7 +65,7 @@ pub(super) const CATEGORIES: [&str; 21] = [
 
 /// Returns the categories that `ACL CAT` knows under a cluster version.
 fn categories_in(cluster_version: u16) -> Vec<&'static str> {
-    let has_arrays = cluster_version >= kvorum_protocol::cluster_version::RELEASE_0_1_3;
+    let has_arrays = Rules::of(cluster_version).has_arrays;
     CATEGORIES.into_iter().chain(has_arrays.then_some("array")).collect()
 }
 
@@ -171,7 +172,7 @@ pub fn check_command(
     };
     let Some(user) = user else { return Some(true) };
     let is_permitted = user.permits_row(&row, args, cluster_version).is_ok();
-    Some(match cluster_version >= HARDENED {
+    Some(match Rules::of(cluster_version).has_redis_acl {
         true => is_permitted || row.is_for_all(),
         false => is_permitted && row.takes(args.len()),
     })

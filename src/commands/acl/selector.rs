@@ -1,6 +1,6 @@
 //! An ACL selector: a set of rules on commands, keys and channels.
 
-use kvorum_protocol::cluster_version::{HARDENED, NEWEST};
+use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;
 
 use super::access::{each_channel, prefix};
@@ -72,7 +72,7 @@ impl Selector {
             (self.all_commands, self.rules) = (true, Vec::new());
         } else if is(&["nocommands", "-@all"]) {
             (self.all_commands, self.rules) = (false, Vec::new());
-        } else if is(&["alldbs"]) && cluster_version >= HARDENED {
+        } else if is(&["alldbs"]) && Rules::of(cluster_version).has_redis_acl {
             // Valkey prints this for every user. Users here always have all databases.
         } else {
             match word {

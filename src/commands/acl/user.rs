@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, HARDENED, NEWEST, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
@@ -145,17 +145,23 @@ impl User {
             b"" => {}
             // kvorum always validates a dump that it restores.
             _ if is("sanitize-payload") => {}
-            _ if is("skip-sanitize-payload") && cluster_version >= HARDENED => {}
+            _ if is("skip-sanitize-payload") && Rules::of(cluster_version).has_redis_acl => {}
             _ if is("on") => self.is_on = true,
             _ if is("off") => self.is_on = false,
             _ if is("nopass") => (self.needs_no_password, self.passwords) = (true, Vec::new()),
             _ if is("resetpass") => (self.needs_no_password, self.passwords) = (false, Vec::new()),
             _ if is("clearselectors") => self.others.clear(),
             _ if is("reset") => *self = User::default(),
-            _ if cluster_version >= ETCD && is("resetetcd") => self.etcd = EtcdGrants::default(),
-            _ if cluster_version >= ETCD && EtcdGrants::is_rule(word) => self.etcd.add(word)?,
-            _ if cluster_version >= RELEASE_0_1_3 && is("etcdauth") => self.etcd.awaits_auth = true,
-            _ if cluster_version >= RELEASE_0_1_3 && EtcdGrants::is_change(word) => {
+            _ if Rules::of(cluster_version).has_etcd && is("resetetcd") => {
+                self.etcd = EtcdGrants::default()
+            }
+            _ if Rules::of(cluster_version).has_etcd && EtcdGrants::is_rule(word) => {
+                self.etcd.add(word)?
+            }
+            _ if Rules::of(cluster_version).administers_etcd && is("etcdauth") => {
+                self.etcd.awaits_auth = true
+            }
+            _ if Rules::of(cluster_version).administers_etcd && EtcdGrants::is_change(word) => {
                 self.etcd.change(word)?;
             }
             [b'#', hash @ ..] => {
@@ -319,7 +325,7 @@ impl User {
         args: Arguments<'_>,
         cluster_version: u16,
     ) -> Result<(), Denial> {
-        if cluster_version >= ETCD && needs_administration(row, args) {
+        if Rules::of(cluster_version).guards_internal_commands && needs_administration(row, args) {
             self.permits_administration()?;
         }
         match row.name {
@@ -336,7 +342,7 @@ impl User {
                 furthest = obstacle;
             }
         }
-        if cluster_version >= RELEASE_0_1_3 && self.permits_discovery(row, args) {
+        if Rules::of(cluster_version).permits_discovery && self.permits_discovery(row, args) {
             return Ok(());
         }
         let (reason, _, object) = furthest;

@@ -2,7 +2,7 @@
 //! changes a node's local settings until it restarts. Replicated settings go through the log as a
 //! `CONFIG REPLICATE`, and are stored in [`SETTINGS`].
 
-use kvorum_protocol::cluster_version::{HARDENED, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{HARDENED, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
 use kvorum_protocol::notices::Notices;
@@ -217,7 +217,7 @@ fn parse_replicate(
         return Err(CommandError::Syntax);
     }
     let parse = |(name, value): (_, &[u8])| {
-        let is_too_new = cluster_version < RELEASE_0_1_3
+        let is_too_new = !Rules::of(cluster_version).has_arrays
             && is(name, NOTIFY_KEYSPACE_EVENTS)
             && value.contains(&b'a');
         let setting = if is_too_new { Err(INVALID_CLASS) } else { replicated(name, value) };

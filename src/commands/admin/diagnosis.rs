@@ -1,6 +1,6 @@
 //! Diagnostic commands: `SLOWLOG` and `MEMORY`. `DEBUG` is always rejected.
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::command::help;
@@ -252,7 +252,7 @@ fn memory_doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answ
 }
 
 fn debug<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    Err(CommandError::Words(if reply.cluster_version < STREAMS {
+    Err(CommandError::Words(if !Rules::of(reply.cluster_version).has_reworded_errors {
         "ERR DEBUG command not allowed: it would stop a node, or change it and not the others"
     } else {
         "ERR DEBUG command not allowed: it would stop a node, or change it and not the others; \

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, RELEASE_0_1_3, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -95,7 +95,8 @@ fn store<'a>(
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let record = Record::parse(args.get(2)).filter(|it| it.version() <= keys.cluster_version());
+    let record = Record::parse(args.get(2))
+        .filter(|it| Rules::of(keys.cluster_version()).includes(it.version()));
     let record = record.ok_or(CommandError::Syntax)?;
     if args.get(3).len() > VALUE_BYTES_MAX {
         return Err(CommandError::Words(

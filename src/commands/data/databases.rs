@@ -1,6 +1,6 @@
 //! Commands on whole databases, and commands that move keys between them.
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
@@ -339,7 +339,7 @@ fn swapdb<'a>(
     // Locks stay in their database, which a script's write overlay cannot represent.
     let is_script = keys.leases().is_none();
     if is_script
-        && keys.cluster_version() >= HARDENED
+        && Rules::of(keys.cluster_version()).protects_locks
         && (keys.has_locks(one) || keys.has_locks(other))
     {
         return Err(CommandError::Words(

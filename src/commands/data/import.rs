@@ -12,7 +12,7 @@
 //! All positions are in one item, whose TTL limits the hold. A position thus never outlives a key
 //! that the commands after it may need.
 
-use kvorum_protocol::cluster_version::{ETCD, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{ETCD, RELEASE_0_1_3, Rules};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -200,7 +200,10 @@ impl Advance {
     pub(crate) fn is_named_by(call: Call<'_>, keys: &dyn Keyspace) -> bool {
         let mut words = call.iter();
         let mut is_next = |name| words.next().is_some_and(|word| is(word, name));
-        call.len() == 6 && is_next("IMPORT") && is_next("ADVANCE") && keys.cluster_version() >= ETCD
+        call.len() == 6
+            && is_next("IMPORT")
+            && is_next("ADVANCE")
+            && Rules::of(keys.cluster_version()).has_import
     }
 
     /// Validates the arguments, and compares the expected position with the recorded one.

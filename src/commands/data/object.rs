@@ -1,6 +1,6 @@
 //! `OBJECT`: reports how Redis would store a value.
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::keys::READ;
@@ -133,7 +133,7 @@ fn idletime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
         return Ok(());
     }
     about(args, keys, reply, |_, reply| {
-        Err(CommandError::Words(if reply.cluster_version < STREAMS {
+        Err(CommandError::Words(if !Rules::of(reply.cluster_version).has_reworded_errors {
             "ERR idle time is not tracked: no node remembers when a key was read"
         } else {
             "ERR idle time is not tracked: it needs --evict lru with --memory-max, and is not \

@@ -2,7 +2,7 @@
 
 use std::ops::ControlFlow;
 
-use kvorum_protocol::cluster_version::{COMMANDS, ETCD, STREAMS};
+use kvorum_protocol::cluster_version::{COMMANDS, ETCD, Rules, STREAMS};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::{PAGE_BYTES_MAX, PAGE_KEYS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply, Version};
@@ -63,11 +63,11 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
             has_values = true;
             continue;
         }
-        if is(option, "WITHTYPES") && reply.cluster_version >= STREAMS {
+        if is(option, "WITHTYPES") && Rules::of(reply.cluster_version).lists_types {
             has_types = true;
             continue;
         }
-        if is(option, "WITHSIZES") && reply.cluster_version >= ETCD {
+        if is(option, "WITHSIZES") && Rules::of(reply.cluster_version).lists_sizes {
             has_sizes = true;
             continue;
         }

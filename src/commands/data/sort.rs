@@ -5,7 +5,7 @@
 //! the C library, whose sort is stable in glibc, so they keep the order of the source.
 
 use kvorum_collections::{Collection, CollectionRef, Element};
-use kvorum_protocol::cluster_version::{COLLECTIONS, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{COLLECTIONS, Rules};
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::{KEY_BYTES_MAX, Limits};
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -222,7 +222,7 @@ impl<'k> Sorter<'k> {
         let is_alphabetical = options.is_alphabetical || !is_sorted;
         self.budget.spend(reply, source.len(), 0)?;
         let mut weighted = Vec::with_capacity(source.len());
-        let is_stable = is_alphabetical && self.keys.cluster_version() >= RELEASE_0_1_3;
+        let is_stable = is_alphabetical && Rules::of(self.keys.cluster_version()).sorts_stably;
         for (at, element) in source.elements().enumerate() {
             let (Element::Item(element) | Element::Member(element) | Element::Scored(element, _)) =
                 element

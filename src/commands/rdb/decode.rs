@@ -4,7 +4,7 @@
 //! encoding in the payload, and no byte of the payload is stored unchecked.
 
 use kvorum_collections::{Collection, Element, Field, Kind};
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::reader::{Budget, Reader};
@@ -29,7 +29,7 @@ pub(crate) fn decode(
             check_limit("value", string.len(), VALUE_BYTES_MAX)?;
             OwnedValue::String(string.into_owned())
         }
-        Type::Collection(Kind::Array, _) if cluster_version < RELEASE_0_1_3 => {
+        Type::Collection(Kind::Array, _) if !Rules::of(cluster_version).has_arrays => {
             return Err(Error::Unsupported(NO_ARRAYS));
         }
         Type::Collection(kind, encoding) => {

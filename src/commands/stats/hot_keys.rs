@@ -150,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_long_ago_is_forgotten() {
+    fn old_samples_are_dropped() {
         let mut hot = HotKeys::default();
         (0..1000).for_each(|_| hot.note(SECOND, 0, b"once"));
         let then = hot.hottest(2 * SECOND)[0].requests_a_second;

@@ -260,7 +260,7 @@ mod tests {
 
     /// The output of Redis 7.0.
     #[test]
-    fn monitors_see_what_redis_shows_and_no_passwords() {
+    fn monitor_output_matches_redis_and_hides_passwords() {
         for (words, expected) in [
             (
                 &[&b"SET"[..], b"k", b"v\r\n\0\xc3\xbf\"\\x\x07\x1b"][..],

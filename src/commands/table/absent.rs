@@ -7,7 +7,7 @@
 //! The table decides what log entries do. Keep a name here when its command is implemented, and add
 //! a name only under a new cluster version.
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 
 use super::key_spec::KeySpec;
 use super::key_spec::KeyUse::{Inspect, Read, ReadUpdate, Update};
@@ -16,7 +16,7 @@ use super::spec::{ABOUT, About, CommandSpec, Handler};
 /// Returns the commands and subcommands that rules may name under a cluster version, in addition to
 /// those of the command table. The rows describe the commands and cannot run them.
 pub(crate) fn absent_rows(cluster_version: u16) -> impl Iterator<Item = CommandSpec> {
-    let groups = if cluster_version >= HARDENED { GROUPS } else { &[] };
+    let groups = if Rules::of(cluster_version).has_redis_acl { GROUPS } else { &[] };
     groups.iter().flat_map(|&(categories, keys, names)| {
         let about = About { categories, keys, ..ABOUT };
         let row = move |name| CommandSpec {

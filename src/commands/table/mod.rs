@@ -9,8 +9,8 @@
 
 pub(crate) mod absent;
 pub(crate) mod flag;
-pub(crate) mod former;
 pub(crate) mod key_spec;
+mod legacy;
 pub(crate) mod spec;
 pub(crate) mod traits;
 

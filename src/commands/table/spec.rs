@@ -1,7 +1,7 @@
 //! The types of the command table: a command's handler and metadata.
 
 use kvorum_protocol::catalog::arity_allows;
-use kvorum_protocol::cluster_version::COMMANDS;
+use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -238,7 +238,7 @@ impl CommandSpec {
     /// of [`COMMANDS`] also exist before the first write has raised the version.
     #[inline]
     pub(crate) fn exists_in(&self, cluster_version: u16) -> bool {
-        self.about.cluster_version <= cluster_version.max(COMMANDS)
+        Rules::of(cluster_version.max(COMMANDS)).includes(self.about.cluster_version)
     }
 
     /// Whether the arity allows `count` arguments, the name included.

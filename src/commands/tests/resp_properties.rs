@@ -126,7 +126,7 @@ fn near_command() -> impl Strategy<Value = Vec<Vec<u8>>> {
 
 proptest! {
     #[test]
-    fn commands_decode_to_what_was_encoded_wherever_they_are_cut(
+    fn commands_round_trip_at_every_split(
         commands in prop::collection::vec((words(), any::<bool>()), 0..6),
         mut cuts in prop::collection::vec(any::<prop::sample::Index>(), 0..12),
     ) {
@@ -168,7 +168,7 @@ proptest! {
 
 /// What all connections of a node have subscribed to has a bound.
 #[test]
-fn a_subscription_without_room_is_refused_and_changes_nothing() {
+fn a_subscription_over_the_limit_is_refused_and_changes_nothing() {
     let mut session = ConnectionState::default();
     let names = (0..9000).map(|number| format!("channel{number}").into_bytes());
     let command: Vec<Vec<u8>> = [b"SUBSCRIBE".to_vec()].into_iter().chain(names).collect();

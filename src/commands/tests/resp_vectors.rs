@@ -86,7 +86,7 @@ fn quoted(text: &str) -> Vec<Option<Vec<u8>>> {
 }
 
 #[test]
-fn requests_mean_what_the_vectors_say() {
+fn requests_match_the_vectors() {
     for vector in vectors(">") {
         let bytes = unescape(vector.subject);
         let place = format!("line {}: {}", vector.line_number, vector.subject);
@@ -210,7 +210,7 @@ fn meaning(request: &Request<'_>) -> String {
 }
 
 #[test]
-fn responses_are_printed_as_the_vectors_say() {
+fn responses_match_the_vectors() {
     for vector in vectors("?") {
         let (shape, response) = vector.subject.split_once(": ").expect("shape and response");
         let shapes = [

@@ -15,7 +15,7 @@ pub(crate) mod moves;
 
 use std::collections::BTreeSet;
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -523,7 +523,7 @@ fn restore<'a>(
         }
         libraries.push(library);
     }
-    if keys.cluster_version() >= STREAMS
+    if Rules::of(keys.cluster_version()).restores_newer_functions
         && let Some(words) = first_duplicate(&libraries)
     {
         reply.error(words.as_bytes());

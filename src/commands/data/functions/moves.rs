@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use kvorum_protocol::LogIndex;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::FUNCTIONS;
 
 use super::{keep, kept, key, names, names_in, put_names, remove};
@@ -20,7 +20,7 @@ pub(super) fn noting_deletions<T>(
     keys: &mut dyn KeyspaceMut,
     command: impl FnOnce(&mut dyn KeyspaceMut) -> T,
 ) -> T {
-    if keys.group().is_none() || keys.cluster_version() < RELEASE_0_1_3 {
+    if keys.group().is_none() || !Rules::of(keys.cluster_version()).repairs_shards {
         return command(keys);
     }
     let known = [names_in(keys, DELETED), names(keys)].concat();

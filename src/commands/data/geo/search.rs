@@ -1,7 +1,7 @@
 //! `GEOSEARCH`, `GEORADIUS` and their variants.
 
 use kvorum_collections::SortedSet;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -132,7 +132,7 @@ impl<'a> Options<'a> {
         while at < args.len() {
             let is_polygon = is(args.get(at), "BYPOLYGON") && at + 2 < args.len();
             let is_placed = options.center.is_some() || options.area.is_some();
-            if is_polygon && !is_placed && cluster_version >= RELEASE_0_1_3 {
+            if is_polygon && !is_placed && Rules::of(cluster_version).has_redis_8_options {
                 let polygon = options.polygon.insert(Polygon::parse(args.rest(at + 1))?);
                 at += 2 + 2 * polygon.vertex_count();
             } else {

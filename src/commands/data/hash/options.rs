@@ -5,7 +5,7 @@
 use std::ops::Range;
 
 use kvorum_collections::FIELD_DEADLINE_MAX;
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::types::LogTimeMs;
 
@@ -184,7 +184,7 @@ impl Grammar {
         keys: &dyn Keyspace,
     ) -> Result<Options, CommandError<'a>> {
         let now = keys.time();
-        let has_key_conditions = self.sets && keys.cluster_version() >= RELEASE_0_1_3;
+        let has_key_conditions = self.sets && Rules::of(keys.cluster_version()).has_redis_8_options;
         let (mut options, mut at) = (Options::default(), 2);
         while at < args.len() {
             let (word, is_last) = (args.get(at), at + 1 == args.len());

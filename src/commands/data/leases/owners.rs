@@ -4,7 +4,7 @@
 //! command as `ACL RUN user LEASE ...`, and every node checks the owner when it applies the entry.
 //! A command without that prefix comes from a `default` user with all permissions.
 
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Command, Op, Transaction};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments, Reply};
@@ -58,7 +58,11 @@ impl<'a> Owned<'a> {
     pub(crate) fn of(args: Arguments<'a>, cluster_version: u16) -> Option<Owned<'a>> {
         let (name, args) = (args.get(2), args.rest(3));
         let row = resolve_in(args, cluster_version).ok()?;
-        (cluster_version >= HARDENED && needs_owner(row)).then_some(Owned { name, row, args })
+        (Rules::of(cluster_version).leases_have_owners && needs_owner(row)).then_some(Owned {
+            name,
+            row,
+            args,
+        })
     }
 
     /// Executes the command.

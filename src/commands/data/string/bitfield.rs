@@ -1,14 +1,13 @@
 //! `BITFIELD`: integers of arbitrary width within a string.
 
-use kvorum_protocol::cluster_version::COUNTED_LOOPS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::bits::{offset, readable_bits};
 use super::options::word;
-use super::value;
-use super::{READ, WRITE};
+use super::{READ, WRITE, value};
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::key_spec::{KeySpec, KeyUse};
@@ -275,7 +274,7 @@ fn bitfield<'a>(
             reply.null();
             continue;
         };
-        if after != before || keys.cluster_version() < COUNTED_LOOPS {
+        if after != before || !Rules::of(keys.cluster_version()).bitfield_skips_unchanged {
             let bytes = field.with(value, after);
             keys.patch(key, field.offset / 8, &bytes);
         }

@@ -1,12 +1,11 @@
 //! Bitmap commands. Bit 0 is the most significant bit of the first byte.
 
-use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3};
+use kvorum_protocol::cluster_version::{COMMANDS, RELEASE_0_1_3, Rules};
 use kvorum_protocol::limits::{COMBINED_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{READ, WRITE, store};
-use super::{options::word, value};
+use super::{READ, WRITE, options::word, store, value};
 use crate::command_error::CommandError;
 use crate::data::keys::delete_one;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
@@ -131,7 +130,7 @@ const REDIS_BITS: usize = 1 << 32;
 
 /// Returns the limit for the offset of a read. Bits beyond the longest value are 0.
 pub(crate) fn readable_bits(keys: &dyn Keyspace) -> usize {
-    if keys.cluster_version() >= RELEASE_0_1_3 { REDIS_BITS } else { 8 * VALUE_BYTES_MAX }
+    if Rules::of(keys.cluster_version()).reads_any_bit { REDIS_BITS } else { 8 * VALUE_BYTES_MAX }
 }
 
 /// Parses a number of fields that are `width` bits wide, and returns their bits. The result must be
@@ -370,7 +369,7 @@ fn bitop<'a>(
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let result = match Selection::named(args.get(1)) {
-        Some(selection) if keys.cluster_version() >= RELEASE_0_1_3 => {
+        Some(selection) if Rules::of(keys.cluster_version()).has_redis_8_options => {
             selection.apply(args, keys)?
         }
         _ => fold_sources(args, keys)?,

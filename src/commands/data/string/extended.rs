@@ -219,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_number_is_refused() {
+    fn invalid_numbers_are_refused() {
         for word in
             ["", " 1", "1 ", "x", ".", "e5", "1e", "1e+", "0x", "nan", "1e5000", "1e-5000", "-"]
         {

@@ -6,7 +6,7 @@ use kvorum_collections::stream::{
     Activity, GroupKey, Metadata, NAME_BYTES_MAX, Pending, Progress, Stream, StreamBuilder,
     StreamId,
 };
-use kvorum_protocol::cluster_version::RELEASE_0_1_3;
+use kvorum_protocol::cluster_version::Rules;
 
 use super::{Fields, Layout, node};
 use crate::rdb::reader::Reader;
@@ -129,7 +129,7 @@ impl<'a> Decoder<'_, 'a> {
         }
         let released = if self.layout >= Layout::Redis8_8 { self.reader.length()? } else { 0 };
         for _ in 0..released {
-            if self.reader.cluster_version < RELEASE_0_1_3 {
+            if !Rules::of(self.reader.cluster_version).has_xnack {
                 return Err(Error::Unsupported(RELEASED));
             }
             own(self, group.nobody())?;

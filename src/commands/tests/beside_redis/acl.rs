@@ -232,7 +232,7 @@ fn rights(reply: &[u8]) -> Vec<String> {
 
 /// What the two say of a user must be the same, and so must be what the user may do.
 #[test]
-fn users_may_do_what_they_may_in_redis() {
+fn permissions_match_redis() {
     let (mut redis, mut differences) = (Redis::start(), Vec::new());
     let seed = std::env::var("BESIDE_REDIS_SEED").map_or(0, |seed| seed.parse().unwrap());
     for seed in seed..seed + USERS {

@@ -182,7 +182,7 @@ pub fn check(rules: &str, call: &str, cluster_version: u16) -> Option<bool> {
 }
 
 #[test]
-fn scripts_are_told_what_their_user_may_do_as_in_redis() {
+fn permission_checks_in_scripts_match_redis() {
     let mut redis = Redis::start();
     let mut calls = ["get", "set b", "publish", "config", "config nosuch", "cluster nosuch", "x"]
         .map(String::from)

@@ -268,7 +268,7 @@ fn options_and_errors_are_those_of_redis() {
 }
 
 #[test]
-fn restore_emits_events_and_drops_what_has_expired() {
+fn restore_emits_events_and_drops_expired_data() {
     let mut node = Node::new();
     node.ask(0, &words("HSETEX k PXAT 100 FIELDS 1 a 1"));
     node.ask(0, &words("HSETEX k PXAT 200 FIELDS 1 b 2"));

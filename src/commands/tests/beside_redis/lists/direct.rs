@@ -106,7 +106,7 @@ fn keyspace_events_are_those_of_redis() {
 }
 
 #[test]
-fn blocking_commands_report_what_they_wait_for() {
+fn blocking_commands_report_their_conditions() {
     let waits = |command: &str| {
         with_args(command, |args| {
             let found = blocking_of(args)?.map_err(|reply| String::from_utf8(reply).unwrap());

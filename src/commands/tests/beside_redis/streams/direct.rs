@@ -82,7 +82,7 @@ fn only_changes_give_events_and_versions() {
 }
 
 #[test]
-fn permissions_find_the_keys_behind_options_that_look_like_the_keyword() {
+fn permissions_find_the_keys_after_options_that_look_like_the_keyword() {
     let command = "COMMAND GETKEYS XREADGROUP COUNT 1 GROUP streams streams STREAMS a streams > >";
     assert_eq!(ask(&mut Node::new(), 0, command), "['a' 'streams']");
 }

@@ -1,7 +1,7 @@
 //! Key specifications and summaries as they were under earlier cluster versions.
 //! Entries of those versions must replay unchanged, and a script can observe the difference.
 
-use kvorum_protocol::cluster_version::{COLLECTIONS, ETCD, HARDENED, RELEASE_0_1_3, STREAMS};
+use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, RELEASE_0_1_3, Rules, STREAMS};
 
 use super::flag::Flag;
 use super::key_spec::{KeySpec, KeyUse};
@@ -13,7 +13,7 @@ use crate::data::string::bits::FORMER_BITOP;
 impl CommandSpec {
     /// Returns the key specifications that `COMMAND` reports under a cluster version.
     pub(crate) fn reported_keys(&self, cluster_version: u16) -> &'static [KeySpec] {
-        if cluster_version >= HARDENED {
+        if Rules::of(cluster_version).has_redis_acl {
             return self.about.keys;
         }
         match self.name {
@@ -33,12 +33,16 @@ impl CommandSpec {
     /// Returns the arguments that `COMMAND DOCS` reports under a cluster version.
     pub(crate) fn reported_arguments(&self, cluster_version: u16) -> &'static [Argument] {
         match (self.name, self.about.arguments) {
-            ("list", [earlier @ .., _types, _sizes]) if cluster_version < STREAMS => earlier,
-            ("list", [earlier @ .., _sizes]) if cluster_version < ETCD => earlier,
-            ("bitop", _) if cluster_version < RELEASE_0_1_3 => FORMER_BITOP,
-            ("geosearch", _) if cluster_version < RELEASE_0_1_3 => FORMER_SEARCH,
-            ("geosearchstore", _) if cluster_version < RELEASE_0_1_3 => FORMER_SEARCH_STORE,
-            ("hsetex", _) if cluster_version < RELEASE_0_1_3 => FORMER_HSETEX,
+            ("list", [earlier @ .., _types, _sizes]) if !Rules::of(cluster_version).lists_types => {
+                earlier
+            }
+            ("list", [earlier @ .., _sizes]) if !Rules::of(cluster_version).lists_sizes => earlier,
+            ("bitop", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_BITOP,
+            ("geosearch", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_SEARCH,
+            ("geosearchstore", _) if !Rules::of(cluster_version).has_redis_8_options => {
+                FORMER_SEARCH_STORE
+            }
+            ("hsetex", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_HSETEX,
             (_, arguments) => arguments,
         }
     }
@@ -46,10 +50,10 @@ impl CommandSpec {
     /// Returns the summary that `COMMAND DOCS` and `HELP` report under a cluster version.
     pub(crate) fn reported_summary(&self, cluster_version: u16) -> &'static str {
         match self.name {
-            _ if cluster_version >= RELEASE_0_1_3 => self.summary,
-            _ if cluster_version >= STREAMS => self.summary_in_version_8(),
-            _ if cluster_version >= COLLECTIONS => self.summary_in_version_5(),
-            _ if cluster_version >= HARDENED => self.summary_in_version_4(),
+            _ if Rules::of(cluster_version).includes(RELEASE_0_1_3) => self.summary,
+            _ if Rules::of(cluster_version).includes(STREAMS) => self.summary_in_version_8(),
+            _ if Rules::of(cluster_version).includes(COLLECTIONS) => self.summary_in_version_5(),
+            _ if Rules::of(cluster_version).includes(HARDENED) => self.summary_in_version_4(),
             "client|no-touch" => "Does nothing: reads leave no trace at a key.",
             "config|set" => {
                 "Changes settings of this node until it starts again; all of them or none."
@@ -84,6 +88,7 @@ impl CommandSpec {
 
     /// Whether the command needs read permission under a cluster version, although it only writes.
     pub(crate) fn needed_read_permission_in(&self, cluster_version: u16) -> bool {
-        cluster_version < HARDENED && matches!(self.name, "setnx" | "setex" | "psetex")
+        !Rules::of(cluster_version).has_redis_acl
+            && matches!(self.name, "setnx" | "setex" | "psetex")
     }
 }
