@@ -145,17 +145,15 @@ fn user_role_and_auth_commands_work() {
 
     root("auth disable");
     assert_eq!(run("put k v"), "OK\n");
+    run("user add bob:b");
+    run("user grant-role bob root");
+    let servers = kvorum.cluster.servers();
+    output(server::kvorum().args(["user", "set", "--servers", &servers, "bob", "etcd-root"]));
     output(server::kvorum().args(["set", "redis", "key", "--servers", &kvorum.cluster.servers()]));
     fails(at, "auth enable", "kvorum user set default off");
-    output(server::kvorum().args([
-        "user",
-        "set",
-        "--servers",
-        &kvorum.cluster.servers(),
-        "default",
-        "off",
-    ]));
+    output(server::kvorum().args(["user", "set", "--servers", &servers, "default", "off"]));
     fails(at, "--user=root:r auth disable", "would also open the Redis keys");
+    fails(at, "--user=bob:b user grant-role bob root", "permission denied");
 }
 
 #[test]

@@ -333,7 +333,11 @@ fn delete_users<'a>(
         removed = args.from(2).filter(|name| users.remove(name)).count();
     });
     let roles = args.from(2).filter_map(|name| name.strip_prefix(ROLE_PREFIX.as_bytes()));
-    revoke_roles(keys, &roles.collect::<Vec<_>>());
+    // `root` is built in, so its users keep it.
+    revoke_roles(
+        keys,
+        &roles.filter(|role| *role != super::ROOT_ROLE.as_bytes()).collect::<Vec<_>>(),
+    );
     reply.unsigned(removed as u64);
     Ok(())
 }

@@ -6,6 +6,7 @@ use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
+use super::etcd::ROOT_ROLE;
 use super::selector::{STORED, Selector};
 use super::{Denial, EtcdGrants, Reason};
 use crate::table::resolve;
@@ -162,7 +163,15 @@ impl User {
                 self.etcd.awaits_auth = true
             }
             _ if Rules::of(cluster_version).administers_etcd && EtcdGrants::is_change(word) => {
+                let is_root = |user: &User| user.etcd.roles().iter().any(|role| role == ROOT_ROLE);
+                let was_root = is_root(self);
                 self.etcd.change(word)?;
+                // The role has made its user an administrator, who could grant it again.
+                if was_root && !is_root(self) {
+                    for rule in ["resetkeys", "resetchannels", "nocommands"] {
+                        self.change_in(rule.as_bytes(), cluster_version)?;
+                    }
+                }
             }
             [b'#', hash @ ..] => {
                 let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));

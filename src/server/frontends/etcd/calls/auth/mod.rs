@@ -21,9 +21,8 @@ use change::{Words, change};
 /// The user that etcd requires before it enables authentication.
 const ROOT_USER: &str = "root";
 
-/// The rules that the role `root` adds, and those that remove them.
+/// The rules that the role `root` adds.
 const ADMINISTRATOR: [&str; 3] = ["allkeys", "allchannels", "allcommands"];
-const NO_ADMINISTRATOR: [&str; 3] = ["resetkeys", "resetchannels", "nocommands"];
 
 fn set_user<R: AsRef<[u8]>>(name: &str, rules: impl IntoIterator<Item = R>) -> Words {
     let rules = rules.into_iter().map(|rule| rule.as_ref().to_vec());
@@ -220,8 +219,7 @@ pub fn revoke_role(context: &mut Context<'_, '_>, request: UserRoleRequest) -> A
         if !has_role(user(host, &name)?, &role) {
             return Err(Error::RoleNotGranted.into());
         }
-        let further = if role == ROOT_ROLE { &NO_ADMINISTRATOR[..] } else { &[] };
-        Ok(set_user(&name, [&*format!("etcd-{role}")].iter().chain(further)))
+        Ok(set_user(&name, [format!("etcd-{role}")]))
     })
 }
 
