@@ -21,7 +21,7 @@ use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
-    argument, many, optional,
+    argument, many, optional, row,
 };
 use crate::table::traits::{Reach, Role, Targets};
 use crate::table::{all_in, resolve_in};
@@ -45,152 +45,69 @@ const NAME: Argument = argument("username", Kind::String);
 const CALL: &[Argument] =
     &[NAME, argument("command", Kind::String), optional(many(argument("arg", Kind::String)))];
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "acl",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Manages users and their permissions.",
-    about: About { categories: &["@slow"], flags: &[], subcommands: ACL, ..ADMIN },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("acl", -2, Handler::Subcommand, ADMIN)
+    .summary("Manages users and their permissions.")
+    .categories(&["@slow"])
+    .flags(&[])
+    .parent_of(ACL)];
 
 const ACL: &[CommandSpec] = &[
-    CommandSpec {
-        name: "acl|setuser",
-        arity: -3,
-        run: Handler::Alone(set_user),
-        summary: "Creates a user, or changes its passwords and permissions.",
-        about: About {
-            reach: Reach::Also(Target::Users),
-            targets: Targets::First,
-            arguments: &[NAME, optional(many(argument("rule", Kind::String)))],
-            secrets: Some(Secrets::From(3)),
-            options_version: Some(|args| {
-                args.from(3).map(modifier_version).fold(COMMANDS, u16::max)
-            }),
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "acl|deluser",
-        arity: -3,
-        run: Handler::Alone(delete_users),
-        summary: "Removes users, and closes their connections.",
-        about: About {
-            reach: Reach::Also(Target::Users),
-            targets: Targets::All,
-            arguments: &[many(NAME)],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "acl|list",
-        arity: 2,
-        run: Handler::Read(list),
-        summary: "Returns all users with their rules.",
-        about: ADMIN,
-    },
-    CommandSpec {
-        name: "acl|users",
-        arity: 2,
-        run: Handler::Read(users),
-        summary: "Returns the names of all users.",
-        about: ADMIN,
-    },
-    CommandSpec {
-        name: "acl|getuser",
-        arity: 3,
-        run: Handler::Read(get_user),
-        summary: "Returns the permissions of a user.",
-        about: About { targets: Targets::First, arguments: &[NAME], ..ADMIN },
-    },
-    CommandSpec {
-        name: "acl|dryrun",
-        arity: -4,
-        run: Handler::Read(dry_run),
-        summary: "Checks whether a user may run a command, without running it.",
-        about: About { targets: Targets::First, since: "7.0.0", arguments: CALL, ..ADMIN },
-    },
-    CommandSpec {
-        name: "acl|run",
-        arity: -5,
-        run: Handler::Write(run_script),
-        summary: "Runs a script with a user's permissions. Nodes use it for restricted users.",
-        about: About {
-            role: Role::RunsAsUser,
-            flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
-            since: "8.4.0",
-            arguments: CALL,
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "acl|run_ro",
-        arity: -5,
-        run: Handler::Read(run_reading_script),
-        summary: "Runs a read-only script with a user's permissions.",
-        about: About {
-            role: Role::RunsAsUser,
-            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
-            since: "8.4.0",
-            arguments: CALL,
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "acl|whoami",
-        arity: 2,
-        run: Handler::Barrier(who_am_i),
-        summary: "Returns the user of the connection.",
-        about: REPORT,
-    },
-    CommandSpec {
-        name: "acl|cat",
-        arity: -2,
-        run: Handler::Answer(categories),
-        summary: "Returns the categories, or the commands of one.",
-        about: About { arguments: &[optional(argument("category", Kind::String))], ..REPORT },
-    },
-    CommandSpec {
-        name: "acl|genpass",
-        arity: -2,
-        run: Handler::Barrier(generate),
-        summary: "Returns a random password in hexadecimal.",
-        about: About { arguments: &[optional(argument("bits", Kind::Integer))], ..REPORT },
-    },
-    CommandSpec {
-        name: "acl|log",
-        arity: -2,
-        run: Handler::Barrier(log),
-        summary: "Returns the requests that this node has recently denied.",
-        about: About {
-            arguments: &[optional(argument(
-                "operation",
-                Kind::OneOf(&[argument("count", Kind::Integer), word("reset", "RESET")]),
-            ))],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "acl|load",
-        arity: 2,
-        run: Handler::Answer(no_file),
-        summary: "Returns an error: users are replicated, and not stored in a file.",
-        about: ADMIN,
-    },
-    CommandSpec {
-        name: "acl|save",
-        arity: 2,
-        run: Handler::Answer(no_file),
-        summary: "Returns an error: users are saved with the data.",
-        about: ADMIN,
-    },
-    CommandSpec {
-        name: "acl|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], ..REPORT },
-    },
+    row("acl|setuser", -3, Handler::Alone(set_user), ADMIN)
+        .summary("Creates a user, or changes its passwords and permissions.")
+        .reach(Reach::Also(Target::Users))
+        .targets(Targets::First)
+        .arguments(&[NAME, optional(many(argument("rule", Kind::String)))])
+        .secrets(Secrets::From(3))
+        .options_version(|args| args.from(3).map(modifier_version).fold(COMMANDS, u16::max)),
+    row("acl|deluser", -3, Handler::Alone(delete_users), ADMIN)
+        .summary("Removes users, and closes their connections.")
+        .reach(Reach::Also(Target::Users))
+        .targets(Targets::All)
+        .arguments(&[many(NAME)]),
+    row("acl|list", 2, Handler::Read(list), ADMIN).summary("Returns all users with their rules."),
+    row("acl|users", 2, Handler::Read(users), ADMIN).summary("Returns the names of all users."),
+    row("acl|getuser", 3, Handler::Read(get_user), ADMIN)
+        .summary("Returns the permissions of a user.")
+        .targets(Targets::First)
+        .arguments(&[NAME]),
+    row("acl|dryrun", -4, Handler::Read(dry_run), ADMIN)
+        .summary("Checks whether a user may run a command, without running it.")
+        .targets(Targets::First)
+        .since("7.0.0")
+        .arguments(CALL),
+    row("acl|run", -5, Handler::Write(run_script), ADMIN)
+        .summary("Runs a script with a user's permissions. Nodes use it for restricted users.")
+        .role(Role::RunsAsUser)
+        .flags(&[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
+        .since("8.4.0")
+        .arguments(CALL),
+    row("acl|run_ro", -5, Handler::Read(run_reading_script), ADMIN)
+        .summary("Runs a read-only script with a user's permissions.")
+        .role(Role::RunsAsUser)
+        .flags(&[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
+        .since("8.4.0")
+        .arguments(CALL),
+    row("acl|whoami", 2, Handler::Barrier(who_am_i), REPORT)
+        .summary("Returns the user of the connection."),
+    row("acl|cat", -2, Handler::Answer(categories), REPORT)
+        .summary("Returns the categories, or the commands of one.")
+        .arguments(&[optional(argument("category", Kind::String))]),
+    row("acl|genpass", -2, Handler::Barrier(generate), REPORT)
+        .summary("Returns a random password in hexadecimal.")
+        .arguments(&[optional(argument("bits", Kind::Integer))]),
+    row("acl|log", -2, Handler::Barrier(log), ADMIN)
+        .summary("Returns the requests that this node has recently denied.")
+        .arguments(&[optional(argument(
+            "operation",
+            Kind::OneOf(&[argument("count", Kind::Integer), word("reset", "RESET")]),
+        ))]),
+    row("acl|load", 2, Handler::Answer(no_file), ADMIN)
+        .summary("Returns an error: users are replicated, and not stored in a file."),
+    row("acl|save", 2, Handler::Answer(no_file), ADMIN)
+        .summary("Returns an error: users are saved with the data."),
+    row("acl|help", 2, Handler::Answer(help), REPORT)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale]),
 ];
 
 const NO_FILE: CommandError<'static> = CommandError::Words(

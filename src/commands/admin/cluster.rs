@@ -17,7 +17,7 @@ use crate::stats::cluster_view::{ClusterNode, ClusterView};
 use crate::stats::topology::redis_id_in;
 use crate::table::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
 use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, row,
 };
 use crate::table::traits::Role;
 use crate::words::integer;
@@ -48,112 +48,55 @@ const SLOT: Argument = argument("slot", Kind::Integer);
 const NODE: &[Argument] = &[argument("node-id", Kind::String)];
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "asking",
-        arity: 1,
-        run: in_cluster_mode!(asking),
-        summary: "Has no effect, because no node replies with ASK.",
-        about: About { flags: &[Fast], categories: &["@fast", "@connection"], ..CLUSTER },
-    },
-    CommandSpec {
-        name: "cluster",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands for Redis Cluster clients, on the port of --cluster-listen.",
-        about: About {
-            flags: &[],
-            complexity: "Depends on the subcommand.",
-            subcommands: SUBCOMMANDS,
-            ..CLUSTER
-        },
-    },
+    row("asking", 1, in_cluster_mode!(asking), CLUSTER)
+        .summary("Has no effect, because no node replies with ASK.")
+        .flags(&[Fast])
+        .categories(&["@fast", "@connection"]),
+    row("cluster", -2, Handler::Subcommand, CLUSTER)
+        .summary("Commands for Redis Cluster clients, on the port of --cluster-listen.")
+        .flags(&[])
+        .complexity("Depends on the subcommand.")
+        .parent_of(SUBCOMMANDS),
 ];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "cluster|slots",
-        arity: 2,
-        run: in_cluster_mode!(slots),
-        summary: "Returns the ranges of slots, each with its master and reachable replicas.",
-        about: MAP,
-    },
-    CommandSpec {
-        name: "cluster|shards",
-        arity: 2,
-        run: in_cluster_mode!(shards),
-        summary: "Returns the shards with their slots and nodes.",
-        about: About { since: "7.0.0", ..MAP },
-    },
-    CommandSpec {
-        name: "cluster|nodes",
-        arity: 2,
-        run: in_cluster_mode!(nodes),
-        summary: "Returns one line for each node.",
-        about: MAP,
-    },
-    CommandSpec {
-        name: "cluster|replicas",
-        arity: 3,
-        run: in_cluster_mode!(replicas),
-        summary: "Returns one line for each replica of a master.",
-        about: About { role: Role::ReportsLeader, since: "5.0.0", arguments: NODE, ..INSPECT },
-    },
-    CommandSpec {
-        name: "cluster|slaves",
-        arity: 3,
-        run: in_cluster_mode!(replicas),
-        summary: "The former name of CLUSTER REPLICAS.",
-        about: About { role: Role::ReportsLeader, arguments: NODE, ..INSPECT },
-    },
-    CommandSpec {
-        name: "cluster|info",
-        arity: 2,
-        run: in_cluster_mode!(info),
-        summary: "Returns the number of slots and nodes, and the term as the epoch.",
-        about: CLUSTER,
-    },
-    CommandSpec {
-        name: "cluster|myid",
-        arity: 2,
-        run: in_cluster_mode!(my_id),
-        summary: "Returns the id of this node.",
-        about: CLUSTER,
-    },
-    CommandSpec {
-        name: "cluster|myshardid",
-        arity: 2,
-        run: in_cluster_mode!(my_shard_id),
-        summary: "Returns the id of this node's group.",
-        about: About { since: "7.2.0", cluster_version: RELEASE_0_1_3, ..CLUSTER },
-    },
-    CommandSpec {
-        name: "cluster|keyslot",
-        arity: 3,
-        run: in_cluster_mode!(key_slot),
-        summary: "Returns the hash slot of a key.",
-        about: About { arguments: &[argument("key", Kind::String)], ..CLUSTER },
-    },
-    CommandSpec {
-        name: "cluster|countkeysinslot",
-        arity: 3,
-        run: in_cluster_mode!(count_keys),
-        summary: "Returns the number of keys that this node has in a slot.",
-        about: About { arguments: &[SLOT], ..ALL_KEYS },
-    },
-    CommandSpec {
-        name: "cluster|getkeysinslot",
-        arity: 4,
-        run: in_cluster_mode!(get_keys),
-        summary: "Returns keys that this node has in a slot.",
-        about: About { arguments: &[SLOT, argument("count", Kind::Integer)], ..ALL_KEYS },
-    },
-    CommandSpec {
-        name: "cluster|help",
-        arity: 2,
-        run: in_cluster_mode!(list_subcommands),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Loading, Stale], since: "5.0.0", ..CLUSTER },
-    },
+    row("cluster|slots", 2, in_cluster_mode!(slots), MAP)
+        .summary("Returns the ranges of slots, each with its master and reachable replicas."),
+    row("cluster|shards", 2, in_cluster_mode!(shards), MAP)
+        .summary("Returns the shards with their slots and nodes.")
+        .since("7.0.0"),
+    row("cluster|nodes", 2, in_cluster_mode!(nodes), MAP)
+        .summary("Returns one line for each node."),
+    row("cluster|replicas", 3, in_cluster_mode!(replicas), INSPECT)
+        .summary("Returns one line for each replica of a master.")
+        .role(Role::ReportsLeader)
+        .since("5.0.0")
+        .arguments(NODE),
+    row("cluster|slaves", 3, in_cluster_mode!(replicas), INSPECT)
+        .summary("The former name of CLUSTER REPLICAS.")
+        .role(Role::ReportsLeader)
+        .arguments(NODE),
+    row("cluster|info", 2, in_cluster_mode!(info), CLUSTER)
+        .summary("Returns the number of slots and nodes, and the term as the epoch."),
+    row("cluster|myid", 2, in_cluster_mode!(my_id), CLUSTER)
+        .summary("Returns the id of this node."),
+    row("cluster|myshardid", 2, in_cluster_mode!(my_shard_id), CLUSTER)
+        .summary("Returns the id of this node's group.")
+        .since("7.2.0")
+        .cluster_version(RELEASE_0_1_3),
+    row("cluster|keyslot", 3, in_cluster_mode!(key_slot), CLUSTER)
+        .summary("Returns the hash slot of a key.")
+        .arguments(&[argument("key", Kind::String)]),
+    row("cluster|countkeysinslot", 3, in_cluster_mode!(count_keys), ALL_KEYS)
+        .summary("Returns the number of keys that this node has in a slot.")
+        .arguments(&[SLOT]),
+    row("cluster|getkeysinslot", 4, in_cluster_mode!(get_keys), ALL_KEYS)
+        .summary("Returns keys that this node has in a slot.")
+        .arguments(&[SLOT, argument("count", Kind::Integer)]),
+    row("cluster|help", 2, in_cluster_mode!(list_subcommands), CLUSTER)
+        .summary("Lists the subcommands.")
+        .flags(&[Loading, Stale])
+        .since("5.0.0"),
     unsupported("cluster|addslots", -3, CHANGE),
     unsupported("cluster|addslotsrange", -4, CHANGE_7),
     unsupported("cluster|bumpepoch", 2, CHANGE),
@@ -174,7 +117,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
 
 const fn unsupported(name: &'static str, arity: i8, about: About) -> CommandSpec {
     let summary = "Not supported: the error names the alternative.";
-    CommandSpec { name, arity, run: in_cluster_mode!(refuse), summary, about }
+    row(name, arity, in_cluster_mode!(refuse), about).summary(summary)
 }
 
 fn refuse<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {

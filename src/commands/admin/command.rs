@@ -8,7 +8,7 @@ use crate::glob;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{Find, KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, optional, token,
+    About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, optional, row, token,
 };
 use crate::table::{all_in, find, resolve_in, rows};
 use crate::words::is;
@@ -36,81 +36,40 @@ const ABOUT_CALL: About = About {
     ..COMMAND
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "command",
-    arity: -1,
-    run: Handler::Answer(all),
-    summary: "Returns the details of all commands.",
-    about: About {
-        complexity: "O(N) where N is the number of commands",
-        subcommands: SUBCOMMANDS,
-        ..COMMAND
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("command", -1, Handler::Answer(all), COMMAND)
+    .summary("Returns the details of all commands.")
+    .complexity("O(N) where N is the number of commands")
+    .parent_of(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "command|count",
-        arity: 2,
-        run: Handler::Answer(count),
-        summary: "Returns the number of commands.",
-        about: COMMAND,
-    },
-    CommandSpec {
-        name: "command|docs",
-        arity: -2,
-        run: Handler::Answer(docs),
-        summary: "Returns the documentation of commands.",
-        about: About { since: "7.0.0", ..ABOUT_NAMED },
-    },
-    CommandSpec {
-        name: "command|info",
-        arity: -2,
-        run: Handler::Answer(info),
-        summary: "Returns the arity, flags and key positions of commands.",
-        about: ABOUT_NAMED,
-    },
-    CommandSpec {
-        name: "command|list",
-        arity: -2,
-        run: Handler::Answer(list),
-        summary: "Returns the names of commands.",
-        about: About {
-            since: "7.0.0",
-            complexity: "O(N) where N is the number of commands",
-            arguments: &[optional(token(
-                "FILTERBY",
-                "filterby",
-                Kind::OneOf(&[
-                    token("MODULE", "module-name", Kind::String),
-                    token("ACLCAT", "category", Kind::String),
-                    token("PATTERN", "pattern", Kind::Pattern),
-                ]),
-            ))],
-            ..COMMAND
-        },
-    },
-    CommandSpec {
-        name: "command|getkeys",
-        arity: -3,
-        run: Handler::Answer(get_keys),
-        summary: "Returns the keys among a command's arguments.",
-        about: ABOUT_CALL,
-    },
-    CommandSpec {
-        name: "command|getkeysandflags",
-        arity: -3,
-        run: Handler::Answer(get_keys_and_flags),
-        summary: "Returns the keys among a command's arguments, with their access flags.",
-        about: About { since: "7.0.0", ..ABOUT_CALL },
-    },
-    CommandSpec {
-        name: "command|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "5.0.0", ..COMMAND },
-    },
+    row("command|count", 2, Handler::Answer(count), COMMAND)
+        .summary("Returns the number of commands."),
+    row("command|docs", -2, Handler::Answer(docs), ABOUT_NAMED)
+        .summary("Returns the documentation of commands.")
+        .since("7.0.0"),
+    row("command|info", -2, Handler::Answer(info), ABOUT_NAMED)
+        .summary("Returns the arity, flags and key positions of commands."),
+    row("command|list", -2, Handler::Answer(list), COMMAND)
+        .summary("Returns the names of commands.")
+        .since("7.0.0")
+        .complexity("O(N) where N is the number of commands")
+        .arguments(&[optional(token(
+            "FILTERBY",
+            "filterby",
+            Kind::OneOf(&[
+                token("MODULE", "module-name", Kind::String),
+                token("ACLCAT", "category", Kind::String),
+                token("PATTERN", "pattern", Kind::Pattern),
+            ]),
+        ))]),
+    row("command|getkeys", -3, Handler::Answer(get_keys), ABOUT_CALL)
+        .summary("Returns the keys among a command's arguments."),
+    row("command|getkeysandflags", -3, Handler::Answer(get_keys_and_flags), ABOUT_CALL)
+        .summary("Returns the keys among a command's arguments, with their access flags.")
+        .since("7.0.0"),
+    row("command|help", 2, Handler::Answer(help), COMMAND)
+        .summary("Lists the subcommands.")
+        .since("5.0.0"),
 ];
 
 /// Returns the commands that the reply may describe, without their subcommands.

@@ -25,25 +25,18 @@ use crate::keyspace::{KeyspaceMut, within};
 use crate::stats::facts::{Facts, Fsync};
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many, row,
 };
 use crate::table::traits::{Role, Targets};
 use crate::words::{integer, is};
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "config",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands about the configuration.",
-    about: About {
-        flags: &[],
-        categories: &["@slow"],
-        since: "2.0.0",
-        complexity: "Depends on the subcommand.",
-        subcommands: SUBCOMMANDS,
-        ..SERVER
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("config", -2, Handler::Subcommand, SERVER)
+    .summary("Commands about the configuration.")
+    .flags(&[])
+    .categories(&["@slow"])
+    .since("2.0.0")
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)];
 
 const ADMIN: About = About {
     flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
@@ -57,66 +50,34 @@ const PAIRS: &[Argument] = &[many(argument(
 ))];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "config|get",
-        arity: -3,
-        run: Handler::Barrier(get),
-        summary: "Returns the settings whose names match a pattern.",
-        about: About {
-            targets: Targets::All,
-            since: "2.0.0",
-            complexity: "O(N) where N is the number of settings",
-            arguments: &[many(argument("parameter", Kind::Pattern))],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "config|set",
-        arity: -4,
-        run: Handler::Barrier(set),
-        summary: "Changes replicated settings, or those of this node until it restarts.",
-        about: About {
-            targets: Targets::PairNames,
-            since: "2.0.0",
-            complexity: "O(N) where N is the number of settings",
-            arguments: PAIRS,
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "config|replicate",
-        arity: -4,
-        run: Handler::Alone(replicate),
-        summary: "Changes replicated settings; the log entry that CONFIG SET makes for them.",
-        about: About {
-            role: Role::ReplicatesSettings,
-            cluster_version: HARDENED,
-            complexity: "O(N) where N is the number of settings",
-            arguments: PAIRS,
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "config|resetstat",
-        arity: 2,
-        run: Handler::Barrier(reset_statistics),
-        summary: "Resets the counters of INFO stats.",
-        about: About { since: "2.0.0", ..ADMIN },
-    },
+    row("config|get", -3, Handler::Barrier(get), ADMIN)
+        .summary("Returns the settings whose names match a pattern.")
+        .targets(Targets::All)
+        .since("2.0.0")
+        .complexity("O(N) where N is the number of settings")
+        .arguments(&[many(argument("parameter", Kind::Pattern))]),
+    row("config|set", -4, Handler::Barrier(set), ADMIN)
+        .summary("Changes replicated settings, or those of this node until it restarts.")
+        .targets(Targets::PairNames)
+        .since("2.0.0")
+        .complexity("O(N) where N is the number of settings")
+        .arguments(PAIRS),
+    row("config|replicate", -4, Handler::Alone(replicate), ADMIN)
+        .summary("Changes replicated settings; the log entry that CONFIG SET makes for them.")
+        .role(Role::ReplicatesSettings)
+        .cluster_version(HARDENED)
+        .complexity("O(N) where N is the number of settings")
+        .arguments(PAIRS),
+    row("config|resetstat", 2, Handler::Barrier(reset_statistics), ADMIN)
+        .summary("Resets the counters of INFO stats.")
+        .since("2.0.0"),
     CONFIG_RECORD,
     CONFIG_REWRITE,
-    CommandSpec {
-        name: "config|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale],
-            categories: &["@slow"],
-            since: "5.0.0",
-            ..ADMIN
-        },
-    },
+    row("config|help", 2, Handler::Answer(help), ADMIN)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@slow"])
+        .since("5.0.0"),
 ];
 
 const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`; if the nodes have a \

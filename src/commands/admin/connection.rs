@@ -13,7 +13,7 @@ use crate::stats::facts::Facts;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, StateHandler,
-    argument, optional, token,
+    argument, optional, row, token,
 };
 use crate::table::traits::Role;
 use crate::words::{database, is};
@@ -58,93 +58,55 @@ const ALWAYS_ALLOWED: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "ping",
-        arity: -1,
-        run: Handler::Session(ping_subscriber, Some(StateHandler::Answer(ping))),
-        summary: "Returns PONG, or the message.",
-        about: About {
-            flags: &[Flag::Fast, Flag::ForSubscribers],
-            arguments: &[optional(argument("message", Kind::String))],
-            ..CONNECTION
-        },
-    },
-    CommandSpec {
-        name: "echo",
-        arity: 2,
-        run: Handler::Answer(echo),
-        summary: "Returns its argument.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale, Flag::Fast],
-            arguments: &[argument("message", Kind::String)],
-            ..CONNECTION
-        },
-    },
-    CommandSpec {
-        name: "select",
-        arity: 2,
-        run: Handler::Session(select, Some(StateHandler::Answer(selected))),
-        summary: "Chooses a database, from 0 to 15.",
-        about: About {
-            role: Role::SelectsDatabase,
-            arguments: &[argument("index", Kind::Integer)],
-            ..CONNECTION
-        },
-    },
-    CommandSpec {
-        name: "hello",
-        arity: -1,
-        run: Handler::Barrier(hello),
-        summary: "Selects the protocol version and returns information about the server.",
-        about: About {
-            since: "6.0.0",
-            arguments: &[optional(argument(
-                "arguments",
-                Kind::Block(&[
-                    argument("protover", Kind::Integer),
-                    optional(token(
-                        "AUTH",
-                        "auth",
-                        Kind::Block(&[
-                            argument("username", Kind::String),
-                            argument("password", Kind::String),
-                        ]),
-                    )),
-                    optional(token("SETNAME", "clientname", Kind::String)),
-                ]),
-            ))],
-            secrets: Some(Secrets::After { word: b"AUTH", count: 2 }),
-            ..FOR_ALL
-        },
-    },
-    CommandSpec {
-        name: "auth",
-        arity: -2,
-        run: Handler::Barrier(auth),
-        summary: "Authenticates the connection.",
-        about: About {
-            arguments: &[
-                optional(argument("username", Kind::String)),
-                argument("password", Kind::String),
-            ],
-            secrets: Some(Secrets::All),
-            ..FOR_ALL
-        },
-    },
-    CommandSpec {
-        name: "quit",
-        arity: -1,
-        run: Handler::Barrier(quit),
-        summary: "Closes the connection after all replies are sent.",
-        about: ALWAYS_ALLOWED,
-    },
-    CommandSpec {
-        name: "reset",
-        arity: 1,
-        run: Handler::Barrier(reset),
-        summary: "Resets the connection to its initial state.",
-        about: About { role: Role::Reset, since: "6.2.0", ..ALWAYS_ALLOWED },
-    },
+    row(
+        "ping",
+        -1,
+        Handler::Session(ping_subscriber, Some(StateHandler::Answer(ping))),
+        CONNECTION,
+    )
+    .summary("Returns PONG, or the message.")
+    .flags(&[Flag::Fast, Flag::ForSubscribers])
+    .arguments(&[optional(argument("message", Kind::String))]),
+    row("echo", 2, Handler::Answer(echo), CONNECTION)
+        .summary("Returns its argument.")
+        .flags(&[Flag::Loading, Flag::Stale, Flag::Fast])
+        .arguments(&[argument("message", Kind::String)]),
+    row("select", 2, Handler::Session(select, Some(StateHandler::Answer(selected))), CONNECTION)
+        .summary("Chooses a database, from 0 to 15.")
+        .role(Role::SelectsDatabase)
+        .arguments(&[argument("index", Kind::Integer)]),
+    row("hello", -1, Handler::Barrier(hello), FOR_ALL)
+        .summary("Selects the protocol version and returns information about the server.")
+        .since("6.0.0")
+        .arguments(&[optional(argument(
+            "arguments",
+            Kind::Block(&[
+                argument("protover", Kind::Integer),
+                optional(token(
+                    "AUTH",
+                    "auth",
+                    Kind::Block(&[
+                        argument("username", Kind::String),
+                        argument("password", Kind::String),
+                    ]),
+                )),
+                optional(token("SETNAME", "clientname", Kind::String)),
+            ]),
+        ))])
+        .secrets(Secrets::After { word: b"AUTH", count: 2 }),
+    row("auth", -2, Handler::Barrier(auth), FOR_ALL)
+        .summary("Authenticates the connection.")
+        .arguments(&[
+            optional(argument("username", Kind::String)),
+            argument("password", Kind::String),
+        ])
+        .secrets(Secrets::All),
+    row("quit", -1, Handler::Barrier(quit), ALWAYS_ALLOWED)
+        .summary("Closes the connection after all replies are sent."),
+    row("reset", 1, Handler::Barrier(reset), ALWAYS_ALLOWED)
+        .summary("Resets the connection to its initial state.")
+        .role(Role::Reset)
+        .since("6.2.0"),
 ];
 
 /// A RESP2 subscriber receives the reply in the format of a pub/sub message.

@@ -14,7 +14,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, optional,
-    token,
+    row, token,
 };
 use crate::words::{integer, is};
 
@@ -30,115 +30,58 @@ pub(super) const HELP: About =
     About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..ADMIN };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "slowlog",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about the slow log.",
-        about: About { since: "2.2.12", subcommands: SLOWLOG, ..FAMILY },
-    },
-    CommandSpec {
-        name: "latency",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about latency.",
-        about: About { since: "2.8.13", subcommands: latency::SUBCOMMANDS, ..FAMILY },
-    },
-    CommandSpec {
-        name: "memory",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about memory.",
-        about: About { since: "4.0.0", subcommands: MEMORY, ..FAMILY },
-    },
-    CommandSpec {
-        name: "debug",
-        arity: -2,
-        run: Handler::Answer(debug),
-        summary: "Always an error.",
-        about: ADMIN,
-    },
+    row("slowlog", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about the slow log.")
+        .since("2.2.12")
+        .parent_of(SLOWLOG),
+    row("latency", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about latency.")
+        .since("2.8.13")
+        .parent_of(latency::SUBCOMMANDS),
+    row("memory", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about memory.")
+        .since("4.0.0")
+        .parent_of(MEMORY),
+    row("debug", -2, Handler::Answer(debug), ADMIN).summary("Always an error."),
 ];
 
 const SLOWLOG: &[CommandSpec] = &[
-    CommandSpec {
-        name: "slowlog|get",
-        arity: -2,
-        run: Handler::Barrier(slowlog_get),
-        summary: "Returns the newest slow log entries: 10 by default, or all for -1.",
-        about: About {
-            since: "2.2.12",
-            arguments: &[optional(argument("count", Kind::Integer))],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "slowlog|len",
-        arity: 2,
-        run: Handler::Barrier(slowlog_len),
-        summary: "Returns the number of slow log entries.",
-        about: About { since: "2.2.12", ..ADMIN },
-    },
-    CommandSpec {
-        name: "slowlog|reset",
-        arity: 2,
-        run: Handler::Barrier(slowlog_reset),
-        summary: "Clears the slow log.",
-        about: About { since: "2.2.12", ..ADMIN },
-    },
-    CommandSpec {
-        name: "slowlog|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "6.2.0", ..HELP },
-    },
+    row("slowlog|get", -2, Handler::Barrier(slowlog_get), ADMIN)
+        .summary("Returns the newest slow log entries: 10 by default, or all for -1.")
+        .since("2.2.12")
+        .arguments(&[optional(argument("count", Kind::Integer))]),
+    row("slowlog|len", 2, Handler::Barrier(slowlog_len), ADMIN)
+        .summary("Returns the number of slow log entries.")
+        .since("2.2.12"),
+    row("slowlog|reset", 2, Handler::Barrier(slowlog_reset), ADMIN)
+        .summary("Clears the slow log.")
+        .since("2.2.12"),
+    row("slowlog|help", 2, Handler::Answer(help), HELP)
+        .summary("Lists the subcommands.")
+        .since("6.2.0"),
 ];
 
 const MEMORY: &[CommandSpec] = &[
-    CommandSpec {
-        name: "memory|usage",
-        arity: -3,
-        run: Handler::Read(usage),
-        summary: "Returns the approximate memory use of a key, in bytes.",
-        about: About {
-            flags: &[Flag::ReadOnly],
-            categories: &["@read", "@slow"],
-            keys: &[KeySpec::one(2, KeyUse::Inspect)],
-            since: "4.0.0",
-            arguments: &[KEY, optional(token("SAMPLES", "count", Kind::Integer))],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "memory|stats",
-        arity: 2,
-        run: Handler::Barrier(memory_stats),
-        summary: "Returns what the node's memory is used for.",
-        about: About { since: "4.0.0", ..FAMILY },
-    },
-    CommandSpec {
-        name: "memory|doctor",
-        arity: 2,
-        run: Handler::Barrier(memory_doctor),
-        summary: "Reports whether the node is short of memory.",
-        about: About { since: "4.0.0", ..FAMILY },
-    },
-    CommandSpec {
-        name: "memory|purge",
-        arity: 2,
-        run: Handler::Answer(done),
-        summary: "Does nothing: free memory is released within 30 seconds.",
-        about: About { since: "4.0.0", ..FAMILY },
-    },
+    row("memory|usage", -3, Handler::Read(usage), FAMILY)
+        .summary("Returns the approximate memory use of a key, in bytes.")
+        .flags(&[Flag::ReadOnly])
+        .categories(&["@read", "@slow"])
+        .key_specs(&[KeySpec::one(2, KeyUse::Inspect)])
+        .since("4.0.0")
+        .arguments(&[KEY, optional(token("SAMPLES", "count", Kind::Integer))]),
+    row("memory|stats", 2, Handler::Barrier(memory_stats), FAMILY)
+        .summary("Returns what the node's memory is used for.")
+        .since("4.0.0"),
+    row("memory|doctor", 2, Handler::Barrier(memory_doctor), FAMILY)
+        .summary("Reports whether the node is short of memory.")
+        .since("4.0.0"),
+    row("memory|purge", 2, Handler::Answer(done), FAMILY)
+        .summary("Does nothing: free memory is released within 30 seconds.")
+        .since("4.0.0"),
     MALLOC_STATS,
-    CommandSpec {
-        name: "memory|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "4.0.0", ..HELP },
-    },
+    row("memory|help", 2, Handler::Answer(help), HELP)
+        .summary("Lists the subcommands.")
+        .since("4.0.0"),
 ];
 
 /// `SLOWLOG GET [count]`.

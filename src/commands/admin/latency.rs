@@ -11,7 +11,8 @@ use crate::dispatch::After;
 use crate::effects::ServerEffect;
 use crate::stats::latency::Spike;
 use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+    optional, row,
 };
 use crate::words::is;
 
@@ -23,59 +24,31 @@ const LATENCY: About = About { since: "2.8.13", ..ADMIN };
 const EVENT_NAME: Argument = argument("event", Kind::String);
 
 pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "latency|latest",
-        arity: 2,
-        run: Handler::Report(latest, empty_array),
-        summary: "Returns the latest and the highest latency spike.",
-        about: LATENCY,
-    },
-    CommandSpec {
-        name: "latency|history",
-        arity: 3,
-        run: Handler::Report(history, empty_array),
-        summary: "Returns the recent latency spikes of an event.",
-        about: About { arguments: &[EVENT_NAME], ..LATENCY },
-    },
-    CommandSpec {
-        name: "latency|reset",
-        arity: -2,
-        run: Handler::Report(reset, zero),
-        summary: "Clears the latency spikes.",
-        about: About { arguments: &[optional(many(EVENT_NAME))], ..LATENCY },
-    },
-    CommandSpec {
-        name: "latency|graph",
-        arity: 3,
-        run: Handler::Report(graph, |args, _| Err(CommandError::NoSamples(args.get(2)))),
-        summary: "Returns a bar chart of the recent latency spikes of an event.",
-        about: About { arguments: &[EVENT_NAME], ..LATENCY },
-    },
-    CommandSpec {
-        name: "latency|histogram",
-        arity: -2,
-        run: Handler::Report(histogram, empty_map),
-        summary: "Returns the distribution of each command's execution time.",
-        about: About {
-            since: "7.0.0",
-            arguments: &[optional(many(argument("command", Kind::String)))],
-            ..LATENCY
-        },
-    },
-    CommandSpec {
-        name: "latency|doctor",
-        arity: 2,
-        run: Handler::Report(doctor, former_advice),
-        summary: "Returns advice on finding the cause of latency.",
-        about: LATENCY,
-    },
-    CommandSpec {
-        name: "latency|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "2.8.13", ..HELP },
-    },
+    row("latency|latest", 2, Handler::Report(latest, empty_array), LATENCY)
+        .summary("Returns the latest and the highest latency spike."),
+    row("latency|history", 3, Handler::Report(history, empty_array), LATENCY)
+        .summary("Returns the recent latency spikes of an event.")
+        .arguments(&[EVENT_NAME]),
+    row("latency|reset", -2, Handler::Report(reset, zero), LATENCY)
+        .summary("Clears the latency spikes.")
+        .arguments(&[optional(many(EVENT_NAME))]),
+    row(
+        "latency|graph",
+        3,
+        Handler::Report(graph, |args, _| Err(CommandError::NoSamples(args.get(2)))),
+        LATENCY,
+    )
+    .summary("Returns a bar chart of the recent latency spikes of an event.")
+    .arguments(&[EVENT_NAME]),
+    row("latency|histogram", -2, Handler::Report(histogram, empty_map), LATENCY)
+        .summary("Returns the distribution of each command's execution time.")
+        .since("7.0.0")
+        .arguments(&[optional(many(argument("command", Kind::String)))]),
+    row("latency|doctor", 2, Handler::Report(doctor, former_advice), LATENCY)
+        .summary("Returns advice on finding the cause of latency."),
+    row("latency|help", 2, Handler::Answer(help), HELP)
+        .summary("Lists the subcommands.")
+        .since("2.8.13"),
 ];
 
 /// Returns the spikes of an event, the oldest first.

@@ -18,7 +18,7 @@ use crate::table::flag::Flag::{
 };
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
-    optional, token,
+    optional, row, token,
 };
 use crate::words::{integer, is};
 
@@ -36,76 +36,43 @@ pub(super) const HOST: Argument = argument("host", Kind::String);
 pub(super) const PORT: Argument = argument("port", Kind::Integer);
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "save",
-        arity: 1,
-        run: Handler::Request(save),
-        summary: "Takes a snapshot of the node, and replies when it is durable.",
-        about: About {
-            flags: &[Admin, NoScript, NoAsyncLoading, NoMulti],
-            complexity: "O(N) where N is the number of keys",
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "bgrewriteaof",
-        arity: 1,
-        run: Handler::Barrier(rewrite_log),
-        summary: "Starts a snapshot, after which the node compacts its log.",
-        about: ADMIN,
-    },
-    CommandSpec {
-        name: "shutdown",
-        arity: -1,
-        run: Handler::Barrier(shutdown),
-        summary: "Stops the node, as SIGTERM does.",
-        about: About {
-            flags: &[Admin, NoScript, Loading, Stale, NoMulti, AllowBusy],
-            arguments: &[
-                optional(argument(
-                    "save-selector",
-                    Kind::OneOf(&[word("nosave", "NOSAVE"), word("save", "SAVE")]),
-                )),
-                optional(word("now", "NOW")),
-                optional(word("force", "FORCE")),
-                optional(word("abort", "ABORT")),
-            ],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "failover",
-        arity: -1,
-        run: Handler::Barrier(failover),
-        summary: "Starts a leadership transfer to another voter.",
-        about: About {
-            flags: &[Admin, NoScript, Stale],
-            since: "6.2.0",
-            arguments: &[
-                optional(token(
-                    "TO",
-                    "target",
-                    Kind::Block(&[HOST, PORT, optional(word("force", "FORCE"))]),
-                )),
-                optional(word("abort", "ABORT")),
-                optional(token("TIMEOUT", "milliseconds", Kind::Integer)),
-            ],
-            ..ADMIN
-        },
-    },
-    CommandSpec {
-        name: "lolwut",
-        arity: -1,
-        run: Handler::Barrier(lolwut),
-        summary: "Returns the version of the server.",
-        about: About {
-            flags: &[ReadOnly, Fast],
-            categories: &["@read", "@fast"],
-            since: "5.0.0",
-            arguments: &[optional(token("VERSION", "version", Kind::Integer))],
-            ..ADMIN
-        },
-    },
+    row("save", 1, Handler::Request(save), ADMIN)
+        .summary("Takes a snapshot of the node, and replies when it is durable.")
+        .flags(&[Admin, NoScript, NoAsyncLoading, NoMulti])
+        .complexity("O(N) where N is the number of keys"),
+    row("bgrewriteaof", 1, Handler::Barrier(rewrite_log), ADMIN)
+        .summary("Starts a snapshot, after which the node compacts its log."),
+    row("shutdown", -1, Handler::Barrier(shutdown), ADMIN)
+        .summary("Stops the node, as SIGTERM does.")
+        .flags(&[Admin, NoScript, Loading, Stale, NoMulti, AllowBusy])
+        .arguments(&[
+            optional(argument(
+                "save-selector",
+                Kind::OneOf(&[word("nosave", "NOSAVE"), word("save", "SAVE")]),
+            )),
+            optional(word("now", "NOW")),
+            optional(word("force", "FORCE")),
+            optional(word("abort", "ABORT")),
+        ]),
+    row("failover", -1, Handler::Barrier(failover), ADMIN)
+        .summary("Starts a leadership transfer to another voter.")
+        .flags(&[Admin, NoScript, Stale])
+        .since("6.2.0")
+        .arguments(&[
+            optional(token(
+                "TO",
+                "target",
+                Kind::Block(&[HOST, PORT, optional(word("force", "FORCE"))]),
+            )),
+            optional(word("abort", "ABORT")),
+            optional(token("TIMEOUT", "milliseconds", Kind::Integer)),
+        ]),
+    row("lolwut", -1, Handler::Barrier(lolwut), ADMIN)
+        .summary("Returns the version of the server.")
+        .flags(&[ReadOnly, Fast])
+        .categories(&["@read", "@fast"])
+        .since("5.0.0")
+        .arguments(&[optional(token("VERSION", "version", Kind::Integer))]),
 ];
 
 fn save<'a>(

@@ -9,7 +9,7 @@ use crate::dispatch::After;
 use crate::effects::ServerEffect;
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, optional,
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
 };
 use crate::words::integer;
 
@@ -21,23 +21,12 @@ const FAMILY: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "monitor",
-        arity: 1,
-        run: Handler::Barrier(monitor),
-        summary: "Shows every command that clients send to this node, until RESET.",
-        about: About {
-            flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ChangesMode],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "hotkeys",
-        arity: -1,
-        run: Handler::Barrier(hot_keys),
-        summary: "Returns the most requested keys of this node, found by sampling.",
-        about: About { arguments: &[optional(argument("count", Kind::Integer))], ..FAMILY },
-    },
+    row("monitor", 1, Handler::Barrier(monitor), FAMILY)
+        .summary("Shows every command that clients send to this node, until RESET.")
+        .flags(&[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ChangesMode]),
+    row("hotkeys", -1, Handler::Barrier(hot_keys), FAMILY)
+        .summary("Returns the most requested keys of this node, found by sampling.")
+        .arguments(&[optional(argument("count", Kind::Integer))]),
 ];
 
 fn monitor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {

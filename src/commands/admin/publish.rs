@@ -18,7 +18,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional,
+    optional, row,
 };
 use crate::table::traits::Role;
 
@@ -69,107 +69,82 @@ const PATTERN: Argument = argument("pattern", Kind::Pattern);
 const SHARD_CHANNEL: Argument = argument("shardchannel", Kind::String);
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "publish",
-        arity: 3,
-        run: Handler::Publish(publish),
-        summary: "Sends a message to the subscribers of a channel, on all nodes.",
-        about: PUBLISH,
-    },
-    CommandSpec {
-        name: "spublish",
-        arity: 3,
-        run: Handler::Publish(spublish),
-        summary: "Sends a message to the subscribers of a shard channel, on all nodes.",
-        about: About {
-            role: Role::PublishesToShard,
-            keys: &[KeySpec::one(1, KeyUse::NotKey)],
-            since: "7.0.0",
-            arguments: &[SHARD_CHANNEL, argument("message", Kind::String)],
-            ..PUBLISH
-        },
-    },
-    CommandSpec {
-        name: "subscribe",
-        arity: -2,
-        run: Handler::Barrier(|args, context| listen(SubscriptionKind::Channel, args, context)),
-        summary: "Subscribes to channels.",
-        about: SUBSCRIBE,
-    },
-    CommandSpec {
-        name: "unsubscribe",
-        arity: -1,
-        run: Handler::Barrier(|args, context| stop(SubscriptionKind::Channel, args, context)),
-        summary: "Unsubscribes from the given channels, or from all.",
-        about: About { arguments: &[optional(many(CHANNEL))], ..STOP },
-    },
-    CommandSpec {
-        name: "psubscribe",
-        arity: -2,
-        run: Handler::Barrier(|args, context| listen(SubscriptionKind::Pattern, args, context)),
-        summary: "Subscribes to the channels that match patterns.",
-        about: About {
-            flags: &[
-                Flag::PubSub,
-                Flag::NoScript,
-                Flag::Loading,
-                Flag::Stale,
-                Flag::ForSubscribers,
-                Flag::ChangesMode,
-                Flag::ChannelPatterns,
-            ],
-            arguments: &[many(PATTERN)],
-            ..SUBSCRIBE
-        },
-    },
-    CommandSpec {
-        name: "punsubscribe",
-        arity: -1,
-        run: Handler::Barrier(|args, context| stop(SubscriptionKind::Pattern, args, context)),
-        summary: "Unsubscribes from the given patterns, or from all.",
-        about: About { arguments: &[optional(many(PATTERN))], ..STOP },
-    },
-    CommandSpec {
-        name: "ssubscribe",
-        arity: -2,
-        run: Handler::Barrier(|args, context| {
-            listen(SubscriptionKind::ShardChannel, args, context)
-        }),
-        summary: "Subscribes to shard channels.",
-        about: About {
-            keys: SHARDED,
-            since: "7.0.0",
-            arguments: &[many(SHARD_CHANNEL)],
-            ..SUBSCRIBE
-        },
-    },
-    CommandSpec {
-        name: "sunsubscribe",
-        arity: -1,
-        run: Handler::Barrier(|args, context| stop(SubscriptionKind::ShardChannel, args, context)),
-        summary: "Unsubscribes from the given shard channels, or from all.",
-        about: About {
-            keys: SHARDED,
-            since: "7.0.0",
-            arguments: &[optional(many(SHARD_CHANNEL))],
-            ..STOP
-        },
-    },
-    CommandSpec {
-        name: "pubsub",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about subscriptions.",
-        about: About {
-            flags: &[],
-            categories: &["@slow"],
-            since: "2.8.0",
-            complexity: "Depends on the subcommand.",
-            arguments: &[],
-            subcommands: SUBCOMMANDS,
-            ..PUBLISH
-        },
-    },
+    row("publish", 3, Handler::Publish(publish), PUBLISH)
+        .summary("Sends a message to the subscribers of a channel, on all nodes."),
+    row("spublish", 3, Handler::Publish(spublish), PUBLISH)
+        .summary("Sends a message to the subscribers of a shard channel, on all nodes.")
+        .role(Role::PublishesToShard)
+        .key_specs(&[KeySpec::one(1, KeyUse::NotKey)])
+        .since("7.0.0")
+        .arguments(&[SHARD_CHANNEL, argument("message", Kind::String)]),
+    row(
+        "subscribe",
+        -2,
+        Handler::Barrier(|args, context| listen(SubscriptionKind::Channel, args, context)),
+        SUBSCRIBE,
+    )
+    .summary("Subscribes to channels."),
+    row(
+        "unsubscribe",
+        -1,
+        Handler::Barrier(|args, context| stop(SubscriptionKind::Channel, args, context)),
+        STOP,
+    )
+    .summary("Unsubscribes from the given channels, or from all.")
+    .arguments(&[optional(many(CHANNEL))]),
+    row(
+        "psubscribe",
+        -2,
+        Handler::Barrier(|args, context| listen(SubscriptionKind::Pattern, args, context)),
+        SUBSCRIBE,
+    )
+    .summary("Subscribes to the channels that match patterns.")
+    .flags(&[
+        Flag::PubSub,
+        Flag::NoScript,
+        Flag::Loading,
+        Flag::Stale,
+        Flag::ForSubscribers,
+        Flag::ChangesMode,
+        Flag::ChannelPatterns,
+    ])
+    .arguments(&[many(PATTERN)]),
+    row(
+        "punsubscribe",
+        -1,
+        Handler::Barrier(|args, context| stop(SubscriptionKind::Pattern, args, context)),
+        STOP,
+    )
+    .summary("Unsubscribes from the given patterns, or from all.")
+    .arguments(&[optional(many(PATTERN))]),
+    row(
+        "ssubscribe",
+        -2,
+        Handler::Barrier(|args, context| listen(SubscriptionKind::ShardChannel, args, context)),
+        SUBSCRIBE,
+    )
+    .summary("Subscribes to shard channels.")
+    .key_specs(SHARDED)
+    .since("7.0.0")
+    .arguments(&[many(SHARD_CHANNEL)]),
+    row(
+        "sunsubscribe",
+        -1,
+        Handler::Barrier(|args, context| stop(SubscriptionKind::ShardChannel, args, context)),
+        STOP,
+    )
+    .summary("Unsubscribes from the given shard channels, or from all.")
+    .key_specs(SHARDED)
+    .since("7.0.0")
+    .arguments(&[optional(many(SHARD_CHANNEL))]),
+    row("pubsub", -2, Handler::Subcommand, PUBLISH)
+        .summary("Commands about subscriptions.")
+        .flags(&[])
+        .categories(&["@slow"])
+        .since("2.8.0")
+        .complexity("Depends on the subcommand.")
+        .arguments(&[])
+        .parent_of(SUBCOMMANDS),
 ];
 
 const REPORT: About = About {
@@ -180,58 +155,49 @@ const REPORT: About = About {
 };
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "pubsub|channels",
-        arity: -2,
-        run: Handler::Barrier(|args, context| channels(SubscriptionKind::Channel, args, context)),
-        summary: "Returns the channels that have subscribers.",
-        about: About { arguments: &[optional(PATTERN)], ..REPORT },
-    },
-    CommandSpec {
-        name: "pubsub|numsub",
-        arity: -2,
-        run: Handler::Barrier(|args, context| numsub(SubscriptionKind::Channel, args, context)),
-        summary: "Returns the number of each channel's subscribers.",
-        about: About { arguments: &[optional(many(CHANNEL))], ..REPORT },
-    },
-    CommandSpec {
-        name: "pubsub|numpat",
-        arity: 2,
-        run: Handler::Barrier(numpat),
-        summary: "Returns the number of subscribed patterns.",
-        about: About { arguments: &[], ..REPORT },
-    },
-    CommandSpec {
-        name: "pubsub|shardchannels",
-        arity: -2,
-        run: Handler::Barrier(|args, context| {
-            channels(SubscriptionKind::ShardChannel, args, context)
-        }),
-        summary: "Returns the shard channels that have subscribers.",
-        about: About { since: "7.0.0", arguments: &[optional(PATTERN)], ..REPORT },
-    },
-    CommandSpec {
-        name: "pubsub|shardnumsub",
-        arity: -2,
-        run: Handler::Barrier(|args, context| {
-            numsub(SubscriptionKind::ShardChannel, args, context)
-        }),
-        summary: "Returns the number of each shard channel's subscribers.",
-        about: About { since: "7.0.0", arguments: &[optional(many(SHARD_CHANNEL))], ..REPORT },
-    },
-    CommandSpec {
-        name: "pubsub|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale],
-            categories: &["@slow"],
-            since: "6.2.0",
-            arguments: &[],
-            ..REPORT
-        },
-    },
+    row(
+        "pubsub|channels",
+        -2,
+        Handler::Barrier(|args, context| channels(SubscriptionKind::Channel, args, context)),
+        REPORT,
+    )
+    .summary("Returns the channels that have subscribers.")
+    .arguments(&[optional(PATTERN)]),
+    row(
+        "pubsub|numsub",
+        -2,
+        Handler::Barrier(|args, context| numsub(SubscriptionKind::Channel, args, context)),
+        REPORT,
+    )
+    .summary("Returns the number of each channel's subscribers.")
+    .arguments(&[optional(many(CHANNEL))]),
+    row("pubsub|numpat", 2, Handler::Barrier(numpat), REPORT)
+        .summary("Returns the number of subscribed patterns.")
+        .arguments(&[]),
+    row(
+        "pubsub|shardchannels",
+        -2,
+        Handler::Barrier(|args, context| channels(SubscriptionKind::ShardChannel, args, context)),
+        REPORT,
+    )
+    .summary("Returns the shard channels that have subscribers.")
+    .since("7.0.0")
+    .arguments(&[optional(PATTERN)]),
+    row(
+        "pubsub|shardnumsub",
+        -2,
+        Handler::Barrier(|args, context| numsub(SubscriptionKind::ShardChannel, args, context)),
+        REPORT,
+    )
+    .summary("Returns the number of each shard channel's subscribers.")
+    .since("7.0.0")
+    .arguments(&[optional(many(SHARD_CHANNEL))]),
+    row("pubsub|help", 2, Handler::Answer(help), REPORT)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@slow"])
+        .since("6.2.0")
+        .arguments(&[]),
 ];
 
 fn publish<'a>(

@@ -13,24 +13,17 @@ use super::lifecycle::ADMIN;
 use crate::command_error::CommandError;
 use crate::keyspace::{KeyspaceMut, within};
 use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, Secrets, argument};
+use crate::table::spec::{Answered, CommandSpec, Handler, Kind, Secrets, argument, row};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
 
-pub(super) const CONFIG_RECORD: CommandSpec = CommandSpec {
-    name: "config|record",
-    arity: 4,
-    run: Handler::Alone(store),
-    summary: "Stores a node's addresses or failover request; nodes make this entry themselves.",
-    about: About {
-        flags: &[Admin, NoScript, Loading, Stale],
-        arguments: &[argument("name", Kind::String), argument("value", Kind::String)],
-        secrets: Some(Secrets::From(3)),
-        options_version: Some(|args| Record::parse(args.get(2)).map_or(COMMANDS, Record::version)),
-        ..ADMIN
-    },
-};
+pub(super) const CONFIG_RECORD: CommandSpec = row("config|record", 4, Handler::Alone(store), ADMIN)
+    .summary("Stores a node's addresses or failover request; nodes make this entry themselves.")
+    .flags(&[Admin, NoScript, Loading, Stale])
+    .arguments(&[argument("name", Kind::String), argument("value", Kind::String)])
+    .secrets(Secrets::From(3))
+    .options_version(|args| Record::parse(args.get(2)).map_or(COMMANDS, Record::version));
 
 /// The name of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

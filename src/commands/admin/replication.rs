@@ -9,7 +9,7 @@ use crate::data::requests::number;
 use crate::dispatch::{Action, Wait};
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument,
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, row,
 };
 
 const WAIT: About = About { categories: &["@slow", "@connection"], group: "generic", ..ABOUT };
@@ -23,62 +23,28 @@ const CLUSTER: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "wait",
-        arity: 3,
-        run: Handler::Request(wait),
-        summary: "Waits until enough replicas have stored the connection's last write.",
-        about: About {
-            since: "3.0.0",
-            arguments: &[
-                argument("numreplicas", Kind::Integer),
-                argument("timeout", Kind::Integer),
-            ],
-            ..WAIT
-        },
-    },
-    CommandSpec {
-        name: "waitaof",
-        arity: 4,
-        run: Handler::Request(waitaof),
-        summary: "Like WAIT, and also reports whether this node has stored the write.",
-        about: About {
-            since: "7.2.0",
-            arguments: &[
-                argument("numlocal", Kind::Integer),
-                argument("numreplicas", Kind::Integer),
-                argument("timeout", Kind::Integer),
-            ],
-            ..WAIT
-        },
-    },
-    CommandSpec {
-        name: "readonly",
-        arity: 1,
-        run: Handler::Barrier(readonly),
-        summary: "Serves the connection's reads from this node's state, which may be stale.",
-        about: CLUSTER,
-    },
-    CommandSpec {
-        name: "readwrite",
-        arity: 1,
-        run: Handler::Barrier(readwrite),
-        summary: "Restores the server's read quorum for the connection.",
-        about: CLUSTER,
-    },
-    CommandSpec {
-        name: "role",
-        arity: 1,
-        run: Handler::Barrier(role),
-        summary: "Returns the node's role in the cluster.",
-        about: About {
-            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],
-            categories: &["@admin", "@fast", "@dangerous"],
-            since: "2.8.12",
-            group: "server",
-            ..ABOUT
-        },
-    },
+    row("wait", 3, Handler::Request(wait), WAIT)
+        .summary("Waits until enough replicas have stored the connection's last write.")
+        .since("3.0.0")
+        .arguments(&[argument("numreplicas", Kind::Integer), argument("timeout", Kind::Integer)]),
+    row("waitaof", 4, Handler::Request(waitaof), WAIT)
+        .summary("Like WAIT, and also reports whether this node has stored the write.")
+        .since("7.2.0")
+        .arguments(&[
+            argument("numlocal", Kind::Integer),
+            argument("numreplicas", Kind::Integer),
+            argument("timeout", Kind::Integer),
+        ]),
+    row("readonly", 1, Handler::Barrier(readonly), CLUSTER)
+        .summary("Serves the connection's reads from this node's state, which may be stale."),
+    row("readwrite", 1, Handler::Barrier(readwrite), CLUSTER)
+        .summary("Restores the server's read quorum for the connection."),
+    row("role", 1, Handler::Barrier(role), ABOUT)
+        .summary("Returns the node's role in the cluster.")
+        .flags(&[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast])
+        .categories(&["@admin", "@fast", "@dangerous"])
+        .since("2.8.12")
+        .group("server"),
 ];
 
 fn wait<'a>(

@@ -11,7 +11,9 @@ use crate::dispatch::After;
 use crate::stats::facts::{Facts, NodeRole};
 use crate::stats::topology::{MemberFacts, Topology, redis_id};
 use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Kind, argument};
+use crate::table::spec::{
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, row,
+};
 use crate::table::traits::Role;
 
 /// The channel that announces a new master.
@@ -36,85 +38,45 @@ const OF_MASTER: About = About {
     ..SENTINEL
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "sentinel",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands with which Sentinel clients find the leader.",
-    about: About { complexity: "Depends on the subcommand.", subcommands: SUBCOMMANDS, ..SENTINEL },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("sentinel", -2, Handler::Subcommand, SENTINEL)
+    .summary("Commands with which Sentinel clients find the leader.")
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "sentinel|get-master-addr-by-name",
-        arity: 3,
-        run: Handler::Barrier(master_address),
-        summary: "Returns the host and the port of the leader.",
-        about: OF_MASTER,
-    },
-    CommandSpec {
-        name: "sentinel|master",
-        arity: 3,
-        run: Handler::Barrier(master),
-        summary: "Returns the state of the leader.",
-        about: OF_MASTER,
-    },
-    CommandSpec {
-        name: "sentinel|masters",
-        arity: 2,
-        run: Handler::Barrier(masters),
-        summary: "Returns a list with the state of the leader.",
-        about: About { arguments: &[], ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|replicas",
-        arity: 3,
-        run: Handler::Barrier(replicas),
-        summary: "Returns the state of the followers and learners.",
-        about: About { since: "5.0.0", ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|slaves",
-        arity: 3,
-        run: Handler::Barrier(replicas),
-        summary: "The former name of SENTINEL REPLICAS.",
-        about: About { since: "2.8.0", ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|sentinels",
-        arity: 3,
-        run: Handler::Barrier(sentinels),
-        summary: "Returns the state of the other voters.",
-        about: About { role: Role::Plain, ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|ckquorum",
-        arity: 3,
-        run: Handler::Barrier(check_quorum),
-        summary: "Checks that a majority of the voters is reachable.",
-        about: About { role: Role::Plain, ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|failover",
-        arity: 3,
-        run: Handler::Barrier(failover),
-        summary: "Starts a leadership transfer to another voter.",
-        about: About { role: Role::Plain, ..OF_MASTER },
-    },
-    CommandSpec {
-        name: "sentinel|myid",
-        arity: 2,
-        run: Handler::Barrier(my_id),
-        summary: "Returns the id of this node.",
-        about: About { since: "6.2.0", ..SENTINEL },
-    },
-    CommandSpec {
-        name: "sentinel|help",
-        arity: 2,
-        run: Handler::Barrier(|args, context| help(args, &mut context.reply)),
-        summary: "Lists the subcommands.",
-        about: About { since: "6.2.0", ..SENTINEL },
-    },
+    row("sentinel|get-master-addr-by-name", 3, Handler::Barrier(master_address), OF_MASTER)
+        .summary("Returns the host and the port of the leader."),
+    row("sentinel|master", 3, Handler::Barrier(master), OF_MASTER)
+        .summary("Returns the state of the leader."),
+    row("sentinel|masters", 2, Handler::Barrier(masters), OF_MASTER)
+        .summary("Returns a list with the state of the leader.")
+        .arguments(&[]),
+    row("sentinel|replicas", 3, Handler::Barrier(replicas), OF_MASTER)
+        .summary("Returns the state of the followers and learners.")
+        .since("5.0.0"),
+    row("sentinel|slaves", 3, Handler::Barrier(replicas), OF_MASTER)
+        .summary("The former name of SENTINEL REPLICAS.")
+        .since("2.8.0"),
+    row("sentinel|sentinels", 3, Handler::Barrier(sentinels), OF_MASTER)
+        .summary("Returns the state of the other voters.")
+        .role(Role::Plain),
+    row("sentinel|ckquorum", 3, Handler::Barrier(check_quorum), OF_MASTER)
+        .summary("Checks that a majority of the voters is reachable.")
+        .role(Role::Plain),
+    row("sentinel|failover", 3, Handler::Barrier(failover), OF_MASTER)
+        .summary("Starts a leadership transfer to another voter.")
+        .role(Role::Plain),
+    row("sentinel|myid", 2, Handler::Barrier(my_id), SENTINEL)
+        .summary("Returns the id of this node.")
+        .since("6.2.0"),
+    row(
+        "sentinel|help",
+        2,
+        Handler::Barrier(|args, context| help(args, &mut context.reply)),
+        SENTINEL,
+    )
+    .summary("Lists the subcommands.")
+    .since("6.2.0"),
 ];
 
 /// Whether a channel is one of Sentinel's events.

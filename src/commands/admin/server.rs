@@ -8,7 +8,7 @@ use crate::stats::info;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
-    token,
+    row, token,
 };
 use crate::table::traits::Role;
 
@@ -20,44 +20,23 @@ pub(crate) const SERVER: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "info",
-        arity: -1,
-        run: Handler::Barrier(info),
-        summary: "Returns the state and the statistics of the server.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale],
-            categories: &["@slow", "@dangerous"],
-            arguments: &[optional(many(argument("section", Kind::String)))],
-            ..SERVER
-        },
-    },
-    CommandSpec {
-        name: "bgsave",
-        arity: -1,
-        run: Handler::Barrier(bgsave),
-        summary: "Starts a snapshot of the node.",
-        about: About {
-            flags: &[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading],
-            categories: &["@admin", "@slow", "@dangerous"],
-            arguments: &[optional(token("SCHEDULE", "schedule", Kind::PureToken))],
-            ..SERVER
-        },
-    },
-    CommandSpec {
-        name: "lastsave",
-        arity: 1,
-        run: Handler::Barrier(lastsave),
-        summary: "Returns when the last snapshot of the node was finished.",
-        about: About { categories: &["@admin", "@fast", "@dangerous"], ..SERVER },
-    },
-    CommandSpec {
-        name: "time",
-        arity: 1,
-        run: Handler::Barrier(time),
-        summary: "Returns the server's time.",
-        about: About { role: Role::ReturnsTime, since: "2.6.0", ..SERVER },
-    },
+    row("info", -1, Handler::Barrier(info), SERVER)
+        .summary("Returns the state and the statistics of the server.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@slow", "@dangerous"])
+        .arguments(&[optional(many(argument("section", Kind::String)))]),
+    row("bgsave", -1, Handler::Barrier(bgsave), SERVER)
+        .summary("Starts a snapshot of the node.")
+        .flags(&[Flag::Admin, Flag::NoScript, Flag::NoAsyncLoading])
+        .categories(&["@admin", "@slow", "@dangerous"])
+        .arguments(&[optional(token("SCHEDULE", "schedule", Kind::PureToken))]),
+    row("lastsave", 1, Handler::Barrier(lastsave), SERVER)
+        .summary("Returns when the last snapshot of the node was finished.")
+        .categories(&["@admin", "@fast", "@dangerous"]),
+    row("time", 1, Handler::Barrier(time), SERVER)
+        .summary("Returns the server's time.")
+        .role(Role::ReturnsTime)
+        .since("2.6.0"),
 ];
 
 fn info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {

@@ -11,7 +11,7 @@ use crate::table::flag::Flag::{
     Stale, Write,
 };
 use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets};
+use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets, row};
 use crate::words::is;
 
 /// Builds the handler that replies with this error.
@@ -22,13 +22,7 @@ macro_rules! refusal {
 }
 
 const fn unsupported(name: &'static str, arity: i8, run: Handler, about: About) -> CommandSpec {
-    CommandSpec {
-        name,
-        arity,
-        run,
-        summary: "Not supported: the error names the alternative.",
-        about,
-    }
+    row(name, arity, run, about).summary("Not supported: the error names the alternative.")
 }
 
 const PARENT: About =
@@ -122,13 +116,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ..HYPERLOGLOG
         },
     ),
-    CommandSpec {
-        name: "module",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about modules, which kvorum does not load.",
-        about: About { since: "4.0.0", subcommands: MODULE_SUBCOMMANDS, ..PARENT },
-    },
+    row("module", -2, Handler::Subcommand, PARENT)
+        .summary("Commands about modules, which kvorum does not load.")
+        .since("4.0.0")
+        .parent_of(MODULE_SUBCOMMANDS),
 ];
 
 const NO_MODULES: Handler = refusal!(
@@ -137,23 +128,18 @@ const NO_MODULES: Handler = refusal!(
 );
 
 const MODULE_SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "module|list",
-        arity: 2,
-        run: Handler::Barrier(list_modules),
-        summary: "Returns an empty list of modules.",
-        about: About { flags: &[Admin, NoScript], since: "4.0.0", ..ADMIN },
-    },
+    row("module|list", 2, Handler::Barrier(list_modules), ADMIN)
+        .summary("Returns an empty list of modules.")
+        .flags(&[Admin, NoScript])
+        .since("4.0.0"),
     unsupported("module|load", -3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
     unsupported("module|loadex", -3, NO_MODULES, About { since: "7.0.0", ..ADMIN }),
     unsupported("module|unload", 3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
-    CommandSpec {
-        name: "module|help",
-        arity: 2,
-        run: Handler::Barrier(|args, context| help(args, &mut context.reply)),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Loading, Stale], categories: &["@slow"], since: "5.0.0", ..ADMIN },
-    },
+    row("module|help", 2, Handler::Barrier(|args, context| help(args, &mut context.reply)), ADMIN)
+        .summary("Lists the subcommands.")
+        .flags(&[Loading, Stale])
+        .categories(&["@slow"])
+        .since("5.0.0"),
 ];
 
 pub(super) const CONFIG_REWRITE: CommandSpec = unsupported(

@@ -20,7 +20,9 @@ use crate::command_error::CommandError::{self, Syntax, Words};
 use crate::keyspace::{Keyspace, KeyspaceMut, within};
 use crate::reach::Target;
 use crate::table::flag::Flag;
-use crate::table::spec::{ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, optional};
+use crate::table::spec::{
+    ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, optional, row,
+};
 use crate::table::traits::Reach;
 use crate::words::{database, integer};
 
@@ -43,76 +45,47 @@ const FAMILY: About = About {
     ..ABOUT
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "changes",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands with which kvorum export makes a Redis follow.",
-    about: About {
-        flags: &[],
-        categories: &["@slow"],
-        complexity: "Depends on the subcommand.",
-        subcommands: SUBCOMMANDS,
-        ..FAMILY
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("changes", -2, Handler::Subcommand, FAMILY)
+    .summary("Commands with which kvorum export makes a Redis follow.")
+    .flags(&[])
+    .categories(&["@slow"])
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "changes|keep",
-        arity: 5,
-        run: Handler::Write(keep),
-        summary: "Changes the position of the export, and keeps the changes after a log index.",
-        about: About {
-            flags: &[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti],
-            categories: &["@write", "@admin", "@slow", "@dangerous"],
-            complexity: "O(N) where N is the number of changes that are dropped",
-            arguments: &[
-                argument("expected", Kind::String),
-                argument("new", Kind::String),
-                argument("index", Kind::Integer),
-            ],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "changes|position",
-        arity: 2,
-        run: Handler::Read(position),
-        summary: "Returns the position of the export that can be resumed.",
-        about: FAMILY,
-    },
-    CommandSpec {
-        name: "changes|read",
-        arity: -5,
-        run: Handler::Read(read),
-        summary: "Returns the next keys that have changed after a log index.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            flags: &[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
-            complexity: "O(N) where N is the size of the reply",
-            arguments: &[
-                argument("session", Kind::Integer),
-                argument("sequence", Kind::Integer),
-                argument("index", Kind::Integer),
-                optional(argument(
-                    "scan",
-                    Kind::Block(&[
-                        argument("database", Kind::Integer),
-                        argument("cursor", Kind::Integer),
-                    ]),
-                )),
-            ],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "changes|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], categories: &["@slow"], ..FAMILY },
-    },
+    row("changes|keep", 5, Handler::Write(keep), FAMILY)
+        .summary("Changes the position of the export, and keeps the changes after a log index.")
+        .flags(&[Flag::Write, Flag::Admin, Flag::NoScript, Flag::NoMulti])
+        .categories(&["@write", "@admin", "@slow", "@dangerous"])
+        .complexity("O(N) where N is the number of changes that are dropped")
+        .arguments(&[
+            argument("expected", Kind::String),
+            argument("new", Kind::String),
+            argument("index", Kind::Integer),
+        ]),
+    row("changes|position", 2, Handler::Read(position), FAMILY)
+        .summary("Returns the position of the export that can be resumed."),
+    row("changes|read", -5, Handler::Read(read), FAMILY)
+        .summary("Returns the next keys that have changed after a log index.")
+        .reach(Reach::Also(Target::AllKeys))
+        .flags(&[Flag::ReadOnly, Flag::Admin, Flag::NoScript, Flag::NoMulti, Flag::AllKeys])
+        .complexity("O(N) where N is the size of the reply")
+        .arguments(&[
+            argument("session", Kind::Integer),
+            argument("sequence", Kind::Integer),
+            argument("index", Kind::Integer),
+            optional(argument(
+                "scan",
+                Kind::Block(&[
+                    argument("database", Kind::Integer),
+                    argument("cursor", Kind::Integer),
+                ]),
+            )),
+        ]),
+    row("changes|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@slow"]),
 ];
 
 /// The arguments of `CHANGES READ`.

@@ -14,7 +14,7 @@ use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
 use crate::table::traits::{Reach, Role, ScriptWork};
 use crate::words::{database, integer, is, short_integer};
@@ -46,101 +46,48 @@ pub(super) const COUNT: Argument = optional(token("COUNT", "count", Kind::Intege
 pub(super) const SCAN_COMPLEXITY: &str = "O(1) for every call; O(N) for all of them";
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "keys",
-        arity: 2,
-        run: Handler::Read(keys_like),
-        summary: "Returns all keys that match a pattern.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            script_work: ScriptWork::AllKeys,
-            categories: &["@keyspace", "@read", "@slow", "@dangerous"],
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[PATTERN],
-            ..READ_SLOW
-        },
-    },
-    CommandSpec {
-        name: "scan",
-        arity: -2,
-        run: Handler::Read(scan),
-        summary: "Returns some keys and a cursor for the next ones.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            script_work: ScriptWork::Scan,
-            role: Role::Scans,
-            since: "2.8.0",
-            complexity: SCAN_COMPLEXITY,
-            arguments: &[CURSOR, MATCH, COUNT, optional(token("TYPE", "type", Kind::String))],
-            ..READ_SLOW
-        },
-    },
-    CommandSpec {
-        name: "randomkey",
-        arity: 1,
-        run: Handler::Read(randomkey),
-        summary: "Returns a random key.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            script_work: ScriptWork::RandomKey,
-            ..READ_SLOW
-        },
-    },
-    CommandSpec {
-        name: "dbsize",
-        arity: 1,
-        run: Handler::Read(dbsize),
-        summary: "Returns the number of keys.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            flags: &[Flag::ReadOnly, Flag::Fast],
-            categories: &["@keyspace", "@read", "@fast"],
-            group: "server",
-            ..READ_SLOW
-        },
-    },
-    CommandSpec {
-        name: "flushdb",
-        arity: -1,
-        run: Handler::Write(flushdb),
-        summary: "Removes all keys of the database.",
-        about: FLUSH,
-    },
-    CommandSpec {
-        name: "flushall",
-        arity: -1,
-        run: Handler::Write(flushall),
-        summary: "Removes all keys of all databases.",
-        about: FLUSH,
-    },
-    CommandSpec {
-        name: "move",
-        arity: 3,
-        run: Handler::Write(move_key),
-        summary: "Moves a key to another database, where it must not exist.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            categories: &["@keyspace", "@write", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
-            arguments: &[KEY, argument("db", Kind::Integer)],
-            ..READ_SLOW
-        },
-    },
-    CommandSpec {
-        name: "swapdb",
-        arity: 3,
-        run: Handler::Write(swapdb),
-        summary: "Exchanges the keys of two databases.",
-        about: About {
-            reach: Reach::Also(Target::Databases),
-            flags: &[Flag::Write, Flag::Fast],
-            categories: &["@keyspace", "@write", "@fast", "@dangerous"],
-            since: "4.0.0",
-            group: "server",
-            arguments: &[argument("index1", Kind::Integer), argument("index2", Kind::Integer)],
-            ..READ_SLOW
-        },
-    },
+    row("keys", 2, Handler::Read(keys_like), READ_SLOW)
+        .summary("Returns all keys that match a pattern.")
+        .reach(Reach::Also(Target::AllKeys))
+        .script_work(ScriptWork::AllKeys)
+        .categories(&["@keyspace", "@read", "@slow", "@dangerous"])
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[PATTERN]),
+    row("scan", -2, Handler::Read(scan), READ_SLOW)
+        .summary("Returns some keys and a cursor for the next ones.")
+        .reach(Reach::Also(Target::AllKeys))
+        .script_work(ScriptWork::Scan)
+        .role(Role::Scans)
+        .since("2.8.0")
+        .complexity(SCAN_COMPLEXITY)
+        .arguments(&[CURSOR, MATCH, COUNT, optional(token("TYPE", "type", Kind::String))]),
+    row("randomkey", 1, Handler::Read(randomkey), READ_SLOW)
+        .summary("Returns a random key.")
+        .reach(Reach::Also(Target::AllKeys))
+        .script_work(ScriptWork::RandomKey),
+    row("dbsize", 1, Handler::Read(dbsize), READ_SLOW)
+        .summary("Returns the number of keys.")
+        .reach(Reach::Also(Target::AllKeys))
+        .flags(&[Flag::ReadOnly, Flag::Fast])
+        .categories(&["@keyspace", "@read", "@fast"])
+        .group("server"),
+    row("flushdb", -1, Handler::Write(flushdb), FLUSH).summary("Removes all keys of the database."),
+    row("flushall", -1, Handler::Write(flushall), FLUSH)
+        .summary("Removes all keys of all databases."),
+    row("move", 3, Handler::Write(move_key), READ_SLOW)
+        .summary("Moves a key to another database, where it must not exist.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .categories(&["@keyspace", "@write", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate)])
+        .arguments(&[KEY, argument("db", Kind::Integer)]),
+    row("swapdb", 3, Handler::Write(swapdb), READ_SLOW)
+        .summary("Exchanges the keys of two databases.")
+        .reach(Reach::Also(Target::Databases))
+        .flags(&[Flag::Write, Flag::Fast])
+        .categories(&["@keyspace", "@write", "@fast", "@dangerous"])
+        .since("4.0.0")
+        .group("server")
+        .arguments(&[argument("index1", Kind::Integer), argument("index2", Kind::Integer)]),
 ];
 
 fn keys_like<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

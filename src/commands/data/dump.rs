@@ -16,7 +16,7 @@ use crate::rdb::{self, Budget};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
 use crate::words::{Unit, integer, is};
 
@@ -35,35 +35,23 @@ const DUMP: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "dump",
-        arity: 2,
-        run: Handler::Read(dump),
-        summary: "Serializes a key's value in Redis's format, for RESTORE.",
-        about: DUMP,
-    },
-    CommandSpec {
-        name: "restore",
-        arity: -4,
-        run: Handler::Write(restore),
-        summary: "Creates a key from a value that DUMP serialized.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom],
-            categories: &["@keyspace", "@write", "@slow", "@dangerous"],
-            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
-            complexity: "O(N log N) where N is the size of the value",
-            arguments: &[
-                KEY,
-                argument("ttl", Kind::Integer),
-                argument("serialized-value", Kind::String),
-                optional(word("replace", "REPLACE")),
-                optional(word("absttl", "ABSTTL")),
-                optional(token("IDLETIME", "seconds", Kind::Integer)),
-                optional(token("FREQ", "frequency", Kind::Integer)),
-            ],
-            ..DUMP
-        },
-    },
+    row("dump", 2, Handler::Read(dump), DUMP)
+        .summary("Serializes a key's value in Redis's format, for RESTORE."),
+    row("restore", -4, Handler::Write(restore), DUMP)
+        .summary("Creates a key from a value that DUMP serialized.")
+        .flags(&[Flag::Write, Flag::DenyOom])
+        .categories(&["@keyspace", "@write", "@slow", "@dangerous"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Overwrite)])
+        .complexity("O(N log N) where N is the size of the value")
+        .arguments(&[
+            KEY,
+            argument("ttl", Kind::Integer),
+            argument("serialized-value", Kind::String),
+            optional(word("replace", "REPLACE")),
+            optional(word("absttl", "ABSTTL")),
+            optional(token("IDLETIME", "seconds", Kind::Integer)),
+            optional(token("FREQ", "frequency", Kind::Integer)),
+        ]),
 ];
 
 fn dump<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {

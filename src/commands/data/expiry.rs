@@ -10,7 +10,8 @@ use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row,
+    token,
 };
 use crate::words::{Unit, integer, is};
 
@@ -41,81 +42,35 @@ const CONDITION: Argument = optional(argument(
 ));
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "expire",
-        arity: -3,
-        run: Handler::Write(expire),
-        summary: "Sets a key's TTL in seconds.",
-        about: About { arguments: &[KEY, argument("seconds", Kind::Integer), CONDITION], ..WRITE },
-    },
-    CommandSpec {
-        name: "pexpire",
-        arity: -3,
-        run: Handler::Write(pexpire),
-        summary: "Sets a key's TTL in milliseconds.",
-        about: About {
-            since: "2.6.0",
-            arguments: &[KEY, argument("milliseconds", Kind::Integer), CONDITION],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "expireat",
-        arity: -3,
-        run: Handler::Write(expireat),
-        summary: "Sets a key's expiry time as a Unix time in seconds.",
-        about: About {
-            since: "1.2.0",
-            arguments: &[KEY, argument("unix-time-seconds", Kind::Integer), CONDITION],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "pexpireat",
-        arity: -3,
-        run: Handler::Write(pexpireat),
-        summary: "Sets a key's expiry time as a Unix time in milliseconds.",
-        about: About {
-            since: "2.6.0",
-            arguments: &[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "persist",
-        arity: 2,
-        run: Handler::Write(persist),
-        summary: "Removes a key's TTL.",
-        about: About { since: "2.2.0", ..WRITE },
-    },
-    CommandSpec {
-        name: "ttl",
-        arity: 2,
-        run: Handler::Read(ttl),
-        summary: "Returns a key's TTL in seconds: -1 if it has none, -2 if the key is absent.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "pttl",
-        arity: 2,
-        run: Handler::Read(pttl),
-        summary: "Returns a key's TTL in milliseconds.",
-        about: About { since: "2.6.0", ..READ },
-    },
-    CommandSpec {
-        name: "expiretime",
-        arity: 2,
-        run: Handler::Read(expiretime),
-        summary: "Returns a key's expiry time as a Unix time in seconds.",
-        about: About { since: "7.0.0", ..READ },
-    },
-    CommandSpec {
-        name: "pexpiretime",
-        arity: 2,
-        run: Handler::Read(pexpiretime),
-        summary: "Returns a key's expiry time as a Unix time in milliseconds.",
-        about: About { since: "7.0.0", ..READ },
-    },
+    row("expire", -3, Handler::Write(expire), WRITE)
+        .summary("Sets a key's TTL in seconds.")
+        .arguments(&[KEY, argument("seconds", Kind::Integer), CONDITION]),
+    row("pexpire", -3, Handler::Write(pexpire), WRITE)
+        .summary("Sets a key's TTL in milliseconds.")
+        .since("2.6.0")
+        .arguments(&[KEY, argument("milliseconds", Kind::Integer), CONDITION]),
+    row("expireat", -3, Handler::Write(expireat), WRITE)
+        .summary("Sets a key's expiry time as a Unix time in seconds.")
+        .since("1.2.0")
+        .arguments(&[KEY, argument("unix-time-seconds", Kind::Integer), CONDITION]),
+    row("pexpireat", -3, Handler::Write(pexpireat), WRITE)
+        .summary("Sets a key's expiry time as a Unix time in milliseconds.")
+        .since("2.6.0")
+        .arguments(&[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION]),
+    row("persist", 2, Handler::Write(persist), WRITE)
+        .summary("Removes a key's TTL.")
+        .since("2.2.0"),
+    row("ttl", 2, Handler::Read(ttl), READ)
+        .summary("Returns a key's TTL in seconds: -1 if it has none, -2 if the key is absent."),
+    row("pttl", 2, Handler::Read(pttl), READ)
+        .summary("Returns a key's TTL in milliseconds.")
+        .since("2.6.0"),
+    row("expiretime", 2, Handler::Read(expiretime), READ)
+        .summary("Returns a key's expiry time as a Unix time in seconds.")
+        .since("7.0.0"),
+    row("pexpiretime", 2, Handler::Read(pexpiretime), READ)
+        .summary("Returns a key's expiry time as a Unix time in milliseconds.")
+        .since("7.0.0"),
 ];
 
 fn expire<'a>(

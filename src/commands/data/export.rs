@@ -11,7 +11,9 @@ use crate::command_error::CommandError;
 use crate::dispatch::Action;
 use crate::reach::Target;
 use crate::table::flag::Flag;
-use crate::table::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, optional, token};
+use crate::table::spec::{
+    ABOUT, About, CommandSpec, Handler, Kind, argument, optional, row, token,
+};
 use crate::table::traits::{Reach, Role};
 use crate::words::is;
 
@@ -24,47 +26,27 @@ const FAMILY: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "export",
-        arity: -2,
-        run: Handler::Request(export),
-        summary: "Starts an export of all keys as JSON lines, or returns its next part.",
-        about: About {
-            reach: Reach::Also(Target::AllKeys),
-            role: Role::Exports,
-            flags: &[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys],
-            categories: &["@read", "@slow"],
-            arguments: &[
-                argument(
-                    "step",
-                    Kind::OneOf(&[
-                        token("BEGIN", "begin", Kind::PureToken),
-                        token("NEXT", "next", Kind::PureToken),
-                    ]),
-                ),
-                optional(token("LEASED", "leased", Kind::PureToken)),
-                optional(token("NOEXPIRY", "noexpiry", Kind::PureToken)),
-            ],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "backup",
-        arity: 1,
-        run: Handler::Request(backup),
-        summary: "Takes a snapshot and returns its index; its permission also allows the download.",
-        about: About {
-            flags: &[
-                Flag::Admin,
-                Flag::NoScript,
-                Flag::NoMulti,
-                Flag::AllKeys,
-                Flag::GrantedByName,
-            ],
-            categories: &["@admin", "@slow", "@dangerous"],
-            ..FAMILY
-        },
-    },
+    row("export", -2, Handler::Request(export), FAMILY)
+        .summary("Starts an export of all keys as JSON lines, or returns its next part.")
+        .reach(Reach::Also(Target::AllKeys))
+        .role(Role::Exports)
+        .flags(&[Flag::ReadOnly, Flag::NoScript, Flag::NoMulti, Flag::AllKeys])
+        .categories(&["@read", "@slow"])
+        .arguments(&[
+            argument(
+                "step",
+                Kind::OneOf(&[
+                    token("BEGIN", "begin", Kind::PureToken),
+                    token("NEXT", "next", Kind::PureToken),
+                ]),
+            ),
+            optional(token("LEASED", "leased", Kind::PureToken)),
+            optional(token("NOEXPIRY", "noexpiry", Kind::PureToken)),
+        ]),
+    row("backup", 1, Handler::Request(backup), FAMILY)
+        .summary("Takes a snapshot and returns its index; its permission also allows the download.")
+        .flags(&[Flag::Admin, Flag::NoScript, Flag::NoMulti, Flag::AllKeys, Flag::GrantedByName])
+        .categories(&["@admin", "@slow", "@dangerous"]),
 ];
 
 /// The options of an export.

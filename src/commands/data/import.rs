@@ -27,7 +27,7 @@ use crate::keyspace::{Found, Keyspace, KeyspaceMut, within};
 use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, row,
 };
 use crate::table::traits::Reach;
 use crate::words::{integer, is};
@@ -56,19 +56,12 @@ const FAMILY: About = About {
     ..ABOUT
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "import",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands with which kvorum import follows a Redis.",
-    about: About {
-        flags: &[],
-        categories: &["@slow"],
-        complexity: "Depends on the subcommand.",
-        subcommands: SUBCOMMANDS,
-        ..FAMILY
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("import", -2, Handler::Subcommand, FAMILY)
+    .summary("Commands with which kvorum import follows a Redis.")
+    .flags(&[])
+    .categories(&["@slow"])
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)];
 
 const RANGES: Argument = many(argument(
     "range",
@@ -82,80 +75,39 @@ const READS: About = About {
 };
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "import|advance",
-        arity: 6,
-        run: Handler::Write(advance),
-        summary: "Changes a position. A transaction that starts with it runs as on a replica.",
-        about: About {
-            reach: Reach::Position(4),
-            arguments: &[
-                argument("name", Kind::String),
-                argument("expected", Kind::String),
-                argument("new", Kind::String),
-                argument("hold-milliseconds", Kind::Integer),
-            ],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "import|end",
-        arity: 2,
-        run: Handler::Write(end),
-        summary: "Removes all positions, which stops the imports and frees the expired keys.",
-        about: FAMILY,
-    },
-    CommandSpec {
-        name: "import|flushslots",
-        arity: -4,
-        run: Handler::Write(flush_slots),
-        summary: "Removes the keys in ranges of hash slots from the selected database.",
-        about: About {
-            reach: Reach::Also(Target::Flush),
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[RANGES],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "import|prune",
-        arity: -5,
-        run: Handler::Write(prune),
-        summary: "Like IMPORT FLUSHSLOTS, but only for keys that were not written after a version.",
-        about: About {
-            reach: Reach::Also(Target::Flush),
-            complexity: "O(N) where N is the number of keys",
-            cluster_version: RELEASE_0_1_3,
-            arguments: &[argument("version", Kind::Integer), RANGES],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "import|version",
-        arity: 2,
-        run: Handler::Read(version),
-        summary: "Returns the current version, which the versions of all later changes exceed.",
-        about: About { complexity: "O(1)", cluster_version: RELEASE_0_1_3, ..READS },
-    },
-    CommandSpec {
-        name: "import|positions",
-        arity: 2,
-        run: Handler::Read(positions),
-        summary: "Returns the position of each import that can be resumed.",
-        about: READS,
-    },
-    CommandSpec {
-        name: "import|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale],
-            categories: &["@slow"],
-            complexity: "O(1)",
-            ..FAMILY
-        },
-    },
+    row("import|advance", 6, Handler::Write(advance), FAMILY)
+        .summary("Changes a position. A transaction that starts with it runs as on a replica.")
+        .reach(Reach::Position(4))
+        .arguments(&[
+            argument("name", Kind::String),
+            argument("expected", Kind::String),
+            argument("new", Kind::String),
+            argument("hold-milliseconds", Kind::Integer),
+        ]),
+    row("import|end", 2, Handler::Write(end), FAMILY)
+        .summary("Removes all positions, which stops the imports and frees the expired keys."),
+    row("import|flushslots", -4, Handler::Write(flush_slots), FAMILY)
+        .summary("Removes the keys in ranges of hash slots from the selected database.")
+        .reach(Reach::Also(Target::Flush))
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[RANGES]),
+    row("import|prune", -5, Handler::Write(prune), FAMILY)
+        .summary("Like IMPORT FLUSHSLOTS, but only for keys that were not written after a version.")
+        .reach(Reach::Also(Target::Flush))
+        .complexity("O(N) where N is the number of keys")
+        .cluster_version(RELEASE_0_1_3)
+        .arguments(&[argument("version", Kind::Integer), RANGES]),
+    row("import|version", 2, Handler::Read(version), READS)
+        .summary("Returns the current version, which the versions of all later changes exceed.")
+        .complexity("O(1)")
+        .cluster_version(RELEASE_0_1_3),
+    row("import|positions", 2, Handler::Read(positions), READS)
+        .summary("Returns the position of each import that can be resumed."),
+    row("import|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@slow"])
+        .complexity("O(1)"),
 ];
 
 /// The item at [`IMPORT_RECORD`]: one line with a name, a space and a position for each import.

@@ -15,7 +15,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler, argument,
-    many, optional, token,
+    many, optional, row, token,
 };
 use crate::words::{database, is};
 
@@ -37,98 +37,55 @@ const DELETE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "del",
-        arity: -2,
-        run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
-        summary: "Deletes keys atomically.",
-        about: DELETE,
-    },
-    CommandSpec {
-        name: "unlink",
-        arity: -2,
-        run: Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)),
-        summary: "Deletes keys atomically, like DEL.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            categories: &["@keyspace", "@write", "@fast"],
-            since: "4.0.0",
-            ..DELETE
-        },
-    },
-    CommandSpec {
-        name: "exists",
-        arity: -2,
-        run: Handler::FastPath(
+    row("del", -2, Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)), DELETE)
+        .summary("Deletes keys atomically."),
+    row("unlink", -2, Handler::FastPath(FAST_DELETE, StateHandler::Write(delete)), DELETE)
+        .summary("Deletes keys atomically, like DEL.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .categories(&["@keyspace", "@write", "@fast"])
+        .since("4.0.0"),
+    row(
+        "exists",
+        -2,
+        Handler::FastPath(
             FastPath { fits: is_read, request: exists_request },
             StateHandler::Read(exists),
         ),
-        summary: "Counts how many of the keys exist.",
-        about: About {
-            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[many(KEY)],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "type",
-        arity: 2,
-        run: Handler::Read(kind),
-        summary: "Returns the type of a key's value, or 'none' for an absent key.",
-        about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], arguments: &[KEY], ..READ },
-    },
-    CommandSpec {
-        name: "touch",
-        arity: -2,
-        run: Handler::Read(exists),
-        summary: "Counts how many of the keys exist.",
-        about: About {
-            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
-            since: "3.2.1",
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[many(KEY)],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "copy",
-        arity: -3,
-        run: Handler::Write(copy),
-        summary: "Copies a value and its TTL to another key.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom],
-            keys: &[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)],
-            since: "6.2.0",
-            complexity: "O(N) where N is the length of the value",
-            arguments: &[
-                argument("source", Kind::Key),
-                argument("destination", Kind::Key),
-                optional(token("DB", "destination-db", Kind::Integer)),
-                optional(token("REPLACE", "replace", Kind::PureToken)),
-            ],
-            ..DELETE
-        },
-    },
-    CommandSpec {
-        name: "rename",
-        arity: 3,
-        run: Handler::Write(rename),
-        summary: "Renames a key, and overwrites the destination.",
-        about: RENAME,
-    },
-    CommandSpec {
-        name: "renamenx",
-        arity: 3,
-        run: Handler::Write(renamenx),
-        summary: "Renames a key if the destination does not exist.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            categories: &["@keyspace", "@write", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Create)],
-            ..RENAME
-        },
-    },
+        READ,
+    )
+    .summary("Counts how many of the keys exist.")
+    .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+    .complexity("O(N) where N is the number of keys")
+    .arguments(&[many(KEY)]),
+    row("type", 2, Handler::Read(kind), READ)
+        .summary("Returns the type of a key's value, or 'none' for an absent key.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+        .arguments(&[KEY]),
+    row("touch", -2, Handler::Read(exists), READ)
+        .summary("Counts how many of the keys exist.")
+        .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+        .since("3.2.1")
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[many(KEY)]),
+    row("copy", -3, Handler::Write(copy), DELETE)
+        .summary("Copies a value and its TTL to another key.")
+        .flags(&[Flag::Write, Flag::DenyOom])
+        .key_specs(&[KeySpec::one(1, KeyUse::Read), KeySpec::one(2, KeyUse::Overwrite)])
+        .since("6.2.0")
+        .complexity("O(N) where N is the length of the value")
+        .arguments(&[
+            argument("source", Kind::Key),
+            argument("destination", Kind::Key),
+            optional(token("DB", "destination-db", Kind::Integer)),
+            optional(token("REPLACE", "replace", Kind::PureToken)),
+        ]),
+    row("rename", 3, Handler::Write(rename), RENAME)
+        .summary("Renames a key, and overwrites the destination."),
+    row("renamenx", 3, Handler::Write(renamenx), RENAME)
+        .summary("Renames a key if the destination does not exist.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .categories(&["@keyspace", "@write", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Create)]),
 ];
 
 const RENAME: About = About {

@@ -9,24 +9,17 @@ use crate::command_error::CommandError;
 use crate::keyspace::{KeyUsage, Keyspace, Value};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, row};
 use crate::words::integer;
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "object",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands about the representation of values.",
-    about: About {
-        flags: &[],
-        categories: &["@slow"],
-        since: "2.2.3",
-        complexity: "Depends on the subcommand.",
-        arguments: &[],
-        subcommands: SUBCOMMANDS,
-        ..READ
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("object", -2, Handler::Subcommand, READ)
+    .summary("Commands about the representation of values.")
+    .flags(&[])
+    .categories(&["@slow"])
+    .since("2.2.3")
+    .complexity("Depends on the subcommand.")
+    .arguments(&[])
+    .parent_of(SUBCOMMANDS)];
 
 const ABOUT_KEY: About = About {
     flags: &[Flag::ReadOnly],
@@ -38,48 +31,22 @@ const ABOUT_KEY: About = About {
 };
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "object|encoding",
-        arity: 3,
-        run: Handler::Read(encoding),
-        summary: "Returns the encoding that Redis would choose for a value.",
-        about: ABOUT_KEY,
-    },
-    CommandSpec {
-        name: "object|freq",
-        arity: 3,
-        run: Handler::Read(freq),
-        summary: "Returns this node's use count of a key, if it evicts by LFU.",
-        about: About { since: "4.0.0", ..ABOUT_KEY },
-    },
-    CommandSpec {
-        name: "object|idletime",
-        arity: 3,
-        run: Handler::Read(idletime),
-        summary: "Returns the seconds since a key was used, if this node evicts by LRU.",
-        about: ABOUT_KEY,
-    },
-    CommandSpec {
-        name: "object|refcount",
-        arity: 3,
-        run: Handler::Read(refcount),
-        summary: "Returns 1: values are not shared.",
-        about: ABOUT_KEY,
-    },
-    CommandSpec {
-        name: "object|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About {
-            flags: &[Flag::Loading, Flag::Stale],
-            categories: &["@keyspace", "@slow"],
-            keys: &[],
-            since: "6.2.0",
-            arguments: &[],
-            ..ABOUT_KEY
-        },
-    },
+    row("object|encoding", 3, Handler::Read(encoding), ABOUT_KEY)
+        .summary("Returns the encoding that Redis would choose for a value."),
+    row("object|freq", 3, Handler::Read(freq), ABOUT_KEY)
+        .summary("Returns this node's use count of a key, if it evicts by LFU.")
+        .since("4.0.0"),
+    row("object|idletime", 3, Handler::Read(idletime), ABOUT_KEY)
+        .summary("Returns the seconds since a key was used, if this node evicts by LRU."),
+    row("object|refcount", 3, Handler::Read(refcount), ABOUT_KEY)
+        .summary("Returns 1: values are not shared."),
+    row("object|help", 2, Handler::Answer(help), ABOUT_KEY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .categories(&["@keyspace", "@slow"])
+        .key_specs(&[])
+        .since("6.2.0")
+        .arguments(&[]),
 ];
 
 /// The longest string with Redis's `embstr` encoding.

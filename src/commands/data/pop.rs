@@ -20,7 +20,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::resolve;
 use crate::table::spec::{
     self, About, Answered, Argument, CommandSpec, Handler, KEY, WriteFn, argument, many, optional,
-    token,
+    row, token,
 };
 use crate::words::is;
 
@@ -73,100 +73,86 @@ const BMOVE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "lmpop",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::List)),
-        summary: "Pops elements from the first of several lists that exists.",
-        about: About { arguments: &[NUMKEYS, many(KEY), SIDE, COUNT], ..MPOP },
-    },
-    CommandSpec {
-        name: "zmpop",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::SortedSet)),
-        summary: "Pops members from the first of several sorted sets that exists.",
-        about: About {
-            categories: &["@write", "@sortedset", "@slow"],
-            group: "sorted-set",
-            arguments: &[NUMKEYS, many(KEY), EXTREME, COUNT],
-            ..MPOP
-        },
-    },
-    CommandSpec {
-        name: "blpop",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Front)),
-        summary: "Pops the first element of one of several lists, or waits for one.",
-        about: BPOP,
-    },
-    CommandSpec {
-        name: "brpop",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Back)),
-        summary: "Pops the last element of one of several lists, or waits for one.",
-        about: BPOP,
-    },
-    CommandSpec {
-        name: "bzpopmin",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Front)),
-        summary: "Pops the lowest member of one of several sorted sets, or waits for one.",
-        about: BZPOP,
-    },
-    CommandSpec {
-        name: "bzpopmax",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Back)),
-        summary: "Pops the highest member of one of several sorted sets, or waits for one.",
-        about: BZPOP,
-    },
-    CommandSpec {
-        name: "blmpop",
-        arity: -5,
-        run: Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::List)),
-        summary: "Pops elements from one of several lists, or waits for some.",
-        about: About {
-            arguments: &[TIMEOUT, NUMKEYS, many(KEY), SIDE, COUNT],
-            blocking: Some(|args| wait_for_many(args, Kind::List)),
-            ..BMPOP
-        },
-    },
-    CommandSpec {
-        name: "bzmpop",
-        arity: -5,
-        run: Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::SortedSet)),
-        summary: "Pops members from one of several sorted sets, or waits for some.",
-        about: About {
-            categories: &["@write", "@sortedset", "@slow", "@blocking"],
-            group: "sorted-set",
-            arguments: &[TIMEOUT, NUMKEYS, many(KEY), EXTREME, COUNT],
-            blocking: Some(|args| wait_for_many(args, Kind::SortedSet)),
-            ..BMPOP
-        },
-    },
-    CommandSpec {
-        name: "blmove",
-        arity: 6,
-        run: Handler::Write(|args, keys, reply| bmove(args, keys, reply, ends_of_move(args)?)),
-        summary: "Moves an element from one list to another, or waits for one.",
-        about: About {
-            arguments: &[SOURCE, DESTINATION, FROM, TO, TIMEOUT],
-            blocking: Some(|args| ends_of_move(args).and_then(|_| wait_for_source(args))),
-            ..BMOVE
-        },
-    },
-    CommandSpec {
-        name: "brpoplpush",
-        arity: 4,
-        run: Handler::Write(|args, keys, reply| bmove(args, keys, reply, [Back, Front])),
-        summary: "Moves the last element of a list to the front of another, or waits for one.",
-        about: About {
-            since: "2.2.0",
-            arguments: &[SOURCE, DESTINATION, TIMEOUT],
-            blocking: Some(wait_for_source),
-            ..BMOVE
-        },
-    },
+    row("lmpop", -4, Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::List)), MPOP)
+        .summary("Pops elements from the first of several lists that exists.")
+        .arguments(&[NUMKEYS, many(KEY), SIDE, COUNT]),
+    row(
+        "zmpop",
+        -4,
+        Handler::Write(|args, keys, reply| mpop(args, keys, reply, Kind::SortedSet)),
+        MPOP,
+    )
+    .summary("Pops members from the first of several sorted sets that exists.")
+    .categories(&["@write", "@sortedset", "@slow"])
+    .group("sorted-set")
+    .arguments(&[NUMKEYS, many(KEY), EXTREME, COUNT]),
+    row(
+        "blpop",
+        -3,
+        Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Front)),
+        BPOP,
+    )
+    .summary("Pops the first element of one of several lists, or waits for one."),
+    row(
+        "brpop",
+        -3,
+        Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::List, Back)),
+        BPOP,
+    )
+    .summary("Pops the last element of one of several lists, or waits for one."),
+    row(
+        "bzpopmin",
+        -3,
+        Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Front)),
+        BZPOP,
+    )
+    .summary("Pops the lowest member of one of several sorted sets, or waits for one."),
+    row(
+        "bzpopmax",
+        -3,
+        Handler::Write(|args, keys, reply| bpop(args, keys, reply, Kind::SortedSet, Back)),
+        BZPOP,
+    )
+    .summary("Pops the highest member of one of several sorted sets, or waits for one."),
+    row(
+        "blmpop",
+        -5,
+        Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::List)),
+        BMPOP,
+    )
+    .summary("Pops elements from one of several lists, or waits for some.")
+    .arguments(&[TIMEOUT, NUMKEYS, many(KEY), SIDE, COUNT])
+    .blocking(|args| wait_for_many(args, Kind::List)),
+    row(
+        "bzmpop",
+        -5,
+        Handler::Write(|args, keys, reply| bmpop(args, keys, reply, Kind::SortedSet)),
+        BMPOP,
+    )
+    .summary("Pops members from one of several sorted sets, or waits for some.")
+    .categories(&["@write", "@sortedset", "@slow", "@blocking"])
+    .group("sorted-set")
+    .arguments(&[TIMEOUT, NUMKEYS, many(KEY), EXTREME, COUNT])
+    .blocking(|args| wait_for_many(args, Kind::SortedSet)),
+    row(
+        "blmove",
+        6,
+        Handler::Write(|args, keys, reply| bmove(args, keys, reply, ends_of_move(args)?)),
+        BMOVE,
+    )
+    .summary("Moves an element from one list to another, or waits for one.")
+    .arguments(&[SOURCE, DESTINATION, FROM, TO, TIMEOUT])
+    .blocking(|args| ends_of_move(args).and_then(|_| wait_for_source(args))),
+    row(
+        "brpoplpush",
+        4,
+        Handler::Write(|args, keys, reply| bmove(args, keys, reply, [Back, Front])),
+        BMOVE,
+    )
+    .summary("Moves the last element of a list to the front of another, or waits for one.")
+    .since("2.2.0")
+    .arguments(&[SOURCE, DESTINATION, TIMEOUT])
+    .blocking(wait_for_source),
 ];
 
 /// What a blocking command waits for.

@@ -13,39 +13,32 @@ use crate::command_error::CommandError;
 use crate::keyspace::Keyspace;
 use crate::reach::Target;
 use crate::table::flag::Flag;
-use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument, optional, token};
+use crate::table::spec::{Answered, CommandSpec, Handler, Kind, argument, optional, row, token};
 use crate::table::traits::Reach;
 use crate::words::{integer, is};
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "list",
-    arity: -2,
-    run: Handler::Read(list),
-    summary: "Returns keys that begin with a prefix, in order and page by page.",
-    about: About {
-        reach: Reach::Also(Target::AllKeys),
-        flags: &[Flag::ReadOnly, Flag::KeyPrefix],
-        since: "8.4.0",
-        complexity: "O(log(N)+M) where N is the number of keys and M that of the page",
-        arguments: &[
-            argument("prefix", Kind::String),
-            optional(token("LIMIT", "count", Kind::Integer)),
-            optional(token("AFTER", "key", Kind::String)),
-            optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
-            optional(token("WITHTYPES", "withtypes", Kind::PureToken)),
-            optional(token("WITHSIZES", "withsizes", Kind::PureToken)),
-        ],
-        options_version: Some(|args| {
-            let has = |option| args.from(2).any(|word| is(word, option));
-            match () {
-                () if has("WITHSIZES") => ETCD,
-                () if has("WITHTYPES") => STREAMS,
-                () => COMMANDS,
-            }
-        }),
-        ..READ_SLOW
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("list", -2, Handler::Read(list), READ_SLOW)
+    .summary("Returns keys that begin with a prefix, in order and page by page.")
+    .reach(Reach::Also(Target::AllKeys))
+    .flags(&[Flag::ReadOnly, Flag::KeyPrefix])
+    .since("8.4.0")
+    .complexity("O(log(N)+M) where N is the number of keys and M that of the page")
+    .arguments(&[
+        argument("prefix", Kind::String),
+        optional(token("LIMIT", "count", Kind::Integer)),
+        optional(token("AFTER", "key", Kind::String)),
+        optional(token("WITHVALUES", "withvalues", Kind::PureToken)),
+        optional(token("WITHTYPES", "withtypes", Kind::PureToken)),
+        optional(token("WITHSIZES", "withsizes", Kind::PureToken)),
+    ])
+    .options_version(|args| {
+        let has = |option| args.from(2).any(|word| is(word, option));
+        match () {
+            () if has("WITHSIZES") => ETCD,
+            () if has("WITHTYPES") => STREAMS,
+            () => COMMANDS,
+        }
+    })];
 
 /// Returns whether a call is a `LIST`, which is slow while the keys are unordered.
 #[must_use]

@@ -16,7 +16,7 @@ use super::string::options::word;
 use crate::command_error::CommandError;
 use crate::keyspace::Keyspace;
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row,
 };
 use crate::words::{integer, is};
 
@@ -38,12 +38,11 @@ const fn scans(arguments: &'static [Argument], about: About) -> About {
 }
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "hrandfield",
-        arity: -2,
-        run: Handler::Read(hrandfield),
-        summary: "Returns random fields of a hash.",
-        about: picks(
+    row(
+        "hrandfield",
+        -2,
+        Handler::Read(hrandfield),
+        picks(
             "6.2.0",
             &[
                 KEY,
@@ -54,20 +53,20 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ],
             HASH,
         ),
-    },
-    CommandSpec {
-        name: "srandmember",
-        arity: -2,
-        run: Handler::Read(srandmember),
-        summary: "Returns random members of a set.",
-        about: picks("1.0.0", &[KEY, optional(PICKS)], SET),
-    },
-    CommandSpec {
-        name: "zrandmember",
-        arity: -2,
-        run: Handler::Read(zrandmember),
-        summary: "Returns random members of a sorted set.",
-        about: picks(
+    )
+    .summary("Returns random fields of a hash."),
+    row(
+        "srandmember",
+        -2,
+        Handler::Read(srandmember),
+        picks("1.0.0", &[KEY, optional(PICKS)], SET),
+    )
+    .summary("Returns random members of a set."),
+    row(
+        "zrandmember",
+        -2,
+        Handler::Read(zrandmember),
+        picks(
             "6.2.0",
             &[
                 KEY,
@@ -78,28 +77,19 @@ pub(crate) const ROWS: &[CommandSpec] = &[
             ],
             SORTED_SET,
         ),
-    },
-    CommandSpec {
-        name: "hscan",
-        arity: -3,
-        run: Handler::Read(hscan),
-        summary: "Returns some fields of a hash and a cursor for the next ones.",
-        about: scans(&[KEY, CURSOR, MATCH, COUNT, optional(word("novalues", "NOVALUES"))], HASH),
-    },
-    CommandSpec {
-        name: "sscan",
-        arity: -3,
-        run: Handler::Read(sscan),
-        summary: "Returns some members of a set and a cursor for the next ones.",
-        about: scans(&[KEY, CURSOR, MATCH, COUNT], SET),
-    },
-    CommandSpec {
-        name: "zscan",
-        arity: -3,
-        run: Handler::Read(zscan),
-        summary: "Returns some members of a sorted set and a cursor for the next ones.",
-        about: scans(&[KEY, CURSOR, MATCH, COUNT], SORTED_SET),
-    },
+    )
+    .summary("Returns random members of a sorted set."),
+    row(
+        "hscan",
+        -3,
+        Handler::Read(hscan),
+        scans(&[KEY, CURSOR, MATCH, COUNT, optional(word("novalues", "NOVALUES"))], HASH),
+    )
+    .summary("Returns some fields of a hash and a cursor for the next ones."),
+    row("sscan", -3, Handler::Read(sscan), scans(&[KEY, CURSOR, MATCH, COUNT], SET))
+        .summary("Returns some members of a set and a cursor for the next ones."),
+    row("zscan", -3, Handler::Read(zscan), scans(&[KEY, CURSOR, MATCH, COUNT], SORTED_SET))
+        .summary("Returns some members of a sorted set and a cursor for the next ones."),
 ];
 
 /// The size of an empty element in a reply.

@@ -30,6 +30,7 @@ use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::resolve;
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+    row,
 };
 use crate::table::traits::Role;
 use crate::words::{hexadecimal, integer, is};
@@ -79,98 +80,50 @@ pub(crate) const CALL: &[Argument] = &[
 const CALL_BY_NAME: &[Argument] = &[argument("sha1", Kind::String), CALL[1], CALL[2], CALL[3]];
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "eval",
-        arity: -3,
-        run: Handler::Write(eval),
-        summary: "Runs a Lua script.",
-        about: About { role: Role::WritingScript, ..EVAL },
-    },
-    CommandSpec {
-        name: "evalsha",
-        arity: -3,
-        run: Handler::Write(evalsha),
-        summary: "Runs a script that was loaded, by the SHA-1 of its source.",
-        about: About { role: Role::WritingScript, arguments: CALL_BY_NAME, ..EVAL },
-    },
-    CommandSpec {
-        name: "eval_ro",
-        arity: -3,
-        run: Handler::Read(eval_ro),
-        summary: "Runs a script that only reads.",
-        about: EVAL_RO,
-    },
-    CommandSpec {
-        name: "evalsha_ro",
-        arity: -3,
-        run: Handler::Read(evalsha_ro),
-        summary: "Runs a script that only reads and was loaded, by the SHA-1 of its source.",
-        about: About { arguments: CALL_BY_NAME, ..EVAL_RO },
-    },
-    CommandSpec {
-        name: "script",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about the script cache.",
-        about: About { categories: &["@slow"], subcommands: SCRIPT, ..FAMILY },
-    },
+    row("eval", -3, Handler::Write(eval), EVAL)
+        .summary("Runs a Lua script.")
+        .role(Role::WritingScript),
+    row("evalsha", -3, Handler::Write(evalsha), EVAL)
+        .summary("Runs a script that was loaded, by the SHA-1 of its source.")
+        .role(Role::WritingScript)
+        .arguments(CALL_BY_NAME),
+    row("eval_ro", -3, Handler::Read(eval_ro), EVAL_RO).summary("Runs a script that only reads."),
+    row("evalsha_ro", -3, Handler::Read(evalsha_ro), EVAL_RO)
+        .summary("Runs a script that only reads and was loaded, by the SHA-1 of its source.")
+        .arguments(CALL_BY_NAME),
+    row("script", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about the script cache.")
+        .categories(&["@slow"])
+        .parent_of(SCRIPT),
 ];
 
 const ABOUT_SCRIPTS: About = About { flags: &[Flag::NoScript], ..FAMILY };
 
 const SCRIPT: &[CommandSpec] = &[
-    CommandSpec {
-        name: "script|load",
-        arity: 3,
-        run: Handler::Write(load),
-        summary: "Caches a script, and returns the SHA-1 by which EVALSHA calls it.",
-        about: About {
-            role: Role::WritingScript,
-            flags: &[Flag::DenyOom, Flag::NoScript, Flag::Stale],
-            complexity: "O(N) where N is the length of the script",
-            arguments: &[argument("script", Kind::String)],
-            ..ABOUT_SCRIPTS
-        },
-    },
-    CommandSpec {
-        name: "script|exists",
-        arity: -3,
-        run: Handler::Read(exist),
-        summary: "Returns whether each script is in the cache.",
-        about: About {
-            complexity: "O(N) where N is the number of names",
-            arguments: &[many(argument("sha1", Kind::String))],
-            ..ABOUT_SCRIPTS
-        },
-    },
-    CommandSpec {
-        name: "script|flush",
-        arity: -2,
-        run: Handler::Write(flush),
-        summary: "Clears the script cache.",
-        about: About {
-            arguments: &[optional(argument(
-                "flush-type",
-                Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
-            ))],
-            ..ABOUT_SCRIPTS
-        },
-    },
-    CommandSpec {
-        name: "script|kill",
-        arity: 2,
-        run: Handler::Answer(kill),
-        summary: "Always an error: a script cannot be killed, and ends at the step limit.",
-        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..ABOUT_SCRIPTS },
-    },
+    row("script|load", 3, Handler::Write(load), ABOUT_SCRIPTS)
+        .summary("Caches a script, and returns the SHA-1 by which EVALSHA calls it.")
+        .role(Role::WritingScript)
+        .flags(&[Flag::DenyOom, Flag::NoScript, Flag::Stale])
+        .complexity("O(N) where N is the length of the script")
+        .arguments(&[argument("script", Kind::String)]),
+    row("script|exists", -3, Handler::Read(exist), ABOUT_SCRIPTS)
+        .summary("Returns whether each script is in the cache.")
+        .complexity("O(N) where N is the number of names")
+        .arguments(&[many(argument("sha1", Kind::String))]),
+    row("script|flush", -2, Handler::Write(flush), ABOUT_SCRIPTS)
+        .summary("Clears the script cache.")
+        .arguments(&[optional(argument(
+            "flush-type",
+            Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+        ))]),
+    row("script|kill", 2, Handler::Answer(kill), ABOUT_SCRIPTS)
+        .summary("Always an error: a script cannot be killed, and ends at the step limit.")
+        .flags(&[Flag::NoScript, Flag::AllowBusy]),
     SCRIPT_DEBUG,
-    CommandSpec {
-        name: "script|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], since: "5.0.0", ..FAMILY },
-    },
+    row("script|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .since("5.0.0"),
 ];
 
 /// The length of a script's name, a hexadecimal SHA-1.

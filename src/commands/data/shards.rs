@@ -12,7 +12,8 @@ use crate::dispatch::After;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets, argument,
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
+    argument, row,
 };
 use crate::table::traits::Targets;
 
@@ -37,85 +38,38 @@ const STEP: About = About {
     ..FAMILY
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "shard",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands with which groups, kvorum shard and the Rust client cooperate.",
-    about: About {
-        flags: &[],
-        complexity: "Depends on the subcommand.",
-        subcommands: SUBCOMMANDS,
-        ..FAMILY
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("shard", -2, Handler::Subcommand, FAMILY)
+    .summary("Commands with which groups, kvorum shard and the Rust client cooperate.")
+    .flags(&[])
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "shard|map",
-        arity: 2,
-        run: Handler::Read(map),
-        summary: "Returns the groups and their slots, or null if the cluster is not sharded.",
-        about: FAMILY,
-    },
-    CommandSpec {
-        name: "shard|slots",
-        arity: 2,
-        run: Handler::Read(slots),
-        summary: "Returns the slots of this group, or null if the cluster is not sharded.",
-        about: FAMILY,
-    },
-    CommandSpec {
-        name: "shard|usage",
-        arity: 2,
-        run: Handler::Read(usage),
-        summary: "Returns the size of each slot of this group.",
-        about: About {
-            flags: &[Flag::Admin, Flag::NoScript],
-            categories: STEP.categories,
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "shard|status",
-        arity: 2,
-        run: Handler::Barrier(status),
-        summary: "Returns this node's view of its group and of the moves.",
-        about: About { categories: &["@slow", "@dangerous"], ..FAMILY },
-    },
-    CommandSpec {
-        name: "shard|aware",
-        arity: 2,
-        run: Handler::Barrier(aware),
-        summary: "Marks the connection as one that routes requests by slot.",
-        about: About { complexity: "O(1)", ..FAMILY },
-    },
-    CommandSpec {
-        name: "shard|step",
-        arity: 3,
-        run: Handler::Alone(step),
-        summary: "Applies a change of the store, such as a step of a move.",
-        about: STEP,
-    },
-    CommandSpec {
-        name: "shard|piece",
-        arity: 4,
-        run: Handler::Alone(step),
-        summary: "Stores keys of the slots that are moving to this group.",
-        about: About {
-            flags: &[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor],
-            complexity: "O(N) where N is the number of items",
-            arguments: &[ENVELOPE, argument("items", Kind::String)],
-            ..STEP
-        },
-    },
-    CommandSpec {
-        name: "shard|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], complexity: "O(1)", ..FAMILY },
-    },
+    row("shard|map", 2, Handler::Read(map), FAMILY)
+        .summary("Returns the groups and their slots, or null if the cluster is not sharded."),
+    row("shard|slots", 2, Handler::Read(slots), FAMILY)
+        .summary("Returns the slots of this group, or null if the cluster is not sharded."),
+    row("shard|usage", 2, Handler::Read(usage), FAMILY)
+        .summary("Returns the size of each slot of this group.")
+        .flags(&[Flag::Admin, Flag::NoScript])
+        .categories(STEP.categories),
+    row("shard|status", 2, Handler::Barrier(status), FAMILY)
+        .summary("Returns this node's view of its group and of the moves.")
+        .categories(&["@slow", "@dangerous"]),
+    row("shard|aware", 2, Handler::Barrier(aware), FAMILY)
+        .summary("Marks the connection as one that routes requests by slot.")
+        .complexity("O(1)"),
+    row("shard|step", 3, Handler::Alone(step), STEP)
+        .summary("Applies a change of the store, such as a step of a move."),
+    row("shard|piece", 4, Handler::Alone(step), STEP)
+        .summary("Stores keys of the slots that are moving to this group.")
+        .flags(&[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
+        .complexity("O(N) where N is the number of items")
+        .arguments(&[ENVELOPE, argument("items", Kind::String)]),
+    row("shard|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale])
+        .complexity("O(1)"),
 ];
 
 /// Returns the command that loads an item of an internal database into another group, before the

@@ -22,7 +22,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    token,
+    row, token,
 };
 use crate::words::is;
 
@@ -51,35 +51,23 @@ const SORT_RO: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "sort",
-        arity: -2,
-        run: Handler::Write(sort),
-        summary: "Sorts the elements of a list, set or sorted set, and returns or stores them.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-            categories: &["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"],
-            keys: &[SOURCE, PATTERNS, KeySpec::located(destination, KeyUse::Overwrite)],
-            since: "1.0.0",
-            arguments: &[
-                KEY,
-                BY,
-                LIMIT,
-                GET,
-                ORDER,
-                ALPHA,
-                optional(token("STORE", "destination", Kind::Key)),
-            ],
-            ..SORT_RO
-        },
-    },
-    CommandSpec {
-        name: "sort_ro",
-        arity: -2,
-        run: Handler::Read(sort_ro),
-        summary: "Sorts the elements of a list, set or sorted set, and returns them.",
-        about: SORT_RO,
-    },
+    row("sort", -2, Handler::Write(sort), SORT_RO)
+        .summary("Sorts the elements of a list, set or sorted set, and returns or stores them.")
+        .flags(&[Flag::Write, Flag::DenyOom, Flag::MovableKeys])
+        .categories(&["@write", "@set", "@sortedset", "@list", "@slow", "@dangerous"])
+        .key_specs(&[SOURCE, PATTERNS, KeySpec::located(destination, KeyUse::Overwrite)])
+        .since("1.0.0")
+        .arguments(&[
+            KEY,
+            BY,
+            LIMIT,
+            GET,
+            ORDER,
+            ALPHA,
+            optional(token("STORE", "destination", Kind::Key)),
+        ]),
+    row("sort_ro", -2, Handler::Read(sort_ro), SORT_RO)
+        .summary("Sorts the elements of a list, set or sorted set, and returns them."),
 ];
 
 /// Returns the position of the key that `STORE` names. With invalid options there is none, because

@@ -14,7 +14,7 @@ use crate::keyspace::Keyspace;
 use crate::run::watch_stamp;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many};
+use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many, row};
 
 const TRANSACTION: About = About {
     flags: &[
@@ -31,67 +31,34 @@ const TRANSACTION: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "multi",
-        arity: 1,
-        run: Handler::Session(multi, None),
-        summary: "Starts a transaction, whose commands are queued until EXEC.",
-        about: About { since: "1.2.0", ..TRANSACTION },
-    },
-    CommandSpec {
-        name: "exec",
-        arity: 1,
-        run: Handler::SessionRequest(exec, None),
-        summary: "Executes the queued commands atomically.",
-        about: About {
-            flags: &[
-                Flag::NoScript,
-                Flag::Loading,
-                Flag::Stale,
-                Flag::SkipSlowLog,
-                Flag::NotQueued,
-            ],
-            categories: &["@slow", "@transaction"],
-            since: "1.2.0",
-            complexity: "Depends on commands in the transaction",
-            ..TRANSACTION
-        },
-    },
-    CommandSpec {
-        name: "discard",
-        arity: 1,
-        run: Handler::Session(discard, None),
-        summary: "Discards the queued commands.",
-        about: About {
-            since: "2.0.0",
-            complexity: "O(N), when N is the number of queued commands",
-            ..TRANSACTION
-        },
-    },
-    CommandSpec {
-        name: "watch",
-        arity: -2,
-        run: Handler::SessionRequest(watch, Some(StateHandler::Read(versions))),
-        summary: "Makes EXEC fail if one of the keys changes before it.",
-        about: About {
-            keys: &[KeySpec::range(1, -1, 1, KeyUse::Inspect)],
-            since: "2.2.0",
-            complexity: "O(1) for every key.",
-            arguments: &[many(KEY)],
-            ..TRANSACTION
-        },
-    },
-    CommandSpec {
-        name: "unwatch",
-        arity: 1,
-        run: Handler::Session(unwatch, Some(StateHandler::Answer(done))),
-        summary: "Stops watching all keys.",
-        about: About {
-            flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy],
-            since: "2.2.0",
-            ..TRANSACTION
-        },
-    },
+    row("multi", 1, Handler::Session(multi, None), TRANSACTION)
+        .summary("Starts a transaction, whose commands are queued until EXEC.")
+        .since("1.2.0"),
+    row("exec", 1, Handler::SessionRequest(exec, None), TRANSACTION)
+        .summary("Executes the queued commands atomically.")
+        .flags(&[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::SkipSlowLog, Flag::NotQueued])
+        .categories(&["@slow", "@transaction"])
+        .since("1.2.0")
+        .complexity("Depends on commands in the transaction"),
+    row("discard", 1, Handler::Session(discard, None), TRANSACTION)
+        .summary("Discards the queued commands.")
+        .since("2.0.0")
+        .complexity("O(N), when N is the number of queued commands"),
+    row(
+        "watch",
+        -2,
+        Handler::SessionRequest(watch, Some(StateHandler::Read(versions))),
+        TRANSACTION,
+    )
+    .summary("Makes EXEC fail if one of the keys changes before it.")
+    .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Inspect)])
+    .since("2.2.0")
+    .complexity("O(1) for every key.")
+    .arguments(&[many(KEY)]),
+    row("unwatch", 1, Handler::Session(unwatch, Some(StateHandler::Answer(done))), TRANSACTION)
+        .summary("Stops watching all keys.")
+        .flags(&[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast, Flag::AllowBusy])
+        .since("2.2.0"),
 ];
 
 fn multi<'a>(

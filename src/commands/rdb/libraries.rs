@@ -1,7 +1,7 @@
 //! The payload of `FUNCTION DUMP` and `FUNCTION RESTORE`: for each library an opcode, and its code
 //! as a string.
 
-use kvorum_protocol::cluster_version::STREAMS;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::{RESTORED_LIBRARIES_MAX, VALUE_BYTES_MAX};
 
 use super::payload::{self, Version};
@@ -35,14 +35,16 @@ pub(crate) fn encode(codes: impl Iterator<Item = Vec<u8>>) -> Vec<u8> {
 
 /// Returns the code of each library in a payload.
 ///
-/// Before cluster version [`STREAMS`] there are no limits, and no version after Redis 7.0's.
+/// Before cluster version 6 there are no limits, and no version after Redis 7.0's.
 pub(crate) fn decode(
     payload: &[u8],
     cluster_version: u16,
 ) -> Result<Vec<Vec<u8>>, CommandError<'static>> {
     let (content, version) = payload::open(payload)?;
     let (libraries_max, inflated_bytes_max) = match cluster_version {
-        STREAMS.. => (RESTORED_LIBRARIES_MAX, VALUE_BYTES_MAX),
+        _ if Rules::of(cluster_version).restores_newer_functions => {
+            (RESTORED_LIBRARIES_MAX, VALUE_BYTES_MAX)
+        }
         _ if version > Version::REDIS_7_0 => return Err(Error::Footer.into()),
         _ => (usize::MAX, usize::MAX),
     };

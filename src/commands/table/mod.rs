@@ -143,6 +143,7 @@ static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
         let rows = FAMILIES[family];
         let mut at = 0;
         while at < rows.len() {
+            assert!(!rows[at].summary.is_empty(), "a command needs a summary");
             let name = rows[at].name.as_bytes();
             let mut slot = slot(head(name));
             while index[slot].is_some() {

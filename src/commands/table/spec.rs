@@ -326,6 +326,43 @@ impl CommandSpec {
     }
 }
 
+/// Starts a row with the metadata of its family. The setters below replace single fields.
+pub(crate) const fn row(name: &'static str, arity: i8, run: Handler, about: About) -> CommandSpec {
+    CommandSpec { name, arity, run, summary: "", about }
+}
+
+macro_rules! setters {
+    ($($name:ident($type:ty) => $($field:ident).+ $(as $wrap:ident)?;)*) => {
+        impl CommandSpec {$(
+            pub(crate) const fn $name(mut self, value: $type) -> CommandSpec {
+                $(let value = $wrap(value);)?
+                self.$($field).+ = value;
+                self
+            }
+        )*}
+    };
+}
+
+setters! {
+    summary(&'static str) => summary;
+    flags(&'static [Flag]) => about.flags;
+    categories(&'static [&'static str]) => about.categories;
+    key_specs(&'static [KeySpec]) => about.keys;
+    since(&'static str) => about.since;
+    group(&'static str) => about.group;
+    complexity(&'static str) => about.complexity;
+    arguments(&'static [Argument]) => about.arguments;
+    parent_of(&'static [CommandSpec]) => about.subcommands;
+    role(Role) => about.role;
+    reach(Reach) => about.reach;
+    script_work(ScriptWork) => about.script_work;
+    targets(Targets) => about.targets;
+    blocking(fn(Arguments<'_>) -> Checked<Blocking<'_>>) => about.blocking as Some;
+    secrets(Secrets) => about.secrets as Some;
+    cluster_version(u16) => about.cluster_version;
+    options_version(fn(Arguments<'_>) -> u16) => about.options_version as Some;
+}
+
 /// The default metadata.
 pub(crate) const ABOUT: About = About {
     flags: &[],

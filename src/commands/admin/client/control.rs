@@ -13,7 +13,7 @@ use crate::stats::facts::ClientFacts;
 use crate::table::flag::Flag;
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional, token,
+    optional, row, token,
 };
 use crate::words::{integer, is};
 
@@ -26,108 +26,70 @@ const ADMIN: About = About {
 pub(crate) const SWITCH: &[Argument] =
     &[argument("enabled", Kind::OneOf(&[word("on", "ON"), word("off", "OFF")]))];
 
-pub(crate) const KILL: CommandSpec = CommandSpec {
-    name: "client|kill",
-    arity: -3,
-    run: Handler::Barrier(kill),
-    summary: "Closes RESP connections.",
-    about: About {
-        since: "2.4.0",
-        complexity: "O(N) where N is the number of connections",
-        arguments: &[argument(
-            "filter",
-            Kind::OneOf(&[
-                argument("old-format", Kind::String),
-                many(argument(
-                    "new-format",
-                    Kind::OneOf(&[
-                        token("ID", "client-id", Kind::Integer),
-                        token("TYPE", "client-type", Kind::OneOf(TYPES)),
-                        token("USER", "username", Kind::String),
-                        token("ADDR", "addr", Kind::String),
-                        token("LADDR", "laddr", Kind::String),
-                        token("SKIPME", "skipme", Kind::String),
-                    ]),
-                )),
-            ]),
-        )],
-        ..ADMIN
-    },
-};
-
-pub(crate) const UNBLOCK: CommandSpec = CommandSpec {
-    name: "client|unblock",
-    arity: -3,
-    run: Handler::Barrier(unblock),
-    summary: "Ends the wait of a connection that is in a blocking command.",
-    about: About {
-        since: "5.0.0",
-        complexity: "O(N) where N is the number of connections",
-        arguments: &[
-            argument("client-id", Kind::Integer),
-            optional(argument(
-                "unblock-type",
-                Kind::OneOf(&[word("timeout", "TIMEOUT"), word("error", "ERROR")]),
+pub(crate) const KILL: CommandSpec = row("client|kill", -3, Handler::Barrier(kill), ADMIN)
+    .summary("Closes RESP connections.")
+    .since("2.4.0")
+    .complexity("O(N) where N is the number of connections")
+    .arguments(&[argument(
+        "filter",
+        Kind::OneOf(&[
+            argument("old-format", Kind::String),
+            many(argument(
+                "new-format",
+                Kind::OneOf(&[
+                    token("ID", "client-id", Kind::Integer),
+                    token("TYPE", "client-type", Kind::OneOf(TYPES)),
+                    token("USER", "username", Kind::String),
+                    token("ADDR", "addr", Kind::String),
+                    token("LADDR", "laddr", Kind::String),
+                    token("SKIPME", "skipme", Kind::String),
+                ]),
             )),
-        ],
-        cluster_version: COLLECTIONS,
-        ..ADMIN
-    },
-};
+        ]),
+    )]);
 
-pub(crate) const PAUSE: CommandSpec = CommandSpec {
-    name: "client|pause",
-    arity: -3,
-    run: Handler::Barrier(pause),
-    summary: "Suspends all commands, or the writes, of RESP connections.",
-    about: About {
-        since: "3.0.0",
-        arguments: &[
-            argument("timeout", Kind::Integer),
-            optional(argument("mode", Kind::OneOf(&[word("write", "WRITE"), word("all", "ALL")]))),
-        ],
-        ..ADMIN
-    },
-};
+pub(crate) const UNBLOCK: CommandSpec = row("client|unblock", -3, Handler::Barrier(unblock), ADMIN)
+    .summary("Ends the wait of a connection that is in a blocking command.")
+    .since("5.0.0")
+    .complexity("O(N) where N is the number of connections")
+    .arguments(&[
+        argument("client-id", Kind::Integer),
+        optional(argument(
+            "unblock-type",
+            Kind::OneOf(&[word("timeout", "TIMEOUT"), word("error", "ERROR")]),
+        )),
+    ])
+    .cluster_version(COLLECTIONS);
 
-pub(crate) const UNPAUSE: CommandSpec = CommandSpec {
-    name: "client|unpause",
-    arity: 2,
-    run: Handler::Barrier(unpause),
-    summary: "Resumes the connections that CLIENT PAUSE suspended.",
-    about: About { since: "6.2.0", ..ADMIN },
-};
+pub(crate) const PAUSE: CommandSpec = row("client|pause", -3, Handler::Barrier(pause), ADMIN)
+    .summary("Suspends all commands, or the writes, of RESP connections.")
+    .since("3.0.0")
+    .arguments(&[
+        argument("timeout", Kind::Integer),
+        optional(argument("mode", Kind::OneOf(&[word("write", "WRITE"), word("all", "ALL")]))),
+    ]);
 
-pub(crate) const NO_EVICT: CommandSpec = CommandSpec {
-    name: "client|no-evict",
-    arity: 3,
-    run: Handler::Answer(switch),
-    summary: "Does nothing: only clients that do not read their replies are evicted.",
-    about: About { since: "7.0.0", arguments: SWITCH, ..ADMIN },
-};
+pub(crate) const UNPAUSE: CommandSpec = row("client|unpause", 2, Handler::Barrier(unpause), ADMIN)
+    .summary("Resumes the connections that CLIENT PAUSE suspended.")
+    .since("6.2.0");
 
-pub(crate) const NO_TOUCH: CommandSpec = CommandSpec {
-    name: "client|no-touch",
-    arity: 3,
-    run: Handler::Answer(switch),
-    summary: "Does nothing: every read counts for LRU and LFU eviction.",
-    about: About { since: "7.2.0", arguments: SWITCH, ..CLIENT },
-};
+pub(crate) const NO_EVICT: CommandSpec = row("client|no-evict", 3, Handler::Answer(switch), ADMIN)
+    .summary("Does nothing: only clients that do not read their replies are evicted.")
+    .since("7.0.0")
+    .arguments(SWITCH);
 
-pub(crate) const REPLY: CommandSpec = CommandSpec {
-    name: "client|reply",
-    arity: 3,
-    run: Handler::Session(reply, None),
-    summary: "Chooses whether the connection gets replies.",
-    about: About {
-        since: "3.2.0",
-        arguments: &[argument(
-            "action",
-            Kind::OneOf(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")]),
-        )],
-        ..CLIENT
-    },
-};
+pub(crate) const NO_TOUCH: CommandSpec = row("client|no-touch", 3, Handler::Answer(switch), CLIENT)
+    .summary("Does nothing: every read counts for LRU and LFU eviction.")
+    .since("7.2.0")
+    .arguments(SWITCH);
+
+pub(crate) const REPLY: CommandSpec = row("client|reply", 3, Handler::Session(reply, None), CLIENT)
+    .summary("Chooses whether the connection gets replies.")
+    .since("3.2.0")
+    .arguments(&[argument(
+        "action",
+        Kind::OneOf(&[word("on", "ON"), word("off", "OFF"), word("skip", "SKIP")]),
+    )]);
 
 /// Returns whether a client type denotes replication links. Peers are not clients in kvorum.
 pub(crate) fn is_of_other_nodes(word: &[u8]) -> bool {

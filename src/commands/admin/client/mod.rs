@@ -21,7 +21,7 @@ use crate::stats::facts::{ClientFacts, SocketFacts};
 use crate::table::flag::Flag;
 use crate::table::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional, token,
+    optional, row, token,
 };
 use crate::table::traits::Role;
 
@@ -32,93 +32,53 @@ pub(crate) const CLIENT: About = About {
     ..CONNECTION
 };
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "client",
-    arity: -2,
-    run: Handler::Subcommand,
-    summary: "Commands about connections.",
-    about: About {
-        flags: &[],
-        categories: &["@slow"],
-        since: "2.4.0",
-        complexity: "Depends on the subcommand.",
-        subcommands: SUBCOMMANDS,
-        role: Role::Client,
-        ..CONNECTION
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("client", -2, Handler::Subcommand, CONNECTION)
+    .summary("Commands about connections.")
+    .flags(&[])
+    .categories(&["@slow"])
+    .since("2.4.0")
+    .complexity("Depends on the subcommand.")
+    .parent_of(SUBCOMMANDS)
+    .role(Role::Client)];
 
 const SUBCOMMANDS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "client|setname",
-        arity: 3,
-        run: Handler::Barrier(set_name),
-        summary: "Names the connection.",
-        about: About {
-            since: "2.6.9",
-            arguments: &[argument("connection-name", Kind::String)],
-            ..CLIENT
-        },
-    },
-    CommandSpec {
-        name: "client|getname",
-        arity: 2,
-        run: Handler::Barrier(get_name),
-        summary: "Returns the connection's name.",
-        about: About { since: "2.6.9", ..CLIENT },
-    },
-    CommandSpec {
-        name: "client|setinfo",
-        arity: 4,
-        run: Handler::Barrier(set_info),
-        summary: "Names the client's library.",
-        about: About {
-            since: "7.2.0",
-            arguments: &[argument(
-                "attr",
-                Kind::OneOf(&[
-                    token("LIB-NAME", "libname", Kind::String),
-                    token("LIB-VER", "libver", Kind::String),
-                ]),
-            )],
-            ..CLIENT
-        },
-    },
-    CommandSpec {
-        name: "client|id",
-        arity: 2,
-        run: Handler::Barrier(id),
-        summary: "Returns the connection's id.",
-        about: About { since: "5.0.0", ..CLIENT },
-    },
-    CommandSpec {
-        name: "client|info",
-        arity: 2,
-        run: Handler::Barrier(info),
-        summary: "Returns information about this connection.",
-        about: About { since: "6.2.0", ..CLIENT },
-    },
-    CommandSpec {
-        name: "client|list",
-        arity: -2,
-        run: Handler::Barrier(list),
-        summary: "Lists the node's RESP connections, and the named ones of other nodes.",
-        about: About {
-            flags: &[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale],
-            categories: &["@admin", "@slow", "@dangerous", "@connection"],
-            since: "2.4.0",
-            complexity: "O(N) where N is the number of connections",
-            arguments: &[
-                optional(token("TYPE", "client-type", Kind::OneOf(TYPES))),
-                optional(token(
-                    "ID",
-                    "client-id",
-                    Kind::Block(&[many(argument("client-id", Kind::Integer))]),
-                )),
-            ],
-            ..CLIENT
-        },
-    },
+    row("client|setname", 3, Handler::Barrier(set_name), CLIENT)
+        .summary("Names the connection.")
+        .since("2.6.9")
+        .arguments(&[argument("connection-name", Kind::String)]),
+    row("client|getname", 2, Handler::Barrier(get_name), CLIENT)
+        .summary("Returns the connection's name.")
+        .since("2.6.9"),
+    row("client|setinfo", 4, Handler::Barrier(set_info), CLIENT)
+        .summary("Names the client's library.")
+        .since("7.2.0")
+        .arguments(&[argument(
+            "attr",
+            Kind::OneOf(&[
+                token("LIB-NAME", "libname", Kind::String),
+                token("LIB-VER", "libver", Kind::String),
+            ]),
+        )]),
+    row("client|id", 2, Handler::Barrier(id), CLIENT)
+        .summary("Returns the connection's id.")
+        .since("5.0.0"),
+    row("client|info", 2, Handler::Barrier(info), CLIENT)
+        .summary("Returns information about this connection.")
+        .since("6.2.0"),
+    row("client|list", -2, Handler::Barrier(list), CLIENT)
+        .summary("Lists the node's RESP connections, and the named ones of other nodes.")
+        .flags(&[Flag::Admin, Flag::NoScript, Flag::Loading, Flag::Stale])
+        .categories(&["@admin", "@slow", "@dangerous", "@connection"])
+        .since("2.4.0")
+        .complexity("O(N) where N is the number of connections")
+        .arguments(&[
+            optional(token("TYPE", "client-type", Kind::OneOf(TYPES))),
+            optional(token(
+                "ID",
+                "client-id",
+                Kind::Block(&[many(argument("client-id", Kind::Integer))]),
+            )),
+        ]),
     KILL,
     PAUSE,
     UNPAUSE,
@@ -130,13 +90,9 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     GETREDIR,
     TRACKINGINFO,
     UNBLOCK,
-    CommandSpec {
-        name: "client|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { since: "5.0.0", ..CLIENT },
-    },
+    row("client|help", 2, Handler::Answer(help), CLIENT)
+        .summary("Lists the subcommands.")
+        .since("5.0.0"),
 ];
 
 pub(crate) const TYPES: &[Argument] = &[

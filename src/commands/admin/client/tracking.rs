@@ -15,61 +15,43 @@ use crate::effects::ServerEffect;
 use crate::stats::facts::ClientFacts;
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, token,
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, row,
+    token,
 };
 use crate::words::{integer, is};
 
 const MODE: About =
     About { flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::ChangesMode], ..CLIENT };
 
-pub(crate) const TRACKING: CommandSpec = CommandSpec {
-    name: "client|tracking",
-    arity: -3,
-    run: Handler::Barrier(tracking),
-    summary: "Enables or disables invalidation messages for client-side caching.",
-    about: About {
-        since: "6.0.0",
-        complexity: "O(1). Some options may introduce additional complexity.",
-        arguments: &[
-            SWITCH[0],
+pub(crate) const TRACKING: CommandSpec =
+    row("client|tracking", -3, Handler::Barrier(tracking), MODE)
+        .summary("Enables or disables invalidation messages for client-side caching.")
+        .since("6.0.0")
+        .complexity("O(1). Some options may introduce additional complexity.")
+        .arguments(&[
+            const { SWITCH[0] },
             optional(token("REDIRECT", "client-id", Kind::Integer)),
             optional(many(token("PREFIX", "prefix", Kind::String))),
             optional(word("bcast", "BCAST")),
             optional(word("optin", "OPTIN")),
             optional(word("optout", "OPTOUT")),
             optional(word("noloop", "NOLOOP")),
-        ],
-        ..MODE
-    },
-};
+        ]);
 
-pub(crate) const CACHING: CommandSpec = CommandSpec {
-    name: "client|caching",
-    arity: 3,
-    run: Handler::Barrier(caching),
-    summary: "Sets whether the next command's keys are tracked, with OPTIN or OPTOUT.",
-    about: About {
-        since: "6.0.0",
-        arguments: &[argument("mode", Kind::OneOf(&[word("yes", "YES"), word("no", "NO")]))],
-        ..MODE
-    },
-};
+pub(crate) const CACHING: CommandSpec = row("client|caching", 3, Handler::Barrier(caching), MODE)
+    .summary("Sets whether the next command's keys are tracked, with OPTIN or OPTOUT.")
+    .since("6.0.0")
+    .arguments(&[argument("mode", Kind::OneOf(&[word("yes", "YES"), word("no", "NO")]))]);
 
-pub(crate) const GETREDIR: CommandSpec = CommandSpec {
-    name: "client|getredir",
-    arity: 2,
-    run: Handler::Barrier(getredir),
-    summary: "Returns the id that invalidations go to: 0 for none, -1 without tracking.",
-    about: About { since: "6.0.0", ..CLIENT },
-};
+pub(crate) const GETREDIR: CommandSpec =
+    row("client|getredir", 2, Handler::Barrier(getredir), CLIENT)
+        .summary("Returns the id that invalidations go to: 0 for none, -1 without tracking.")
+        .since("6.0.0");
 
-pub(crate) const TRACKINGINFO: CommandSpec = CommandSpec {
-    name: "client|trackinginfo",
-    arity: 2,
-    run: Handler::Barrier(trackinginfo),
-    summary: "Returns the connection's client-side caching settings.",
-    about: About { since: "6.2.0", ..CLIENT },
-};
+pub(crate) const TRACKINGINFO: CommandSpec =
+    row("client|trackinginfo", 2, Handler::Barrier(trackinginfo), CLIENT)
+        .summary("Returns the connection's client-side caching settings.")
+        .since("6.2.0");
 
 /// `CLIENT TRACKING ON|OFF [REDIRECT id] [PREFIX prefix ...] [BCAST] [OPTIN] [OPTOUT] [NOLOOP]`.
 fn tracking<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {

@@ -7,7 +7,7 @@ use crate::data::string::options::word;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
 };
 
 const INDEX: Argument = argument("index", Kind::Integer);
@@ -79,170 +79,72 @@ const SLOW_WRITE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "arcount",
-        arity: 2,
-        run: Handler::Read(read::arcount),
-        summary: "Returns the number of values in an array.",
-        about: FAST,
-    },
-    CommandSpec {
-        name: "ardel",
-        arity: -3,
-        run: Handler::Write(super::ardel),
-        summary: "Removes the values at some indexes of an array.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            keys: DELETES,
-            arguments: &[KEY, many(INDEX)],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "ardelrange",
-        arity: -4,
-        run: Handler::Write(super::ardelrange),
-        summary: "Removes the values in ranges of an array.",
-        about: About {
-            flags: &[Flag::Write],
-            keys: DELETES,
-            complexity: RANGE.complexity,
-            arguments: &[KEY, many(argument("range", Kind::Block(&[START, END])))],
-            ..SLOW_WRITE
-        },
-    },
-    CommandSpec {
-        name: "arget",
-        arity: 3,
-        run: Handler::Read(read::arget),
-        summary: "Returns the value at an index of an array.",
-        about: About { arguments: &[KEY, INDEX], ..FAST },
-    },
-    CommandSpec {
-        name: "argetrange",
-        arity: 4,
-        run: Handler::Read(read::argetrange),
-        summary: "Returns the value at each index in a range of an array, or null.",
-        about: About { complexity: "O(log N + M) where M is the length of the range", ..RANGE },
-    },
-    CommandSpec {
-        name: "argrep",
-        arity: -6,
-        run: Handler::Read(grep::argrep),
-        summary: "Returns the indexes of the values in an array that match a text or a pattern.",
-        about: About {
-            arguments: &[
-                KEY,
-                argument("start", Kind::String),
-                argument("end", Kind::String),
-                many(argument("predicate", PREDICATES)),
-                optional(many(argument("options", SEARCH_OPTIONS))),
-            ],
-            ..RANGE
-        },
-    },
-    CommandSpec {
-        name: "arinfo",
-        arity: -2,
-        run: Handler::Read(read::arinfo),
-        summary: "Returns the count, the length and the cursor of an array.",
-        about: About {
-            complexity: FAST.complexity,
-            arguments: &[KEY, optional(word("full", "FULL"))],
-            ..RANGE
-        },
-    },
-    CommandSpec {
-        name: "arinsert",
-        arity: -3,
-        run: Handler::Write(super::arinsert),
-        summary: "Stores values at the cursor of an array, and advances the cursor.",
-        about: About { arguments: &[KEY, many(VALUE)], ..WRITE },
-    },
-    CommandSpec {
-        name: "arlastitems",
-        arity: -3,
-        run: Handler::Read(read::arlastitems),
-        summary: "Returns the values before the cursor of an array.",
-        about: About {
-            complexity: "O(log N + M) where M is the count",
-            arguments: &[KEY, argument("count", Kind::Integer), optional(word("rev", "REV"))],
-            ..RANGE
-        },
-    },
-    CommandSpec {
-        name: "arlen",
-        arity: 2,
-        run: Handler::Read(read::arlen),
-        summary: "Returns the highest index of an array plus one.",
-        about: FAST,
-    },
-    CommandSpec {
-        name: "armget",
-        arity: -3,
-        run: Handler::Read(read::armget),
-        summary: "Returns the values at some indexes of an array.",
-        about: About { complexity: WRITE.complexity, arguments: &[KEY, many(INDEX)], ..FAST },
-    },
-    CommandSpec {
-        name: "armset",
-        arity: -4,
-        run: Handler::Write(super::armset),
-        summary: "Stores values at some indexes of an array.",
-        about: About {
-            arguments: &[KEY, many(argument("data", Kind::Block(&[INDEX, VALUE])))],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "arnext",
-        arity: 2,
-        run: Handler::Read(read::arnext),
-        summary: "Returns the cursor of an array: the index of the next ARINSERT.",
-        about: FAST,
-    },
-    CommandSpec {
-        name: "arop",
-        arity: -5,
-        run: Handler::Read(aggregate::arop),
-        summary: "Sums, compares, combines or counts the values in a range of an array.",
-        about: About { arguments: &[KEY, START, END, argument("operation", OPERATIONS)], ..RANGE },
-    },
-    CommandSpec {
-        name: "arring",
-        arity: -4,
-        run: Handler::Write(super::arring),
-        summary: "Stores values at the cursor of an array, which wraps around at a given size.",
-        about: About {
-            complexity: "O(log N) for each value, and O(N log N) when the size changes",
-            arguments: &[KEY, argument("size", Kind::Integer), many(VALUE)],
-            ..SLOW_WRITE
-        },
-    },
-    CommandSpec {
-        name: "arscan",
-        arity: -4,
-        run: Handler::Read(read::arscan),
-        summary: "Returns the values in a range of an array with their indexes.",
-        about: About { arguments: &[KEY, START, END, optional(LIMIT)], ..RANGE },
-    },
-    CommandSpec {
-        name: "arseek",
-        arity: 3,
-        run: Handler::Write(super::arseek),
-        summary: "Moves the cursor of an array.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            complexity: FAST.complexity,
-            arguments: &[KEY, INDEX],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "arset",
-        arity: -4,
-        run: Handler::Write(super::arset),
-        summary: "Stores values at consecutive indexes of an array.",
-        about: About { arguments: &[KEY, INDEX, many(VALUE)], ..WRITE },
-    },
+    row("arcount", 2, Handler::Read(read::arcount), FAST)
+        .summary("Returns the number of values in an array."),
+    row("ardel", -3, Handler::Write(super::ardel), WRITE)
+        .summary("Removes the values at some indexes of an array.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .key_specs(DELETES)
+        .arguments(&[KEY, many(INDEX)]),
+    row("ardelrange", -4, Handler::Write(super::ardelrange), SLOW_WRITE)
+        .summary("Removes the values in ranges of an array.")
+        .flags(&[Flag::Write])
+        .key_specs(DELETES)
+        .complexity(RANGE.complexity)
+        .arguments(&[KEY, many(argument("range", Kind::Block(&[START, END])))]),
+    row("arget", 3, Handler::Read(read::arget), FAST)
+        .summary("Returns the value at an index of an array.")
+        .arguments(&[KEY, INDEX]),
+    row("argetrange", 4, Handler::Read(read::argetrange), RANGE)
+        .summary("Returns the value at each index in a range of an array, or null.")
+        .complexity("O(log N + M) where M is the length of the range"),
+    row("argrep", -6, Handler::Read(grep::argrep), RANGE)
+        .summary("Returns the indexes of the values in an array that match a text or a pattern.")
+        .arguments(&[
+            KEY,
+            argument("start", Kind::String),
+            argument("end", Kind::String),
+            many(argument("predicate", PREDICATES)),
+            optional(many(argument("options", SEARCH_OPTIONS))),
+        ]),
+    row("arinfo", -2, Handler::Read(read::arinfo), RANGE)
+        .summary("Returns the count, the length and the cursor of an array.")
+        .complexity(FAST.complexity)
+        .arguments(&[KEY, optional(word("full", "FULL"))]),
+    row("arinsert", -3, Handler::Write(super::arinsert), WRITE)
+        .summary("Stores values at the cursor of an array, and advances the cursor.")
+        .arguments(&[KEY, many(VALUE)]),
+    row("arlastitems", -3, Handler::Read(read::arlastitems), RANGE)
+        .summary("Returns the values before the cursor of an array.")
+        .complexity("O(log N + M) where M is the count")
+        .arguments(&[KEY, argument("count", Kind::Integer), optional(word("rev", "REV"))]),
+    row("arlen", 2, Handler::Read(read::arlen), FAST)
+        .summary("Returns the highest index of an array plus one."),
+    row("armget", -3, Handler::Read(read::armget), FAST)
+        .summary("Returns the values at some indexes of an array.")
+        .complexity(WRITE.complexity)
+        .arguments(&[KEY, many(INDEX)]),
+    row("armset", -4, Handler::Write(super::armset), WRITE)
+        .summary("Stores values at some indexes of an array.")
+        .arguments(&[KEY, many(argument("data", Kind::Block(&[INDEX, VALUE])))]),
+    row("arnext", 2, Handler::Read(read::arnext), FAST)
+        .summary("Returns the cursor of an array: the index of the next ARINSERT."),
+    row("arop", -5, Handler::Read(aggregate::arop), RANGE)
+        .summary("Sums, compares, combines or counts the values in a range of an array.")
+        .arguments(&[KEY, START, END, argument("operation", OPERATIONS)]),
+    row("arring", -4, Handler::Write(super::arring), SLOW_WRITE)
+        .summary("Stores values at the cursor of an array, which wraps around at a given size.")
+        .complexity("O(log N) for each value, and O(N log N) when the size changes")
+        .arguments(&[KEY, argument("size", Kind::Integer), many(VALUE)]),
+    row("arscan", -4, Handler::Read(read::arscan), RANGE)
+        .summary("Returns the values in a range of an array with their indexes.")
+        .arguments(&[KEY, START, END, optional(LIMIT)]),
+    row("arseek", 3, Handler::Write(super::arseek), WRITE)
+        .summary("Moves the cursor of an array.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .complexity(FAST.complexity)
+        .arguments(&[KEY, INDEX]),
+    row("arset", -4, Handler::Write(super::arset), WRITE)
+        .summary("Stores values at consecutive indexes of an array.")
+        .arguments(&[KEY, INDEX, many(VALUE)]),
 ];

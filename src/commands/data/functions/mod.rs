@@ -28,7 +28,7 @@ use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Script, within};
 use crate::memory::OOM;
 use crate::table::flag::Flag;
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, token,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, row, token,
 };
 use crate::table::traits::Role;
 use crate::words::{integer, is};
@@ -52,124 +52,66 @@ const CALL: &[Argument] =
     &[argument("function", Kind::String), scripts::CALL[1], scripts::CALL[2], scripts::CALL[3]];
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "fcall",
-        arity: -3,
-        run: Handler::Write(fcall),
-        summary: "Runs a function.",
-        about: About { role: Role::WritingScript, arguments: CALL, since: "7.0.0", ..EVAL },
-    },
-    CommandSpec {
-        name: "fcall_ro",
-        arity: -3,
-        run: Handler::Read(fcall_ro),
-        summary: "Runs a function that only reads.",
-        about: About { arguments: CALL, ..EVAL_RO },
-    },
-    CommandSpec {
-        name: "function",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about functions.",
-        about: About { categories: &["@slow"], subcommands: FUNCTION, ..FAMILY },
-    },
+    row("fcall", -3, Handler::Write(fcall), EVAL)
+        .summary("Runs a function.")
+        .role(Role::WritingScript)
+        .arguments(CALL)
+        .since("7.0.0"),
+    row("fcall_ro", -3, Handler::Read(fcall_ro), EVAL_RO)
+        .summary("Runs a function that only reads.")
+        .arguments(CALL),
+    row("function", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about functions.")
+        .categories(&["@slow"])
+        .parent_of(FUNCTION),
 ];
 
 const FUNCTION: &[CommandSpec] = &[
-    CommandSpec {
-        name: "function|load",
-        arity: -3,
-        run: Handler::Write(load),
-        summary: "Loads a library of functions, and returns its name.",
-        about: About {
-            arguments: &[
-                optional(word("replace", "REPLACE")),
-                argument("function-code", Kind::String),
-            ],
-            ..GROW
-        },
-    },
-    CommandSpec {
-        name: "function|delete",
-        arity: 3,
-        run: Handler::Write(delete),
-        summary: "Removes a library with its functions.",
-        about: About { arguments: &[argument("library-name", Kind::String)], ..WRITE },
-    },
-    CommandSpec {
-        name: "function|flush",
-        arity: -2,
-        run: Handler::Write(flush),
-        summary: "Removes all libraries.",
-        about: About {
-            arguments: &[optional(argument(
-                "flush-type",
-                Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
-            ))],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "function|list",
-        arity: -2,
-        run: Handler::Read(list),
-        summary: "Lists the libraries and their functions.",
-        about: About {
-            arguments: &[
-                optional(token("LIBRARYNAME", "library-name-pattern", Kind::String)),
-                optional(word("withcode", "WITHCODE")),
-            ],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "function|stats",
-        arity: 2,
-        run: Handler::Read(stats),
-        summary: "Returns how many libraries and functions there are.",
-        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
-    },
-    CommandSpec {
-        name: "function|dump",
-        arity: 2,
-        run: Handler::Read(dump),
-        summary: "Serializes all libraries for FUNCTION RESTORE.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "function|restore",
-        arity: -3,
-        run: Handler::Write(restore),
-        summary: "Restores the libraries of a dump.",
-        about: About {
-            arguments: &[
-                argument("serialized-value", Kind::String),
-                optional(argument(
-                    "policy",
-                    Kind::OneOf(&[
-                        word("flush", "FLUSH"),
-                        word("append", "APPEND"),
-                        word("replace", "REPLACE"),
-                    ]),
-                )),
-            ],
-            ..GROW
-        },
-    },
-    CommandSpec {
-        name: "function|kill",
-        arity: 2,
-        run: Handler::Answer(kill),
-        summary: "Always an error: a function cannot be killed, and ends at the step limit.",
-        about: About { flags: &[Flag::NoScript, Flag::AllowBusy], ..READ },
-    },
-    CommandSpec {
-        name: "function|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
-    },
+    row("function|load", -3, Handler::Write(load), GROW)
+        .summary("Loads a library of functions, and returns its name.")
+        .arguments(&[
+            optional(word("replace", "REPLACE")),
+            argument("function-code", Kind::String),
+        ]),
+    row("function|delete", 3, Handler::Write(delete), WRITE)
+        .summary("Removes a library with its functions.")
+        .arguments(&[argument("library-name", Kind::String)]),
+    row("function|flush", -2, Handler::Write(flush), WRITE)
+        .summary("Removes all libraries.")
+        .arguments(&[optional(argument(
+            "flush-type",
+            Kind::OneOf(&[word("async", "ASYNC"), word("sync", "SYNC")]),
+        ))]),
+    row("function|list", -2, Handler::Read(list), READ)
+        .summary("Lists the libraries and their functions.")
+        .arguments(&[
+            optional(token("LIBRARYNAME", "library-name-pattern", Kind::String)),
+            optional(word("withcode", "WITHCODE")),
+        ]),
+    row("function|stats", 2, Handler::Read(stats), READ)
+        .summary("Returns how many libraries and functions there are.")
+        .flags(&[Flag::NoScript, Flag::AllowBusy]),
+    row("function|dump", 2, Handler::Read(dump), READ)
+        .summary("Serializes all libraries for FUNCTION RESTORE."),
+    row("function|restore", -3, Handler::Write(restore), GROW)
+        .summary("Restores the libraries of a dump.")
+        .arguments(&[
+            argument("serialized-value", Kind::String),
+            optional(argument(
+                "policy",
+                Kind::OneOf(&[
+                    word("flush", "FLUSH"),
+                    word("append", "APPEND"),
+                    word("replace", "REPLACE"),
+                ]),
+            )),
+        ]),
+    row("function|kill", 2, Handler::Answer(kill), READ)
+        .summary("Always an error: a function cannot be killed, and ends at the step limit.")
+        .flags(&[Flag::NoScript, Flag::AllowBusy]),
+    row("function|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale]),
 ];
 
 fn key(kind: u8, name: &[u8]) -> Vec<u8> {

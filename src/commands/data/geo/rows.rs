@@ -11,7 +11,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::KeySpec;
 use crate::table::key_spec::KeyUse::{Overwrite, Read, Update};
 use crate::table::spec::{
-    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
 };
 use crate::words::is;
 
@@ -116,113 +116,89 @@ const WRITE: About = About {
 const STORING: About = About { flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys], ..WRITE };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "geoadd",
-        arity: -5,
-        run: Handler::Write(geoadd),
-        summary: "Adds members to a geospatial index, or changes their positions.",
-        about: About {
-            keys: &[KeySpec::one(1, Update)],
-            complexity: READ.complexity,
-            arguments: &[
-                KEY,
-                NX_OR_XX,
-                optional(word("change", "CH")),
-                many(argument("data", Kind::Block(&[LONGITUDE, LATITUDE, MEMBER]))),
-            ],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "geodist",
-        arity: -4,
-        run: Handler::Read(geodist),
-        summary: "Returns how far apart two members are.",
-        about: About {
-            arguments: &[
-                KEY,
-                argument("member1", Kind::String),
-                argument("member2", Kind::String),
-                optional(UNIT),
-            ],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "geohash",
-        arity: -2,
-        run: Handler::Read(geohash),
-        summary: "Returns the standard geohash of each member.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "geopos",
-        arity: -2,
-        run: Handler::Read(geopos),
-        summary: "Returns the longitude and the latitude of each member.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "geosearch",
-        arity: -7,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Search)),
-        summary: "Returns the members within a circle, a box or a polygon.",
-        about: About { since: "6.2.0", arguments: &search_arguments(optional(FROM), BY), ..SEARCH },
-    },
-    CommandSpec {
-        name: "geosearchstore",
-        arity: -8,
-        run: Handler::Write(|args, keys, reply| write(args, keys, reply, SearchStore)),
-        summary: "Stores the members within a circle, a box or a polygon under another key.",
-        about: About {
-            keys: &[KeySpec::one(1, Overwrite), KeySpec::one(2, Read)],
-            since: "6.2.0",
-            arguments: &search_store_arguments(optional(FROM), BY),
-            options_version: Some(|args| {
-                let is_new = args.from(3).any(|word| is(word, "BYPOLYGON"));
-                if is_new { RELEASE_0_1_3 } else { STREAMS }
-            }),
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "georadius",
-        arity: -6,
-        run: Handler::Write(|args, keys, reply| write(args, keys, reply, Radius)),
-        summary: "Returns or stores the members within a radius of a position.",
-        about: About {
-            keys: &[SOURCE, destination!(Radius, "STORE"), destination!(Radius, "STOREDIST")],
-            arguments: RADIUS_ARGUMENTS,
-            ..STORING
-        },
-    },
-    CommandSpec {
-        name: "georadius_ro",
-        arity: -6,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Radius)),
-        summary: "Returns the members within a radius of a position.",
-        about: About { since: "3.2.10", arguments: without_store(RADIUS_ARGUMENTS), ..SEARCH },
-    },
-    CommandSpec {
-        name: "georadiusbymember",
-        arity: -5,
-        run: Handler::Write(|args, keys, reply| write(args, keys, reply, RadiusByMember)),
-        summary: "Returns or stores the members within a radius of a member.",
-        about: About {
-            keys: &[
-                SOURCE,
-                destination!(RadiusByMember, "STORE"),
-                destination!(RadiusByMember, "STOREDIST"),
-            ],
-            arguments: BY_MEMBER_ARGUMENTS,
-            ..STORING
-        },
-    },
-    CommandSpec {
-        name: "georadiusbymember_ro",
-        arity: -5,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, RadiusByMember)),
-        summary: "Returns the members within a radius of a member.",
-        about: About { since: "3.2.10", arguments: without_store(BY_MEMBER_ARGUMENTS), ..SEARCH },
-    },
+    row("geoadd", -5, Handler::Write(geoadd), WRITE)
+        .summary("Adds members to a geospatial index, or changes their positions.")
+        .key_specs(&[KeySpec::one(1, Update)])
+        .complexity(READ.complexity)
+        .arguments(&[
+            KEY,
+            NX_OR_XX,
+            optional(word("change", "CH")),
+            many(argument("data", Kind::Block(&[LONGITUDE, LATITUDE, MEMBER]))),
+        ]),
+    row("geodist", -4, Handler::Read(geodist), READ)
+        .summary("Returns how far apart two members are.")
+        .arguments(&[
+            KEY,
+            argument("member1", Kind::String),
+            argument("member2", Kind::String),
+            optional(UNIT),
+        ]),
+    row("geohash", -2, Handler::Read(geohash), READ)
+        .summary("Returns the standard geohash of each member."),
+    row("geopos", -2, Handler::Read(geopos), READ)
+        .summary("Returns the longitude and the latitude of each member."),
+    row(
+        "geosearch",
+        -7,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, Search)),
+        SEARCH,
+    )
+    .summary("Returns the members within a circle, a box or a polygon.")
+    .since("6.2.0")
+    .arguments(&search_arguments(optional(FROM), BY)),
+    row(
+        "geosearchstore",
+        -8,
+        Handler::Write(|args, keys, reply| write(args, keys, reply, SearchStore)),
+        WRITE,
+    )
+    .summary("Stores the members within a circle, a box or a polygon under another key.")
+    .key_specs(&[KeySpec::one(1, Overwrite), KeySpec::one(2, Read)])
+    .since("6.2.0")
+    .arguments(&search_store_arguments(optional(FROM), BY))
+    .options_version(|args| {
+        let is_new = args.from(3).any(|word| is(word, "BYPOLYGON"));
+        if is_new { RELEASE_0_1_3 } else { STREAMS }
+    }),
+    row(
+        "georadius",
+        -6,
+        Handler::Write(|args, keys, reply| write(args, keys, reply, Radius)),
+        STORING,
+    )
+    .summary("Returns or stores the members within a radius of a position.")
+    .key_specs(&[SOURCE, destination!(Radius, "STORE"), destination!(Radius, "STOREDIST")])
+    .arguments(RADIUS_ARGUMENTS),
+    row(
+        "georadius_ro",
+        -6,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, Radius)),
+        SEARCH,
+    )
+    .summary("Returns the members within a radius of a position.")
+    .since("3.2.10")
+    .arguments(without_store(RADIUS_ARGUMENTS)),
+    row(
+        "georadiusbymember",
+        -5,
+        Handler::Write(|args, keys, reply| write(args, keys, reply, RadiusByMember)),
+        STORING,
+    )
+    .summary("Returns or stores the members within a radius of a member.")
+    .key_specs(&[
+        SOURCE,
+        destination!(RadiusByMember, "STORE"),
+        destination!(RadiusByMember, "STOREDIST"),
+    ])
+    .arguments(BY_MEMBER_ARGUMENTS),
+    row(
+        "georadiusbymember_ro",
+        -5,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, RadiusByMember)),
+        SEARCH,
+    )
+    .summary("Returns the members within a radius of a member.")
+    .since("3.2.10")
+    .arguments(without_store(BY_MEMBER_ARGUMENTS)),
 ];

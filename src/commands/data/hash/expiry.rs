@@ -19,7 +19,8 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
+    token,
 };
 use crate::words::{Unit, is};
 
@@ -49,116 +50,46 @@ const SET_FIELDS: Argument =
 pub(crate) const FORMER_HSETEX: &[Argument] = &[KEY, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS];
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "hexpire",
-        arity: -6,
-        run: Handler::Write(hexpire),
-        summary: "Sets the TTL of hash fields in seconds.",
-        about: About {
-            arguments: &[KEY, argument("seconds", Kind::Integer), CONDITION, FIELDS],
-            ..UPDATE
-        },
-    },
-    CommandSpec {
-        name: "hpexpire",
-        arity: -6,
-        run: Handler::Write(hpexpire),
-        summary: "Sets the TTL of hash fields in milliseconds.",
-        about: About {
-            arguments: &[KEY, argument("milliseconds", Kind::Integer), CONDITION, FIELDS],
-            ..UPDATE
-        },
-    },
-    CommandSpec {
-        name: "hexpireat",
-        arity: -6,
-        run: Handler::Write(hexpireat),
-        summary: "Sets the expiry time of hash fields as a Unix time in seconds.",
-        about: About {
-            arguments: &[KEY, argument("unix-time-seconds", Kind::Integer), CONDITION, FIELDS],
-            ..UPDATE
-        },
-    },
-    CommandSpec {
-        name: "hpexpireat",
-        arity: -6,
-        run: Handler::Write(hpexpireat),
-        summary: "Sets the expiry time of hash fields as a Unix time in milliseconds.",
-        about: About {
-            arguments: &[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION, FIELDS],
-            ..UPDATE
-        },
-    },
-    CommandSpec {
-        name: "hpersist",
-        arity: -5,
-        run: Handler::Write(hpersist),
-        summary: "Removes the TTL of hash fields.",
-        about: UPDATE,
-    },
-    CommandSpec {
-        name: "httl",
-        arity: -5,
-        run: Handler::Read(httl),
-        summary: "Returns the TTL of hash fields in seconds.",
-        about: REPORT,
-    },
-    CommandSpec {
-        name: "hpttl",
-        arity: -5,
-        run: Handler::Read(hpttl),
-        summary: "Returns the TTL of hash fields in milliseconds.",
-        about: REPORT,
-    },
-    CommandSpec {
-        name: "hexpiretime",
-        arity: -5,
-        run: Handler::Read(hexpiretime),
-        summary: "Returns the expiry time of hash fields as a Unix time in seconds.",
-        about: REPORT,
-    },
-    CommandSpec {
-        name: "hpexpiretime",
-        arity: -5,
-        run: Handler::Read(hpexpiretime),
-        summary: "Returns the expiry time of hash fields as a Unix time in milliseconds.",
-        about: REPORT,
-    },
-    CommandSpec {
-        name: "hgetex",
-        arity: -5,
-        run: Handler::Write(hgetex),
-        summary: "Returns the values of hash fields, and optionally sets or removes their TTL.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
-            since: "8.0.0",
-            arguments: &[KEY, lifetime(&[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]), FIELDS],
-            ..UPDATE
-        },
-    },
-    CommandSpec {
-        name: "hgetdel",
-        arity: -5,
-        run: Handler::Write(hgetdel),
-        summary: "Removes fields from a hash and returns their values.",
-        about: About { keys: &[KeySpec::one(1, KeyUse::ReadDelete)], since: "8.0.0", ..UPDATE },
-    },
-    CommandSpec {
-        name: "hsetex",
-        arity: -6,
-        run: Handler::Write(hsetex),
-        summary: "Sets fields of a hash, optionally with a TTL or a condition.",
-        about: About {
-            since: "8.0.0",
-            arguments: &[KEY, KEY_CONDITION, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS],
-            options_version: Some(|args| {
-                let mut options = args.from(2).take_while(|word| !is(word, "FIELDS"));
-                let is_new = options.any(|word| is(word, "NX") || is(word, "XX"));
-                if is_new { RELEASE_0_1_3 } else { COLLECTIONS }
-            }),
-            ..SET
-        },
-    },
+    row("hexpire", -6, Handler::Write(hexpire), UPDATE)
+        .summary("Sets the TTL of hash fields in seconds.")
+        .arguments(&[KEY, argument("seconds", Kind::Integer), CONDITION, FIELDS]),
+    row("hpexpire", -6, Handler::Write(hpexpire), UPDATE)
+        .summary("Sets the TTL of hash fields in milliseconds.")
+        .arguments(&[KEY, argument("milliseconds", Kind::Integer), CONDITION, FIELDS]),
+    row("hexpireat", -6, Handler::Write(hexpireat), UPDATE)
+        .summary("Sets the expiry time of hash fields as a Unix time in seconds.")
+        .arguments(&[KEY, argument("unix-time-seconds", Kind::Integer), CONDITION, FIELDS]),
+    row("hpexpireat", -6, Handler::Write(hpexpireat), UPDATE)
+        .summary("Sets the expiry time of hash fields as a Unix time in milliseconds.")
+        .arguments(&[KEY, argument("unix-time-milliseconds", Kind::Integer), CONDITION, FIELDS]),
+    row("hpersist", -5, Handler::Write(hpersist), UPDATE)
+        .summary("Removes the TTL of hash fields."),
+    row("httl", -5, Handler::Read(httl), REPORT)
+        .summary("Returns the TTL of hash fields in seconds."),
+    row("hpttl", -5, Handler::Read(hpttl), REPORT)
+        .summary("Returns the TTL of hash fields in milliseconds."),
+    row("hexpiretime", -5, Handler::Read(hexpiretime), REPORT)
+        .summary("Returns the expiry time of hash fields as a Unix time in seconds."),
+    row("hpexpiretime", -5, Handler::Read(hpexpiretime), REPORT)
+        .summary("Returns the expiry time of hash fields as a Unix time in milliseconds."),
+    row("hgetex", -5, Handler::Write(hgetex), UPDATE)
+        .summary("Returns the values of hash fields, and optionally sets or removes their TTL.")
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate)])
+        .since("8.0.0")
+        .arguments(&[KEY, lifetime(&[EX, PX, EXAT, PXAT, word("persist", "PERSIST")]), FIELDS]),
+    row("hgetdel", -5, Handler::Write(hgetdel), UPDATE)
+        .summary("Removes fields from a hash and returns their values.")
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadDelete)])
+        .since("8.0.0"),
+    row("hsetex", -6, Handler::Write(hsetex), SET)
+        .summary("Sets fields of a hash, optionally with a TTL or a condition.")
+        .since("8.0.0")
+        .arguments(&[KEY, KEY_CONDITION, FIELD_CONDITION, SET_LIFETIME, SET_FIELDS])
+        .options_version(|args| {
+            let mut options = args.from(2).take_while(|word| !is(word, "FIELDS"));
+            let is_new = options.any(|word| is(word, "NX") || is(word, "XX"));
+            if is_new { RELEASE_0_1_3 } else { COLLECTIONS }
+        }),
 ];
 
 /// The reply for a field that does not exist.

@@ -17,7 +17,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row,
 };
 use crate::words::integer;
 
@@ -60,117 +60,60 @@ const SET: About = About { complexity: PER_FIELD, arguments: &[KEY, FIELDS_AND_V
 const COUNTER: About = About { keys: &[KeySpec::one(1, KeyUse::ReadUpdate)], ..WRITE };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "hset",
-        arity: -4,
-        run: Handler::Write(hset),
-        summary: "Sets fields of a hash and returns the number of new fields.",
-        about: SET,
-    },
-    CommandSpec {
-        name: "hmset",
-        arity: -4,
-        run: Handler::Write(hmset),
-        summary: "Sets fields of a hash. HSET supersedes it.",
-        about: SET,
-    },
-    CommandSpec {
-        name: "hsetnx",
-        arity: 4,
-        run: Handler::Write(hsetnx),
-        summary: "Sets a field of a hash unless the field exists.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            arguments: &[KEY, FIELD, VALUE],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "hget",
-        arity: 3,
-        run: Handler::Read(hget),
-        summary: "Returns the value of a hash field.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "hmget",
-        arity: -3,
-        run: Handler::Read(hmget),
-        summary: "Returns the values of several hash fields.",
-        about: About { complexity: PER_FIELD, arguments: &[KEY, many(FIELD)], ..READ },
-    },
-    CommandSpec {
-        name: "hgetall",
-        arity: 2,
-        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Map)),
-        summary: "Returns all fields of a hash with their values.",
-        about: READ_ALL,
-    },
-    CommandSpec {
-        name: "hkeys",
-        arity: 2,
-        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Names)),
-        summary: "Returns all field names of a hash.",
-        about: READ_ALL,
-    },
-    CommandSpec {
-        name: "hvals",
-        arity: 2,
-        run: Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Values)),
-        summary: "Returns all values of a hash.",
-        about: READ_ALL,
-    },
-    CommandSpec {
-        name: "hdel",
-        arity: -3,
-        run: Handler::Write(hdel),
-        summary: "Removes fields from a hash and returns how many existed.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            keys: &[KeySpec::one(1, KeyUse::Delete)],
-            arguments: &[KEY, many(FIELD)],
-            ..SET
-        },
-    },
-    CommandSpec {
-        name: "hexists",
-        arity: 3,
-        run: Handler::Read(hexists),
-        summary: "Returns whether a hash has a field.",
-        about: INSPECT,
-    },
-    CommandSpec {
-        name: "hlen",
-        arity: 2,
-        run: Handler::Read(hlen),
-        summary: "Returns the number of fields in a hash.",
-        about: About { arguments: &[KEY], ..INSPECT },
-    },
-    CommandSpec {
-        name: "hstrlen",
-        arity: 3,
-        run: Handler::Read(hstrlen),
-        summary: "Returns the length of a hash field's value in bytes.",
-        about: About { since: "3.2.0", ..INSPECT },
-    },
-    CommandSpec {
-        name: "hincrby",
-        arity: 4,
-        run: Handler::Write(hincrby),
-        summary: "Adds an integer to a hash field; an absent field counts as 0.",
-        about: About { arguments: &[KEY, FIELD, argument("increment", Kind::Integer)], ..COUNTER },
-    },
-    CommandSpec {
-        name: "hincrbyfloat",
-        arity: 4,
-        run: Handler::Write(hincrbyfloat),
-        summary: "Adds a floating-point number to a hash field; an absent field counts as 0.",
-        about: About {
-            since: "2.6.0",
-            arguments: &[KEY, FIELD, argument("increment", Kind::Double)],
-            ..COUNTER
-        },
-    },
+    row("hset", -4, Handler::Write(hset), SET)
+        .summary("Sets fields of a hash and returns the number of new fields."),
+    row("hmset", -4, Handler::Write(hmset), SET)
+        .summary("Sets fields of a hash. HSET supersedes it."),
+    row("hsetnx", 4, Handler::Write(hsetnx), WRITE)
+        .summary("Sets a field of a hash unless the field exists.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)])
+        .arguments(&[KEY, FIELD, VALUE]),
+    row("hget", 3, Handler::Read(hget), READ).summary("Returns the value of a hash field."),
+    row("hmget", -3, Handler::Read(hmget), READ)
+        .summary("Returns the values of several hash fields.")
+        .complexity(PER_FIELD)
+        .arguments(&[KEY, many(FIELD)]),
+    row(
+        "hgetall",
+        2,
+        Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Map)),
+        READ_ALL,
+    )
+    .summary("Returns all fields of a hash with their values."),
+    row(
+        "hkeys",
+        2,
+        Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Names)),
+        READ_ALL,
+    )
+    .summary("Returns all field names of a hash."),
+    row(
+        "hvals",
+        2,
+        Handler::Read(|args, keys, reply| list_all(args, keys, reply, Form::Values)),
+        READ_ALL,
+    )
+    .summary("Returns all values of a hash."),
+    row("hdel", -3, Handler::Write(hdel), SET)
+        .summary("Removes fields from a hash and returns how many existed.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .key_specs(&[KeySpec::one(1, KeyUse::Delete)])
+        .arguments(&[KEY, many(FIELD)]),
+    row("hexists", 3, Handler::Read(hexists), INSPECT)
+        .summary("Returns whether a hash has a field."),
+    row("hlen", 2, Handler::Read(hlen), INSPECT)
+        .summary("Returns the number of fields in a hash.")
+        .arguments(&[KEY]),
+    row("hstrlen", 3, Handler::Read(hstrlen), INSPECT)
+        .summary("Returns the length of a hash field's value in bytes.")
+        .since("3.2.0"),
+    row("hincrby", 4, Handler::Write(hincrby), COUNTER)
+        .summary("Adds an integer to a hash field; an absent field counts as 0.")
+        .arguments(&[KEY, FIELD, argument("increment", Kind::Integer)]),
+    row("hincrbyfloat", 4, Handler::Write(hincrbyfloat), COUNTER)
+        .summary("Adds a floating-point number to a hash field; an absent field counts as 0.")
+        .since("2.6.0")
+        .arguments(&[KEY, FIELD, argument("increment", Kind::Double)]),
 ];
 
 fn hset<'a>(

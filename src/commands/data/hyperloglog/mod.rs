@@ -14,7 +14,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
 };
 use registers::{REGISTERS, Registers};
 use sketch::Sketch;
@@ -31,49 +31,28 @@ const FAMILY: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "pfadd",
-        arity: -2,
-        run: Handler::Write(pfadd),
-        summary: "Counts elements in a HyperLogLog, and creates it if the key is absent.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-            categories: &["@write", "@hyperloglog", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            complexity: "O(1) for each element",
-            arguments: &[KEY, optional(many(argument("element", Kind::String)))],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "pfcount",
-        arity: -2,
-        run: Handler::Read(pfcount),
-        summary: "Estimates the number of distinct elements in the union of HyperLogLogs.",
-        about: About {
-            flags: &[Flag::ReadOnly],
-            categories: &["@read", "@hyperloglog", "@slow"],
-            keys: &[KeySpec::range(1, -1, 1, KeyUse::ReadCached)],
-            arguments: &[many(KEY)],
-            ..FAMILY
-        },
-    },
-    CommandSpec {
-        name: "pfmerge",
-        arity: -2,
-        run: Handler::Write(pfmerge),
-        summary: "Adds the elements of HyperLogLogs to another one.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom],
-            categories: &["@write", "@hyperloglog", "@slow"],
-            keys: &[KeySpec::one(1, KeyUse::ReadInsert), KeySpec::range(2, -1, 1, KeyUse::Read)],
-            arguments: &[
-                argument("destkey", Kind::Key),
-                optional(many(argument("sourcekey", Kind::Key))),
-            ],
-            ..FAMILY
-        },
-    },
+    row("pfadd", -2, Handler::Write(pfadd), FAMILY)
+        .summary("Counts elements in a HyperLogLog, and creates it if the key is absent.")
+        .flags(&[Flag::Write, Flag::DenyOom, Flag::Fast])
+        .categories(&["@write", "@hyperloglog", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)])
+        .complexity("O(1) for each element")
+        .arguments(&[KEY, optional(many(argument("element", Kind::String)))]),
+    row("pfcount", -2, Handler::Read(pfcount), FAMILY)
+        .summary("Estimates the number of distinct elements in the union of HyperLogLogs.")
+        .flags(&[Flag::ReadOnly])
+        .categories(&["@read", "@hyperloglog", "@slow"])
+        .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::ReadCached)])
+        .arguments(&[many(KEY)]),
+    row("pfmerge", -2, Handler::Write(pfmerge), FAMILY)
+        .summary("Adds the elements of HyperLogLogs to another one.")
+        .flags(&[Flag::Write, Flag::DenyOom])
+        .categories(&["@write", "@hyperloglog", "@slow"])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadInsert), KeySpec::range(2, -1, 1, KeyUse::Read)])
+        .arguments(&[
+            argument("destkey", Kind::Key),
+            optional(many(argument("sourcekey", Kind::Key))),
+        ]),
 ];
 
 fn find<'k>(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Option<Sketch<'k>>> {

@@ -18,7 +18,7 @@ use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
 use crate::table::traits::{Reach, Role};
 use crate::words::is;
@@ -58,42 +58,23 @@ const READ: About = About {
     ..FAMILY
 };
 
-pub(super) const LIST: CommandSpec = CommandSpec {
-    name: "lease|list",
-    arity: -2,
-    run: Handler::Read(|args, keys, reply| list(None, args, keys, reply)),
-    summary: "Returns the leases that the user may inspect, page by page.",
-    about: About {
-        reach: Reach::Also(Target::AllKeys),
-        role: Role::ListsLeases,
-        arguments: &[optional(token("AFTER", "id", Kind::Integer))],
-        ..READ
-    },
-};
+pub(super) const LIST: CommandSpec =
+    row("lease|list", -2, Handler::Read(|args, keys, reply| list(None, args, keys, reply)), READ)
+        .summary("Returns the leases that the user may inspect, page by page.")
+        .reach(Reach::Also(Target::AllKeys))
+        .role(Role::ListsLeases)
+        .arguments(&[optional(token("AFTER", "id", Kind::Integer))]);
 
-pub(super) const OF: CommandSpec = CommandSpec {
-    name: "lease|of",
-    arity: 3,
-    run: Handler::Read(lease_of),
-    summary: "Returns the lease of a key and whether the key is its lock, or null.",
-    about: About { keys: &[KeySpec::one(2, KeyUse::Inspect)], arguments: &[KEY], ..READ },
-};
+pub(super) const OF: CommandSpec = row("lease|of", 3, Handler::Read(lease_of), READ)
+    .summary("Returns the lease of a key and whether the key is its lock, or null.")
+    .key_specs(&[KeySpec::one(2, KeyUse::Inspect)])
+    .arguments(&[KEY]);
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "locks",
-    arity: -2,
-    run: Handler::Read(locks),
-    summary: "Returns the locks that begin with a prefix, with their holders and waiters.",
-    about: About {
-        reach: Reach::Also(Target::AllKeys),
-        flags: &[Flag::ReadOnly, Flag::NoScript, Flag::KeyPrefix],
-        arguments: &[
-            argument("prefix", Kind::String),
-            optional(token("AFTER", "key", Kind::String)),
-        ],
-        ..READ
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("locks", -2, Handler::Read(locks), READ)
+    .summary("Returns the locks that begin with a prefix, with their holders and waiters.")
+    .reach(Reach::Also(Target::AllKeys))
+    .flags(&[Flag::ReadOnly, Flag::NoScript, Flag::KeyPrefix])
+    .arguments(&[argument("prefix", Kind::String), optional(token("AFTER", "key", Kind::String))])];
 
 fn directory(keys: &dyn Keyspace) -> Result<Box<dyn LeaseDirectory + '_>, CommandError<'static>> {
     keys.lease_directory().ok_or(CommandError::Words(

@@ -20,7 +20,7 @@ use crate::reach::Target;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many,
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row,
 };
 use crate::table::traits::{Reach, Role};
 use crate::words::integer;
@@ -43,120 +43,61 @@ const TTL: Argument = argument("ttl-ms", Kind::Integer);
 const VALUE: Argument = argument("value", Kind::String);
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "lease",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands about leases, whose keys expire together.",
-        about: About { categories: &["@slow"], subcommands: LEASE, ..FAMILY },
-    },
-    CommandSpec {
-        name: "lock",
-        arity: 4,
-        run: Handler::Write(lock),
-        summary: "Acquires a lock or queues for it. Returns a lease and a token, 0 while queued.",
-        about: About {
-            role: Role::GrantsLease,
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            arguments: &[KEY, TTL, VALUE],
-            ..GROW
-        },
-    },
+    row("lease", -2, Handler::Subcommand, FAMILY)
+        .summary("Commands about leases, whose keys expire together.")
+        .categories(&["@slow"])
+        .parent_of(LEASE),
+    row("lock", 4, Handler::Write(lock), GROW)
+        .summary("Acquires a lock or queues for it. Returns a lease and a token, 0 while queued.")
+        .role(Role::GrantsLease)
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)])
+        .arguments(&[KEY, TTL, VALUE]),
 ];
 
 const LEASE: &[CommandSpec] = &[
-    CommandSpec {
-        name: "lease|grant",
-        arity: 3,
-        run: Handler::Write(grant),
-        summary: "Grants a lease, which expires unless it is renewed, and returns its id.",
-        about: About {
-            reach: Reach::Also(Target::RootLease),
-            role: Role::GrantsLease,
-            arguments: &[TTL],
-            ..GROW
-        },
-    },
-    CommandSpec {
-        name: "lease|keepalive",
-        arity: -3,
-        run: Handler::Write(keepalive),
-        summary: "Renews leases, and returns the TTL of each, or 0 if it has expired.",
-        about: About {
-            role: Role::UsesLeases(LEASES_PER_RENEWAL_MAX),
-            complexity: "O(N) where N is the number of leases",
-            arguments: &[many(ID)],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "lease|revoke",
-        arity: 3,
-        run: Handler::Write(revoke),
-        summary: "Revokes a lease: deletes its keys, releases its lock, or leaves the queue.",
-        about: About {
-            role: Role::UsesLeases(1),
-            complexity: "O(N) where N is the number of its keys",
-            arguments: &[ID],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "lease|set",
-        arity: -5,
-        run: Handler::Write(set),
-        summary: "Stores values that expire with a lease, unless it has expired.",
-        about: About {
-            role: Role::UsesLeases(1),
-            keys: &[KeySpec::range(3, -1, 2, KeyUse::Overwrite)],
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[ID, many(argument("data", Kind::Block(&[KEY, VALUE])))],
-            ..GROW
-        },
-    },
-    CommandSpec {
-        name: "lease|attach",
-        arity: -4,
-        run: Handler::Write(attach),
-        summary: "Attaches keys to a lease, and returns how many of them exist.",
-        about: About {
-            role: Role::UsesLeases(1),
-            keys: &[KeySpec::range(3, -1, 1, KeyUse::Update)],
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[ID, many(KEY)],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "lease|info",
-        arity: 3,
-        run: Handler::Read(info),
-        summary: "Returns the state of a lease, or null if it has expired.",
-        about: About { role: Role::UsesLeases(1), arguments: &[ID], ..FAMILY },
-    },
+    row("lease|grant", 3, Handler::Write(grant), GROW)
+        .summary("Grants a lease, which expires unless it is renewed, and returns its id.")
+        .reach(Reach::Also(Target::RootLease))
+        .role(Role::GrantsLease)
+        .arguments(&[TTL]),
+    row("lease|keepalive", -3, Handler::Write(keepalive), WRITE)
+        .summary("Renews leases, and returns the TTL of each, or 0 if it has expired.")
+        .role(Role::UsesLeases(LEASES_PER_RENEWAL_MAX))
+        .complexity("O(N) where N is the number of leases")
+        .arguments(&[many(ID)]),
+    row("lease|revoke", 3, Handler::Write(revoke), WRITE)
+        .summary("Revokes a lease: deletes its keys, releases its lock, or leaves the queue.")
+        .role(Role::UsesLeases(1))
+        .complexity("O(N) where N is the number of its keys")
+        .arguments(&[ID]),
+    row("lease|set", -5, Handler::Write(set), GROW)
+        .summary("Stores values that expire with a lease, unless it has expired.")
+        .role(Role::UsesLeases(1))
+        .key_specs(&[KeySpec::range(3, -1, 2, KeyUse::Overwrite)])
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[ID, many(argument("data", Kind::Block(&[KEY, VALUE])))]),
+    row("lease|attach", -4, Handler::Write(attach), WRITE)
+        .summary("Attaches keys to a lease, and returns how many of them exist.")
+        .role(Role::UsesLeases(1))
+        .key_specs(&[KeySpec::range(3, -1, 1, KeyUse::Update)])
+        .complexity("O(N) where N is the number of keys")
+        .arguments(&[ID, many(KEY)]),
+    row("lease|info", 3, Handler::Read(info), FAMILY)
+        .summary("Returns the state of a lease, or null if it has expired.")
+        .role(Role::UsesLeases(1))
+        .arguments(&[ID]),
     directory::LIST,
     directory::OF,
-    CommandSpec {
-        name: "lease|grantfor",
-        arity: 4,
-        run: Handler::Write(grant_for),
-        summary: "Grants a lease for the keys in the slot of a key, with which it moves.",
-        about: About {
-            role: Role::GrantsLease,
-            keys: &[KeySpec::one(2, KeyUse::Inspect)],
-            arguments: &[KEY, TTL],
-            since: "8.4.0",
-            cluster_version: SHARDS,
-            ..GROW
-        },
-    },
-    CommandSpec {
-        name: "lease|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: About { flags: &[Flag::Loading, Flag::Stale], ..FAMILY },
-    },
+    row("lease|grantfor", 4, Handler::Write(grant_for), GROW)
+        .summary("Grants a lease for the keys in the slot of a key, with which it moves.")
+        .role(Role::GrantsLease)
+        .key_specs(&[KeySpec::one(2, KeyUse::Inspect)])
+        .arguments(&[KEY, TTL])
+        .since("8.4.0")
+        .cluster_version(SHARDS),
+    row("lease|help", 2, Handler::Answer(help), FAMILY)
+        .summary("Lists the subcommands.")
+        .flags(&[Flag::Loading, Flag::Stale]),
 ];
 
 const ENDED: CommandError<'static> =

@@ -11,7 +11,7 @@ use crate::data::string::options::word;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
 };
 
 const ELEMENT: Argument = argument("element", Kind::String);
@@ -73,155 +73,90 @@ pub(crate) const MOVE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "lpush",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| push(args, keys, reply, Front)),
-        summary: "Prepends elements to a list.",
-        about: PUSH,
-    },
-    CommandSpec {
-        name: "rpush",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| push(args, keys, reply, Back)),
-        summary: "Appends elements to a list.",
-        about: PUSH,
-    },
-    CommandSpec {
-        name: "lpushx",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| push_existing(args, keys, reply, Front)),
-        summary: "Prepends elements to a list if it exists.",
-        about: About { since: "2.2.0", ..PUSH },
-    },
-    CommandSpec {
-        name: "rpushx",
-        arity: -3,
-        run: Handler::Write(|args, keys, reply| push_existing(args, keys, reply, Back)),
-        summary: "Appends elements to a list if it exists.",
-        about: About { since: "2.2.0", ..PUSH },
-    },
-    CommandSpec {
-        name: "lpop",
-        arity: -2,
-        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)),
-        summary: "Removes and returns the first elements of a list.",
-        about: POP,
-    },
-    CommandSpec {
-        name: "rpop",
-        arity: -2,
-        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)),
-        summary: "Removes and returns the last elements of a list.",
-        about: POP,
-    },
-    CommandSpec {
-        name: "llen",
-        arity: 2,
-        run: Handler::Read(llen),
-        summary: "Returns the length of a list.",
-        about: About {
-            flags: &[Flag::ReadOnly, Flag::Fast],
-            categories: &["@read", "@list", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::Inspect)],
-            complexity: "O(1)",
-            arguments: &[KEY],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "lrange",
-        arity: 4,
-        run: Handler::Read(lrange),
-        summary: "Returns the elements of a list between two indexes.",
-        about: About {
-            complexity: "O(log N + M) where M of N elements are returned",
-            arguments: RANGE,
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "lindex",
-        arity: 3,
-        run: Handler::Read(lindex),
-        summary: "Returns the element at an index of a list.",
-        about: About { arguments: &[KEY, INDEX], ..READ },
-    },
-    CommandSpec {
-        name: "lset",
-        arity: 4,
-        run: Handler::Write(lset),
-        summary: "Replaces the element at an index of a list.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Update)],
-            arguments: &[KEY, INDEX, ELEMENT],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "linsert",
-        arity: 5,
-        run: Handler::Write(linsert),
-        summary: "Inserts an element into a list, before or after another one.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            since: "2.2.0",
-            complexity: "O(N) where N is the length of the list",
-            arguments: &[
-                KEY,
-                argument("where", Kind::OneOf(&[word("before", "BEFORE"), word("after", "AFTER")])),
-                argument("pivot", Kind::String),
-                ELEMENT,
-            ],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "lrem",
-        arity: 4,
-        run: Handler::Write(lrem),
-        summary: "Removes occurrences of an element from a list.",
-        about: About { arguments: &[KEY, COUNT, ELEMENT], ..REMOVE },
-    },
-    CommandSpec {
-        name: "ltrim",
-        arity: 4,
-        run: Handler::Write(ltrim),
-        summary: "Keeps only the elements of a list between two indexes.",
-        about: About { arguments: RANGE, ..REMOVE },
-    },
-    CommandSpec {
-        name: "lpos",
-        arity: -3,
-        run: Handler::Read(lpos),
-        summary: "Returns the indexes at which an element occurs in a list.",
-        about: About {
-            since: "6.0.6",
-            complexity: "O(N) where N is the length of the list",
-            arguments: &[
-                KEY,
-                ELEMENT,
-                optional(token("RANK", "rank", Kind::Integer)),
-                optional(token("COUNT", "num-matches", Kind::Integer)),
-                optional(token("MAXLEN", "len", Kind::Integer)),
-            ],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "lmove",
-        arity: 5,
-        run: Handler::Write(|args, keys, reply| {
-            move_element(args, keys, reply, ends_of_move(args)?)
-        }),
-        summary: "Moves an element from one end of a list to one end of another, and returns it.",
-        about: MOVE,
-    },
-    CommandSpec {
-        name: "rpoplpush",
-        arity: 3,
-        run: Handler::Write(|args, keys, reply| move_element(args, keys, reply, [Back, Front])),
-        summary: "Moves the last element of a list to the front of another, and returns it.",
-        about: About { since: "1.2.0", arguments: &[SOURCE, DESTINATION], ..MOVE },
-    },
+    row("lpush", -3, Handler::Write(|args, keys, reply| push(args, keys, reply, Front)), PUSH)
+        .summary("Prepends elements to a list."),
+    row("rpush", -3, Handler::Write(|args, keys, reply| push(args, keys, reply, Back)), PUSH)
+        .summary("Appends elements to a list."),
+    row(
+        "lpushx",
+        -3,
+        Handler::Write(|args, keys, reply| push_existing(args, keys, reply, Front)),
+        PUSH,
+    )
+    .summary("Prepends elements to a list if it exists.")
+    .since("2.2.0"),
+    row(
+        "rpushx",
+        -3,
+        Handler::Write(|args, keys, reply| push_existing(args, keys, reply, Back)),
+        PUSH,
+    )
+    .summary("Appends elements to a list if it exists.")
+    .since("2.2.0"),
+    row("lpop", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)), POP)
+        .summary("Removes and returns the first elements of a list."),
+    row("rpop", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)), POP)
+        .summary("Removes and returns the last elements of a list."),
+    row("llen", 2, Handler::Read(llen), READ)
+        .summary("Returns the length of a list.")
+        .flags(&[Flag::ReadOnly, Flag::Fast])
+        .categories(&["@read", "@list", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+        .complexity("O(1)")
+        .arguments(&[KEY]),
+    row("lrange", 4, Handler::Read(lrange), READ)
+        .summary("Returns the elements of a list between two indexes.")
+        .complexity("O(log N + M) where M of N elements are returned")
+        .arguments(RANGE),
+    row("lindex", 3, Handler::Read(lindex), READ)
+        .summary("Returns the element at an index of a list.")
+        .arguments(&[KEY, INDEX]),
+    row("lset", 4, Handler::Write(lset), WRITE)
+        .summary("Replaces the element at an index of a list.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+        .arguments(&[KEY, INDEX, ELEMENT]),
+    row("linsert", 5, Handler::Write(linsert), WRITE)
+        .summary("Inserts an element into a list, before or after another one.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)])
+        .since("2.2.0")
+        .complexity("O(N) where N is the length of the list")
+        .arguments(&[
+            KEY,
+            argument("where", Kind::OneOf(&[word("before", "BEFORE"), word("after", "AFTER")])),
+            argument("pivot", Kind::String),
+            ELEMENT,
+        ]),
+    row("lrem", 4, Handler::Write(lrem), REMOVE)
+        .summary("Removes occurrences of an element from a list.")
+        .arguments(&[KEY, COUNT, ELEMENT]),
+    row("ltrim", 4, Handler::Write(ltrim), REMOVE)
+        .summary("Keeps only the elements of a list between two indexes.")
+        .arguments(RANGE),
+    row("lpos", -3, Handler::Read(lpos), READ)
+        .summary("Returns the indexes at which an element occurs in a list.")
+        .since("6.0.6")
+        .complexity("O(N) where N is the length of the list")
+        .arguments(&[
+            KEY,
+            ELEMENT,
+            optional(token("RANK", "rank", Kind::Integer)),
+            optional(token("COUNT", "num-matches", Kind::Integer)),
+            optional(token("MAXLEN", "len", Kind::Integer)),
+        ]),
+    row(
+        "lmove",
+        5,
+        Handler::Write(|args, keys, reply| move_element(args, keys, reply, ends_of_move(args)?)),
+        MOVE,
+    )
+    .summary("Moves an element from one end of a list to one end of another, and returns it."),
+    row(
+        "rpoplpush",
+        3,
+        Handler::Write(|args, keys, reply| move_element(args, keys, reply, [Back, Front])),
+        MOVE,
+    )
+    .summary("Moves the last element of a list to the front of another, and returns it.")
+    .since("1.2.0")
+    .arguments(&[SOURCE, DESTINATION]),
 ];

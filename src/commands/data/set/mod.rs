@@ -18,7 +18,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    token,
+    row, token,
 };
 use crate::words::integer;
 
@@ -69,135 +69,54 @@ const STORE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "sadd",
-        arity: -3,
-        run: Handler::Write(sadd),
-        summary: "Adds members to a set and returns the number of new members.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "srem",
-        arity: -3,
-        run: Handler::Write(srem),
-        summary: "Removes members from a set and returns how many existed.",
-        about: About { keys: &[KeySpec::one(1, KeyUse::Delete)], ..WRITE },
-    },
-    CommandSpec {
-        name: "sismember",
-        arity: 3,
-        run: Handler::Read(sismember),
-        summary: "Returns whether a set has a member.",
-        about: About { arguments: &[KEY, MEMBER], ..INSPECT },
-    },
-    CommandSpec {
-        name: "smismember",
-        arity: -3,
-        run: Handler::Read(smismember),
-        summary: "Returns for each given member whether a set has it.",
-        about: About { since: "6.2.0", ..READ },
-    },
-    CommandSpec {
-        name: "smembers",
-        arity: 2,
-        run: Handler::Read(smembers),
-        summary: "Returns all members of a set.",
-        about: READ_ALL,
-    },
-    CommandSpec {
-        name: "scard",
-        arity: 2,
-        run: Handler::Read(scard),
-        summary: "Returns the number of members in a set.",
-        about: About { arguments: &[KEY], ..INSPECT },
-    },
-    CommandSpec {
-        name: "spop",
-        arity: -2,
-        run: Handler::Write(spop),
-        summary: "Removes random members from a set and returns them.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
-            complexity: "O(N) where N is the count",
-            arguments: &[KEY, optional(argument("count", Kind::Integer))],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "smove",
-        arity: 4,
-        run: Handler::Write(smove),
-        summary: "Moves a member from one set to another.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Insert)],
-            complexity: "O(1)",
-            arguments: &[argument("source", Kind::Key), DESTINATION, MEMBER],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "sinter",
-        arity: -2,
-        run: Handler::Read(sinter),
-        summary: "Returns the intersection of sets.",
-        about: COMBINE,
-    },
-    CommandSpec {
-        name: "sintercard",
-        arity: -3,
-        run: Handler::Read(sintercard),
-        summary: "Returns the size of the intersection of sets.",
-        about: About {
-            flags: &[Flag::ReadOnly, Flag::MovableKeys],
-            keys: &[KeySpec::counted(1, KeyUse::Read)],
-            since: "7.0.0",
-            arguments: &[
-                argument("numkeys", Kind::Integer),
-                many(KEY),
-                optional(token("LIMIT", "limit", Kind::Integer)),
-            ],
-            ..COMBINE
-        },
-    },
-    CommandSpec {
-        name: "sinterstore",
-        arity: -3,
-        run: Handler::Write(sinterstore),
-        summary: "Stores the intersection of sets under a key.",
-        about: About { keys: &[KeySpec::one(1, KeyUse::Update), SOURCES], ..STORE },
-    },
-    CommandSpec {
-        name: "sunion",
-        arity: -2,
-        run: Handler::Read(sunion),
-        summary: "Returns the union of sets.",
-        about: COMBINE,
-    },
-    CommandSpec {
-        name: "sunionstore",
-        arity: -3,
-        run: Handler::Write(sunionstore),
-        summary: "Stores the union of sets under a key.",
-        about: STORE,
-    },
-    CommandSpec {
-        name: "sdiff",
-        arity: -2,
-        run: Handler::Read(sdiff),
-        summary: "Returns the members of the first set that are in none of the others.",
-        about: COMBINE,
-    },
-    CommandSpec {
-        name: "sdiffstore",
-        arity: -3,
-        run: Handler::Write(sdiffstore),
-        summary: "Stores the members of the first set that are in none of the others.",
-        about: STORE,
-    },
+    row("sadd", -3, Handler::Write(sadd), WRITE)
+        .summary("Adds members to a set and returns the number of new members.")
+        .flags(&[Flag::Write, Flag::DenyOom, Flag::Fast])
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)]),
+    row("srem", -3, Handler::Write(srem), WRITE)
+        .summary("Removes members from a set and returns how many existed.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Delete)]),
+    row("sismember", 3, Handler::Read(sismember), INSPECT)
+        .summary("Returns whether a set has a member.")
+        .arguments(&[KEY, MEMBER]),
+    row("smismember", -3, Handler::Read(smismember), READ)
+        .summary("Returns for each given member whether a set has it.")
+        .since("6.2.0"),
+    row("smembers", 2, Handler::Read(smembers), READ_ALL).summary("Returns all members of a set."),
+    row("scard", 2, Handler::Read(scard), INSPECT)
+        .summary("Returns the number of members in a set.")
+        .arguments(&[KEY]),
+    row("spop", -2, Handler::Write(spop), WRITE)
+        .summary("Removes random members from a set and returns them.")
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadDelete)])
+        .complexity("O(N) where N is the count")
+        .arguments(&[KEY, optional(argument("count", Kind::Integer))]),
+    row("smove", 4, Handler::Write(smove), WRITE)
+        .summary("Moves a member from one set to another.")
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadDelete), KeySpec::one(2, KeyUse::Insert)])
+        .complexity("O(1)")
+        .arguments(&[argument("source", Kind::Key), DESTINATION, MEMBER]),
+    row("sinter", -2, Handler::Read(sinter), COMBINE).summary("Returns the intersection of sets."),
+    row("sintercard", -3, Handler::Read(sintercard), COMBINE)
+        .summary("Returns the size of the intersection of sets.")
+        .flags(&[Flag::ReadOnly, Flag::MovableKeys])
+        .key_specs(&[KeySpec::counted(1, KeyUse::Read)])
+        .since("7.0.0")
+        .arguments(&[
+            argument("numkeys", Kind::Integer),
+            many(KEY),
+            optional(token("LIMIT", "limit", Kind::Integer)),
+        ]),
+    row("sinterstore", -3, Handler::Write(sinterstore), STORE)
+        .summary("Stores the intersection of sets under a key.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Update), SOURCES]),
+    row("sunion", -2, Handler::Read(sunion), COMBINE).summary("Returns the union of sets."),
+    row("sunionstore", -3, Handler::Write(sunionstore), STORE)
+        .summary("Stores the union of sets under a key."),
+    row("sdiff", -2, Handler::Read(sdiff), COMBINE)
+        .summary("Returns the members of the first set that are in none of the others."),
+    row("sdiffstore", -3, Handler::Write(sdiffstore), STORE)
+        .summary("Stores the members of the first set that are in none of the others."),
 ];
 
 fn sadd<'a>(

@@ -17,7 +17,8 @@ use crate::keyspace::{Keyspace, KeyspaceMut, Value};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
+    token,
 };
 use crate::words::{integer, is};
 
@@ -53,59 +54,55 @@ const STORE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "zunion",
-        arity: -3,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Union)),
-        summary: "Returns the union of sorted sets.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "zinter",
-        arity: -3,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Intersection)),
-        summary: "Returns the intersection of sorted sets.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "zdiff",
-        arity: -3,
-        run: Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Difference)),
-        summary: "Returns the members of the first sorted set that are in none of the others.",
-        about: About { arguments: &[NUMKEYS, many(KEY), WITHSCORES], ..READ },
-    },
-    CommandSpec {
-        name: "zintercard",
-        arity: -3,
-        run: Handler::Read(zintercard),
-        summary: "Counts the members of the intersection of sorted sets.",
-        about: About {
-            since: "7.0.0",
-            arguments: &[NUMKEYS, many(KEY), optional(token("LIMIT", "limit", Kind::Integer))],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "zunionstore",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Union)),
-        summary: "Stores the union of sorted sets.",
-        about: STORE,
-    },
-    CommandSpec {
-        name: "zinterstore",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Intersection)),
-        summary: "Stores the intersection of sorted sets.",
-        about: STORE,
-    },
-    CommandSpec {
-        name: "zdiffstore",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Difference)),
-        summary: "Stores the members of the first sorted set that are in none of the others.",
-        about: About { since: "6.2.0", arguments: &[DESTINATION, NUMKEYS, many(KEY)], ..STORE },
-    },
+    row(
+        "zunion",
+        -3,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Union)),
+        READ,
+    )
+    .summary("Returns the union of sorted sets."),
+    row(
+        "zinter",
+        -3,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Intersection)),
+        READ,
+    )
+    .summary("Returns the intersection of sorted sets."),
+    row(
+        "zdiff",
+        -3,
+        Handler::Read(|args, keys, reply| read(args, keys, reply, Operation::Difference)),
+        READ,
+    )
+    .summary("Returns the members of the first sorted set that are in none of the others.")
+    .arguments(&[NUMKEYS, many(KEY), WITHSCORES]),
+    row("zintercard", -3, Handler::Read(zintercard), READ)
+        .summary("Counts the members of the intersection of sorted sets.")
+        .since("7.0.0")
+        .arguments(&[NUMKEYS, many(KEY), optional(token("LIMIT", "limit", Kind::Integer))]),
+    row(
+        "zunionstore",
+        -4,
+        Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Union)),
+        STORE,
+    )
+    .summary("Stores the union of sorted sets."),
+    row(
+        "zinterstore",
+        -4,
+        Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Intersection)),
+        STORE,
+    )
+    .summary("Stores the intersection of sorted sets."),
+    row(
+        "zdiffstore",
+        -4,
+        Handler::Write(|args, keys, reply| store(args, keys, reply, Operation::Difference)),
+        STORE,
+    )
+    .summary("Stores the members of the first sorted set that are in none of the others.")
+    .since("6.2.0")
+    .arguments(&[DESTINATION, NUMKEYS, many(KEY)]),
 ];
 
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -18,6 +18,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     self, ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional,
+    row,
 };
 use crate::words::is;
 
@@ -58,104 +59,47 @@ const POP: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "zadd",
-        arity: -4,
-        run: Handler::Write(|args, keys, reply| add(args, keys, reply, false)),
-        summary: "Adds members to a sorted set, or changes their scores.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Update)],
-            arguments: &[
-                KEY,
-                NX_OR_XX,
-                optional(argument(
-                    "comparison",
-                    spec::Kind::OneOf(&[word("gt", "GT"), word("lt", "LT")]),
-                )),
-                optional(word("change", "CH")),
-                optional(word("increment", "INCR")),
-                many(argument("data", spec::Kind::Block(&[SCORE, MEMBER]))),
-            ],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "zincrby",
-        arity: 4,
-        run: Handler::Write(|args, keys, reply| add(args, keys, reply, true)),
-        summary: "Adds to the score of a member; an absent member counts as 0.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
-            arguments: &[KEY, argument("increment", spec::Kind::Double), MEMBER],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "zrem",
-        arity: -3,
-        run: Handler::Write(zrem),
-        summary: "Removes members from a sorted set.",
-        about: About {
-            flags: POP.flags,
-            keys: &[KeySpec::one(1, KeyUse::Delete)],
-            arguments: &[KEY, many(MEMBER)],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "zscore",
-        arity: 3,
-        run: Handler::Read(put_scores),
-        summary: "Returns the score of a member.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "zmscore",
-        arity: -3,
-        run: Handler::Read(zmscore),
-        summary: "Returns the scores of several members.",
-        about: About { since: "6.2.0", arguments: &[KEY, many(MEMBER)], ..READ },
-    },
-    CommandSpec {
-        name: "zcard",
-        arity: 2,
-        run: Handler::Read(zcard),
-        summary: "Returns the number of members of a sorted set.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Inspect)],
-            complexity: "O(1)",
-            arguments: &[KEY],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "zrank",
-        arity: -3,
-        run: Handler::Read(|args, keys, reply| rank(args, keys, reply, Front)),
-        summary: "Returns the rank of a member, counted from the lowest score.",
-        about: RANK,
-    },
-    CommandSpec {
-        name: "zrevrank",
-        arity: -3,
-        run: Handler::Read(|args, keys, reply| rank(args, keys, reply, Back)),
-        summary: "Returns the rank of a member, counted from the highest score.",
-        about: RANK,
-    },
-    CommandSpec {
-        name: "zpopmin",
-        arity: -2,
-        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)),
-        summary: "Removes and returns the members with the lowest scores.",
-        about: POP,
-    },
-    CommandSpec {
-        name: "zpopmax",
-        arity: -2,
-        run: Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)),
-        summary: "Removes and returns the members with the highest scores.",
-        about: POP,
-    },
+    row("zadd", -4, Handler::Write(|args, keys, reply| add(args, keys, reply, false)), WRITE)
+        .summary("Adds members to a sorted set, or changes their scores.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+        .arguments(&[
+            KEY,
+            NX_OR_XX,
+            optional(argument(
+                "comparison",
+                spec::Kind::OneOf(&[word("gt", "GT"), word("lt", "LT")]),
+            )),
+            optional(word("change", "CH")),
+            optional(word("increment", "INCR")),
+            many(argument("data", spec::Kind::Block(&[SCORE, MEMBER]))),
+        ]),
+    row("zincrby", 4, Handler::Write(|args, keys, reply| add(args, keys, reply, true)), WRITE)
+        .summary("Adds to the score of a member; an absent member counts as 0.")
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate)])
+        .arguments(&[KEY, argument("increment", spec::Kind::Double), MEMBER]),
+    row("zrem", -3, Handler::Write(zrem), WRITE)
+        .summary("Removes members from a sorted set.")
+        .flags(POP.flags)
+        .key_specs(&[KeySpec::one(1, KeyUse::Delete)])
+        .arguments(&[KEY, many(MEMBER)]),
+    row("zscore", 3, Handler::Read(put_scores), READ).summary("Returns the score of a member."),
+    row("zmscore", -3, Handler::Read(zmscore), READ)
+        .summary("Returns the scores of several members.")
+        .since("6.2.0")
+        .arguments(&[KEY, many(MEMBER)]),
+    row("zcard", 2, Handler::Read(zcard), READ)
+        .summary("Returns the number of members of a sorted set.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+        .complexity("O(1)")
+        .arguments(&[KEY]),
+    row("zrank", -3, Handler::Read(|args, keys, reply| rank(args, keys, reply, Front)), RANK)
+        .summary("Returns the rank of a member, counted from the lowest score."),
+    row("zrevrank", -3, Handler::Read(|args, keys, reply| rank(args, keys, reply, Back)), RANK)
+        .summary("Returns the rank of a member, counted from the highest score."),
+    row("zpopmin", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Front)), POP)
+        .summary("Removes and returns the members with the lowest scores."),
+    row("zpopmax", -2, Handler::Write(|args, keys, reply| pop(args, keys, reply, Back)), POP)
+        .summary("Removes and returns the members with the highest scores."),
 ];
 
 /// The form of a reply with members.

@@ -17,7 +17,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
 use crate::words::{integer, is};
 
@@ -57,116 +57,115 @@ const REMOVE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "zrange",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, None)),
-        summary: "Returns the members in a range of ranks, scores or names.",
-        about: About {
-            arguments: &[
-                KEY,
-                argument("start", Kind::String),
-                argument("stop", Kind::String),
-                BY,
-                REV,
-                LIMIT,
-                WITHSCORES,
-            ],
-            ..RANGE
-        },
-    },
-    CommandSpec {
-        name: "zrangestore",
-        arity: -5,
-        run: Handler::Write(zrangestore),
-        summary: "Stores a range of a sorted set under another key.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom],
-            keys: &[KeySpec::one(1, KeyUse::Overwrite), KeySpec::one(2, KeyUse::Read)],
-            since: "6.2.0",
-            complexity: "O(M log N) where M of N members are stored",
-            arguments: &[
-                argument("dst", Kind::Key),
-                argument("src", Kind::Key),
-                LEX_MIN,
-                LEX_MAX,
-                BY,
-                REV,
-                LIMIT,
-            ],
-            ..REMOVE
-        },
-    },
-    CommandSpec {
-        name: "zrevrange",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Rank, Back)))),
-        summary: "Returns the members in a range of ranks, from the highest score down.",
-        about: About { arguments: &[KEY, START, STOP, WITHSCORES], ..RANGE },
-    },
-    CommandSpec {
-        name: "zrangebyscore",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Score, Front)))),
-        summary: "Returns the members in a range of scores.",
-        about: About { since: "1.0.5", arguments: &[KEY, MIN, MAX, WITHSCORES, LIMIT], ..RANGE },
-    },
-    CommandSpec {
-        name: "zrevrangebyscore",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Score, Back)))),
-        summary: "Returns the members in a range of scores, in descending order.",
-        about: About { since: "2.2.0", arguments: &[KEY, MAX, MIN, WITHSCORES, LIMIT], ..RANGE },
-    },
-    CommandSpec {
-        name: "zrangebylex",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Lex, Front)))),
-        summary: "Returns the members in a lexicographical range.",
-        about: About { since: "2.8.9", arguments: &[KEY, LEX_MIN, LEX_MAX, LIMIT], ..RANGE },
-    },
-    CommandSpec {
-        name: "zrevrangebylex",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Lex, Back)))),
-        summary: "Returns the members in a lexicographical range, in descending order.",
-        about: About { since: "2.8.9", arguments: &[KEY, LEX_MAX, LEX_MIN, LIMIT], ..RANGE },
-    },
-    CommandSpec {
-        name: "zcount",
-        arity: 4,
-        run: Handler::Read(|args, keys, reply| count(args, keys, reply, By::Score)),
-        summary: "Counts the members in a range of scores.",
-        about: About { since: "2.0.0", arguments: &[KEY, MIN, MAX], ..COUNT },
-    },
-    CommandSpec {
-        name: "zlexcount",
-        arity: 4,
-        run: Handler::Read(|args, keys, reply| count(args, keys, reply, By::Lex)),
-        summary: "Counts the members in a lexicographical range.",
-        about: About { since: "2.8.9", arguments: &[KEY, LEX_MIN, LEX_MAX], ..COUNT },
-    },
-    CommandSpec {
-        name: "zremrangebyrank",
-        arity: 4,
-        run: Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Rank)),
-        summary: "Removes the members in a range of ranks.",
-        about: About { since: "2.0.0", arguments: &[KEY, START, STOP], ..REMOVE },
-    },
-    CommandSpec {
-        name: "zremrangebyscore",
-        arity: 4,
-        run: Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Score)),
-        summary: "Removes the members in a range of scores.",
-        about: About { arguments: &[KEY, MIN, MAX], ..REMOVE },
-    },
-    CommandSpec {
-        name: "zremrangebylex",
-        arity: 4,
-        run: Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Lex)),
-        summary: "Removes the members in a lexicographical range.",
-        about: About { since: "2.8.9", arguments: &[KEY, LEX_MIN, LEX_MAX], ..REMOVE },
-    },
+    row("zrange", -4, Handler::Read(|args, keys, reply| range(args, keys, reply, None)), RANGE)
+        .summary("Returns the members in a range of ranks, scores or names.")
+        .arguments(&[
+            KEY,
+            argument("start", Kind::String),
+            argument("stop", Kind::String),
+            BY,
+            REV,
+            LIMIT,
+            WITHSCORES,
+        ]),
+    row("zrangestore", -5, Handler::Write(zrangestore), REMOVE)
+        .summary("Stores a range of a sorted set under another key.")
+        .flags(&[Flag::Write, Flag::DenyOom])
+        .key_specs(&[KeySpec::one(1, KeyUse::Overwrite), KeySpec::one(2, KeyUse::Read)])
+        .since("6.2.0")
+        .complexity("O(M log N) where M of N members are stored")
+        .arguments(&[
+            argument("dst", Kind::Key),
+            argument("src", Kind::Key),
+            LEX_MIN,
+            LEX_MAX,
+            BY,
+            REV,
+            LIMIT,
+        ]),
+    row(
+        "zrevrange",
+        -4,
+        Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Rank, Back)))),
+        RANGE,
+    )
+    .summary("Returns the members in a range of ranks, from the highest score down.")
+    .arguments(&[KEY, START, STOP, WITHSCORES]),
+    row(
+        "zrangebyscore",
+        -4,
+        Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Score, Front)))),
+        RANGE,
+    )
+    .summary("Returns the members in a range of scores.")
+    .since("1.0.5")
+    .arguments(&[KEY, MIN, MAX, WITHSCORES, LIMIT]),
+    row(
+        "zrevrangebyscore",
+        -4,
+        Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Score, Back)))),
+        RANGE,
+    )
+    .summary("Returns the members in a range of scores, in descending order.")
+    .since("2.2.0")
+    .arguments(&[KEY, MAX, MIN, WITHSCORES, LIMIT]),
+    row(
+        "zrangebylex",
+        -4,
+        Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Lex, Front)))),
+        RANGE,
+    )
+    .summary("Returns the members in a lexicographical range.")
+    .since("2.8.9")
+    .arguments(&[KEY, LEX_MIN, LEX_MAX, LIMIT]),
+    row(
+        "zrevrangebylex",
+        -4,
+        Handler::Read(|args, keys, reply| range(args, keys, reply, Some((By::Lex, Back)))),
+        RANGE,
+    )
+    .summary("Returns the members in a lexicographical range, in descending order.")
+    .since("2.8.9")
+    .arguments(&[KEY, LEX_MAX, LEX_MIN, LIMIT]),
+    row("zcount", 4, Handler::Read(|args, keys, reply| count(args, keys, reply, By::Score)), COUNT)
+        .summary("Counts the members in a range of scores.")
+        .since("2.0.0")
+        .arguments(&[KEY, MIN, MAX]),
+    row(
+        "zlexcount",
+        4,
+        Handler::Read(|args, keys, reply| count(args, keys, reply, By::Lex)),
+        COUNT,
+    )
+    .summary("Counts the members in a lexicographical range.")
+    .since("2.8.9")
+    .arguments(&[KEY, LEX_MIN, LEX_MAX]),
+    row(
+        "zremrangebyrank",
+        4,
+        Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Rank)),
+        REMOVE,
+    )
+    .summary("Removes the members in a range of ranks.")
+    .since("2.0.0")
+    .arguments(&[KEY, START, STOP]),
+    row(
+        "zremrangebyscore",
+        4,
+        Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Score)),
+        REMOVE,
+    )
+    .summary("Removes the members in a range of scores.")
+    .arguments(&[KEY, MIN, MAX]),
+    row(
+        "zremrangebylex",
+        4,
+        Handler::Write(|args, keys, reply| remove(args, keys, reply, By::Lex)),
+        REMOVE,
+    )
+    .summary("Removes the members in a lexicographical range.")
+    .since("2.8.9")
+    .arguments(&[KEY, LEX_MIN, LEX_MAX]),
 ];
 
 /// What the bounds of a range refer to.

@@ -8,7 +8,7 @@ use crate::data::string::options::word;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, token,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
 };
 
 const READ: About = About {
@@ -125,318 +125,187 @@ const PENDING_FILTERS: Argument = argument(
 );
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "xadd",
-        arity: -5,
-        run: Handler::Write(entries::xadd),
-        summary: "Appends an entry to a stream, and optionally trims the stream.",
-        about: About {
-            complexity: "O(log N + M) where M of N entries are trimmed",
-            arguments: &[
-                KEY,
-                optional(word("nomkstream", "NOMKSTREAM")),
-                REFERENCES,
-                optional(TRIM),
-                argument("id-selector", Kind::OneOf(&[word("auto-id", "*"), ID])),
-                many(FIELD),
-            ],
-            ..ADD
-        },
-    },
-    CommandSpec {
-        name: "xrange",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| entries::range(args, keys, reply, false)),
-        summary: "Returns the entries of a stream between two ids.",
-        about: About { arguments: &[KEY, START, END, COUNT], ..RANGE },
-    },
-    CommandSpec {
-        name: "xrevrange",
-        arity: -4,
-        run: Handler::Read(|args, keys, reply| entries::range(args, keys, reply, true)),
-        summary: "Returns the entries of a stream between two ids, newest first.",
-        about: About { arguments: &[KEY, END, START, COUNT], ..RANGE },
-    },
-    CommandSpec {
-        name: "xlen",
-        arity: 2,
-        run: Handler::Read(entries::xlen),
-        summary: "Returns the number of entries in a stream.",
-        about: About {
-            flags: &[Flag::ReadOnly, Flag::Fast],
-            categories: &["@read", "@stream", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::Inspect)],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "xdel",
-        arity: -3,
-        run: Handler::Write(delete::xdel),
-        summary: "Deletes entries from a stream.",
-        about: About { arguments: &[KEY, many(ID)], ..FAST_WRITE },
-    },
-    CommandSpec {
-        name: "xdelex",
-        arity: -5,
-        run: Handler::Write(|args, keys, reply| delete::delete(args, keys, reply, None)),
-        summary: "Deletes entries from a stream, with regard to its consumer groups.",
-        about: About { since: "8.2.0", arguments: &[KEY, REFERENCES, IDS], ..FAST_WRITE },
-    },
-    CommandSpec {
-        name: "xackdel",
-        arity: -6,
-        run: Handler::Write(|args, keys, reply| {
-            delete::delete(args, keys, reply, Some(args.get(2)))
-        }),
-        summary: "Acknowledges pending entries, and deletes them from the stream.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Update)],
-            since: "8.2.0",
-            arguments: &[KEY, GROUP, REFERENCES, IDS],
-            ..FAST_WRITE
-        },
-    },
-    CommandSpec {
-        name: "xtrim",
-        arity: -4,
-        run: Handler::Write(trim::xtrim),
-        summary: "Removes the oldest entries of a stream.",
-        about: About { complexity: RANGE.complexity, arguments: &[KEY, TRIM, REFERENCES], ..WRITE },
-    },
-    CommandSpec {
-        name: "xsetid",
-        arity: -3,
-        run: Handler::Write(entries::xsetid),
-        summary: "Sets the last id and the counters of a stream.",
-        about: About {
-            complexity: "O(1)",
-            arguments: &[
-                KEY,
-                argument("last-id", Kind::String),
-                optional(token("ENTRIESADDED", "entries-added", Kind::Integer)),
-                optional(token("MAXDELETEDID", "max-deleted-id", Kind::String)),
-            ],
-            ..ADD
-        },
-    },
-    CommandSpec {
-        name: "xread",
-        arity: -4,
-        run: Handler::Read(read::xread),
-        summary: "Returns the entries after given ids from several streams, or waits for some.",
-        about: About {
-            flags: &[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys],
-            categories: &["@read", "@stream", "@slow", "@blocking"],
-            blocking: Some(super::blocking::wait_for_entries),
-            keys: &[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)],
-            arguments: &[COUNT, BLOCK, SOURCES],
-            ..RANGE
-        },
-    },
-    CommandSpec {
-        name: "xreadgroup",
-        arity: -7,
-        run: Handler::Write(read::xreadgroup),
-        summary: "Delivers new or pending entries to a consumer of a group, or waits for some.",
-        about: About {
-            flags: &[Flag::Write, Flag::Blocking, Flag::MovableKeys],
-            categories: &["@write", "@stream", "@slow", "@blocking"],
-            blocking: Some(super::blocking::wait_for_entries),
-            keys: &[KeySpec::after("STREAMS", 4, read::first_key, KeyUse::Read).rest(2)],
-            arguments: &[
-                token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER])),
-                COUNT,
-                BLOCK,
-                optional(word("noack", "NOACK")),
-                SOURCES,
-            ],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "xack",
-        arity: -4,
-        run: Handler::Write(pending::xack),
-        summary: "Acknowledges pending entries of a consumer group.",
-        about: About { keys: ADD.keys, arguments: &[KEY, GROUP, many(ID)], ..FAST_WRITE },
-    },
-    CommandSpec {
-        name: "xnack",
-        arity: -7,
-        run: Handler::Write(release::xnack),
-        summary: "Releases pending entries, so that any consumer can claim them at once.",
-        about: About {
-            keys: ADD.keys,
-            since: "8.8.0",
-            arguments: &[
-                KEY,
-                GROUP,
-                argument(
-                    "mode",
-                    Kind::OneOf(&[
-                        word("silent", "SILENT"),
-                        word("fail", "FAIL"),
-                        word("fatal", "FATAL"),
-                    ]),
-                ),
-                IDS,
-                optional(token("RETRYCOUNT", "count", Kind::Integer)),
-                optional(word("force", "FORCE")),
-            ],
-            cluster_version: RELEASE_0_1_3,
-            ..FAST_WRITE
-        },
-    },
-    CommandSpec {
-        name: "xpending",
-        arity: -3,
-        run: Handler::Read(pending::xpending),
-        summary: "Counts or lists the pending entries of a consumer group.",
-        about: About { arguments: &[KEY, GROUP, optional(PENDING_FILTERS)], ..RANGE },
-    },
-    CommandSpec {
-        name: "xclaim",
-        arity: -6,
-        run: Handler::Write(claim::xclaim),
-        summary: "Transfers pending entries to a consumer, by their ids.",
-        about: About {
-            keys: ADD.keys,
-            arguments: &[
-                KEY,
-                GROUP,
-                CONSUMER,
-                MIN_IDLE,
-                many(ID),
-                optional(token("IDLE", "ms", Kind::Integer)),
-                optional(token("TIME", "unix-time-milliseconds", Kind::Integer)),
-                optional(token("RETRYCOUNT", "count", Kind::Integer)),
-                optional(word("force", "FORCE")),
-                JUSTID,
-                optional(token("LASTID", "lastid", Kind::String)),
-            ],
-            ..FAST_WRITE
-        },
-    },
-    CommandSpec {
-        name: "xautoclaim",
-        arity: -6,
-        run: Handler::Write(claim::xautoclaim),
-        summary: "Transfers the next idle pending entries to a consumer.",
-        about: About {
-            since: "6.2.0",
-            arguments: &[KEY, GROUP, CONSUMER, MIN_IDLE, START, COUNT, JUSTID],
-            ..FAST_WRITE
-        },
-    },
-    CommandSpec {
-        name: "xgroup",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands that manage consumer groups.",
-        about: About { subcommands: XGROUP, ..CONTAINER },
-    },
-    CommandSpec {
-        name: "xinfo",
-        arity: -2,
-        run: Handler::Subcommand,
-        summary: "Commands that describe streams.",
-        about: About { subcommands: XINFO, ..CONTAINER },
-    },
+    row("xadd", -5, Handler::Write(entries::xadd), ADD)
+        .summary("Appends an entry to a stream, and optionally trims the stream.")
+        .complexity("O(log N + M) where M of N entries are trimmed")
+        .arguments(&[
+            KEY,
+            optional(word("nomkstream", "NOMKSTREAM")),
+            REFERENCES,
+            optional(TRIM),
+            argument("id-selector", Kind::OneOf(&[word("auto-id", "*"), ID])),
+            many(FIELD),
+        ]),
+    row(
+        "xrange",
+        -4,
+        Handler::Read(|args, keys, reply| entries::range(args, keys, reply, false)),
+        RANGE,
+    )
+    .summary("Returns the entries of a stream between two ids.")
+    .arguments(&[KEY, START, END, COUNT]),
+    row(
+        "xrevrange",
+        -4,
+        Handler::Read(|args, keys, reply| entries::range(args, keys, reply, true)),
+        RANGE,
+    )
+    .summary("Returns the entries of a stream between two ids, newest first.")
+    .arguments(&[KEY, END, START, COUNT]),
+    row("xlen", 2, Handler::Read(entries::xlen), READ)
+        .summary("Returns the number of entries in a stream.")
+        .flags(&[Flag::ReadOnly, Flag::Fast])
+        .categories(&["@read", "@stream", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Inspect)]),
+    row("xdel", -3, Handler::Write(delete::xdel), FAST_WRITE)
+        .summary("Deletes entries from a stream.")
+        .arguments(&[KEY, many(ID)]),
+    row(
+        "xdelex",
+        -5,
+        Handler::Write(|args, keys, reply| delete::delete(args, keys, reply, None)),
+        FAST_WRITE,
+    )
+    .summary("Deletes entries from a stream, with regard to its consumer groups.")
+    .since("8.2.0")
+    .arguments(&[KEY, REFERENCES, IDS]),
+    row(
+        "xackdel",
+        -6,
+        Handler::Write(|args, keys, reply| delete::delete(args, keys, reply, Some(args.get(2)))),
+        FAST_WRITE,
+    )
+    .summary("Acknowledges pending entries, and deletes them from the stream.")
+    .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+    .since("8.2.0")
+    .arguments(&[KEY, GROUP, REFERENCES, IDS]),
+    row("xtrim", -4, Handler::Write(trim::xtrim), WRITE)
+        .summary("Removes the oldest entries of a stream.")
+        .complexity(RANGE.complexity)
+        .arguments(&[KEY, TRIM, REFERENCES]),
+    row("xsetid", -3, Handler::Write(entries::xsetid), ADD)
+        .summary("Sets the last id and the counters of a stream.")
+        .complexity("O(1)")
+        .arguments(&[
+            KEY,
+            argument("last-id", Kind::String),
+            optional(token("ENTRIESADDED", "entries-added", Kind::Integer)),
+            optional(token("MAXDELETEDID", "max-deleted-id", Kind::String)),
+        ]),
+    row("xread", -4, Handler::Read(read::xread), RANGE)
+        .summary("Returns the entries after given ids from several streams, or waits for some.")
+        .flags(&[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys])
+        .categories(&["@read", "@stream", "@slow", "@blocking"])
+        .blocking(super::blocking::wait_for_entries)
+        .key_specs(&[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)])
+        .arguments(&[COUNT, BLOCK, SOURCES]),
+    row("xreadgroup", -7, Handler::Write(read::xreadgroup), WRITE)
+        .summary("Delivers new or pending entries to a consumer of a group, or waits for some.")
+        .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
+        .categories(&["@write", "@stream", "@slow", "@blocking"])
+        .blocking(super::blocking::wait_for_entries)
+        .key_specs(&[KeySpec::after("STREAMS", 4, read::first_key, KeyUse::Read).rest(2)])
+        .arguments(&[
+            token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER])),
+            COUNT,
+            BLOCK,
+            optional(word("noack", "NOACK")),
+            SOURCES,
+        ]),
+    row("xack", -4, Handler::Write(pending::xack), FAST_WRITE)
+        .summary("Acknowledges pending entries of a consumer group.")
+        .key_specs(ADD.keys)
+        .arguments(&[KEY, GROUP, many(ID)]),
+    row("xnack", -7, Handler::Write(release::xnack), FAST_WRITE)
+        .summary("Releases pending entries, so that any consumer can claim them at once.")
+        .key_specs(ADD.keys)
+        .since("8.8.0")
+        .arguments(&[
+            KEY,
+            GROUP,
+            argument(
+                "mode",
+                Kind::OneOf(&[
+                    word("silent", "SILENT"),
+                    word("fail", "FAIL"),
+                    word("fatal", "FATAL"),
+                ]),
+            ),
+            IDS,
+            optional(token("RETRYCOUNT", "count", Kind::Integer)),
+            optional(word("force", "FORCE")),
+        ])
+        .cluster_version(RELEASE_0_1_3),
+    row("xpending", -3, Handler::Read(pending::xpending), RANGE)
+        .summary("Counts or lists the pending entries of a consumer group.")
+        .arguments(&[KEY, GROUP, optional(PENDING_FILTERS)]),
+    row("xclaim", -6, Handler::Write(claim::xclaim), FAST_WRITE)
+        .summary("Transfers pending entries to a consumer, by their ids.")
+        .key_specs(ADD.keys)
+        .arguments(&[
+            KEY,
+            GROUP,
+            CONSUMER,
+            MIN_IDLE,
+            many(ID),
+            optional(token("IDLE", "ms", Kind::Integer)),
+            optional(token("TIME", "unix-time-milliseconds", Kind::Integer)),
+            optional(token("RETRYCOUNT", "count", Kind::Integer)),
+            optional(word("force", "FORCE")),
+            JUSTID,
+            optional(token("LASTID", "lastid", Kind::String)),
+        ]),
+    row("xautoclaim", -6, Handler::Write(claim::xautoclaim), FAST_WRITE)
+        .summary("Transfers the next idle pending entries to a consumer.")
+        .since("6.2.0")
+        .arguments(&[KEY, GROUP, CONSUMER, MIN_IDLE, START, COUNT, JUSTID]),
+    row("xgroup", -2, Handler::Subcommand, CONTAINER)
+        .summary("Commands that manage consumer groups.")
+        .parent_of(XGROUP),
+    row("xinfo", -2, Handler::Subcommand, CONTAINER)
+        .summary("Commands that describe streams.")
+        .parent_of(XINFO),
 ];
 
 const XGROUP: &[CommandSpec] = &[
-    CommandSpec {
-        name: "xgroup|create",
-        arity: -5,
-        run: Handler::Write(groups::create),
-        summary: "Creates a consumer group.",
-        about: About {
-            arguments: &[
-                KEY,
-                GROUP,
-                GROUP_START,
-                optional(word("mkstream", "MKSTREAM")),
-                ENTRIES_READ,
-            ],
-            ..CREATE
-        },
-    },
-    CommandSpec {
-        name: "xgroup|setid",
-        arity: -5,
-        run: Handler::Write(groups::set_id),
-        summary: "Sets the last delivered id of a consumer group.",
-        about: About {
-            flags: WRITE.flags,
-            keys: &[KeySpec::one(2, KeyUse::Update)],
-            arguments: &[KEY, GROUP, GROUP_START, ENTRIES_READ],
-            ..CREATE
-        },
-    },
-    CommandSpec {
-        name: "xgroup|destroy",
-        arity: 4,
-        run: Handler::Write(groups::destroy),
-        summary: "Removes a consumer group with its consumers and pending entries.",
-        about: About { arguments: &[KEY, GROUP], ..DESTROY },
-    },
-    CommandSpec {
-        name: "xgroup|createconsumer",
-        arity: 5,
-        run: Handler::Write(groups::create_consumer),
-        summary: "Creates a consumer in a group.",
-        about: About { since: "6.2.0", arguments: &[KEY, GROUP, CONSUMER], ..CREATE },
-    },
-    CommandSpec {
-        name: "xgroup|delconsumer",
-        arity: 5,
-        run: Handler::Write(groups::delete_consumer),
-        summary: "Removes a consumer with its pending entries.",
-        about: About { arguments: &[KEY, GROUP, CONSUMER], ..DESTROY },
-    },
-    CommandSpec {
-        name: "xgroup|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: HELP,
-    },
+    row("xgroup|create", -5, Handler::Write(groups::create), CREATE)
+        .summary("Creates a consumer group.")
+        .arguments(&[
+            KEY,
+            GROUP,
+            GROUP_START,
+            optional(word("mkstream", "MKSTREAM")),
+            ENTRIES_READ,
+        ]),
+    row("xgroup|setid", -5, Handler::Write(groups::set_id), CREATE)
+        .summary("Sets the last delivered id of a consumer group.")
+        .flags(WRITE.flags)
+        .key_specs(&[KeySpec::one(2, KeyUse::Update)])
+        .arguments(&[KEY, GROUP, GROUP_START, ENTRIES_READ]),
+    row("xgroup|destroy", 4, Handler::Write(groups::destroy), DESTROY)
+        .summary("Removes a consumer group with its consumers and pending entries.")
+        .arguments(&[KEY, GROUP]),
+    row("xgroup|createconsumer", 5, Handler::Write(groups::create_consumer), CREATE)
+        .summary("Creates a consumer in a group.")
+        .since("6.2.0")
+        .arguments(&[KEY, GROUP, CONSUMER]),
+    row("xgroup|delconsumer", 5, Handler::Write(groups::delete_consumer), DESTROY)
+        .summary("Removes a consumer with its pending entries.")
+        .arguments(&[KEY, GROUP, CONSUMER]),
+    row("xgroup|help", 2, Handler::Answer(help), HELP).summary("Lists the subcommands."),
 ];
 
 const XINFO: &[CommandSpec] = &[
-    CommandSpec {
-        name: "xinfo|stream",
-        arity: -3,
-        run: Handler::Read(info::stream),
-        summary: "Describes a stream.",
-        about: About {
-            arguments: &[
-                KEY,
-                optional(argument("full-block", Kind::Block(&[word("full", "FULL"), COUNT]))),
-            ],
-            ..INFO
-        },
-    },
-    CommandSpec {
-        name: "xinfo|groups",
-        arity: 3,
-        run: Handler::Read(info::groups),
-        summary: "Describes the consumer groups of a stream.",
-        about: INFO,
-    },
-    CommandSpec {
-        name: "xinfo|consumers",
-        arity: 4,
-        run: Handler::Read(info::consumers),
-        summary: "Describes the consumers of a group.",
-        about: About { arguments: &[KEY, GROUP], ..INFO },
-    },
-    CommandSpec {
-        name: "xinfo|help",
-        arity: 2,
-        run: Handler::Answer(help),
-        summary: "Lists the subcommands.",
-        about: HELP,
-    },
+    row("xinfo|stream", -3, Handler::Read(info::stream), INFO)
+        .summary("Describes a stream.")
+        .arguments(&[
+            KEY,
+            optional(argument("full-block", Kind::Block(&[word("full", "FULL"), COUNT]))),
+        ]),
+    row("xinfo|groups", 3, Handler::Read(info::groups), INFO)
+        .summary("Describes the consumer groups of a stream."),
+    row("xinfo|consumers", 4, Handler::Read(info::consumers), INFO)
+        .summary("Describes the consumers of a group.")
+        .arguments(&[KEY, GROUP]),
+    row("xinfo|help", 2, Handler::Answer(help), HELP).summary("Lists the subcommands."),
 ];

@@ -12,7 +12,7 @@ use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, token,
+    Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row, token,
 };
 use crate::words::{integer, is};
 
@@ -21,36 +21,22 @@ const OFFSET: Argument = argument("offset", Kind::Integer);
 const GET: Argument = token("GET", "get-block", Kind::Block(&[ENCODING, OFFSET]));
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "bitfield",
-        arity: -2,
-        run: Handler::Write(bitfield),
-        summary: "Reads, sets and increments integers of any width within a string.",
-        about: About {
-            categories: &["@write", "@bitmap", "@slow"],
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use)],
-            since: "3.2.0",
-            group: "bitmap",
-            complexity: "O(1) for each subcommand",
-            arguments: &[KEY, many(argument("operation", Kind::OneOf(&[GET, SET, ADD, OVERFLOW])))],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "bitfield_ro",
-        arity: -2,
-        run: Handler::Read(bitfield_ro),
-        summary: "Reads numbers of any width within a value.",
-        about: About {
-            categories: &["@read", "@bitmap", "@fast"],
-            keys: &[KeySpec::one(1, KeyUse::Read)],
-            since: "6.0.0",
-            group: "bitmap",
-            complexity: "O(1) for each subcommand",
-            arguments: &[KEY, many(GET)],
-            ..READ
-        },
-    },
+    row("bitfield", -2, Handler::Write(bitfield), WRITE)
+        .summary("Reads, sets and increments integers of any width within a string.")
+        .categories(&["@write", "@bitmap", "@slow"])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use)])
+        .since("3.2.0")
+        .group("bitmap")
+        .complexity("O(1) for each subcommand")
+        .arguments(&[KEY, many(argument("operation", Kind::OneOf(&[GET, SET, ADD, OVERFLOW])))]),
+    row("bitfield_ro", -2, Handler::Read(bitfield_ro), READ)
+        .summary("Reads numbers of any width within a value.")
+        .categories(&["@read", "@bitmap", "@fast"])
+        .key_specs(&[KeySpec::one(1, KeyUse::Read)])
+        .since("6.0.0")
+        .group("bitmap")
+        .complexity("O(1) for each subcommand")
+        .arguments(&[KEY, many(GET)]),
 ];
 
 /// `BITFIELD` writes its key only with `SET` or `INCRBY`.

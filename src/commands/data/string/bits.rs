@@ -12,7 +12,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
 };
 use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
@@ -56,70 +56,39 @@ const fn bitop_arguments(operations: &'static [Argument]) -> [Argument; 3] {
 }
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "setbit",
-        arity: 4,
-        run: Handler::Write(setbit),
-        summary: "Sets a bit of a string and returns its former value.",
-        about: About { arguments: &[KEY, OFFSET, argument("value", Kind::Integer)], ..WRITE_BITS },
-    },
-    CommandSpec {
-        name: "getbit",
-        arity: 3,
-        run: Handler::Read(getbit),
-        summary: "Returns a bit of a value.",
-        about: About { arguments: &[KEY, OFFSET], ..READ_BITS },
-    },
-    CommandSpec {
-        name: "bitcount",
-        arity: -2,
-        run: Handler::Read(bitcount),
-        summary: "Counts the bits that are set in a part of a value.",
-        about: About {
-            script_work: ScriptWork::Values,
-            arguments: &[KEY, optional(argument("range", Kind::Block(&[START, END, UNIT])))],
-            ..COUNT_BITS
-        },
-    },
-    CommandSpec {
-        name: "bitpos",
-        arity: -3,
-        run: Handler::Read(bitpos),
-        summary: "Finds the first bit that is set, or that is not.",
-        about: About {
-            script_work: ScriptWork::Values,
-            since: "2.8.7",
-            arguments: &[
-                KEY,
-                argument("bit", Kind::Integer),
-                optional(argument(
-                    "range",
-                    Kind::Block(&[
-                        START,
-                        optional(argument("end-unit-block", Kind::Block(&[END, UNIT]))),
-                    ]),
-                )),
-            ],
-            ..COUNT_BITS
-        },
-    },
-    CommandSpec {
-        name: "bitop",
-        arity: -4,
-        run: Handler::Write(bitop),
-        summary: "Combines strings bit by bit, and stores the result.",
-        about: About {
-            script_work: ScriptWork::Values,
-            keys: &[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)],
-            since: "2.6.0",
-            complexity: "O(N) where N is the length of the longest value",
-            arguments: &bitop_arguments(OPERATIONS),
-            options_version: Some(|args| {
-                Selection::named(args.get(1)).map_or(COMMANDS, |_| RELEASE_0_1_3)
-            }),
-            ..WRITE_BITS
-        },
-    },
+    row("setbit", 4, Handler::Write(setbit), WRITE_BITS)
+        .summary("Sets a bit of a string and returns its former value.")
+        .arguments(&[KEY, OFFSET, argument("value", Kind::Integer)]),
+    row("getbit", 3, Handler::Read(getbit), READ_BITS)
+        .summary("Returns a bit of a value.")
+        .arguments(&[KEY, OFFSET]),
+    row("bitcount", -2, Handler::Read(bitcount), COUNT_BITS)
+        .summary("Counts the bits that are set in a part of a value.")
+        .script_work(ScriptWork::Values)
+        .arguments(&[KEY, optional(argument("range", Kind::Block(&[START, END, UNIT])))]),
+    row("bitpos", -3, Handler::Read(bitpos), COUNT_BITS)
+        .summary("Finds the first bit that is set, or that is not.")
+        .script_work(ScriptWork::Values)
+        .since("2.8.7")
+        .arguments(&[
+            KEY,
+            argument("bit", Kind::Integer),
+            optional(argument(
+                "range",
+                Kind::Block(&[
+                    START,
+                    optional(argument("end-unit-block", Kind::Block(&[END, UNIT]))),
+                ]),
+            )),
+        ]),
+    row("bitop", -4, Handler::Write(bitop), WRITE_BITS)
+        .summary("Combines strings bit by bit, and stores the result.")
+        .script_work(ScriptWork::Values)
+        .key_specs(&[KeySpec::one(2, KeyUse::Overwrite), KeySpec::range(3, -1, 1, KeyUse::Read)])
+        .since("2.6.0")
+        .complexity("O(N) where N is the length of the longest value")
+        .arguments(&bitop_arguments(OPERATIONS))
+        .options_version(|args| Selection::named(args.get(1)).map_or(COMMANDS, |_| RELEASE_0_1_3)),
 ];
 
 const NO_OFFSET: CommandError<'static> =

@@ -14,7 +14,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional,
+    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row,
 };
 use crate::table::traits::ScriptWork;
 use crate::words::integer;
@@ -37,62 +37,32 @@ const DELETE: About = About {
 };
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "digest",
-        arity: 2,
-        run: Handler::Read(digest_command),
-        summary: "Returns 64 bits of XXH3 of a value, in hexadecimal.",
-        about: About {
-            script_work: ScriptWork::Values,
-            complexity: "O(N) where N is the length of the value",
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "delex",
-        arity: -2,
-        run: Handler::Write(delex),
-        summary: "Removes a key if its value is as expected.",
-        about: About {
-            script_work: ScriptWork::Values,
-            arguments: &[
-                KEY,
-                optional(argument("condition", Kind::OneOf(&[IFEQ, IFNE, IFDEQ, IFDNE]))),
-            ],
-            ..DELETE
-        },
-    },
-    CommandSpec {
-        name: "delifeq",
-        arity: 3,
-        run: Handler::Write(delifeq),
-        summary: "Removes a key if it has this value.",
-        about: About { arguments: &[KEY, argument("value", Kind::String)], ..DELETE },
-    },
-    CommandSpec {
-        name: "version",
-        arity: 2,
-        run: Handler::Read(version),
-        summary: "Returns the log index that last changed a key, 0 for an absent one.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "cas",
-        arity: -4,
-        run: Handler::Write(cas),
-        summary: "Stores a value if the key has this version, or returns the one it has.",
-        about: About {
-            flags: &[Flag::Write, Flag::DenyOom, Flag::Fast],
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate)],
-            arguments: &[
-                KEY,
-                argument("version", Kind::Integer),
-                argument("value", Kind::String),
-                lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
-            ],
-            ..DELETE
-        },
-    },
+    row("digest", 2, Handler::Read(digest_command), READ)
+        .summary("Returns 64 bits of XXH3 of a value, in hexadecimal.")
+        .script_work(ScriptWork::Values)
+        .complexity("O(N) where N is the length of the value"),
+    row("delex", -2, Handler::Write(delex), DELETE)
+        .summary("Removes a key if its value is as expected.")
+        .script_work(ScriptWork::Values)
+        .arguments(&[
+            KEY,
+            optional(argument("condition", Kind::OneOf(&[IFEQ, IFNE, IFDEQ, IFDNE]))),
+        ]),
+    row("delifeq", 3, Handler::Write(delifeq), DELETE)
+        .summary("Removes a key if it has this value.")
+        .arguments(&[KEY, argument("value", Kind::String)]),
+    row("version", 2, Handler::Read(version), READ)
+        .summary("Returns the log index that last changed a key, 0 for an absent one."),
+    row("cas", -4, Handler::Write(cas), DELETE)
+        .summary("Stores a value if the key has this version, or returns the one it has.")
+        .flags(&[Flag::Write, Flag::DenyOom, Flag::Fast])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate)])
+        .arguments(&[
+            KEY,
+            argument("version", Kind::Integer),
+            argument("value", Kind::String),
+            lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
+        ]),
 ];
 
 fn digest_command<'a>(

@@ -10,34 +10,27 @@ use crate::keyspace::{Keyspace, find_string};
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, token,
+    Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
 use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "lcs",
-    arity: -3,
-    run: Handler::Read(lcs),
-    summary: "Finds the longest common subsequence of two values.",
-    about: About {
-        script_work: ScriptWork::Quadratic,
-        flags: &[Flag::ReadOnly],
-        categories: &["@read", "@string", "@slow"],
-        keys: &[KeySpec::range(1, 2, 1, KeyUse::Read)],
-        since: "7.0.0",
-        complexity: "O(N*M) where N and M are the lengths of the values",
-        arguments: &[
-            argument("key1", KEY.kind),
-            argument("key2", KEY.kind),
-            optional(word("len", "LEN")),
-            optional(word("idx", "IDX")),
-            optional(token("MINMATCHLEN", "min-match-len", Kind::Integer)),
-            optional(word("withmatchlen", "WITHMATCHLEN")),
-        ],
-        ..READ
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("lcs", -3, Handler::Read(lcs), READ)
+    .summary("Finds the longest common subsequence of two values.")
+    .script_work(ScriptWork::Quadratic)
+    .flags(&[Flag::ReadOnly])
+    .categories(&["@read", "@string", "@slow"])
+    .key_specs(&[KeySpec::range(1, 2, 1, KeyUse::Read)])
+    .since("7.0.0")
+    .complexity("O(N*M) where N and M are the lengths of the values")
+    .arguments(&[
+        argument("key1", KEY.kind),
+        argument("key2", KEY.kind),
+        optional(word("len", "LEN")),
+        optional(word("idx", "IDX")),
+        optional(token("MINMATCHLEN", "min-match-len", Kind::Integer)),
+        optional(word("withmatchlen", "WITHMATCHLEN")),
+    ])];
 
 /// The options of `LCS`.
 #[derive(Clone, Copy, Debug, Default)]

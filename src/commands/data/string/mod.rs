@@ -28,7 +28,7 @@ use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
 use crate::table::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler,
-    argument, many, optional,
+    argument, many, optional, row,
 };
 use crate::table::traits::ScriptWork;
 use crate::words::{Unit, deadline, integer, is};
@@ -60,186 +60,117 @@ pub(crate) const COUNTER: About = About {
 pub(crate) const VALUE: Argument = argument("value", Kind::String);
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "get",
-        arity: 2,
-        run: Handler::FastPath(
+    row(
+        "get",
+        2,
+        Handler::FastPath(
             FastPath { fits: |_| true, request: get_request },
             StateHandler::Read(get),
         ),
-        summary: "Returns the value of a key.",
-        about: READ,
-    },
-    CommandSpec {
-        name: "set",
-        arity: -3,
-        run: Handler::FastPath(
+        READ,
+    )
+    .summary("Returns the value of a key."),
+    row(
+        "set",
+        -3,
+        Handler::FastPath(
             FastPath { fits: |count| count == 3, request: set_request },
             StateHandler::Write(set),
         ),
-        summary: "Stores a value under a key.",
-        about: About {
-            script_work: ScriptWork::DigestCondition,
-            keys: &[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)],
-            arguments: &[
-                KEY,
-                VALUE,
-                optional(argument(
-                    "condition",
-                    Kind::OneOf(&[word("nx", "NX"), word("xx", "XX"), IFEQ, IFNE, IFDEQ, IFDNE]),
-                )),
-                optional(word("get", "GET")),
-                lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
-            ],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "setnx",
-        arity: 3,
-        run: Handler::Write(setnx),
-        summary: "Stores a value if the key is absent.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Create)],
-            arguments: &[KEY, VALUE],
-            ..COUNTER
-        },
-    },
-    CommandSpec {
-        name: "setex",
-        arity: 4,
-        run: Handler::Write(setex),
-        summary: "Stores a value with a TTL in seconds.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
-            since: "2.0.0",
-            arguments: &[KEY, argument("seconds", Kind::Integer), VALUE],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "psetex",
-        arity: 4,
-        run: Handler::Write(psetex),
-        summary: "Stores a value with a TTL in milliseconds.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Overwrite)],
-            since: "2.6.0",
-            arguments: &[KEY, argument("milliseconds", Kind::Integer), VALUE],
-            ..WRITE
-        },
-    },
-    CommandSpec {
-        name: "getset",
-        arity: 3,
-        run: Handler::Write(getset),
-        summary: "Stores a value and returns the former one.",
-        about: About { arguments: &[KEY, VALUE], ..COUNTER },
-    },
-    CommandSpec {
-        name: "getdel",
-        arity: 2,
-        run: Handler::Write(getdel),
-        summary: "Removes a key and returns its value.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            keys: &[KeySpec::one(1, KeyUse::ReadDelete)],
-            since: "6.2.0",
-            ..COUNTER
-        },
-    },
-    CommandSpec {
-        name: "getex",
-        arity: -2,
-        run: Handler::Write(getex),
-        summary: "Returns a value and changes its key's TTL.",
-        about: About {
-            flags: &[Flag::Write, Flag::Fast],
-            since: "6.2.0",
-            arguments: &[KEY, lifetime(&[EX, PX, EXAT, PXAT, word("persist", "PERSIST")])],
-            ..COUNTER
-        },
-    },
-    CommandSpec {
-        name: "mget",
-        arity: -2,
-        run: Handler::FastPath(
+        WRITE,
+    )
+    .summary("Stores a value under a key.")
+    .script_work(ScriptWork::DigestCondition)
+    .key_specs(&[KeySpec::one(1, KeyUse::ReadUpdate).variable(key_use_of_set)])
+    .arguments(&[
+        KEY,
+        VALUE,
+        optional(argument(
+            "condition",
+            Kind::OneOf(&[word("nx", "NX"), word("xx", "XX"), IFEQ, IFNE, IFDEQ, IFDNE]),
+        )),
+        optional(word("get", "GET")),
+        lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
+    ]),
+    row("setnx", 3, Handler::Write(setnx), COUNTER)
+        .summary("Stores a value if the key is absent.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Create)])
+        .arguments(&[KEY, VALUE]),
+    row("setex", 4, Handler::Write(setex), WRITE)
+        .summary("Stores a value with a TTL in seconds.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Overwrite)])
+        .since("2.0.0")
+        .arguments(&[KEY, argument("seconds", Kind::Integer), VALUE]),
+    row("psetex", 4, Handler::Write(psetex), WRITE)
+        .summary("Stores a value with a TTL in milliseconds.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Overwrite)])
+        .since("2.6.0")
+        .arguments(&[KEY, argument("milliseconds", Kind::Integer), VALUE]),
+    row("getset", 3, Handler::Write(getset), COUNTER)
+        .summary("Stores a value and returns the former one.")
+        .arguments(&[KEY, VALUE]),
+    row("getdel", 2, Handler::Write(getdel), COUNTER)
+        .summary("Removes a key and returns its value.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .key_specs(&[KeySpec::one(1, KeyUse::ReadDelete)])
+        .since("6.2.0"),
+    row("getex", -2, Handler::Write(getex), COUNTER)
+        .summary("Returns a value and changes its key's TTL.")
+        .flags(&[Flag::Write, Flag::Fast])
+        .since("6.2.0")
+        .arguments(&[KEY, lifetime(&[EX, PX, EXAT, PXAT, word("persist", "PERSIST")])]),
+    row(
+        "mget",
+        -2,
+        Handler::FastPath(
             FastPath { fits: |count| count <= KEYS_PER_READ_MAX, request: mget_request },
             StateHandler::Read(mget),
         ),
-        summary: "Returns the values of several keys atomically.",
-        about: About {
-            keys: &[KeySpec::range(1, -1, 1, KeyUse::Read)],
-            complexity: "O(N) where N is the number of keys",
-            arguments: &[many(KEY)],
-            ..READ
-        },
-    },
-    CommandSpec {
-        name: "mset",
-        arity: -3,
-        run: Handler::FastPath(
+        READ,
+    )
+    .summary("Returns the values of several keys atomically.")
+    .key_specs(&[KeySpec::range(1, -1, 1, KeyUse::Read)])
+    .complexity("O(N) where N is the number of keys")
+    .arguments(&[many(KEY)]),
+    row(
+        "mset",
+        -3,
+        Handler::FastPath(
             FastPath { fits: |count| count <= 2 * KEYS_PER_REQUEST_MAX, request: mset_request },
             StateHandler::Write(mset),
         ),
-        summary: "Stores several values atomically.",
-        about: MSET,
-    },
-    CommandSpec {
-        name: "msetnx",
-        arity: -3,
-        run: Handler::Write(msetnx),
-        summary: "Stores several values if none of the keys exists.",
-        about: About { keys: &[KeySpec::range(1, -1, 2, KeyUse::Create)], ..MSET },
-    },
-    CommandSpec {
-        name: "strlen",
-        arity: 2,
-        run: Handler::FastPath(
+        MSET,
+    )
+    .summary("Stores several values atomically."),
+    row("msetnx", -3, Handler::Write(msetnx), MSET)
+        .summary("Stores several values if none of the keys exists.")
+        .key_specs(&[KeySpec::range(1, -1, 2, KeyUse::Create)]),
+    row(
+        "strlen",
+        2,
+        Handler::FastPath(
             FastPath { fits: |_| true, request: strlen_request },
             StateHandler::Read(strlen),
         ),
-        summary: "Returns the length of a value in bytes.",
-        about: About { keys: &[KeySpec::one(1, KeyUse::Inspect)], since: "2.2.0", ..READ },
-    },
-    CommandSpec {
-        name: "append",
-        arity: 3,
-        run: Handler::Write(append),
-        summary: "Appends to a string, and creates it if the key is absent.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Insert)],
-            since: "2.0.0",
-            arguments: &[KEY, VALUE],
-            ..COUNTER
-        },
-    },
-    CommandSpec {
-        name: "getrange",
-        arity: 4,
-        run: Handler::Read(getrange),
-        summary: "Returns a part of a value.",
-        about: PART,
-    },
-    CommandSpec {
-        name: "substr",
-        arity: 4,
-        run: Handler::Read(getrange),
-        summary: "Returns a part of a value, like GETRANGE.",
-        about: About { since: "1.0.0", ..PART },
-    },
-    CommandSpec {
-        name: "setrange",
-        arity: 4,
-        run: Handler::Write(setrange),
-        summary: "Overwrites a part of a string, and extends it if necessary.",
-        about: About {
-            keys: &[KeySpec::one(1, KeyUse::Update)],
-            since: "2.2.0",
-            arguments: &[KEY, argument("offset", Kind::Integer), VALUE],
-            ..WRITE
-        },
-    },
+        READ,
+    )
+    .summary("Returns the length of a value in bytes.")
+    .key_specs(&[KeySpec::one(1, KeyUse::Inspect)])
+    .since("2.2.0"),
+    row("append", 3, Handler::Write(append), COUNTER)
+        .summary("Appends to a string, and creates it if the key is absent.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Insert)])
+        .since("2.0.0")
+        .arguments(&[KEY, VALUE]),
+    row("getrange", 4, Handler::Read(getrange), PART).summary("Returns a part of a value."),
+    row("substr", 4, Handler::Read(getrange), PART)
+        .summary("Returns a part of a value, like GETRANGE.")
+        .since("1.0.0"),
+    row("setrange", 4, Handler::Write(setrange), WRITE)
+        .summary("Overwrites a part of a string, and extends it if necessary.")
+        .key_specs(&[KeySpec::one(1, KeyUse::Update)])
+        .since("2.2.0")
+        .arguments(&[KEY, argument("offset", Kind::Integer), VALUE]),
 ];
 
 /// `SET` reads its key only with the option `GET`.

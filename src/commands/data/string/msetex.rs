@@ -14,28 +14,21 @@ use crate::command_error::CommandError;
 use crate::keyspace::KeyspaceMut;
 use crate::table::flag::Flag;
 use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, Kind, argument};
+use crate::table::spec::{Answered, CommandSpec, Handler, Kind, argument, row};
 use crate::words::short_integer;
 
-pub(crate) const ROWS: &[CommandSpec] = &[CommandSpec {
-    name: "msetex",
-    arity: -4,
-    run: Handler::Write(msetex),
-    summary: "Stores several values with one TTL, optionally if all or none of the keys exist.",
-    about: About {
-        flags: &[Flag::Write, Flag::DenyOom, Flag::MovableKeys],
-        keys: &[KeySpec::counted_pairs(1, KeyUse::Overwrite)],
-        since: "8.4.0",
-        arguments: &[
-            argument("numkeys", Kind::Integer),
-            PAIRS,
-            NX_OR_XX,
-            lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
-        ],
-        cluster_version: STREAMS,
-        ..MSET
-    },
-}];
+pub(crate) const ROWS: &[CommandSpec] = &[row("msetex", -4, Handler::Write(msetex), MSET)
+    .summary("Stores several values with one TTL, optionally if all or none of the keys exist.")
+    .flags(&[Flag::Write, Flag::DenyOom, Flag::MovableKeys])
+    .key_specs(&[KeySpec::counted_pairs(1, KeyUse::Overwrite)])
+    .since("8.4.0")
+    .arguments(&[
+        argument("numkeys", Kind::Integer),
+        PAIRS,
+        NX_OR_XX,
+        lifetime(&[EX, PX, EXAT, PXAT, KEEPTTL]),
+    ])
+    .cluster_version(STREAMS)];
 
 fn msetex<'a>(
     args: Arguments<'a>,

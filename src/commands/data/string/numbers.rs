@@ -7,51 +7,26 @@ use super::COUNTER;
 use super::extended::Extended;
 use crate::command_error::CommandError;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, Kind, argument};
+use crate::table::spec::{Answered, CommandSpec, Handler, KEY, Kind, argument, row};
 use crate::table::traits::ScriptWork;
 use crate::words::integer;
 
 pub(crate) const ROWS: &[CommandSpec] = &[
-    CommandSpec {
-        name: "incr",
-        arity: 2,
-        run: Handler::Write(incr),
-        summary: "Increments an integer by one. An absent key counts as 0.",
-        about: COUNTER,
-    },
-    CommandSpec {
-        name: "decr",
-        arity: 2,
-        run: Handler::Write(decr),
-        summary: "Decrements an integer by one. An absent key counts as 0.",
-        about: COUNTER,
-    },
-    CommandSpec {
-        name: "incrby",
-        arity: 3,
-        run: Handler::Write(incrby),
-        summary: "Adds to a number; an absent key counts as 0.",
-        about: About { arguments: &[KEY, argument("increment", Kind::Integer)], ..COUNTER },
-    },
-    CommandSpec {
-        name: "decrby",
-        arity: 3,
-        run: Handler::Write(decrby),
-        summary: "Subtracts from a number; an absent key counts as 0.",
-        about: About { arguments: &[KEY, argument("decrement", Kind::Integer)], ..COUNTER },
-    },
-    CommandSpec {
-        name: "incrbyfloat",
-        arity: 3,
-        run: Handler::Write(incrbyfloat),
-        summary: "Adds to a number that may have a fraction; an absent key counts as 0.",
-        about: About {
-            script_work: ScriptWork::Float,
-            since: "2.6.0",
-            arguments: &[KEY, argument("increment", Kind::Double)],
-            ..COUNTER
-        },
-    },
+    row("incr", 2, Handler::Write(incr), COUNTER)
+        .summary("Increments an integer by one. An absent key counts as 0."),
+    row("decr", 2, Handler::Write(decr), COUNTER)
+        .summary("Decrements an integer by one. An absent key counts as 0."),
+    row("incrby", 3, Handler::Write(incrby), COUNTER)
+        .summary("Adds to a number; an absent key counts as 0.")
+        .arguments(&[KEY, argument("increment", Kind::Integer)]),
+    row("decrby", 3, Handler::Write(decrby), COUNTER)
+        .summary("Subtracts from a number; an absent key counts as 0.")
+        .arguments(&[KEY, argument("decrement", Kind::Integer)]),
+    row("incrbyfloat", 3, Handler::Write(incrbyfloat), COUNTER)
+        .summary("Adds to a number that may have a fraction; an absent key counts as 0.")
+        .script_work(ScriptWork::Float)
+        .since("2.6.0")
+        .arguments(&[KEY, argument("increment", Kind::Double)]),
 ];
 
 pub(crate) const OVERFLOW: CommandError<'static> =
