@@ -378,10 +378,10 @@ fn no_unfinished_work_remains() {
 const WAITS_FOR_TIME: [&str; 12] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
-    "src/client/cluster.rs",
+    "src/client/cluster/mod.rs",
     "src/client/collections/pop.rs",
     "src/client/scan.rs",
-    "src/client/shards/routed.rs",
+    "src/client/calls/routed.rs",
     "src/client/watch/mod.rs",
     "src/client/watch/stream.rs",
     "src/server/shards/verifier.rs",

@@ -6,7 +6,8 @@ use std::path::Path;
 use std::rc::Rc;
 
 use kvorum_client::Cause;
-use kvorum_migrate::files::{self, Bytes, Event, Files, Options, Summary};
+use kvorum_migrate::file_import::{self, Event, Options, Summary};
+use kvorum_migrate::files::{Bytes, Files};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{Counts, Mode, Target, TargetError};
 
@@ -95,11 +96,12 @@ pub(super) fn import(
         ignores_memory_max: flags.ignore_memory_max,
     };
     let total = files.bytes();
-    let imported = files::import(&mut files, target.as_mut(), options, &mut |event| match event {
-        Event::Checking => meter.begin("import: checking", total),
-        Event::Storing => meter.begin("import: storing", total),
-        Event::Warning(warning) => warn(warning),
-    });
+    let imported =
+        file_import::import(&mut files, target.as_mut(), options, &mut |event| match event {
+            Event::Checking => meter.begin("import: checking", total),
+            Event::Storing => meter.begin("import: storing", total),
+            Event::Warning(warning) => warn(warning),
+        });
     let mut summary = imported.map_err(|error| Error::Command(error.into()))?;
     meter.end();
     let counts = target.as_ref().map(Target::counts).unwrap_or_default();

@@ -41,5 +41,3 @@ pub(crate) use replay::{Replay, Write};
 pub(crate) use source::{START_BYTES, shown};
 pub(crate) use tail::{Cut, Seen, Watched};
 pub(crate) use value::Measured;
-
-pub use crate::file_import::{Event, Options, Summary, import};
