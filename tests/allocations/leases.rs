@@ -12,8 +12,8 @@ fn a_command_on_a_large_lease_allocates_little() {
     let mut replica = Replica::at_version(NEWEST);
     let id = replica.grant("LEASE GRANT 1000");
     let pairs: Vec<String> = (2..KEYS_PER_LEASE_MAX).map(|key| format!("{key} v")).collect();
-    replica.say(&format!("LEASE SET {id} {}", pairs.join(" ")));
-    replica.say("SET plain v");
+    replica.call(&format!("LEASE SET {id} {}", pairs.join(" ")));
+    replica.call("SET plain v");
     for (line, expected) in [
         (format!("LEASE SET {id} new v"), "+OK"),
         (format!("LEASE ATTACH {id} plain"), ":1"),
@@ -21,7 +21,7 @@ fn a_command_on_a_large_lease_allocates_little() {
         (format!("LEASE INFO {id}"), ":65536"),
     ] {
         let before = allocations();
-        assert!(replica.say(&line).contains(expected), "{line}");
+        assert!(replica.call(&line).contains(expected), "{line}");
         let count = allocations() - before;
         assert!(count < 100, "{line}: {count} allocations");
     }

@@ -12,8 +12,8 @@ use crate::support::replica::Replica;
 #[test]
 fn any_entry_passes_on_a_lock_that_field_expiry_frees() {
     let mut replica = Replica::at_version(COLLECTIONS);
-    assert_eq!(replica.say("HSETEX k PX 100 FIELDS 1 f v"), ":1");
-    assert!(replica.say("LOCK k 5000 waiter").ends_with(" :0"));
+    assert_eq!(replica.call("HSETEX k PX 100 FIELDS 1 f v"), ":1");
+    assert!(replica.call("LOCK k 5000 waiter").ends_with(" :0"));
     replica.time_ms += 100;
     replica.apply(Op::OpenSession { window: 1 });
     assert_eq!(replica.state.get(b"k").map(|(_, value)| value), Some(&b"waiter"[..]));
@@ -23,12 +23,12 @@ fn any_entry_passes_on_a_lock_that_field_expiry_frees() {
 fn a_script_that_changes_elements_keeps_the_lease() {
     let mut replica = Replica::at_version(COLLECTIONS);
     let lease = replica.grant("LEASE GRANT 5000");
-    assert_eq!(replica.say("HSET h a 1"), ":1");
-    assert_eq!(replica.say(&format!("LEASE ATTACH {lease} h")), ":1");
-    assert_eq!(replica.say("EVAL return(redis.call('HSET','h','b',2)) 0"), ":1");
-    assert_eq!(replica.say("HLEN h"), ":2");
-    assert_eq!(replica.say(&format!("LEASE REVOKE {lease}")), ":1");
-    assert_eq!(replica.say("EXISTS h"), ":0");
+    assert_eq!(replica.call("HSET h a 1"), ":1");
+    assert_eq!(replica.call(&format!("LEASE ATTACH {lease} h")), ":1");
+    assert_eq!(replica.call("EVAL return(redis.call('HSET','h','b',2)) 0"), ":1");
+    assert_eq!(replica.call("HLEN h"), ":2");
+    assert_eq!(replica.call(&format!("LEASE REVOKE {lease}")), ":1");
+    assert_eq!(replica.call("EXISTS h"), ":0");
 }
 
 #[test]
@@ -44,9 +44,9 @@ fn a_command_needs_no_memory_under_a_version_that_lacks_it() {
 #[test]
 fn a_scan_does_not_use_up_the_reply_limit_of_a_transaction() {
     let mut replica = Replica::at_version(COLLECTIONS);
-    replica.say(&format!("SET {} v", "k".repeat(10_000)));
-    replica.say(&format!("SETRANGE half {} x", REPLY_BYTES_MAX / 2 - 1000));
-    replica.say("RPUSH list element");
+    replica.call(&format!("SET {} v", "k".repeat(10_000)));
+    replica.call(&format!("SETRANGE half {} x", REPLY_BYTES_MAX / 2 - 1000));
+    replica.call("RPUSH list element");
     while replica.state.store.needs_maintenance() {
         replica.state.store.do_maintenance();
     }
@@ -63,19 +63,19 @@ fn a_scan_does_not_use_up_the_reply_limit_of_a_transaction() {
 #[test]
 fn stream_commands_start_with_their_cluster_version() {
     let mut replica = Replica::at_version(COLLECTIONS);
-    assert!(replica.say("XADD s 1 f v").starts_with("-ERR unknown command"));
+    assert!(replica.call("XADD s 1 f v").starts_with("-ERR unknown command"));
     replica.raise(STREAMS);
-    assert_eq!(replica.say("XADD s 1 f v"), "$3 1-0");
+    assert_eq!(replica.call("XADD s 1 f v"), "$3 1-0");
 }
 
 #[test]
 fn a_script_gets_the_reply_of_xread_in_its_resp_version() {
     let mut replica = Replica::at_version(STREAMS);
-    replica.say("XADD s 1 f v");
+    replica.call("XADD s 1 f v");
     let read = "redis.call('XREAD','STREAMS','s','s',0,0)";
-    assert_eq!(replica.say(&format!("EVAL return({read}[2][2][1][1]) 0")), "$3 1-0");
+    assert_eq!(replica.call(&format!("EVAL return({read}[2][2][1][1]) 0")), "$3 1-0");
     assert_eq!(
-        replica.say(&format!("EVAL redis.setresp(3)return({read}.map.s[1][1]) 0")),
+        replica.call(&format!("EVAL redis.setresp(3)return({read}.map.s[1][1]) 0")),
         "$3 1-0"
     );
 }
@@ -83,11 +83,11 @@ fn a_script_gets_the_reply_of_xread_in_its_resp_version() {
 #[test]
 fn a_script_that_exceeds_its_steps_leaves_a_stream_unchanged() {
     let mut replica = Replica::at_version(STREAMS);
-    replica.say("XADD s 1 f v");
-    replica.say("XGROUP CREATE s g 0");
-    let before = replica.say("XINFO STREAM s FULL");
+    replica.call("XADD s 1 f v");
+    replica.call("XGROUP CREATE s g 0");
+    let before = replica.call("XINFO STREAM s FULL");
     let script = "redis.call('XADD','s','*','f','v')\
         redis.call('XREADGROUP','GROUP','g','c','STREAMS','s','>')string.rep('x',2^40)";
-    assert!(replica.say(&format!("EVAL {script} 0")).starts_with('-'));
-    assert_eq!(replica.say("XINFO STREAM s FULL"), before);
+    assert!(replica.call(&format!("EVAL {script} 0")).starts_with('-'));
+    assert_eq!(replica.call("XINFO STREAM s FULL"), before);
 }

@@ -61,7 +61,7 @@ impl Replica {
     }
 
     /// Applies a command, and returns its reply with spaces for line ends.
-    pub fn say(&mut self, line: &str) -> String {
+    pub fn call(&mut self, line: &str) -> String {
         let (words, mut bytes): (Vec<_>, _) = (line.split(' ').collect(), Vec::new());
         Call::encode(0, words.into_iter().map(str::as_bytes), &mut bytes);
         self.apply(Op::Call(Call::written(&bytes)));
@@ -70,7 +70,7 @@ impl Replica {
 
     /// Applies a command that grants a lease, and returns the lease's id.
     pub fn grant(&mut self, line: &str) -> u64 {
-        assert!(!self.say(line).starts_with('-'), "{line}");
+        assert!(!self.call(line).starts_with('-'), "{line}");
         self.state.store.applied().0
     }
 }

@@ -140,10 +140,10 @@ fn redis_commands_neither_see_nor_change_the_keyspace() {
     replica.revision_after(&Write::Put(PutRequest { lease: 1, ..put("k", "v") })).unwrap();
     let before = replica.state.etcd().range(&all_keys());
     for (command, reply) in [("DBSIZE", ":0"), ("KEYS *", "*0"), ("LEASE REVOKE 1", ":0")] {
-        assert_eq!(replica.say(command), reply);
+        assert_eq!(replica.call(command), reply);
     }
-    assert!(replica.say(&format!("SWAPDB 0 {ETCD_DATABASE}")).starts_with("-ERR"));
-    assert_eq!([replica.say("SWAPDB 0 1"), replica.say("FLUSHALL")], ["+OK"; 2]);
+    assert!(replica.call(&format!("SWAPDB 0 {ETCD_DATABASE}")).starts_with("-ERR"));
+    assert_eq!([replica.call("SWAPDB 0 1"), replica.call("FLUSHALL")], ["+OK"; 2]);
     assert_eq!(replica.state.etcd().range(&all_keys()), before);
     assert!(replica.state.store.some(0).all(|item| !replica.state.store.is_evictable(item)));
 }

@@ -228,7 +228,7 @@ impl World {
     fn change_user(&mut self, user: &str) {
         let prefix = *["a", "b", ""].choose(&mut self.rng).unwrap();
         let line = format!("ACL SETUSER {user} reset on nopass ~{prefix}* +@all -@admin");
-        assert_eq!(self.replica.say(&line), "+OK");
+        assert_eq!(self.replica.call(&line), "+OK");
         self.story.push(line);
         self.model.users.insert(user.to_owned(), prefix.to_owned());
     }

@@ -12,7 +12,7 @@ const WRAP: u64 = (1 << 39) - (1 << 34);
 /// Grants a lease in the entry at `index`.
 fn grant_at(replica: &mut Replica, index: u64) -> u64 {
     replica.state.store.advance(LogIndex(index - 1), LogTimeMs(replica.time_ms));
-    replica.say("LEASE GRANTFOR k 60000")[1..].parse().unwrap()
+    replica.call("LEASE GRANTFOR k 60000")[1..].parse().unwrap()
 }
 
 fn id(index: u64) -> u64 {
@@ -34,5 +34,5 @@ fn a_large_id_of_version_8_stays_valid() {
     let large = grant_at(&mut replica, WRAP);
     assert_eq!(large, id(WRAP));
     replica.raise(RELEASE_0_1_3);
-    assert_eq!(replica.say(&format!("LEASE KEEPALIVE {large}")), "*1 :60000");
+    assert_eq!(replica.call(&format!("LEASE KEEPALIVE {large}")), "*1 :60000");
 }

@@ -17,7 +17,7 @@ impl World {
     }
 
     fn renews(&mut self, lease: u64) -> bool {
-        self.say(&format!("LEASE KEEPALIVE {lease}")) == "*1 :1000"
+        self.call(&format!("LEASE KEEPALIVE {lease}")) == "*1 :1000"
     }
 }
 
@@ -37,9 +37,9 @@ fn a_lock_ends_with_its_lease_after_any_write_to_its_key() {
         "EVAL redis.call('SET','k','v')redis.call('EXPIRE','k',9)redis.call('PERSIST','k') 0",
     ] {
         let mut world = World::new();
-        world.say("SET other v");
+        world.call("SET other v");
         let ((first, token), (second, _)) = (world.lock("first"), world.lock("second"));
-        assert!(!world.say(write).starts_with('-'), "{write}");
+        assert!(!world.call(write).starts_with('-'), "{write}");
         assert!(world.renews(first) && world.accepts_token(token), "{write}");
         world.run(600);
         assert!(world.renews(second));
@@ -63,7 +63,7 @@ fn removing_the_key_of_a_lock_revokes_its_lease() {
     ] {
         let mut world = World::new();
         let (first, token) = world.lock("first");
-        world.say(removal);
+        world.call(removal);
         world.run(20);
         assert!(!world.renews(first) && !world.accepts_token(token), "{removal}");
     }
@@ -73,7 +73,7 @@ fn removing_the_key_of_a_lock_revokes_its_lease() {
 fn a_lock_that_is_removed_and_taken_in_one_entry_has_one_holder() {
     let mut world = World::new();
     let (first, _) = world.lock("first");
-    world.say_all(&["DEL k", "LOCK k 1000 second"]);
+    world.call_all(&["DEL k", "LOCK k 1000 second"]);
     assert_eq!(world.value("k").as_deref(), Some("second"));
     assert!(!world.renews(first));
 }
@@ -83,10 +83,10 @@ fn another_lease_cannot_take_the_key_of_a_lock() {
     let mut world = World::new();
     let (other, (first, token)) = (world.lease(), world.lock("first"));
     for line in [format!("LEASE SET {other} new v k v"), format!("LEASE ATTACH {other} k")] {
-        assert!(world.say(&line).contains("a lock that another lease holds"), "{line}");
+        assert!(world.call(&line).contains("a lock that another lease holds"), "{line}");
     }
     assert!(!world.has("new"));
-    assert_eq!(world.say(&format!("LEASE SET {first} k v")), "+OK");
+    assert_eq!(world.call(&format!("LEASE SET {first} k v")), "+OK");
     assert!(world.accepts_token(token));
 }
 
@@ -95,13 +95,13 @@ fn a_lock_and_its_queue_stay_in_their_database_at_swapdb() {
     let mut world = World::new();
     let ((first, token), (second, _)) = (world.lock("first"), world.lock("second"));
     world.transaction(&[], &[(1, "MSET k plain data new")]);
-    assert_eq!(world.say("SWAPDB 0 1"), "+OK");
+    assert_eq!(world.call("SWAPDB 0 1"), "+OK");
     assert_eq!(world.value("data").as_deref(), Some("new"));
     assert_eq!(world.lock("newcomer").1, 0);
     assert!(world.renews(first) && world.accepts_token(token));
     assert!(world.transaction(&[], &[(1, "GET k")]).contains("plain"));
-    assert!(world.say("EVAL return(redis.call('SWAPDB',0,2)) 0").contains("has locks"));
-    world.say_all(&["DEL k", "SWAPDB 0 2"]);
+    assert!(world.call("EVAL return(redis.call('SWAPDB',0,2)) 0").contains("has locks"));
+    world.call_all(&["DEL k", "SWAPDB 0 2"]);
     assert_eq!(world.value("k").as_deref(), Some("second"));
     assert!(!world.renews(first) && world.renews(second));
 }
@@ -110,10 +110,10 @@ fn a_lock_and_its_queue_stay_in_their_database_at_swapdb() {
 fn watch_notices_a_swap_of_keys_with_equal_versions() {
     let mut world = World::new();
     world.transaction(&[], &[(0, "SET k zero"), (1, "SET k one")]);
-    let stamp = world.say("WATCH k")["*1 :".len()..].parse().expect("a number");
+    let stamp = world.call("WATCH k")["*1 :".len()..].parse().expect("a number");
     let watched = Expected::Version(LogIndex(stamp));
-    world.say("SWAPDB 1 2");
+    world.call("SWAPDB 1 2");
     assert!(world.accepts(watched));
-    world.say("SWAPDB 0 2");
+    world.call("SWAPDB 0 2");
     assert!(!world.accepts(watched));
 }

@@ -101,7 +101,7 @@ impl World {
     }
 
     /// Runs a command that may write. Returns its neutral reply, line ends as spaces.
-    fn say(&mut self, line: &str) -> String {
+    fn call(&mut self, line: &str) -> String {
         let mut bytes = Vec::new();
         let words: Vec<&[u8]> = line.split(' ').map(str::as_bytes).collect();
         Call::encode(0, words.into_iter(), &mut bytes);
@@ -109,7 +109,7 @@ impl World {
     }
 
     /// Runs several commands in one entry.
-    fn say_all(&mut self, lines: &[&str]) {
+    fn call_all(&mut self, lines: &[&str]) {
         self.transaction(&[], &lines.iter().map(|line| (0, *line)).collect::<Vec<_>>());
     }
 
@@ -131,14 +131,14 @@ impl World {
     }
 
     fn lease_of(&mut self, ttl_ms: u64) -> LogIndex {
-        let id = LogIndex(self.say(&format!("LEASE GRANT {ttl_ms}"))[1..].parse().expect("an id"));
-        assert_eq!(self.say(&format!("LEASE SET {id} with-lease value")), "+OK");
+        let id = LogIndex(self.call(&format!("LEASE GRANT {ttl_ms}"))[1..].parse().expect("an id"));
+        assert_eq!(self.call(&format!("LEASE SET {id} with-lease value")), "+OK");
         id
     }
 
     /// Locks `k`, or waits for it. Returns the lease, and the token if there is one.
     fn lock(&mut self, value: &str) -> (u64, u64) {
-        let reply = self.say(&format!("LOCK k 1000 {value}"));
+        let reply = self.call(&format!("LOCK k 1000 {value}"));
         let numbers: Vec<u64> =
             reply.split(" :").skip(1).map(|number| number.parse().expect("a number")).collect();
         (numbers[0], numbers[1])
@@ -158,18 +158,18 @@ impl World {
 fn a_lease_expires_with_its_keys_unless_it_is_renewed() {
     let mut world = World::new();
     let id = world.lease();
-    assert_eq!(world.say(&format!("LEASE SET {id} other value")), "+OK");
+    assert_eq!(world.call(&format!("LEASE SET {id} other value")), "+OK");
     for _ in 0..5 {
         world.run(700);
-        assert_eq!(world.say(&format!("LEASE KEEPALIVE {id} 999")), "*2 :1000 :0");
+        assert_eq!(world.call(&format!("LEASE KEEPALIVE {id} 999")), "*2 :1000 :0");
     }
     // Writing a key without its lease detaches the key.
-    assert_eq!(world.say("SET other kept"), "+OK");
+    assert_eq!(world.call("SET other kept"), "+OK");
     world.run(950);
     assert!(world.has("with-lease"));
     world.run(100);
     assert!(!world.has("with-lease") && world.has("other"));
-    assert!(world.say(&format!("LEASE SET {id} more value")).starts_with("-NOLEASE"));
+    assert!(world.call(&format!("LEASE SET {id} more value")).starts_with("-NOLEASE"));
     assert!(!world.has("more"));
 }
 
@@ -182,7 +182,7 @@ fn an_outage_expires_no_lease() {
     world.restart();
     world.run(900);
     assert!(world.has("with-lease"), "it has its whole time again");
-    assert_eq!(world.say(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
+    assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
     world.run(900);
     assert!(world.has("with-lease"));
     world.run(200);
@@ -219,13 +219,13 @@ fn the_first_waiter_gets_the_lock_however_its_key_is_removed() {
         world.lock("third");
         assert_eq!(world.value("k").as_deref(), Some("first"));
         match way {
-            "REVOKE" => world.say(&format!("LEASE REVOKE {first}")),
-            way => world.say(way),
+            "REVOKE" => world.call(&format!("LEASE REVOKE {first}")),
+            way => world.call(way),
         };
         assert_eq!(world.value("k").as_deref(), Some("second"), "{way}");
         let next = world.node.state().store.item(0, b"k").unwrap().created();
         assert!(next.0 > token, "tokens grow");
-        assert!(world.say(&format!("LEASE INFO {second}")).contains(&format!(":{next} ")));
+        assert!(world.call(&format!("LEASE INFO {second}")).contains(&format!(":{next} ")));
     }
 }
 
@@ -238,16 +238,16 @@ fn a_lock_passes_to_the_next_waiter_when_its_holder_is_gone() {
     // The second in line is gone, too.
     for _ in 0..3 {
         world.run(400);
-        world.say(&format!("LEASE KEEPALIVE {third}"));
+        world.call(&format!("LEASE KEEPALIVE {third}"));
     }
     assert_eq!(world.value("k").as_deref(), Some("third"));
-    assert_eq!(world.say(&format!("LEASE REVOKE {second}")), ":0");
+    assert_eq!(world.call(&format!("LEASE REVOKE {second}")), ":0");
     // Its own TTL also releases the lock, and no waiter remains.
     let (fourth, _) = world.lock("fourth");
-    world.say("PEXPIRE k 100");
+    world.call("PEXPIRE k 100");
     world.run(200);
     assert_eq!(world.value("k").as_deref(), Some("fourth"));
-    assert_eq!(world.say(&format!("LEASE REVOKE {fourth}")), ":1");
+    assert_eq!(world.call(&format!("LEASE REVOKE {fourth}")), ":1");
     assert!(!world.has("k"));
 }
 
@@ -257,12 +257,12 @@ fn a_key_that_is_replaced_at_once_does_not_pass_to_a_waiter() {
     let mut world = World::new();
     world.lock("first");
     let (second, _) = world.lock("second");
-    world.say_all(&["DEL k", "SET k own"]);
+    world.call_all(&["DEL k", "SET k own"]);
     assert_eq!(world.value("k").as_deref(), Some("own"));
-    world.say_all(&["SET k again", "DEL k", "SET other value"]);
+    world.call_all(&["SET k again", "DEL k", "SET other value"]);
     assert_eq!(world.value("k").as_deref(), Some("second"));
     assert!(world.has("other"));
-    world.say(&format!("LEASE REVOKE {second}"));
+    world.call(&format!("LEASE REVOKE {second}"));
     assert!(!world.has("k"));
 }
 
@@ -272,7 +272,7 @@ fn a_hundred_waiters_get_the_lock_in_order() {
     let locks: Vec<_> = (0..100).map(|number| world.lock(&number.to_string()).0).collect();
     for (number, lease) in locks.iter().enumerate() {
         assert_eq!(world.value("k"), Some(number.to_string()));
-        assert_eq!(world.say(&format!("LEASE REVOKE {lease}")), ":1");
+        assert_eq!(world.call(&format!("LEASE REVOKE {lease}")), ":1");
     }
     assert!(!world.has("k"));
     assert_eq!(world.node.state().store.first_end(), None, "nothing is left");
@@ -292,9 +292,9 @@ fn exceeding_a_limit_returns_an_error() {
         (&long, "4096 bytes"),
         (&many, "1024 leases"),
     ] {
-        let reply = world.say(line);
+        let reply = world.call(line);
         assert!(reply.starts_with('-') && reply.contains(words), "{reply}");
     }
-    world.say_all(&["LOCK one 1000 v", "LOCK two 1000 v"]);
+    world.call_all(&["LOCK one 1000 v", "LOCK two 1000 v"]);
     assert!(world.has("one") && !world.has("two"), "one lease a transaction");
 }

@@ -39,7 +39,7 @@ fn a_pause_adds_its_length_and_the_grace_once_per_renewal() {
             world.settle();
             assert_eq!(world.left_ms(id), 50_000 + LEASE_GRACE_MS, "after {pause_ms} ms");
         }
-        world.say(&format!("LEASE KEEPALIVE {id}"));
+        world.call(&format!("LEASE KEEPALIVE {id}"));
         assert_eq!(world.left_ms(id), 60_000);
     }
 }
@@ -74,7 +74,7 @@ fn a_renewal_that_waits_for_a_blocked_leader_is_in_time() {
         world.run(990);
         world.skip(pause_ms);
         world.settle();
-        assert_eq!(world.say(&format!("LEASE KEEPALIVE {id}")), "*1 :1000", "{pause_ms} ms");
+        assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000", "{pause_ms} ms");
     }
 }
 
@@ -116,7 +116,7 @@ fn a_full_disk_ends_no_lease() {
     world.run(10_000);
     world.node.set_log_capacity(written, 1 << 30, NextSegment::Ready);
     world.run(500);
-    assert_eq!(world.say(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
+    assert_eq!(world.call(&format!("LEASE KEEPALIVE {id}")), "*1 :1000");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn an_idle_leader_writes_rarely_with_a_lease_and_never_without() {
         world.node.applied().0 - before.0
     };
     assert!(entries_in_an_hour(&mut world) < 80);
-    world.say(&format!("LEASE REVOKE {id}"));
+    world.call(&format!("LEASE REVOKE {id}"));
     assert_eq!(entries_in_an_hour(&mut world), 0);
 }
 

@@ -22,7 +22,7 @@ use crate::support::replica::Replica;
 /// Writes a backup in which the key `k` was last written at revision 3.
 fn write_backup(directory: &Path) -> PathBuf {
     let mut replica = Replica::at_version(ETCD);
-    replica.say("SET redis value");
+    replica.call("SET redis value");
     for value in ["old", "new"] {
         let put = PutRequest { key: "k".into(), value: value.into(), ..PutRequest::default() };
         replica.apply(Write::Put(put).command(&mut Vec::new()).op);
