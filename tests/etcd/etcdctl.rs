@@ -145,15 +145,20 @@ fn user_role_and_auth_commands_work() {
 
     root("auth disable");
     assert_eq!(run("put k v"), "OK\n");
-    run("user add bob:b");
-    run("user grant-role bob root");
-    let servers = kvorum.cluster.servers();
-    output(server::kvorum().args(["user", "set", "--servers", &servers, "bob", "etcd-root"]));
+    let (servers, revoked) =
+        (kvorum.cluster.servers(), [("bob", "etcd-root"), ("eve", "resetetcd")]);
+    for (name, rule) in revoked {
+        run(&format!("user add {name}:b"));
+        run(&format!("user grant-role {name} root"));
+        output(server::kvorum().args(["user", "set", "--servers", &servers, name, rule]));
+    }
     output(server::kvorum().args(["set", "redis", "key", "--servers", &kvorum.cluster.servers()]));
     fails(at, "auth enable", "kvorum user set default off");
     output(server::kvorum().args(["user", "set", "--servers", &servers, "default", "off"]));
     fails(at, "--user=root:r auth disable", "would also open the Redis keys");
-    fails(at, "--user=bob:b user grant-role bob root", "permission denied");
+    for (name, _) in revoked {
+        fails(at, &format!("--user={name}:b user grant-role {name} root"), "permission denied");
+    }
 }
 
 #[test]

@@ -142,6 +142,8 @@ impl User {
         cluster_version: u16,
     ) -> Result<(), ModifierError> {
         let is = |name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+        let is_root = |user: &User| user.etcd.roles().iter().any(|role| role == ROOT_ROLE);
+        let was_root = is_root(self);
         match word {
             b"" => {}
             // kvorum always validates a dump that it restores.
@@ -163,15 +165,7 @@ impl User {
                 self.etcd.awaits_auth = true
             }
             _ if Rules::of(cluster_version).administers_etcd && EtcdGrants::is_change(word) => {
-                let is_root = |user: &User| user.etcd.roles().iter().any(|role| role == ROOT_ROLE);
-                let was_root = is_root(self);
                 self.etcd.change(word)?;
-                // The role has made its user an administrator, who could grant it again.
-                if was_root && !is_root(self) {
-                    for rule in ["resetkeys", "resetchannels", "nocommands"] {
-                        self.change_in(rule.as_bytes(), cluster_version)?;
-                    }
-                }
             }
             [b'#', hash @ ..] => {
                 let hash = str::from_utf8(hash).ok().filter(|hash| is_hash(hash));
@@ -204,6 +198,12 @@ impl User {
                 self.others.push(selector);
             }
             _ => self.root.change(word, cluster_version)?,
+        }
+        // The role has made its user an administrator, who could grant it again.
+        if was_root && !is_root(self) && self.is_unrestricted() {
+            for rule in ["resetkeys", "resetchannels", "nocommands"] {
+                self.change_in(rule.as_bytes(), cluster_version)?;
+            }
         }
         Ok(())
     }

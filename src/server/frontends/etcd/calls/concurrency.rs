@@ -143,8 +143,6 @@ struct Candidate {
     /// The write that undoes the call's entry.
     withdrawal: Option<Write>,
     is_campaign: bool,
-    /// Whether another candidate was before it.
-    has_waited: bool,
     state: State,
 }
 
@@ -189,13 +187,7 @@ impl Candidate {
         txn.failure.push(read);
         let state = State::entering(context, txn)?;
         let (own, is_campaign) = (LeaderKey { name, key, rev: 0, lease }, value.is_some());
-        Ok(Step::Continue(Box::new(Candidate {
-            own,
-            withdrawal: None,
-            is_campaign,
-            has_waited: false,
-            state,
-        })))
+        Ok(Step::Continue(Box::new(Candidate { own, withdrawal: None, is_campaign, state })))
     }
 
     /// Checks that the candidate's key is still the one with which it has entered.
@@ -273,10 +265,11 @@ impl Candidate {
                     (Ok(true), Some(previous), revision) => {
                         let watcher = Watcher::new(&Inbox::new(context.id), 0, &previous.key, &[]);
                         let watcher = context.shared.watches.add(watcher, revision + 1, view)?;
-                        (self.state, self.has_waited) = (State::Waiting(watcher), true);
+                        self.state = State::Waiting(watcher);
                         return Ok(None);
                     }
-                    (Ok(true), None, _) if self.has_waited => {
+                    // At its own revision, the entry has won the lock, and needs no barrier.
+                    (Ok(true), None, revision) if revision > self.own.rev => {
                         self.check_key(view)?;
                         context.shared.queue.barrier(context.id);
                         self.state = State::Confirming;
