@@ -26,35 +26,10 @@
 //! [`seeded_bugs`] injects known bugs into the core, one at a time, and checks that each is found.
 //! `KVORUM_SIM_BUG=VotesTwice` enables that bug in any of the runs above.
 
-mod chance;
-mod clients;
-mod clock;
-mod commands;
-mod ending;
-mod etcd;
-mod forwarding;
-mod image;
-mod invariants;
-mod life;
-mod locks;
-mod log;
-mod members;
-mod nemesis;
-mod network;
-mod node;
-mod options;
-mod queue;
+mod cluster;
 mod runner;
 mod seeded_bugs;
-mod sessions;
 mod shards;
-mod snapshots;
-mod told;
-mod trace;
-mod turn;
-mod users;
-mod watchers;
-mod wire;
 mod world;
 
 use kvorum_test_support::{history, linearizable, memory_disk, register};
@@ -62,6 +37,8 @@ use kvorum_test_support::{history, linearizable, memory_disk, register};
 use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
+
+use crate::cluster::{etcd, users};
 
 /// The short form.
 const SEEDS: Range<u64> = 0..100;

@@ -10,10 +10,10 @@ use std::thread;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::invariants::{Checked, Violation};
-use crate::queue::SECOND;
+use crate::cluster::invariants::{Checked, Violation};
 use crate::shards;
-use crate::trace::Trace;
+use crate::world::queue::SECOND;
+use crate::world::trace::Trace;
 use crate::world::{Tally, World};
 
 /// A world that broke a rule.

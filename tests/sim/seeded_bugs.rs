@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::etcd::ETCD_SEEDS;
-use crate::users::USER_SEEDS;
+use crate::cluster::etcd::ETCD_SEEDS;
+use crate::cluster::users::USER_SEEDS;
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -18,7 +18,7 @@ const STRIDE: u64 = 100_000;
 
 #[test]
 fn every_seeded_bug_is_found() {
-    find_all(&Bug::ALL, "sim/witnesses.txt");
+    find_all(&Bug::ALL, "sim/cluster/witnesses.txt");
 }
 
 #[test]

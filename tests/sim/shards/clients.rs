@@ -13,8 +13,8 @@ use kvorum_protocol::{Op, Quorum};
 use super::requests::{Request, Response, Sender};
 use super::workload::{Operation, TAGS};
 use super::world::{Event, World};
-use crate::queue::MILLISECOND;
-use crate::turn::is_not_applied;
+use crate::world::queue::MILLISECOND;
+use crate::world::turn::is_not_applied;
 
 #[derive(Default)]
 pub struct Client {

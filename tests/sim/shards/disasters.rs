@@ -14,10 +14,10 @@ use super::operator::{STORE, bulk};
 use super::options::Disaster;
 use super::workload::{TAGS, encode_call};
 use super::world::World;
-use crate::invariants::{Checked, ensure};
+use crate::cluster::invariants::{Checked, ensure};
 use crate::memory_disk::{Loss, MemoryDisk};
-use crate::queue::{MICROSECOND, MILLISECOND, SECOND};
-use crate::snapshots::CLUSTER;
+use crate::world::queue::{MICROSECOND, MILLISECOND, SECOND};
+use crate::world::snapshots::CLUSTER;
 
 const ONE_SERVER: &str = "no slot is served by two groups";
 const NO_FOREIGN_CLUSTER: &str = "no client is sent to another cluster";

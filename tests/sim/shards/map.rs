@@ -7,9 +7,9 @@ use super::options::Options;
 use super::requests::Traffic;
 use super::workload::TAGS;
 use super::world::World;
-use crate::chance::Chance;
-use crate::invariants::Checked;
-use crate::queue::{MILLISECOND, SECOND, Time};
+use crate::cluster::invariants::Checked;
+use crate::world::chance::Chance;
+use crate::world::queue::{MILLISECOND, SECOND, Time};
 use crate::{number, variable};
 
 /// The time within which all nodes must have a change in their maps.

@@ -29,8 +29,8 @@ mod nemesis;
 mod observer;
 mod operator;
 mod options;
-mod process;
 mod requests;
+mod store;
 mod workload;
 mod world;
 

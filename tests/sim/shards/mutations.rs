@@ -19,10 +19,10 @@ use kvorum_protocol::{
 
 use super::workload::encode_call;
 use super::{RANDOM_SEEDS, World};
-use crate::chance::Chance;
 use crate::memory_disk::MemoryDisk;
-use crate::snapshots::CLUSTER;
-use crate::trace::Trace;
+use crate::world::chance::Chance;
+use crate::world::snapshots::CLUSTER;
+use crate::world::trace::Trace;
 use crate::{number, variable};
 
 /// The factor by which indexes are spread out.

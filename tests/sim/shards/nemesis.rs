@@ -1,9 +1,9 @@
 //! Faults of machines and clocks. [`super::requests`] injects the faults of requests.
 
 use super::world::{Event, World};
-use crate::network::Place;
-use crate::node::Input;
-use crate::queue::{MILLISECOND, Time};
+use crate::world::machine::Input;
+use crate::world::network::Place;
+use crate::world::queue::{MILLISECOND, Time};
 
 impl World {
     pub fn begin_faults(&mut self) {

@@ -17,9 +17,9 @@ use super::options::{Moment, Scenario};
 use super::requests::{Request, Response, Sender};
 use super::workload::{LIBRARY, Operation, SCRIPT, TAGS, encode_call};
 use super::world::World;
-use crate::invariants::{Checked, ensure};
-use crate::queue::{MILLISECOND, Time};
+use crate::cluster::invariants::{Checked, ensure};
 use crate::world::Tally;
+use crate::world::queue::{MILLISECOND, Time};
 
 pub const STORE: u64 = 0x5707e;
 

@@ -1,10 +1,10 @@
-//! The configuration that a seed selects. Like [`crate::options`], it enables only some faults.
+//! The configuration that a seed selects. Like [`crate::cluster::options`], it enables only some faults.
 
 use kvorum::storage::{SnapshotSizes, Trigger};
 
 use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS};
-use crate::chance::Chance;
-use crate::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
+use crate::world::chance::Chance;
+use crate::world::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
 
 #[derive(Clone, Debug)]
 pub struct Options {

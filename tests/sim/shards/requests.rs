@@ -15,11 +15,11 @@ use kvorum_protocol::{Command, LogIndex, Op, Quorum};
 
 use super::workload::Operation;
 use super::world::{Event, Life, World};
-use crate::clients::OpNumber;
-use crate::invariants::{Checked, Violation};
-use crate::network::Place;
-use crate::node::Process;
-use crate::queue::{MILLISECOND, SECOND, Time};
+use crate::cluster::clients::OpNumber;
+use crate::cluster::invariants::{Checked, Violation};
+use crate::world::machine::Process;
+use crate::world::network::Place;
+use crate::world::queue::{MILLISECOND, SECOND, Time};
 
 /// The longest time for which a node retries a request that the core defers.
 const DEFERRAL_MAX: Time = SECOND;

@@ -10,7 +10,7 @@ use kvorum_protocol::command::{Call, Check, Expected, Transaction, TransactionBu
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use kvorum_protocol::{Command, LogIndex, Op, Read};
 
-use crate::chance::Chance;
+use crate::world::chance::Chance;
 
 pub struct Tag {
     /// The prefix of its keys.

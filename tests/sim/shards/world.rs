@@ -14,16 +14,16 @@ use super::observer::Observer;
 use super::options::{Moment, Options, Scenario};
 use super::requests::{Requests, Response, Sender};
 use super::workload::Workload;
-use crate::chance::Chance;
-use crate::clients::OpNumber;
-use crate::clock::Clock;
-use crate::invariants::{Checked, ensure};
-use crate::network::Place;
-use crate::node::{Input, Machine, id_of};
-use crate::queue::{MICROSECOND, MILLISECOND, Queue, SECOND, Time};
-use crate::trace::Trace;
-use crate::wire;
+use crate::cluster::clients::OpNumber;
+use crate::cluster::invariants::{Checked, ensure};
 use crate::world::Tally;
+use crate::world::chance::Chance;
+use crate::world::clock::Clock;
+use crate::world::machine::{Input, Machine, id_of};
+use crate::world::network::Place;
+use crate::world::queue::{MICROSECOND, MILLISECOND, Queue, SECOND, Time};
+use crate::world::trace::Trace;
+use crate::world::wire;
 
 /// The longest wait for anything that must happen in a store without faults.
 const PATIENCE: Time = 60 * SECOND;

@@ -1,0 +1,343 @@
+//! The workload for the third kind of keys: expiring numbers that clients change with commands and
+//! transactions. Replies are checked against the committed entries ([`crate::cluster::invariants`]).
+
+use std::collections::{BTreeSet, VecDeque};
+use std::fmt;
+
+use kvorum::core::state::store::Store;
+use kvorum_collections::stream::StreamId;
+use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
+use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
+
+use crate::cluster::clients::{OpNumber, Wish};
+use crate::cluster::invariants::{Checked, ensure};
+use crate::cluster::locks;
+use crate::cluster::told::Told;
+use crate::world::World;
+use crate::world::chance::Chance;
+use crate::world::network::Place;
+use crate::world::queue::Time;
+
+/// How long keys live: many end while somebody asks for them.
+const LIFETIMES_MS: [u64; 6] = [1, 20, 100, 300, 1000, 5000];
+
+/// The key of a list that clients use as a job queue.
+pub const QUEUE: &str = "queue";
+
+/// The key of a stream that clients use as a job queue, with one consumer group.
+pub const STREAM: &str = "stream";
+
+/// What a node says of a write whose reply it does not know any more.
+const GONE: &str = "-REPLYGONE ";
+
+/// A version that a key must have; 0: it is absent.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Check {
+    pub key: String,
+    pub version: u64,
+}
+
+/// What a client says: one command, or a transaction of some.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Commands {
+    /// Of each the name, the key and what comes behind it.
+    pub calls: Vec<Vec<String>>,
+    /// Only a transaction has any.
+    pub checks: Vec<Check>,
+    /// Only while the lock has this token.
+    pub token: Option<LogIndex>,
+    /// That of the keys.
+    pub database: u8,
+    pub is_transaction: bool,
+    pub only_reads: bool,
+    /// GET, SET and DEL in the short form that is made for them.
+    pub is_short: bool,
+}
+
+impl Commands {
+    /// That of the first command.
+    pub fn key(&self) -> &str {
+        &self.calls[0][1]
+    }
+
+    /// What goes over the wire, but for the short form.
+    pub fn encode(&self) -> Vec<u8> {
+        let mut bytes = Vec::new();
+        let words = |call: &Vec<String>| call.clone().into_iter().map(String::into_bytes);
+        if !self.is_transaction {
+            let words: Vec<Vec<u8>> = words(&self.calls[0]).collect();
+            command::Call::encode(self.database, words.iter().map(Vec::as_slice), &mut bytes);
+            return bytes;
+        }
+        let mut builder = TransactionBuilder::default();
+        for Check { key, version } in &self.checks {
+            let expected = Expected::Version(LogIndex(*version));
+            builder.check(&command::Check { database: 0, key: key.as_bytes(), expected });
+        }
+        if let Some(token) = self.token {
+            let (key, expected) = (locks::LOCK.as_bytes(), Expected::CreatedBy(token));
+            builder.check(&command::Check { database: self.database, key, expected });
+        }
+        for call in &self.calls {
+            let words: Vec<Vec<u8>> = words(call).collect();
+            builder.call(self.database, words.iter().map(Vec::as_slice));
+        }
+        builder.encode(&mut bytes);
+        bytes
+    }
+
+    /// The write that they are; `bytes` are what [`encode`](Commands::encode) has made.
+    pub fn op<'a>(&'a self, bytes: &'a [u8]) -> Op<'a> {
+        let words: Vec<&str> = self.calls[0].iter().map(String::as_str).collect();
+        match words[..] {
+            ["SET", key, value] if self.is_short => {
+                Op::Set { key: key.as_bytes(), value: value.as_bytes() }
+            }
+            ["DEL", key] if self.is_short => Op::Delete { key: key.as_bytes() },
+            _ if self.is_transaction => Op::Transaction(transaction(bytes)),
+            _ => Op::Call(command::Call::written(bytes)),
+        }
+    }
+
+    /// Key and value of what a log has for them; or all of it as the key.
+    pub fn as_write(&self) -> (Vec<u8>, Option<Vec<u8>>) {
+        let bytes = self.encode();
+        match self.op(&bytes) {
+            Op::Set { key, value } => (key.to_vec(), Some(value.to_vec())),
+            Op::Delete { key } => (key.to_vec(), None),
+            _ => (bytes, None),
+        }
+    }
+
+    /// The same of a read.
+    pub fn read<'a>(&'a self, bytes: &'a [u8]) -> Read<'a> {
+        match self.is_transaction {
+            true => Read::Transaction(transaction(bytes)),
+            false if self.is_short => Read::Get(self.key().as_bytes()),
+            false => Read::Call(command::Call::written(bytes)),
+        }
+    }
+}
+
+fn transaction(bytes: &[u8]) -> Transaction<'_> {
+    Transaction::decode(bytes).expect("just written")
+}
+
+impl fmt::Display for Commands {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.checks.iter().try_for_each(|check| write!(f, "IF {} ", check.key))?;
+        let calls: Vec<String> = self.calls.iter().map(|call| call.join(" ")).collect();
+        f.write_str(&calls.join("; "))
+    }
+}
+
+/// The model of the stream at [`STREAM`]. No read or watch reports it.
+#[derive(Debug, Default)]
+pub struct StreamModel {
+    last_id: StreamId,
+    has_group: bool,
+    /// The entries that the group has not read.
+    unread: VecDeque<(StreamId, String)>,
+    pending: BTreeSet<StreamId>,
+}
+
+impl StreamModel {
+    /// Runs a command of an entry with this log time, and returns the reply.
+    pub fn run(&mut self, words: &[&str], time: LogTimeMs) -> String {
+        let bulk = |text: &dyn fmt::Display| format!("${}\r\n{text}\r\n", text.to_string().len());
+        let no_group = format!("-NOGROUP No such key '{STREAM}' or consumer group 'g'");
+        match (words[0], self.has_group) {
+            ("XADD", _) => {
+                self.last_id = self.last_id.next().unwrap().max(StreamId { ms: time.0, seq: 0 });
+                self.unread.push_back((self.last_id, words[4].to_owned()));
+                bulk(&self.last_id)
+            }
+            ("XGROUP", false) => {
+                self.has_group = true;
+                "+OK\r\n".to_owned()
+            }
+            ("XGROUP", true) => "-BUSYGROUP Consumer Group name already exists\r\n".to_owned(),
+            ("XREADGROUP", false) => no_group + " in XREADGROUP with GROUP option\r\n",
+            (_, false) => no_group + "\r\n",
+            ("XREADGROUP", true) => {
+                let Some((id, job)) = self.unread.pop_front() else { return "*-1\r\n".to_owned() };
+                self.pending.insert(id);
+                let (key, id, name, job) = (bulk(&STREAM), bulk(&id), bulk(&"job"), bulk(&job));
+                format!("%01\r\n{key}*1\r\n*2\r\n{id}*2\r\n{name}{job}")
+            }
+            (_, true) => {
+                let mut ids = self.pending.iter();
+                let claimed = ids.next().map_or("0\r\n".into(), |id| format!("1\r\n{}", bulk(id)));
+                format!("*3\r\n{}*{claimed}*0\r\n", bulk(ids.next().unwrap_or(&StreamId::MIN)))
+            }
+        }
+    }
+
+    /// Returns whether the key exists.
+    pub fn exists(&self) -> bool {
+        self.has_group || self.last_id != StreamId::MIN
+    }
+
+    /// Returns whether a node holds this stream.
+    pub fn is_in(&self, store: &Store) -> bool {
+        let stored = store.item(0, STREAM.as_bytes()).and_then(|item| item.collection()?.stream());
+        let Some(stream) = stored else { return !self.exists() };
+        let groups = stream.groups();
+        let pending = groups.flat_map(|it| stream.pending(it.key, StreamId::MIN..=StreamId::MAX));
+        stream.metadata().last_id == self.last_id
+            && stream.len() == self.unread.len() + self.pending.len()
+            && pending.map(|pending| pending.id).eq(self.pending.iter().copied())
+    }
+}
+
+/// The log time of leaders, as far as it decides what reads see.
+#[derive(Default)]
+pub struct LeaderTimes(Vec<(Time, LogTimeMs)>);
+
+impl LeaderTimes {
+    pub fn note(&mut self, now: Time, time: LogTimeMs) {
+        self.0.push((now, time));
+    }
+
+    /// What any leader went by since then, at least.
+    fn since(&self, start: Time) -> LogTimeMs {
+        let recent = self.0.iter().rev().take_while(|(at, _)| *at >= start);
+        recent.map(|(_, time)| *time).min().unwrap_or_default()
+    }
+}
+
+impl World {
+    /// A client thinks of something. What it knows of versions is what any of them was told.
+    pub fn some_commands(&mut self, only_reads: bool) -> Commands {
+        let is_transaction = self.chance.happens(0.25);
+        let count = if is_transaction { self.chance.between(1, 3) } else { 1 };
+        let calls = (0..count).map(|_| match only_reads {
+            true => self.some_read(),
+            false => self.some_write(),
+        });
+        let calls: Vec<Vec<String>> = calls.collect();
+        let mut checks = Vec::new();
+        if is_transaction && self.chance.happens(0.8) {
+            let key = self.some_key();
+            let version = self.clients.versions.get(&key).copied().unwrap_or(0);
+            let version = if self.chance.happens(0.2) { 0 } else { version };
+            checks.push(Check { key, version });
+        }
+        let is_short = !is_transaction && self.chance.happens(0.5);
+        let is_short = is_short && has_short_form(&calls);
+        let (token, database) = (None, 0);
+        Commands { calls, checks, token, database, is_transaction, only_reads, is_short }
+    }
+
+    fn some_key(&mut self) -> String {
+        let keys = self.options.clients.ending_keys as usize;
+        format!("e{}", self.chance.below(keys))
+    }
+
+    fn some_read(&mut self) -> Vec<String> {
+        let name = self.chance.one_of(&["GET", "GET", "VERSION", "PEXPIRETIME"]);
+        vec![name.to_owned(), self.some_key()]
+    }
+
+    fn some_write(&mut self) -> Vec<String> {
+        let key = self.some_key();
+        let lifetime = lifetime(&mut self.chance);
+        let version = self.clients.versions.get(&key).copied().unwrap_or(0).to_string();
+        let value = self.clients.new_value().to_string();
+        let (other, other_value) = (self.some_key(), self.clients.new_value().to_string());
+        let words: &[&str] = match self.chance.below(17) {
+            0 | 1 => &["SET", &value, "PX", &lifetime],
+            2 => &["SET", &value, "PX", &lifetime, "NX"],
+            3 => &["SET", &value, "XX", "GET", "KEEPTTL"],
+            4 => &["SET", &value],
+            5 => &["INCR"],
+            6 if self.chance.happens(0.5) => return self.some_stream_write(&value),
+            6 => return self.some_queue_write(&value),
+            7 => &["PERSIST"],
+            8 => &["PEXPIRE", &lifetime],
+            9 => &["CAS", &version, &value],
+            10 => &["GETDEL"],
+            // A slice may end between their keys.
+            11 | 14 | 15 => &["MSET", &value, &other, &other_value],
+            12 => &["MSETNX", &value, &other, &other_value],
+            13 => &["DEL", &other],
+            _ => &["DEL"],
+        };
+        let mut words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
+        words.insert(1, key);
+        words
+    }
+
+    /// Pushes to the job queue or pops from it. A long job makes the list a large collection.
+    fn some_queue_write(&mut self, value: &str) -> Vec<String> {
+        let long = format!("{value:0>70}");
+        let words: &[&str] = match self.chance.below(4) {
+            0 => &["RPUSH", QUEUE, value],
+            1 => &["RPUSH", QUEUE, value, &long],
+            _ => &["LPOP", QUEUE],
+        };
+        words.iter().map(|word| (*word).to_owned()).collect()
+    }
+
+    fn some_stream_write(&mut self, value: &str) -> Vec<String> {
+        let line = match self.chance.below(8) {
+            0 | 1 => format!("XGROUP CREATE {STREAM} g 0 MKSTREAM"),
+            2..5 => format!("XADD {STREAM} * job {value}"),
+            5 | 6 => format!("XREADGROUP GROUP g c COUNT 1 STREAMS {STREAM} >"),
+            _ => format!("XAUTOCLAIM {STREAM} g d 0 - COUNT 1 JUSTID"),
+        };
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    /// A node answers commands: with what they have done, or what there was to read.
+    pub fn answers_commands(
+        &self,
+        place: Place,
+        number: OpNumber,
+        told: &Told,
+        applied: LogIndex,
+    ) -> Checked {
+        let op = self.clients.op(number);
+        let Wish::Commands(commands) = &op.wish else { return Ok(()) };
+        let effects = self.checks.ledger().effects();
+        let shown = || format!("n{} answers {commands} with {told:?}", place + 1);
+        if commands.only_reads {
+            let by_leader = matches!(op.quorum, None | Some(Quorum::Majority));
+            // Another leader may be a little behind the one that was asked; and where no entry can
+            // be made, time stands still.
+            let is_exact = by_leader
+                && op.elections == self.checks.elections()
+                && self.options.faults.full_disk.is_none()
+                && self.options.faults.disk_error.is_none();
+            let time = if is_exact { self.leader_times.since(op.called_at) } else { LogTimeMs(0) };
+            // R = 1 may see any state that there was, but a whole one.
+            let first = if op.is_strict() { op.decided } else { LogIndex(0) };
+            let is_right = effects.keys().explain(commands, told, (first, applied), time);
+            return ensure(is_right, "a read sees one state since it was called", || {
+                format!("{}, {first}..{applied}, time {time:?}", shown())
+            });
+        }
+        let version = match told {
+            Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _) => version,
+            other => unreachable!("{other:?} is no answer to a write"),
+        };
+        let since = self.clients.course(op).map_or(op.decided, |course| course.decided);
+        ensure(*version > since, "a write takes effect after it was called", shown)?;
+        ensure(effects.is_answer(*version, told), "a write is told what it did", || {
+            format!("{}, which did {:?}", shown(), effects.answer_at(*version))
+        })
+    }
+}
+
+/// Whether a reply is one that was forgotten, as those are that a snapshot covers.
+pub fn is_gone(told: &Told) -> bool {
+    matches!(told, Told::Reply(_, reply) if reply.starts_with(GONE))
+}
+
+fn has_short_form(calls: &[Vec<String>]) -> bool {
+    matches!((calls[0][0].as_str(), calls[0].len()), ("GET" | "DEL", 2) | ("SET", 3))
+}
+
+fn lifetime(chance: &mut Chance) -> String {
+    chance.one_of(&LIFETIMES_MS).to_string()
+}

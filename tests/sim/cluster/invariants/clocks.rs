@@ -1,0 +1,80 @@
+//! Log time never decreases, and with three or more voters no single clock can move it.
+
+use kvorum_protocol::{BatchHeader, Term};
+
+use super::{Checked, ensure};
+use crate::world::clock::right_ms;
+use crate::world::image::LogImage;
+use crate::world::machine::place_of;
+use crate::world::network::Place;
+use crate::world::queue::{MILLISECOND, Time};
+
+/// What is lost to whole milliseconds, and how old a leader may be told the others' clocks.
+const SLACK_MS: i64 = 10;
+
+/// How far log time may be behind right clocks: heartbeats and the network take their time.
+const LAG_MAX_MS: i64 = 1000;
+
+/// What the clocks of all nodes have shown.
+pub struct Clocks {
+    /// How far each was ahead of a right one at the most, since the world began: what it has shown
+    /// then is carried forward.
+    ahead_ms: Vec<i64>,
+    /// How far log time may be ahead because of them. It keeps that when they are set back.
+    allowed_ms: i64,
+    /// How far monotonic clocks run apart, in thousandths: what they carry forward is off by that.
+    drift: u64,
+    now: Time,
+    /// All clocks are right, and everybody is heard.
+    are_right: bool,
+}
+
+impl Clocks {
+    pub fn new(nodes: usize, drift: u64) -> Clocks {
+        let ahead_ms = vec![i64::MIN; nodes];
+        Clocks { ahead_ms, allowed_ms: i64::MIN, drift, now: 0, are_right: false }
+    }
+
+    /// A process looks at its clock, which is off by so much.
+    pub fn is_read(&mut self, place: Place, now: Time, offset_ms: i64) {
+        self.now = now;
+        self.ahead_ms[place] = self.ahead_ms[place].max(offset_ms);
+    }
+
+    /// From now on clocks are right, and a healed network carries what they show.
+    pub fn are_right(&mut self) {
+        self.are_right = true;
+    }
+
+    /// A leader gives a batch its log time; the voters are those of its log.
+    pub fn gives(&mut self, leader: Place, header: &BatchHeader, log: &LogImage) -> Checked {
+        let Some((_, list)) = log.list().filter(|_| header.term > Term(0)) else { return Ok(()) };
+        let mut ahead: Vec<i64> =
+            list.voters().map(|voter| self.ahead_ms[place_of(voter.id)]).collect();
+        ahead.sort_unstable_by(|one, other| other.cmp(one));
+        // One or two cannot outvote the leader's clock.
+        let by_clocks =
+            if ahead.len() > 2 { ahead[ahead.len() / 2] } else { self.ahead_ms[leader] };
+        self.allowed_ms = self.allowed_ms.max(by_clocks);
+        let whole = |ms: u64| i64::try_from(ms).expect("no clock is that far off");
+        let ahead_ms = whole(header.log_time.0) - whole(right_ms(self.now));
+        let drift_ms = whole(self.now / MILLISECOND * self.drift / 1000);
+        let most = self.allowed_ms.saturating_add(drift_ms + SLACK_MS);
+        ensure(ahead_ms <= most, "log time is not ahead of most clocks", || {
+            let (n, allowed) = (leader + 1, self.allowed_ms);
+            format!("n{n} gives {header:?}, {ahead_ms} ms ahead; the clocks allow {allowed}")
+        })?;
+        let is_up_to_date = !self.are_right || ahead_ms >= -LAG_MAX_MS;
+        ensure(is_up_to_date, "log time follows right clocks", || {
+            format!("n{} gives {header:?}, {} ms behind", leader + 1, -ahead_ms)
+        })
+    }
+}
+
+/// A batch is not older than the one before it.
+pub fn never_goes_back(place: Place, header: &BatchHeader, log: &LogImage) -> Checked {
+    let before = log.last_batch().map_or(log.base.time, |batch| batch.header().log_time);
+    ensure(before <= header.log_time, "log time never goes back", || {
+        format!("n{} appends {header:?} behind {before:?}", place + 1)
+    })
+}

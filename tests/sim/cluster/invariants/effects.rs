@@ -1,0 +1,224 @@
+//! A model of the committed entries in which each session write takes effect exactly once.
+//!
+//! It implements the session rules independently and, unlike the nodes, never discards an outcome.
+//! The nodes' final state and all replies must match it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum::core::SessionBounds;
+use kvorum::core::state::sessions::Sessions;
+use kvorum::core::state::store::Store;
+use kvorum_protocol::command::{Call, Expected};
+use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, cluster_version};
+
+use super::etcd::EtcdModel;
+use super::keys::Keys;
+use super::locks::Locks;
+use super::{Checked, ensure};
+use crate::cluster::commands::{Check, is_gone};
+use crate::cluster::told::Told;
+use crate::cluster::{locks, users};
+
+/// A session that is not over.
+struct Alive {
+    window: u32,
+    last_used: LogIndex,
+    last_time: LogTimeMs,
+    /// The highest sequence seen.
+    highest: u64,
+}
+
+pub struct Effects {
+    bounds: SessionBounds,
+    alive: BTreeMap<LogIndex, Alive>,
+    /// The outcomes of all writes that ever took effect in a session.
+    outcomes: BTreeMap<(u64, u64), Told>,
+    /// The writes that did not.
+    void: BTreeSet<LogIndex>,
+    /// What each entry has answered that took effect.
+    answers: BTreeMap<LogIndex, Told>,
+    keys: Keys,
+    locks: Locks,
+    etcd: EtcdModel,
+}
+
+impl Effects {
+    pub fn new(bounds: SessionBounds) -> Effects {
+        Effects {
+            bounds,
+            alive: BTreeMap::new(),
+            outcomes: BTreeMap::new(),
+            void: BTreeSet::new(),
+            answers: BTreeMap::new(),
+            keys: Keys::default(),
+            locks: Locks::default(),
+            etcd: EtcdModel::default(),
+        }
+    }
+
+    /// One more batch is decided.
+    pub fn decided(&mut self, batch: &Batch) {
+        let time = batch.header().log_time;
+        self.keys.advance(batch.header().last_index(), time);
+        for (index, command) in batch.entries() {
+            self.locks.advance(index, time);
+            match (command.op, command.session.filter(|name| !name.is_forwarded())) {
+                (Op::OpenSession { window }, _) => self.open(index, time, window),
+                (_, None) => {
+                    self.change(index, &command);
+                }
+                (_, Some(name)) if self.is_new(name, index, time) => {
+                    let told = self.change(index, &command).expect("a write tells something");
+                    self.outcomes.insert((name.session, name.sequence), told);
+                }
+                (_, Some(_)) => {
+                    self.void.insert(index);
+                }
+            }
+            self.locks.hand_over();
+        }
+    }
+
+    fn open(&mut self, index: LogIndex, time: LogTimeMs, window: u32) {
+        let idle_ms = self.bounds.idle_ms;
+        self.alive.retain(|_, session| time.0 - session.last_time.0 <= idle_ms);
+        let fits = |alive: &BTreeMap<LogIndex, Alive>| {
+            let slots: usize = alive.values().map(|session| session.window as usize).sum();
+            alive.len() < self.bounds.sessions && slots + window as usize <= self.bounds.slots
+        };
+        while !fits(&self.alive) {
+            let oldest = self.alive.iter().min_by_key(|(_, session)| session.last_used);
+            let Some((&oldest, _)) = oldest else { break };
+            self.alive.remove(&oldest);
+        }
+        let session = Alive { window, last_used: index, last_time: time, highest: 0 };
+        self.alive.insert(index, session);
+    }
+
+    /// Whether this entry is the one by which a write of a session takes effect.
+    fn is_new(&mut self, name: SessionSequence, index: LogIndex, time: LogTimeMs) -> bool {
+        let id = LogIndex(name.session);
+        let Some(session) = self.alive.get_mut(&id) else { return false };
+        if time.0 - session.last_time.0 > self.bounds.idle_ms {
+            self.alive.remove(&id);
+            return false;
+        }
+        if session.highest.saturating_sub(name.sequence) >= u64::from(session.window) {
+            return false;
+        }
+        (session.last_used, session.last_time) = (index, time);
+        session.highest = session.highest.max(name.sequence);
+        !self.outcomes.contains_key(&(name.session, name.sequence))
+    }
+
+    fn change(&mut self, index: LogIndex, command: &Command<'_>) -> Option<Told> {
+        let told = match command.op {
+            Op::Set { key, value } => {
+                self.keys.set(index, text(key), text(value));
+                Told::Written(index)
+            }
+            Op::Delete { key } => Told::Deleted(index, self.keys.delete(index, text(key))),
+            Op::Call(call) if call.is_etcd() => {
+                self.etcd.apply(index, call, &mut self.locks);
+                return None;
+            }
+            Op::Call(call) if call.database() == users::DATABASE => return None,
+            Op::Call(call) => Told::Reply(index, self.run(index, call)),
+            Op::Transaction(transaction) => {
+                let holds = transaction.checks().all(|check| match check.expected {
+                    Expected::Version(LogIndex(version)) => {
+                        self.keys.holds(index, &Check { key: text(check.key).to_owned(), version })
+                    }
+                    Expected::CreatedBy(token) => self.locks.has_token(token),
+                    other => unreachable!("no client expects {other:?}"),
+                });
+                let reply = match holds {
+                    true => {
+                        let calls = transaction.calls(true);
+                        let head = format!("*{}\r\n", calls.len());
+                        calls.fold(head, |reply, call| reply + &self.run(index, call))
+                    }
+                    false => "*-1\r\n".to_owned(),
+                };
+                Told::Reply(index, reply)
+            }
+            Op::Remove(removal) => {
+                self.locks.end_due(removal).into_iter().for_each(|id| self.etcd.end_lease(id));
+                return None;
+            }
+            Op::Noop => {
+                self.locks.begin_term(cluster_version::OLDEST);
+                return None;
+            }
+            Op::Raise { version, .. } => {
+                self.locks.begin_term(version);
+                return None;
+            }
+            _ => return None,
+        };
+        self.answers.insert(index, told.clone());
+        Some(told)
+    }
+
+    fn run(&mut self, index: LogIndex, call: Call<'_>) -> String {
+        let words: Vec<&str> = call.iter().map(text).collect();
+        match call.database() {
+            locks::DATABASE => self.locks.run(&words),
+            _ => self.keys.run(index, &words),
+        }
+    }
+
+    /// What the entry at an index has answered.
+    pub fn answer_at(&self, index: LogIndex) -> Option<&Told> {
+        self.answers.get(&index)
+    }
+
+    /// Whether the one who waits for the entry at an index may be told this.
+    pub fn is_answer(&self, index: LogIndex, told: &Told) -> bool {
+        self.answer_at(index).is_some_and(|answer| answer == told || is_gone(told))
+    }
+
+    /// A node answers a write of a session.
+    pub fn is_told(&self, name: SessionSequence, told: &Told) -> Checked {
+        let known = self.outcomes.get(&(name.session, name.sequence));
+        let is_known = known == Some(told) || known.is_some() && is_gone(told);
+        ensure(is_known, "a write of a session is told its one outcome", || {
+            format!("{name:?} is told {told:?}, what happened is {known:?}")
+        })
+    }
+
+    /// A node says that a session is over.
+    pub fn is_over(&self, name: SessionSequence) -> Checked {
+        let is_over = !self.alive.contains_key(&LogIndex(name.session));
+        ensure(is_over, "only a session that is over is called so", || format!("{name:?}"))
+    }
+
+    /// Whether the entry changed a key.
+    pub fn took_effect(&self, index: LogIndex) -> bool {
+        !self.void.contains(&index)
+    }
+
+    pub fn etcd(&self) -> &EtcdModel {
+        &self.etcd
+    }
+
+    /// All keys, at every index.
+    pub fn keys(&self) -> &Keys {
+        &self.keys
+    }
+
+    /// What a node that has applied all that is decided has otherwise, if anything.
+    pub fn differ_from(&self, store: &Store) -> Option<String> {
+        self.keys.differ_from(store).or_else(|| self.locks.differ_from(store))
+    }
+
+    /// Whether a node that has applied all that is decided has these sessions.
+    pub fn are_sessions(&self, sessions: &Sessions) -> bool {
+        let known = self.alive.iter().map(|(id, session)| (*id, session.last_used));
+        known.eq(sessions.in_order().into_iter().map(|(id, session)| (id, session.last_used)))
+    }
+}
+
+fn text(bytes: &[u8]) -> &str {
+    std::str::from_utf8(bytes).expect("clients write text")
+}

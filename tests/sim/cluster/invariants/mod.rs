@@ -1,0 +1,373 @@
+//! Safety invariants. An observer with access to all logs and disks checks them after every step.
+//!
+//! A failing run prints the invariant's name. The file that checks an invariant cites its source.
+
+mod clocks;
+mod commits;
+mod counting;
+mod effects;
+mod elections;
+mod etcd;
+mod hashes;
+mod keys;
+mod locks;
+mod matching;
+mod membership;
+mod messages;
+mod monotonic;
+mod promises;
+mod watches;
+
+use kvorum::core::SnapshotHead;
+use kvorum::core::state::State;
+use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record};
+use kvorum::storage::LogTail;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, Op, Term};
+
+use crate::cluster::options::Options;
+use crate::world::image::LogImage;
+use crate::world::machine::{id_of, place_of};
+use crate::world::network::Place;
+
+pub use commits::Ledger;
+pub use etcd::EtcdModel;
+pub use promises::{Promises, Write};
+pub use watches::{Change, Copy};
+
+/// A broken rule.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    pub rule: &'static str,
+    pub what: String,
+}
+
+pub type Checked<T = ()> = Result<T, Violation>;
+
+/// The rule holds, or is broken like this.
+pub fn ensure(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(Violation { rule, what: what() }) }
+}
+
+/// What the voters of a log's last member list hold, of what all hold.
+fn voters<'a>(log: &LogImage, all: &'a [LogImage]) -> Vec<&'a LogImage> {
+    let list = log.list().into_iter();
+    list.flat_map(|(_, list)| list.voters()).map(|voter| &all[place_of(voter.id)]).collect()
+}
+
+/// The observer.
+pub struct Invariants {
+    /// What each node's log holds, with what is on its way to the disk.
+    sealed: Vec<LogImage>,
+    /// The part of it that is certain to survive.
+    durable: Vec<LogImage>,
+    /// Its log is damaged, and what is bad is given up when it comes back.
+    gives_up: Vec<bool>,
+    elections: elections::Elections,
+    matching: matching::Matching,
+    counting: counting::Counting,
+    monotonic: Vec<monotonic::Life>,
+    /// Up to here each node's log was compared with what is decided.
+    decided: Vec<LogIndex>,
+    members: membership::Members,
+    ledger: Ledger,
+    hashes: hashes::Hashes,
+    pub promises: Promises,
+    pub clocks: clocks::Clocks,
+}
+
+impl Invariants {
+    pub fn new(nodes: usize, options: &Options) -> Invariants {
+        let sessions = options.sessions.bounds;
+        Invariants {
+            sealed: vec![LogImage::default(); nodes],
+            durable: vec![LogImage::default(); nodes],
+            gives_up: vec![false; nodes],
+            elections: elections::Elections::default(),
+            matching: matching::Matching::default(),
+            counting: counting::Counting::default(),
+            monotonic: vec![monotonic::Life::default(); nodes],
+            decided: vec![LogIndex(0); nodes],
+            members: membership::Members::new(nodes),
+            ledger: Ledger::new(sessions),
+            hashes: hashes::Hashes::default(),
+            promises: Promises::default(),
+            clocks: clocks::Clocks::new(nodes, options.faults.drift),
+        }
+    }
+
+    // What nodes do
+
+    /// A node makes a record.
+    pub fn seals(&mut self, place: Place, lsn: Lsn, record: &Record) -> Checked {
+        if let Record::Batch(batch) = record {
+            let is_new = self.matching.appends(batch)?;
+            clocks::never_goes_back(place, batch.header(), &self.sealed[place])?;
+            if is_new {
+                self.clocks.gives(place, batch.header(), &self.sealed[place])?;
+                self.promises.logged(batch)?;
+                self.members.changes(place, batch, &self.sealed[place], &self.ledger)?;
+            }
+            self.members.has(place, batch.header().last_index());
+        }
+        let voided = self.sealed[place].apply(lsn, record);
+        self.ledger.stays(place, &voided)?;
+        self.promises.voided(&voided);
+        Ok(())
+    }
+
+    /// Records of a node are durable.
+    pub fn syncs(&mut self, place: Place, records: &[(Lsn, Record)]) {
+        for (lsn, record) in records {
+            self.durable[place].apply(*lsn, record);
+        }
+    }
+
+    /// A node tells the others that its log is durable up to there, and they will know it when that
+    /// is forgotten.
+    pub fn remembers(&self, place: Place, tail: &LogTail) -> Checked {
+        let durable = &self.durable[place];
+        ensure(durable.ends_like(tail), "a node tells what is durable of its log", || {
+            let (term, last) = (durable.term, durable.end());
+            format!("n{} tells {tail:?}, durable are term {term}, index {last}", place + 1)
+        })
+    }
+
+    /// A node has come back, with what its log told.
+    pub fn recovers(
+        &mut self,
+        place: Place,
+        mut image: LogImage,
+        snapshot: Option<&LogEnd>,
+    ) -> Checked {
+        // A snapshot may have become durable since the last record, or have been so before.
+        let log_end = image.end();
+        if let Some(end) = snapshot {
+            image.install(end, self.ledger.batches_up_to(end.index));
+        }
+        if std::mem::take(&mut self.gives_up[place]) {
+            self.is_repaired(place, &mut image)?;
+            return self.goes_on_with(place, image);
+        }
+        let durable = &self.durable[place];
+        image.lost.clone_from(&durable.lost);
+        let ends = [log_end, image.end()];
+        let is_same = image.lsn != durable.lsn || ends.contains(&durable.end());
+        let is_overtaken = snapshot.is_some_and(|end| durable.is_overtaken_by(end));
+        ensure(is_same || is_overtaken, "what is durable survives a crash", || {
+            format!("the log ended at {}, now it does at {}", durable.end(), image.end())
+        })?;
+        let is_there = image.lsn >= durable.lsn;
+        ensure(is_there, "what is durable survives a crash", || {
+            format!("records up to {} were durable, {} came back", durable.lsn, image.lsn)
+        })?;
+        self.goes_on_with(place, image)
+    }
+
+    /// The log of a node is damaged, and what is bad is given up.
+    pub fn gives_up(&mut self, place: Place) {
+        self.gives_up[place] = true;
+    }
+
+    /// A repair forgets neither term nor vote, nor where the log ended.
+    fn is_repaired(&mut self, place: Place, image: &mut LogImage) -> Checked {
+        let (sealed, durable) = (&self.sealed[place], &self.durable[place]);
+        let has_vote = durable.voted_for.is_none() || image.voted_for == durable.voted_for;
+        let has_promise = image.term > durable.term || image.term == durable.term && has_vote;
+        ensure(has_promise, "a repair forgets no vote", || {
+            let before = (durable.term, durable.voted_for);
+            format!("n{}: {before:?}, now {:?}", place + 1, (image.term, image.voted_for))
+        })?;
+        // Unless a truncation was on its way.
+        let is_last = durable.last_batch().is_none_or(|last| sealed.holds(last.header()));
+        let former_end = image.former_end.max(image.last());
+        ensure(!is_last || former_end >= durable.last(), "a repair forgets no entry", || {
+            format!("n{}: {:?}, now {former_end:?}", place + 1, durable.last())
+        })?;
+        let lost = image.loses(durable);
+        self.promises.voided(&lost);
+        Ok(())
+    }
+
+    /// Whether a node has lost more to a repair than it has got back.
+    pub fn lacks_former_end(&self, place: Place) -> bool {
+        self.gives_up[place] || self.durable[place].lacks_former_end()
+    }
+
+    fn goes_on_with(&mut self, place: Place, image: LogImage) -> Checked {
+        self.elections.comes_back(place, image.term)?;
+        self.sealed[place] = image.clone();
+        self.durable[place] = image;
+        self.monotonic[place] = monotonic::Life::default();
+        self.decided[place] = LogIndex(0);
+        Ok(())
+    }
+
+    /// A snapshot is what the decided entries up to its end add up to.
+    pub fn is_state_at(&self, place: Place, head: &SnapshotHead, state: &State) -> Checked {
+        let index = head.end.index;
+        let last = self.ledger.batch_at(index).map(|batch| LogEnd::of(batch.header()));
+        ensure(last == Some(head.end), "a snapshot ends where a decided batch does", || {
+            format!("n{}: {:?}, decided is {last:?}", place + 1, head.end)
+        })?;
+        let effects = self.ledger.effects_up_to(index);
+        let differs = effects.differ_from(&state.store);
+        ensure(differs.is_none(), "a snapshot holds the state at its index", || {
+            format!("n{}: index {index}: {differs:?}", place + 1)
+        })?;
+        effects.etcd().is_equal_to(state.etcd())?;
+        ensure(effects.are_sessions(&state.sessions), "a snapshot holds the sessions", || {
+            format!("n{}: index {index}: {:?}", place + 1, state.sessions.in_order())
+        })
+    }
+
+    /// A node has put a leader's snapshot, durably, in the place of its log.
+    pub fn installs(&mut self, place: Place, end: &LogEnd) -> Checked {
+        let decided = self.ledger.batches_up_to(end.index);
+        self.members.has(place, end.index);
+        self.durable[place].install(end, decided.clone());
+        let voided = self.sealed[place].install(end, decided);
+        self.ledger.stays(place, &voided)?;
+        self.promises.voided(&voided);
+        Ok(())
+    }
+
+    /// A message leaves.
+    pub fn sends(&mut self, from: Place, to: Place, message: &Message) -> Checked {
+        self.elections.speaks(from, to, message)?;
+        let (sealed, on_disk) = (&self.sealed[from], &self.durable[from]);
+        messages::is_backed_by_the_disk(from, to, message, sealed, on_disk)?;
+        if let Message::Ack { term, matched, durable, .. } = message {
+            self.counting.acknowledges(from, *term, *durable);
+            let leader = self.elections.leader_of(*term);
+            if let Some(leader) = leader.filter(|leader| self.monotonic[*leader].leads(*term)) {
+                messages::acknowledges_the_leaders_entries(
+                    from,
+                    *matched,
+                    sealed,
+                    &self.sealed[leader],
+                )?;
+            }
+        }
+        Ok(())
+    }
+
+    /// What a node says of itself after a turn.
+    pub fn shows(&mut self, place: Place, status: &NodeStatus) -> Checked {
+        let before = self.monotonic[place];
+        self.monotonic[place].advance(place, status)?;
+        if let RaftRole::Leader { .. } = status.role
+            && !before.leads(status.term)
+        {
+            self.elections.elects(place, status.term)?;
+            self.ledger.is_complete_in(place, status.term, &self.sealed[place])?;
+        }
+        // A follower may hear that an entry is decided before it has made the record of it.
+        let log = &self.sealed[place];
+        let to = status.committed.min(log.end());
+        let from = std::mem::replace(&mut self.decided[place], to);
+        if from < to {
+            let durable = voters(log, &self.durable);
+            let known = self.ledger.end();
+            self.ledger.commits(place, from..to, status.term, log, &durable)?;
+            if known < self.ledger.end() && matches!(status.role, RaftRole::Leader { .. }) {
+                self.ledger.ends_with_own_term(place, status.term)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// A node has applied the entries up to an index, and this is the hash of its state.
+    pub fn hashes(&mut self, place: Place, applied: LogIndex, hash: u64) -> Checked {
+        self.hashes.shows(place, applied, hash)
+    }
+
+    /// What a leader counts was said, and is there.
+    pub fn counts(&self, place: Place, term: Term, member: &MemberProgress) -> Checked {
+        let other = place_of(member.id);
+        self.counting.counts(place, term, other, member.durable)?;
+        let (leader, sealed, durable) =
+            (&self.sealed[place], &self.sealed[other], &self.durable[other]);
+        counting::is_there(place, term, member, leader, sealed, durable)
+    }
+
+    /// A node acknowledges a write that `copies` voters must hold.
+    pub fn acknowledges(&mut self, place: Place, write: &Write, version: LogIndex) -> Checked {
+        let sealed = &self.sealed[place];
+        let durable = voters(sealed, &self.durable);
+        let majority = durable.len() / 2 + 1;
+        self.promises.acknowledges(write, version, majority, sealed, &durable, &self.ledger)
+    }
+
+    /// A node goes by this member list.
+    pub fn goes_by(&self, place: Place, index: LogIndex, list: &MemberList) -> Checked {
+        membership::is_the_last(place, index, list, &self.sealed[place])
+    }
+
+    /// The last list in the log of each of these nodes; also of what a crash may take back.
+    pub fn lists_in<'a>(
+        &'a self,
+        places: impl Iterator<Item = Place> + 'a,
+    ) -> impl Iterator<Item = &'a MemberList> {
+        let logs = places.flat_map(|place| [&self.sealed[place], &self.durable[place]]);
+        logs.filter_map(|log| log.list().map(|(_, list)| list))
+    }
+
+    /// Whether a node is a member by what is decided.
+    pub fn is_member(&self, place: Place) -> bool {
+        self.ledger.members().is_some_and(|list| list.get(id_of(place)).is_some())
+    }
+
+    /// A node reads part of its log back: as much of what is wanted as there is room for, without
+    /// gaps, and nothing that was replaced.
+    pub fn reads_back(&self, place: Place, fetch: &Fetch, batches: &[Batch]) -> Checked {
+        let log = self.sealed[place].range(fetch.from, fetch.end);
+        let is_log = !batches.is_empty() && log.starts_with(batches);
+        ensure(is_log, "what is read back is the log", || {
+            let found: Vec<_> = batches.iter().map(|batch| *batch.header()).collect();
+            format!("n{} wants {fetch:?} and finds {found:?}", place + 1)
+        })
+    }
+
+    /// A node answers a linearizable read that was asked when everything up to `decided` was
+    /// decided. Stronger than linearizability, which is about one key: a read at a leader that is
+    /// none any more is found though nobody has written that key since.
+    pub fn has_applied(&self, place: Place, decided: LogIndex) -> Checked {
+        let applied = self.monotonic[place].applied;
+        ensure(applied >= decided, "a read sees what was decided before", || {
+            format!("n{} answers from index {applied}, {decided} was decided", place + 1)
+        })
+    }
+
+    /// A node answers a read with a value.
+    pub fn reads(&self, place: Place, key: &[u8], version: LogIndex, value: &[u8]) -> Checked {
+        let found = self.ledger.command_at(version).map(|command| command.op);
+        let is_decided =
+            found == Some(Op::Set { key, value }) && self.ledger.effects().took_effect(version);
+        ensure(is_decided, "only what is decided is read", || {
+            format!("n{} reads version {version}, which is {found:?}", place + 1)
+        })
+    }
+
+    // What they have done
+
+    /// What is decided, as far as anybody knows.
+    pub fn ledger(&self) -> &Ledger {
+        &self.ledger
+    }
+
+    /// How many elections were won.
+    pub fn elections(&self) -> usize {
+        self.elections.won()
+    }
+
+    /// What a node's log holds.
+    pub fn sealed(&self, place: Place) -> &LogImage {
+        &self.sealed[place]
+    }
+
+    /// At the end: every promise was kept.
+    pub fn finish(&self) -> Checked {
+        self.promises.are_kept(&self.ledger)
+    }
+}

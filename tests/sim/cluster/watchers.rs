@@ -1,0 +1,279 @@
+//! Clients that watch keys on any node, resuming from their last position. They read at random
+//! times, disconnect midway and resume on another node.
+//!
+//! They never write and have their own random number generator, so a run is the same with or
+//! without them.
+
+use std::collections::VecDeque;
+
+use kvorum::core::Now;
+use kvorum::watch::{Backpressure, Listeners, Target, WatchRequest};
+use kvorum_protocol::{KeyChange, LogIndex, Response};
+
+use crate::cluster::invariants::{Change, Checked, Copy, ensure};
+use crate::world::chance::Chance;
+use crate::world::machine::Process;
+use crate::world::network::Place;
+use crate::world::queue::{MILLISECOND, SECOND, Time};
+use crate::world::{Event, World};
+
+/// What they watch: all keys, one kind of them, or a single one.
+const PREFIXES: [&str; 5] = ["", "k", "e", "k0", "e0"];
+
+/// Mean times between two looks at what has come.
+const PACES: [Time; 3] = [10 * MILLISECOND, 200 * MILLISECOND, 3 * SECOND];
+
+/// How often they leave when they have looked: some stay while their node is cut off for long.
+const UNREST: [f64; 3] = [0.0, 0.01, 0.1];
+
+/// How many changes a node keeps on their way to a client that does not read.
+const UNREAD_MAX: usize = 8;
+
+/// How often whoever is still behind at the end is given the chance to hear more.
+const LAST_LOOKS: usize = 1000;
+
+/// What a node tells.
+enum Heard {
+    Changed { version: LogIndex, change: Change, is_last: bool },
+    Progress(LogIndex),
+    Behind(LogIndex),
+}
+
+/// A connection to one life of a node.
+struct Link {
+    place: Place,
+    life: u32,
+    id: u64,
+    unread: VecDeque<Heard>,
+    /// The node waits until the client has read.
+    is_full: bool,
+}
+
+struct Watcher {
+    pace: Time,
+    /// How often it leaves.
+    unrest: f64,
+    link: Option<Link>,
+    /// What it makes of what it hears.
+    copy: Copy,
+}
+
+/// All of them.
+pub struct Watchers {
+    chance: Chance,
+    watchers: Vec<Watcher>,
+    /// How many connections they have had.
+    links: u64,
+    /// What nodes keep for them, in bytes.
+    pub history_bytes: usize,
+}
+
+impl Watchers {
+    pub fn new(seed: u64) -> Watchers {
+        // Another one than that of the world.
+        let mut chance = Chance::new(!seed);
+        let watchers = (0..chance.below(6)).map(|_| {
+            let prefix = chance.one_of(&PREFIXES).as_bytes().into();
+            let target = Target { database: 0, is_whole_key: chance.happens(0.2), prefix };
+            let (pace, unrest) = (chance.one_of(&PACES), chance.one_of(&UNREST));
+            Watcher { pace, unrest, link: None, copy: Copy::new(target) }
+        });
+        let watchers = watchers.collect();
+        let history_bytes = chance.one_of(&[0, 2 << 10, 16 << 10, 32 << 20]);
+        Watchers { chance, watchers, links: 0, history_bytes }
+    }
+}
+
+/// The connections, for one turn of a node.
+struct Links<'a> {
+    watchers: &'a mut [Watcher],
+    /// How much more may be told.
+    left: usize,
+}
+
+impl Links<'_> {
+    /// `None`: its client has gone.
+    fn find(&mut self, id: u64) -> Option<&mut Link> {
+        let mut links = self.watchers.iter_mut().filter_map(|watcher| watcher.link.as_mut());
+        links.find(|link| link.id == id)
+    }
+}
+
+impl Listeners for Links<'_> {
+    fn backpressure(&mut self, id: u64) -> Backpressure {
+        if self.is_spent() {
+            return Backpressure::NextTurn;
+        }
+        let Some(link) = self.find(id) else { return Backpressure::Open };
+        link.is_full = link.unread.len() >= UNREAD_MAX;
+        if link.is_full { Backpressure::Full } else { Backpressure::Open }
+    }
+
+    fn is_spent(&self) -> bool {
+        self.left == 0
+    }
+
+    fn report_collection(&mut self, _: u64, _: u32, change: &KeyChange<'_>) {
+        panic!("a watch of strings received {change:?}");
+    }
+
+    fn answer(&mut self, id: u64, _: u32, response: &Response<'_>) {
+        self.left = self.left.saturating_sub(1);
+        let heard = match response {
+            Response::Changed(change) => Heard::Changed {
+                version: change.version,
+                change: Change::from(change),
+                is_last: change.is_last,
+            },
+            Response::Progress { version } => Heard::Progress(*version),
+            Response::Behind { from } => Heard::Behind(*from),
+            other => unreachable!("no watch is told {other:?}"),
+        };
+        if let Some(link) = self.find(id) {
+            link.unread.push_back(heard);
+        }
+    }
+}
+
+impl World {
+    pub fn begin_watching(&mut self) {
+        for number in 0..self.watchers.watchers.len() {
+            self.queue.schedule(0, Event::Watch(number));
+        }
+    }
+
+    /// The end of a node's turn: those who watch are told what it has applied.
+    pub fn tell_watchers(&mut self, process: &mut Process, now: &Now) {
+        let Watchers { chance, watchers, .. } = &mut self.watchers;
+        let left = if chance.happens(0.2) { chance.below(4) } else { usize::MAX };
+        process.watchers.listen(now.monotonic, &process.core, &mut Links { watchers, left });
+    }
+
+    /// A client looks what has come, and goes on elsewhere if it has to.
+    pub fn watch(&mut self, number: usize) -> Checked {
+        let Watchers { chance, watchers, .. } = &mut self.watchers;
+        let again = self.now + chance.wait(watchers[number].pace).max(MILLISECOND);
+        self.queue.schedule(again, Event::Watch(number));
+        let leaves = chance.happens(watchers[number].unrest);
+        // What is on its way when a connection ends may be lost.
+        let count = if leaves { chance.below(UNREAD_MAX) } else { usize::MAX };
+        if watchers[number].link.is_none() {
+            let place = chance.below(self.machines.len());
+            self.begin_watch(number, place);
+        }
+        self.read_on(number, count)?;
+        if leaves {
+            self.end_watch(number);
+        }
+        Ok(())
+    }
+
+    fn begin_watch(&mut self, number: usize, place: Place) {
+        let machine = &mut self.machines[place];
+        let Some(process) = machine.process.as_mut().filter(|_| machine.paused_until <= self.now)
+        else {
+            return;
+        };
+        let Watchers { chance, watchers, links, .. } = &mut self.watchers;
+        let (keys, end) = (self.checks.ledger().effects().keys(), self.checks.ledger().end());
+        let watcher = &mut watchers[number];
+        // Who knows nothing yet begins with the keys that there were at some time.
+        let mut is_chosen = true;
+        if !watcher.copy.has_begun() {
+            is_chosen = chance.happens(0.7);
+            let from = LogIndex(chance.between(0, end.0));
+            watcher.copy.list(keys, if is_chosen { from } else { process.core.applied() });
+        }
+        *links += 1;
+        let (from, target) = (watcher.copy.told(), watcher.copy.target().clone());
+        let live = process.watchers.open(&process.core);
+        let request = WatchRequest { connection: *links, tag: 0, target, with_collections: false };
+        let begun = process.watchers.begin(request, from, is_chosen, live);
+        begun.expect("there is room for a few");
+        let (life, unread) = (machine.life, VecDeque::new());
+        watcher.link = Some(Link { place, life, id: *links, unread, is_full: false });
+        let told = watcher.copy.told();
+        self.note("watch", || format!("w{number} watches at n{} from {told}", place + 1));
+    }
+
+    /// A client reads up to so many of the things that have come.
+    fn read_on(&mut self, number: usize, count: usize) -> Checked {
+        let keys = self.checks.ledger().effects().keys();
+        let watcher = &mut self.watchers.watchers[number];
+        let Some(link) = &mut watcher.link else { return Ok(()) };
+        for _ in 0..count.min(link.unread.len()) {
+            match link.unread.pop_front().expect("it was counted") {
+                Heard::Changed { version, change, is_last } => {
+                    self.tally.told += 1;
+                    watcher.copy.hear(keys, version, change, is_last)?;
+                }
+                Heard::Progress(version) => watcher.copy.is_whole(keys, version)?,
+                Heard::Behind(from) => {
+                    let told = watcher.copy.told();
+                    ensure(from >= told, "a watch never goes back", || {
+                        format!("w{number} knows {told}, and shall go on behind {from}")
+                    })?;
+                    // It lists the keys, and watches from there.
+                    watcher.copy.list(keys, from);
+                    watcher.link = None;
+                    return Ok(());
+                }
+            }
+        }
+        let machine = &mut self.machines[link.place];
+        match &mut machine.process {
+            Some(process) if machine.life == link.life => {
+                if std::mem::take(&mut link.is_full) {
+                    process.watchers.resume(link.id);
+                }
+            }
+            _ => self.end_watch(number),
+        }
+        Ok(())
+    }
+
+    /// A connection ends, and what was not read is lost.
+    fn end_watch(&mut self, number: usize) {
+        let watcher = &mut self.watchers.watchers[number];
+        watcher.copy.forget_part();
+        let Some(link) = watcher.link.take() else { return };
+        let machine = &mut self.machines[link.place];
+        if let Some(process) = machine.process.as_mut().filter(|_| machine.life == link.life) {
+            process.watchers.forget(link.id);
+        }
+    }
+
+    /// At the end everybody who watches hears of everything.
+    pub fn watchers_hear_all(&mut self) -> Checked {
+        let end = self.checks.ledger().end();
+        let places = (0..self.machines.len()).filter(|place| self.checks.is_member(*place));
+        let places: Vec<Place> = places.collect();
+        for number in 0..self.watchers.watchers.len() {
+            // A node that is no member hears nothing itself.
+            let link = &self.watchers.watchers[number].link;
+            if link.as_ref().is_some_and(|link| !places.contains(&link.place)) {
+                self.end_watch(number);
+            }
+            for look in 0..LAST_LOOKS {
+                let keys = self.checks.ledger().effects().keys();
+                if self.watchers.watchers[number].copy.lacks_nothing(keys, end).is_ok() {
+                    break;
+                }
+                if self.watchers.watchers[number].link.is_none() {
+                    self.begin_watch(number, places[look % places.len()]);
+                }
+                let Some(link) = &self.watchers.watchers[number].link else { continue };
+                let place = link.place;
+                if let Some(mut process) = self.machines[place].process.take() {
+                    let now = self.machines[place].clock.now(self.now);
+                    self.tell_watchers(&mut process, &now);
+                    self.machines[place].process = Some(process);
+                }
+                self.read_on(number, usize::MAX)?;
+            }
+            let keys = self.checks.ledger().effects().keys();
+            self.watchers.watchers[number].copy.lacks_nothing(keys, end)?;
+        }
+        Ok(())
+    }
+}
