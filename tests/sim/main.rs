@@ -1,18 +1,11 @@
-//! A deterministic simulator of whole clusters. It runs each node's real core
-//! ([`kvorum::core::Node`]) and the server's log and snapshot logic ([`kvorum::storage`]) in one
-//! thread. Clocks, network, disks and clients are simulated, with fault injection. A global
-//! observer checks the invariants after every step.
+//! A deterministic simulator of whole clusters. It runs the server's [`kvorum_replica::Replica`]
+//! and storage code for each node, all in one thread. Clocks, network, disks and clients are
+//! simulated, with fault injection. A global observer checks the invariants after every step.
 //!
 //! # Layout
-//! - [`world`]: the event loop; [`turn`]: one iteration of a process; [`life`]: process starts and
-//!   exits; [`wire`]: the frames between nodes.
-//! - [`options`]: the configuration of a seed; [`nemesis`]: fault injection; [`members`]:
-//!   membership changes.
-//! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
-//! - Workloads: [`clients`]: reads and writes; [`commands`]: expiry, counters and transactions;
-//!   [`locks`]: leases and locks; [`sessions`]: retries; [`watchers`]: watches; [`etcd`]: the
-//!   etcd keyspace; [`users`]: revocations.
-//! - [`shards`]: a simulator of several groups that move slots, with its own seeds.
+//! - [`world`]: the machines, their processes, the network and the event loop.
+//! - [`cluster`]: the clients, faults and invariants of a store of one group.
+//! - [`shards`]: those of several groups that move slots.
 //!
 //! # Running it
 //! `cargo test --test sim` runs a short version. Environment variables:
@@ -38,16 +31,16 @@ use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::{etcd, users};
+use crate::cluster::{ETCD_SEEDS, USER_SEEDS};
 
 /// The short form.
 const SEEDS: Range<u64> = 0..100;
 
 /// The seeds of the short form that also have etcd clients.
-const SEEDS_WITH_ETCD: Range<u64> = etcd::ETCD_SEEDS..etcd::ETCD_SEEDS + 30;
+const SEEDS_WITH_ETCD: Range<u64> = ETCD_SEEDS..ETCD_SEEDS + 30;
 
 /// The seeds of the short form that also revoke permissions.
-const SEEDS_WITH_USERS: Range<u64> = users::USER_SEEDS..users::USER_SEEDS + 12;
+const SEEDS_WITH_USERS: Range<u64> = USER_SEEDS..USER_SEEDS + 12;
 
 /// How many events a failure shows.
 const LINES: usize = 60;

@@ -10,11 +10,11 @@ use std::thread;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::invariants::{Checked, Violation};
-use crate::shards;
-use crate::world::queue::SECOND;
+use crate::cluster::Cluster;
+use crate::shards::{self, Store};
+use crate::world::time::SECOND;
 use crate::world::trace::Trace;
-use crate::world::{Tally, World};
+use crate::world::{Tally, Test, Violation};
 
 /// A world that broke a rule.
 #[derive(Debug)]
@@ -47,23 +47,20 @@ fn catch_panics() {
 /// Names the threads that run worlds.
 const WORLDS: &str = "worlds";
 
-/// Runs one world. A broken assertion of the code under test is a broken rule too.
-fn live(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
-    let (result, options, trace) = if shards::has_seed(seed) {
-        let mut world = shards::World::new(seed, bug, trace);
-        (catching(|| world.run()), format!("{:#?}", world.options), world.trace)
-    } else {
-        let mut world = World::new(seed, bug, trace);
-        (catching(|| world.run()), format!("{:#?}", world.options), world.trace)
-    };
-    Story { seed, result, options, trace: trace.text(), hash: trace.hash() }
+fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
+    let run = if shards::has_seed(seed) { run_test::<Store> } else { run_test::<Cluster> };
+    run(seed, bug, trace)
 }
 
-fn catching(run: impl FnOnce() -> Checked<Tally>) -> Checked<Tally> {
-    panic::catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|_| {
-        let what = PANIC.with_borrow(Clone::clone);
-        Err(Violation { rule: "no assertion fails", what })
-    })
+/// Runs one seed. A panic of the code under test counts as a violation.
+fn run_test<T: Test>(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
+    let mut world = T::create(seed, bug);
+    world.trace = trace;
+    let result = panic::catch_unwind(AssertUnwindSafe(|| T::run(&mut world)))
+        .unwrap_or_else(|_| Err(Violation { rule: "no assertion fails", what: PANIC.take() }))
+        .map(|()| Tally { time: world.now, ..world.tally });
+    let options = format!("{:#?}", world.options);
+    Story { seed, result, options, trace: world.trace.text(), hash: world.trace.hash() }
 }
 
 /// Runs the closure on a thread whose panics are findings.
@@ -77,7 +74,7 @@ fn among_worlds<T: Send>(run: impl FnOnce() -> T + Send) -> T {
 
 /// Runs one seed for people: what it is, how it ends, and so many of the last events before.
 pub fn replay(seed: u64, bug: Option<Bug>, lines_max: usize) -> Story {
-    among_worlds(|| live(seed, bug, Trace::of_lines(lines_max)))
+    among_worlds(|| simulate(seed, bug, Trace::of_lines(lines_max)))
 }
 
 /// All that there is to tell of one world.
@@ -124,7 +121,7 @@ pub fn run(
                     if seed >= seeds.end {
                         break;
                     }
-                    let result = live(seed, bug, Trace::default()).result;
+                    let result = simulate(seed, bug, Trace::default()).result;
                     let mut total = total.lock().expect("nobody panics with it");
                     let (sum, failed, progress) = &mut *total;
                     match result {
@@ -165,7 +162,7 @@ impl AddAssign<Tally> for Total {
         sum.repairs += more.repairs;
         sum.faults += more.faults;
         sum.answers += more.answers;
-        sum.told += more.told;
+        sum.watch_events += more.watch_events;
         sum.elections += more.elections;
         sum.handovers += more.handovers;
         sum.undecided += more.undecided;
@@ -183,17 +180,16 @@ impl Total {
 
 impl fmt::Display for Total {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Tally { events, crashes, repairs, faults, answers, told, elections, undecided, .. } =
-            self.tally;
+        let Tally { events, crashes, repairs, faults, answers, watch_events, .. } = self.tally;
+        let Tally { elections, undecided, handovers, .. } = self.tally;
         write!(
             f,
-            "{} seeds, {:.1} virtual hours of whole clusters, {answers} answers and {told} changes \
-             that were told checked, {elections} elections, {crashes} crashes, {repairs} repairs, \
+            "{} seeds, {:.1} virtual hours, {answers} replies and {watch_events} watch events \
+             checked, {elections} elections, {crashes} crashes, {repairs} repairs, \
              {faults} faults, {events} events, {undecided} histories undecided, \
-             {} handovers of slots",
+             {handovers} handovers of slots",
             self.seeds,
             self.hours(),
-            self.tally.handovers
         )
     }
 }

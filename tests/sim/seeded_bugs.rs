@@ -6,8 +6,7 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::cluster::etcd::ETCD_SEEDS;
-use crate::cluster::users::USER_SEEDS;
+use crate::cluster::{ETCD_SEEDS, USER_SEEDS};
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -89,7 +88,7 @@ fn measure_searches(bugs: &[Bug], searches: u64) {
 /// all states.
 #[test]
 fn the_nodes_find_a_state_that_differs() {
-    const RULE: &str = "nobody is found to have another state";
+    const RULE: &str = "no node detects a divergence";
     let is_found = |seed| {
         let run = runner::run(seed..seed + 1, Some(Bug::DeleteSkipped), |_| {});
         run.is_err_and(|failed| failed.violation.rule == RULE)

@@ -10,25 +10,20 @@ use std::rc::Rc;
 use kvorum::core::Refusal;
 use kvorum_protocol::{LogIndex, NodeId, Quorum};
 
-use crate::cluster::commands::Commands;
-use crate::cluster::invariants::{Checked, Write, ensure};
-use crate::cluster::locks::{self, Hold};
-use crate::cluster::options::{ClientOptions, Options};
-use crate::cluster::sessions::{ClientSession, Course, CourseNumber};
-use crate::cluster::told::Told;
+use super::commands::Commands;
+use super::frontend::Told;
+use super::invariants::Write;
+use super::locks::{self, Hold};
+use super::options::{ClientOptions, Options};
+use super::sessions::{ClientSession, Course, CourseNumber};
+use super::{Event, World};
 use crate::history::OperationId;
 use crate::linearizable::STEPS_MAX;
 use crate::register::{Action, Call, Failure, StoreHistory, check_store};
 use crate::world::chance::Chance;
-use crate::world::machine::{Input, place_of};
-use crate::world::network::Place;
-use crate::world::queue::{MICROSECOND, Time};
-use crate::world::trace;
-use crate::world::turn::is_not_applied;
-use crate::world::{Event, World};
-
-/// Operations are numbered through; the number is also the tag of the request.
-pub type OpNumber = u32;
+use crate::world::requests::{OpNumber, is_not_applied};
+use crate::world::time::{MICROSECOND, Time};
+use crate::world::{Checked, Place, ensure, place_of, trace};
 
 /// What a request asks for.
 #[derive(Clone, Debug)]
@@ -237,11 +232,6 @@ impl Clients {
         self.values
     }
 
-    /// How long a request or an answer takes.
-    pub fn delay(&self, chance: &mut Chance) -> Time {
-        50 * MICROSECOND + chance.wait(300 * MICROSECOND)
-    }
-
     /// Whether any client waits for an answer.
     pub fn wait(&self) -> bool {
         self.clients.iter().any(|client| client.in_flight > 0)
@@ -291,20 +281,20 @@ fn size(quorum: Quorum, voters: usize) -> usize {
 impl World {
     pub fn begin_asking(&mut self) {
         for client in 0..self.options.clients.count {
-            let at = self.chance.wait(self.options.clients.think);
-            self.queue.schedule(at, Event::Ask(client));
+            let delay = self.chance.wait(self.options.clients.think);
+            self.after(delay, Event::Client(client));
         }
     }
 
     /// A client has its moment.
     pub fn ask(&mut self, client: u32) {
-        if self.clients.are_quiet {
+        if self.test.clients.are_quiet {
             return;
         }
-        let again = self.now + self.chance.wait(self.options.clients.think);
-        self.queue.schedule(again, Event::Ask(client));
+        let delay = self.chance.wait(self.options.clients.think);
+        self.after(delay, Event::Client(client));
         let ClientOptions { keys, relaxed, depth, reads_percent, .. } = self.options.clients;
-        if self.clients.clients[client as usize].in_flight >= depth {
+        if self.test.clients.clients[client as usize].in_flight >= depth {
             return;
         }
         let is_read = self.chance.between(1, 100) <= reads_percent;
@@ -325,7 +315,7 @@ impl World {
             true => Action::Get,
             // Not on the second kind: an absent key tells no version.
             false if !is_relaxed && self.chance.happens(0.1) => Action::Delete,
-            false => Action::Set(self.clients.new_value()),
+            false => Action::Set(self.test.clients.new_value()),
         };
         let quorum = if is_relaxed { self.any_quorum() } else { self.strict_quorum(is_read) };
         let call = Call { key, action };
@@ -344,7 +334,7 @@ impl World {
         if !only_reads && self.has_session(client) {
             return self.begin_course(client, wish, quorum);
         }
-        self.clients.clients[client as usize].in_flight += 1;
+        self.test.clients.clients[client as usize].in_flight += 1;
         self.send_request(client, wish, quorum, None, None, None);
     }
 
@@ -369,14 +359,14 @@ impl World {
     }
 
     fn call(&mut self, client: u32, call: Call, quorum: Option<Quorum>) {
-        let history = self.clients.note_call(client, &call);
-        self.clients.clients[client as usize].in_flight += 1;
+        let history = self.test.clients.note_call(client, &call);
+        self.test.clients.clients[client as usize].in_flight += 1;
         self.send_request(client, Wish::Key(call), quorum, history, None, None);
     }
 
     /// Asks for a session with this window.
     pub fn open_session(&mut self, client: u32, window: u32) {
-        self.clients.clients[client as usize].in_flight += 1;
+        self.test.clients.clients[client as usize].in_flight += 1;
         let quorum = self.any_quorum();
         self.send_request(client, Wish::Session(window), quorum, None, None, None);
     }
@@ -384,11 +374,11 @@ impl World {
     /// Sends a write of a session to a node of the client's choice, which waits for the answer; or
     /// anywhere, and nobody does.
     pub fn send_write(&mut self, number: CourseNumber, to: Option<Place>) {
-        let course = &self.clients.courses[number];
+        let course = &self.test.clients.courses[number];
         let (client, wish) = (course.client, course.wish.clone());
         let (quorum, history) = (course.quorum, course.history);
         let op = self.send_request(client, wish, quorum, history, Some(number), to);
-        self.clients.ops[op as usize].is_done = to.is_none();
+        self.test.clients.ops[op as usize].is_done = to.is_none();
     }
 
     fn send_request(
@@ -400,20 +390,20 @@ impl World {
         course: Option<CourseNumber>,
         to: Option<Place>,
     ) -> OpNumber {
-        let number = OpNumber::try_from(self.clients.ops.len()).expect("worlds are short");
+        let number = OpNumber::try_from(self.test.clients.ops.len()).expect("worlds are short");
         let read = match &wish {
             Wish::Key(call) if call.action == Action::Get => Some(call),
             _ => None,
         };
         let options = &self.options.clients;
         let roaming = if wish.is_read() { options.roaming_reads } else { options.roaming_writes };
-        let roams = self.chance.happens(roaming) && !self.clients.are_quiet;
-        let leader = self.clients.clients[client as usize].place;
+        let roams = self.chance.happens(roaming) && !self.test.clients.are_quiet;
+        let leader = self.test.clients.clients[client as usize].place;
         let place = if roams { self.chance.below(self.machines.len()) } else { leader };
         let place = to.unwrap_or(place);
-        let acknowledged = read.map_or(0, |read| self.clients.kept(read.key).len());
+        let acknowledged = read.map_or(0, |read| self.test.clients.kept(read.key).len());
         let who = trace::Client(client);
-        let name = course.map(|course| self.clients.courses[course].name);
+        let name = course.map(|course| self.test.clients.courses[course].name);
         self.trace.line(self.now, who, || {
             let what = match &wish {
                 Wish::Key(call) => call.to_string(),
@@ -427,7 +417,7 @@ impl World {
         });
         let life = self.machines[place].life;
         let connection = u64::from(client) << 40 | (place as u64) << 32 | u64::from(life);
-        self.clients.ops.push(Op {
+        self.test.clients.ops.push(Op {
             client,
             wish,
             quorum,
@@ -437,62 +427,61 @@ impl World {
             connection,
             is_done: false,
             called_at: self.now,
-            elections: self.checks.elections(),
-            decided: self.checks.ledger().end(),
+            elections: self.test.checks.elections(),
+            decided: self.test.checks.ledger().end(),
             acknowledged,
             members_version: 0,
             voters: Vec::new(),
         });
-        let arrives = self.now + self.clients.delay(&mut self.chance);
-        self.queue.schedule(arrives, Event::Request(number, life));
-        if !self.clients.are_quiet {
-            let patience = self.now + self.options.clients.patience;
-            self.queue.schedule(patience, Event::GiveUp(number));
+        self.transmit(Event::Request(number, life));
+        if !self.test.clients.are_quiet {
+            self.after(self.options.clients.patience, Event::Broken(number));
         }
         number
     }
 
     /// A request comes to its node, which may be gone.
     pub fn request(&mut self, number: OpNumber, life: u32) {
-        let place = self.clients.op(number).place;
-        let machine = &mut self.machines[place];
-        match &mut machine.process {
-            Some(process) if machine.life == life => {
-                process.requests.push_back(number);
-                self.wake(place);
-            }
-            _ => {
-                let at = self.now + self.clients.delay(&mut self.chance);
-                self.queue.schedule(at, Event::Broken(number));
-            }
+        let place = self.test.clients.op(number).place;
+        if self.is_alive((place, life)) {
+            self.machines[place].requests.arrived.push(number);
+            self.wake(place);
+        } else {
+            self.transmit(Event::Broken(number));
         }
+    }
+
+    /// Schedules an event after the latency between a client and a node.
+    pub fn transmit(&mut self, event: Event) {
+        let latency = 50 * MICROSECOND + self.chance.wait(300 * MICROSECOND);
+        self.after(latency, event);
     }
 
     // What a client hears of its request
 
     pub fn told(&mut self, number: OpNumber, told: &Told) {
-        let is_fresh = number >= self.clients.fresh_from;
+        let is_fresh = number >= self.test.clients.fresh_from;
         let Some(op) = self.finish_op(number) else { return };
         if let Told::Refused(refusal) = told {
             let somewhere = self.chance.below(self.machines.len());
-            self.clients.clients[op.client as usize].place = match refusal {
+            self.test.clients.clients[op.client as usize].place = match refusal {
                 Refusal::NotLeader { leader } => place_of(*leader),
                 _ => somewhere,
             };
             let is_void = op.is_read() || is_not_applied(*refusal);
             match (op.course, op.history) {
-                (None, Some(id)) if is_void => self.clients.history.not_applied(id),
+                (None, Some(id)) if is_void => self.test.clients.history.not_applied(id),
                 _ => {}
             }
             return self.go_on(&op, Some(told));
         }
         self.go_on(&op, Some(told));
-        self.clients.learn(&op, told);
+        self.test.clients.learn(&op, told);
         let Some(call) = op.call() else { return };
         // What clients go on to retry is never the last that they are asked for.
-        self.clients.fresh_open -= usize::from(is_fresh && op.course.is_none());
+        self.test.clients.fresh_open -= usize::from(is_fresh && op.course.is_none());
         if let Some(id) = op.history {
-            self.clients.history.returned(id, told.answer());
+            self.test.clients.history.returned(id, told.answer());
             return;
         }
         let version = match told {
@@ -501,16 +490,16 @@ impl World {
         };
         match (call.action, version) {
             (Action::Get, told) => {
-                let must_see = self.clients.must_see(&op);
+                let must_see = self.test.clients.must_see(&op);
                 let seen = must_see.map(|must_see| Seen { read: number, told, must_see });
-                self.clients.seen.extend(seen);
+                self.test.clients.seen.extend(seen);
             }
             (Action::Set(_), Some(version)) => {
-                let write = self.clients.write(&op, op.voters.len());
+                let write = self.test.clients.write(&op, op.voters.len());
                 let copies = write.expect("a set is one").copies;
                 let key = call.key - self.options.clients.keys;
                 let kept = Kept { version, op: number, copies, voters: op.voters.clone() };
-                self.clients.relaxed[key as usize].push(kept);
+                self.test.clients.relaxed[key as usize].push(kept);
             }
             _ => {}
         }
@@ -528,22 +517,18 @@ impl World {
     pub fn broken(&mut self, number: OpNumber) {
         let Some(op) = self.finish_op(number) else { return };
         let somewhere = self.chance.below(self.machines.len());
-        self.clients.clients[op.client as usize].place = somewhere;
+        self.test.clients.clients[op.client as usize].place = somewhere;
         self.go_on(&op, None);
-    }
-
-    pub fn give_up(&mut self, number: OpNumber) {
-        self.broken(number);
     }
 
     /// The operation, unless its client has finished with it before.
     fn finish_op(&mut self, number: OpNumber) -> Option<Op> {
-        let op = &mut self.clients.ops[number as usize];
+        let op = &mut self.test.clients.ops[number as usize];
         if std::mem::replace(&mut op.is_done, true) {
             return None;
         }
         if op.course.is_none() {
-            self.clients.clients[op.client as usize].in_flight -= 1;
+            self.test.clients.clients[op.client as usize].in_flight -= 1;
         }
         Some(op.clone())
     }
@@ -552,44 +537,38 @@ impl World {
 
     /// Every client writes and reads once more, the one at the leader, the other anywhere.
     pub fn ask_afresh(&mut self, leader: Place) {
-        self.clients.fresh_open = 0;
-        self.clients.fresh_from = OpNumber::try_from(self.clients.ops.len()).expect("short");
+        self.test.clients.fresh_open = 0;
+        self.test.clients.fresh_from =
+            OpNumber::try_from(self.test.clients.ops.len()).expect("short");
         for client in 0..self.options.clients.count {
-            self.clients.clients[client as usize].place = leader;
+            self.test.clients.clients[client as usize].place = leader;
             let key = client % self.options.clients.keys;
-            let value = self.clients.new_value();
+            let value = self.test.clients.new_value();
             for action in [Action::Set(value), Action::Get] {
                 self.call(client, Call { key, action }, None);
-                self.clients.fresh_open += 1;
+                self.test.clients.fresh_open += 1;
             }
         }
     }
 
     /// What all clients saw together is what the contract allows.
     pub fn judge_clients(&mut self) -> Checked {
-        match check_store(&self.clients.history, STEPS_MAX / 4) {
+        match check_store(&self.test.clients.history, STEPS_MAX / 4) {
             Ok(_) => {}
             Err(Failure::OutOfSteps(..)) => self.tally.undecided += 1,
             Err(failure) => ensure(false, "linearizability", || failure.to_string())?,
         }
-        for Seen { read, told, must_see: (version, write) } in &self.clients.seen {
-            let write = self.clients.op(*write);
-            let write = self.clients.write(write, write.voters.len());
+        for Seen { read, told, must_see: (version, write) } in &self.test.clients.seen {
+            let write = self.test.clients.op(*write);
+            let write = self.test.clients.write(write, write.voters.len());
             let write = write.expect("it was a write");
             let is_excused =
-                self.checks.promises.may_be_lost(*version, &write, self.checks.ledger());
+                self.test.checks.promises.may_be_lost(*version, &write, self.test.checks.ledger());
             let has_seen = told.is_some_and(|told| told >= *version);
             ensure(has_seen || is_excused, "with W + R > N a read sees every write", || {
                 format!("request {read} was told {told:?} after {write:?} had version {version}")
             })?;
         }
         Ok(())
-    }
-
-    /// An operator asks a node to hand over.
-    pub fn ask_for_transfer(&mut self, place: Place) {
-        let to = self.chance.below(self.machines.len());
-        let to = self.chance.happens(0.5).then(|| crate::world::machine::id_of(to));
-        self.give(place, Input::Transfer(to));
     }
 }

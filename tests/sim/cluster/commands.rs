@@ -9,14 +9,13 @@ use kvorum_collections::stream::StreamId;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 
-use crate::cluster::clients::{OpNumber, Wish};
-use crate::cluster::invariants::{Checked, ensure};
-use crate::cluster::locks;
-use crate::cluster::told::Told;
-use crate::world::World;
+use super::clients::Wish;
+use super::frontend::Told;
+use super::{World, locks};
 use crate::world::chance::Chance;
-use crate::world::network::Place;
-use crate::world::queue::Time;
+use crate::world::requests::OpNumber;
+use crate::world::time::Time;
+use crate::world::{Checked, Place, ensure};
 
 /// How long keys live: many end while somebody asks for them.
 const LIFETIMES_MS: [u64; 6] = [1, 20, 100, 300, 1000, 5000];
@@ -219,7 +218,7 @@ impl World {
         let mut checks = Vec::new();
         if is_transaction && self.chance.happens(0.8) {
             let key = self.some_key();
-            let version = self.clients.versions.get(&key).copied().unwrap_or(0);
+            let version = self.test.clients.versions.get(&key).copied().unwrap_or(0);
             let version = if self.chance.happens(0.2) { 0 } else { version };
             checks.push(Check { key, version });
         }
@@ -242,9 +241,9 @@ impl World {
     fn some_write(&mut self) -> Vec<String> {
         let key = self.some_key();
         let lifetime = lifetime(&mut self.chance);
-        let version = self.clients.versions.get(&key).copied().unwrap_or(0).to_string();
-        let value = self.clients.new_value().to_string();
-        let (other, other_value) = (self.some_key(), self.clients.new_value().to_string());
+        let version = self.test.clients.versions.get(&key).copied().unwrap_or(0).to_string();
+        let value = self.test.clients.new_value().to_string();
+        let (other, other_value) = (self.some_key(), self.test.clients.new_value().to_string());
         let words: &[&str] = match self.chance.below(17) {
             0 | 1 => &["SET", &value, "PX", &lifetime],
             2 => &["SET", &value, "PX", &lifetime, "NX"],
@@ -297,19 +296,20 @@ impl World {
         told: &Told,
         applied: LogIndex,
     ) -> Checked {
-        let op = self.clients.op(number);
+        let op = self.test.clients.op(number);
         let Wish::Commands(commands) = &op.wish else { return Ok(()) };
-        let effects = self.checks.ledger().effects();
+        let effects = self.test.checks.ledger().effects();
         let shown = || format!("n{} answers {commands} with {told:?}", place + 1);
         if commands.only_reads {
             let by_leader = matches!(op.quorum, None | Some(Quorum::Majority));
             // Another leader may be a little behind the one that was asked; and where no entry can
             // be made, time stands still.
             let is_exact = by_leader
-                && op.elections == self.checks.elections()
+                && op.elections == self.test.checks.elections()
                 && self.options.faults.full_disk.is_none()
                 && self.options.faults.disk_error.is_none();
-            let time = if is_exact { self.leader_times.since(op.called_at) } else { LogTimeMs(0) };
+            let time =
+                if is_exact { self.test.leader_times.since(op.called_at) } else { LogTimeMs(0) };
             // R = 1 may see any state that there was, but a whole one.
             let first = if op.is_strict() { op.decided } else { LogIndex(0) };
             let is_right = effects.keys().explain(commands, told, (first, applied), time);
@@ -321,7 +321,7 @@ impl World {
             Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _) => version,
             other => unreachable!("{other:?} is no answer to a write"),
         };
-        let since = self.clients.course(op).map_or(op.decided, |course| course.decided);
+        let since = self.test.clients.course(op).map_or(op.decided, |course| course.decided);
         ensure(*version > since, "a write takes effect after it was called", shown)?;
         ensure(effects.is_answer(*version, told), "a write is told what it did", || {
             format!("{}, which did {:?}", shown(), effects.answer_at(*version))

@@ -6,25 +6,37 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use kvorum::core::{Node, Now, Options, ReadOutcome, ReplyTo, WriteOutcome};
+use kvorum::core::{Answer, Node, Now, Options, Output, ReadOutcome, ReplyTo, WriteOutcome};
 use kvorum_etcd::messages::*;
 use kvorum_etcd::{View, Write};
 use kvorum_protocol::LogIndex;
+use kvorum_replica::Origin;
 
-use crate::cluster::invariants::{Checked, EtcdModel, ensure};
+use super::invariants::EtcdModel;
+use super::{Event, World};
 use crate::world::chance::Chance;
-use crate::world::machine::Process;
-use crate::world::network::Place;
-use crate::world::queue::{MILLISECOND, Time};
-use crate::world::{Event, World};
+use crate::world::time::{MILLISECOND, Time};
+use crate::world::{Checked, Place, ensure};
 
 pub const ETCD_SEEDS: u64 = 1 << 32;
 
 /// The connections of all writes and of all reads.
-pub const CONNECTIONS: [u64; 2] = [1 << 62, (1 << 62) + 1];
+pub const WRITER: Origin = Origin::Service(1);
+pub const READER: Origin = Origin::Service(2);
 
 /// A reply: the index and the bytes, which mean nothing for a read. `None` is a refusal.
 pub type Reply = Option<(LogIndex, Vec<u8>)>;
+
+pub fn reply_of(answer: &Answer, out: &Output) -> Reply {
+    match *answer {
+        Answer::Refused(_) => None,
+        Answer::Reply { version, start, end } => {
+            Some((version, out.values.bytes[start..end].to_vec()))
+        }
+        Answer::Number(0) => Some(Default::default()),
+        _ => unreachable!("no etcd request gets {answer:?}"),
+    }
+}
 
 enum Request {
     Write(Write),
@@ -116,9 +128,12 @@ impl Watcher {
 impl World {
     /// Sends a request to a random node, and lets a watcher read.
     pub fn use_etcd(&mut self) -> Checked {
-        let Some(pace) = self.etcd.pace.filter(|_| !self.clients.are_quiet) else { return Ok(()) };
-        let Etcd { chance, watchers, .. } = &mut self.etcd;
-        self.queue.schedule(self.now + chance.wait(pace).max(1), Event::Etcd);
+        let Some(pace) = self.test.etcd.pace.filter(|_| !self.test.clients.are_quiet) else {
+            return Ok(());
+        };
+        let delay = self.test.etcd.chance.wait(pace);
+        self.after(delay, Event::Etcd);
+        let Etcd { chance, watchers, .. } = &mut self.test.etcd;
         let [place, other] = [(); 2].map(|()| chance.below(self.machines.len()));
         let number = chance.weighted(&[(30, 0), (10, 1), (1, 2)]);
         let (watcher, count) = (&mut watchers[number], chance.one_of(&[1, 3, usize::MAX]));
@@ -126,52 +141,52 @@ impl World {
             watcher.place = other;
         }
         // A node that has just recovered may know of a commit that the model has yet to see.
-        let is_known = |process: &&Process| process.core.applied() <= self.checks.ledger().end();
-        let process = self.machines[watcher.place].process.as_deref().filter(is_known);
-        if let Some(view) = process.and_then(|process| process.core.etcd()) {
-            watcher.read(view, self.checks.ledger().effects().etcd(), count)?;
+        let is_known = |node: &&Node| node.applied() <= self.test.checks.ledger().end();
+        if let Some(view) =
+            self.machines[watcher.place].node().filter(is_known).and_then(Node::etcd)
+        {
+            watcher.read(view, self.test.checks.ledger().effects().etcd(), count)?;
         }
-        if let Some(process) = &mut self.machines[place].process {
-            process.etcd_requests += 1;
+        if self.machines[place].is_up() {
+            self.test.frontends[place].etcd_requests += 1;
             self.wake(place);
         }
         Ok(())
     }
 
     /// Passes the requests of this turn to the core. Reads that need not wait get their reply here.
-    pub fn serve_etcd(
-        &mut self,
-        process: &mut Process,
-        now: &Now,
-        replies: &mut Vec<(u32, Reply)>,
-    ) {
-        let revision = self.checks.ledger().effects().etcd().revision();
-        for _ in 0..std::mem::take(&mut process.etcd_requests) {
-            self.etcd.last_tag += 1;
-            let (tag, mut scratch) = (self.etcd.last_tag, Vec::new());
+    pub fn serve_etcd(&mut self, place: Place, node: &mut Node, now: &Now) -> Checked {
+        let revision = self.test.checks.ledger().effects().etcd().revision();
+        for _ in 0..std::mem::take(&mut self.test.frontends[place].etcd_requests) {
+            self.test.etcd.last_tag += 1;
+            let (tag, mut scratch, mut is_ready) = (self.test.etcd.last_tag, Vec::new(), false);
             let [writer, reader] =
-                CONNECTIONS.map(|id| ReplyTo { forwards: true, ..ReplyTo::new(id, tag) });
-            let request = if self.etcd.chance.happens(0.3) {
-                match process.core.etcd_barrier(now, reader) {
-                    Ok(ReadOutcome::Ready(..)) => replies.push((tag, Some(Default::default()))),
+                [WRITER, READER].map(|it| ReplyTo { forwards: true, ..it.reply_to(tag) });
+            let request = if self.test.etcd.chance.happens(0.3) {
+                match node.etcd_barrier(now, reader) {
+                    Ok(ReadOutcome::Ready(..)) => is_ready = true,
                     Ok(ReadOutcome::Waiting { .. }) => {}
                     Ok(ReadOutcome::Later) | Err(_) => continue,
                 }
                 Request::Read(revision)
             } else {
-                let write = self.etcd.write(revision);
+                let write = self.test.etcd.write(revision);
                 let command = write.command(&mut scratch);
-                match process.core.write(now, writer, &command, &Options::default()) {
+                match node.write(now, writer, &command, &Options::default()) {
                     WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Request::Write(write),
                     WriteOutcome::Later | WriteOutcome::Refused(_) => continue,
                 }
             };
-            self.etcd.requests.insert(tag, request);
+            self.test.etcd.requests.insert(tag, request);
+            if is_ready {
+                self.check_etcd_reply(node, tag, Some(Default::default()))?;
+            }
         }
+        Ok(())
     }
 
     pub fn check_etcd_reply(&mut self, core: &Node, tag: u32, reply: Reply) -> Checked {
-        let (request, ledger) = (self.etcd.requests.remove(&tag), self.checks.ledger());
+        let (request, ledger) = (self.test.etcd.requests.remove(&tag), self.test.checks.ledger());
         ensure(request.is_some(), "every request gets one answer", || format!("etcd {tag}"))?;
         self.tally.answers += 1;
         match (request, reply, core.etcd()) {
@@ -190,11 +205,16 @@ impl World {
 
     /// At the end, every member has the last revision, and every watcher reaches it.
     pub fn judge_etcd(&mut self) -> Checked {
-        let model = self.checks.ledger().effects().etcd();
-        let members = self.machines.iter().enumerate().filter(|it| self.checks.is_member(it.0));
-        for view in members.filter_map(|(_, machine)| machine.process.as_ref()?.core.etcd()) {
+        let model = self.test.checks.ledger().effects().etcd();
+        let members =
+            self.machines.iter().enumerate().filter(|it| self.test.checks.is_member(it.0));
+        for view in members.filter_map(|(_, machine)| machine.node()?.etcd()) {
             model.is_equal_to(view)?;
-            self.etcd.watchers.iter_mut().try_for_each(|it| it.read(view, model, usize::MAX))?;
+            self.test
+                .etcd
+                .watchers
+                .iter_mut()
+                .try_for_each(|it| it.read(view, model, usize::MAX))?;
         }
         Ok(())
     }

@@ -5,12 +5,12 @@ use std::collections::{BTreeMap, HashSet};
 
 use kvorum_protocol::{LogIndex, Op, Quorum};
 
-use crate::cluster::clients::{Op as Request, OpNumber};
-use crate::cluster::invariants::{Checked, ensure};
-use crate::cluster::told::Told;
-use crate::world::World;
+use super::World;
+use super::clients::Op as Request;
+use super::frontend::Told;
 use crate::world::chance::Chance;
-use crate::world::turn::is_not_applied;
+use crate::world::requests::{OpNumber, is_not_applied};
+use crate::world::{Checked, ensure};
 
 pub struct Forwarding {
     /// One bit per client. A client with a session never forwards.
@@ -49,19 +49,19 @@ struct Earlier {
 
 impl World {
     pub fn forwards(&self, request: &Request) -> bool {
-        self.forwarding.clients >> request.client & 1 == 1 && !self.has_session(request.client)
+        self.test.forwarding.clients >> request.client & 1 == 1 && !self.has_session(request.client)
     }
 
     pub fn judge_forwarding(&self) -> Checked {
         let applied = self.values_applied_once()?;
-        for requests in self.forwarding.accepted.values() {
+        for requests in self.test.forwarding.accepted.values() {
             let mut earlier = Earlier::default();
             for number in requests {
-                let Some(told) = self.forwarding.replies.get(number) else { continue };
-                let request = self.clients.op(*number);
+                let Some(told) = self.test.forwarding.replies.get(number) else { continue };
+                let request = self.test.clients.op(*number);
                 let shown = || format!("request {number} is answered with {told:?}");
                 if matches!(told, Told::Refused(refusal) if is_not_applied(*refusal)) {
-                    let value = self.clients.write(request, 1).and_then(|write| write.value);
+                    let value = self.test.clients.write(request, 1).and_then(|write| write.value);
                     let is_applied = value.is_some_and(|value| applied.contains(&value));
                     ensure(!is_applied, "a refused write is never applied", shown)?;
                 }
@@ -73,7 +73,7 @@ impl World {
 
     /// Returns the values that SETs without a client's session have stored. Each is unique.
     fn values_applied_once(&self) -> Checked<HashSet<Vec<u8>>> {
-        let (ledger, mut values) = (self.checks.ledger(), HashSet::new());
+        let (ledger, mut values) = (self.test.checks.ledger(), HashSet::new());
         for batch in ledger.batches_up_to(ledger.end()) {
             for (index, command) in batch.entries() {
                 let Op::Set { value, .. } = command.op else { continue };

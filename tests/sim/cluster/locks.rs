@@ -3,8 +3,8 @@
 
 use kvorum_protocol::LogIndex;
 
-use crate::cluster::commands::Commands;
-use crate::world::World;
+use super::World;
+use super::commands::Commands;
 
 /// A database of their own, so that other commands leave these keys alone.
 pub const DATABASE: u8 = 1;
@@ -56,7 +56,7 @@ impl Hold {
 impl World {
     /// What a client does about the lock, if anything.
     pub fn some_step_with_the_lock(&mut self, client: u32) -> Option<Commands> {
-        let Hold { lease, token } = self.clients.clients[client as usize].hold;
+        let Hold { lease, token } = self.test.clients.clients[client as usize].hold;
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let id = lease.to_string();
         let mut checked = None;
@@ -70,7 +70,7 @@ impl World {
                 vec![words(&["SET", GUARDED, &token.to_string()])]
             }
             (_, _, 4) => {
-                self.clients.clients[client as usize].hold = Hold::default();
+                self.test.clients.clients[client as usize].hold = Hold::default();
                 vec![words(&["LEASE", "REVOKE", &id])]
             }
             (_, _, 5) => return None,

@@ -1,17 +1,18 @@
 //! The fault injection schedule.
 
-use kvorum::core::NextSegment;
+use kvorum::core::{Node, Now};
 use kvorum::disk::{BLOCK_BYTES, Disk};
-use kvorum_protocol::MemberList;
+use kvorum_protocol::{Change, MemberList, Role};
 
-use crate::cluster::invariants::Checked;
+use super::{Event, GROUP, World};
 use crate::memory_disk::{Failure, Loss};
 use crate::world::chance::Chance;
-use crate::world::life::Death;
-use crate::world::machine::place_of;
-use crate::world::network::Place;
-use crate::world::queue::{MILLISECOND, SECOND, Time};
-use crate::world::{Event, World};
+use crate::world::requests::OPERATOR;
+use crate::world::time::{MILLISECOND, SECOND};
+use crate::world::{Death, Input, Place, id_of, member, place_of};
+
+/// Logs here are short.
+pub const PROMOTION_LAG_MAX: u64 = 20;
 
 /// A class of faults.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,19 +68,19 @@ impl World {
             Members => faults.members,
         };
         if let Some(every) = every {
-            let at = self.now + self.chance.wait(every);
-            if at < self.options.trouble {
-                self.queue.schedule(at, Event::Fault(fault));
+            let delay = self.chance.wait(every);
+            if self.now + delay < self.options.trouble {
+                self.after(delay, Event::Fault(fault));
             }
         }
     }
 
-    pub fn strike(&mut self, fault: Fault) -> Checked {
+    pub fn strike(&mut self, fault: Fault) {
         self.schedule_fault(fault);
         self.tally.faults += 1;
         let place = self.victim();
         match fault {
-            Crash => return self.crash(place),
+            Crash => self.crash(place),
             Pause => self.pause(place),
             Partition => self.partition(),
             Clog => self.clog(),
@@ -90,19 +91,24 @@ impl World {
                 self.machines[place].clock.wall_offset_ms = ms;
             }
             DiskError => self.fail_disk(place),
+            FullDisk if self.chance.happens(0.5) => self.machines[place].fills_at_roll = true,
             FullDisk => self.fill_disk(place),
-            Transfer => self.ask_for_transfer(place),
-            Damage => return self.damage(place),
+            Transfer => {
+                let to = id_of(self.chance.below(self.machines.len()));
+                let to = self.chance.happens(0.5).then_some(to);
+                self.give(place, Input::Transfer(to));
+            }
+            Damage => self.damage(place),
             Members => self.ask_for_change(place),
         }
-        Ok(())
     }
 
     /// Whom it hits: the leader more often than others, since most rules are about leaders.
     fn victim(&mut self) -> Place {
         let anybody = self.chance.below(self.machines.len());
         let hits_leader = self.chance.happens(0.4);
-        self.some_leader().filter(|_| hits_leader).unwrap_or(anybody)
+        let is_ready = |place: &Place| self.node(*place).is_some_and(Node::is_ready);
+        self.places(GROUP).find(is_ready).filter(|_| hits_leader).unwrap_or(anybody)
     }
 
     fn somebody_else(&mut self, than: Place) -> Option<Place> {
@@ -112,7 +118,7 @@ impl World {
 
     // Processes
 
-    fn crash(&mut self, place: Place) -> Checked {
+    fn crash(&mut self, place: Place) {
         let crashes = self.options.faults.crash.clone().expect("there are crashes");
         let victims: Vec<Place> = if self.chance.happens(crashes.all_share) {
             (0..self.machines.len()).collect()
@@ -140,9 +146,8 @@ impl World {
                 true => Death::Power(self.chance.one_of(&Loss::EACH)),
                 false => Death::Process,
             };
-            self.die(place, death, down)?;
+            self.kill(place, death, down);
         }
-        Ok(())
     }
 
     fn pause(&mut self, place: Place) {
@@ -182,9 +187,9 @@ impl World {
             }
         }
         self.note("net", || format!("{name} {alone:?} (from 0), one way: {one_way:?}"));
-        self.partitions += 1;
-        let until = self.now + self.chance.wait(2 * SECOND);
-        self.queue.schedule(until, Event::Mend(self.partitions));
+        self.test.partitions += 1;
+        let delay = self.chance.wait(2 * SECOND);
+        self.after(delay, Event::Mend(self.test.partitions));
     }
 
     fn clog(&mut self) {
@@ -199,8 +204,64 @@ impl World {
         let one = self.victim();
         let Some(other) = self.somebody_else(one) else { return };
         self.note("net", || format!("n{} - n{} is reset", one + 1, other + 1));
-        self.network.disconnect(one, other);
-        self.connect_soon(one, other);
+        self.reconnect(one, other);
+    }
+
+    // Membership
+
+    /// An operator asks whoever leads, or believes to, for a change; or for two at once.
+    fn ask_for_change(&mut self, anybody: Place) {
+        let leads = |place: &Place| self.node(*place).is_some_and(Node::leads);
+        let leaders: Vec<Place> = (0..self.machines.len()).filter(leads).collect();
+        let place = match leaders[..] {
+            [] => anybody,
+            _ => leaders[self.chance.below(leaders.len())],
+        };
+        let count = self.chance.one_of(&[1, 1, 2]);
+        for _ in 0..count {
+            let Some(change) = self.some_change(place) else { return };
+            self.test.frontends[place].changes.push(change);
+            self.wake(place);
+        }
+    }
+
+    /// A change that may make sense, by the list of the node at a place.
+    fn some_change(&mut self, place: Place) -> Option<Change> {
+        let list = self.node(place)?.members().clone();
+        let is_new =
+            |place: &Place| list.get(id_of(*place)).is_none() && !list.is_retired(id_of(*place));
+        let new: Vec<Place> = (0..self.machines.len()).filter(is_new).collect();
+        let learners: Vec<_> = list.learners().map(|member| member.id).collect();
+        let voters: Vec<_> = list.voters().map(|member| member.id).collect();
+        let everybody: Vec<_> = list.members().iter().map(|member| member.id).collect();
+        let kind = self.chance.weighted(&[(3, 0), (4, 1), (1, 2), (2, 3), (1, 4)]);
+        Some(match kind {
+            0 if !new.is_empty() => {
+                Change::Add(member(GROUP, id_of(self.chance.one_of(&new)), Role::Learner))
+            }
+            1 if !learners.is_empty() => Change::Promote(self.chance.one_of(&learners)),
+            2 => Change::Demote(self.chance.one_of(&voters)),
+            3 => Change::Remove(self.chance.one_of(&everybody)),
+            // The leader, most often.
+            _ => Change::Remove(id_of(place)),
+        })
+    }
+
+    /// The change reaches the node.
+    pub fn change_members(&mut self, place: Place, core: &mut Node, now: &Now, change: &Change) {
+        // Nobody who knows that a disk is bad asks for voters that can never decide anything.
+        if core.members().changed(change).is_ok_and(|list| !self.is_sound(&list, None)) {
+            return self.note_node(place, || format!("better not {change}"));
+        }
+        let to = OPERATOR.reply_to(0);
+        let begun = core.change_members(now, to, change, None, None);
+        self.note_node(place, || format!("shall {change}: {begun:?}"));
+        if let (Ok(_), Change::Add(member)) = (begun, change) {
+            let place = place_of(member.id);
+            self.machines[place].is_out = false;
+            let delay = self.chance.between(0, 1000) * MILLISECOND;
+            self.start_after(place, delay);
+        }
     }
 
     // Disks
@@ -217,78 +278,40 @@ impl World {
         self.note_node(place, || format!("disk operation {at} will fail: {how:?}"));
     }
 
-    /// Any time, or just when nobody knows whether there is space for the next segment.
-    fn fill_disk(&mut self, place: Place) {
-        if self.chance.happens(0.5) {
-            self.machines[place].fills_at_roll = true;
-        } else {
-            self.fill_disk_now(place);
-        }
-    }
-
-    /// The log has just written: the time may have come. Then it also takes long, so that much
-    /// happens before anybody knows that there is no space.
-    pub fn fill_at_roll(&mut self, place: Place) -> bool {
-        let machine = &self.machines[place];
-        let next =
-            machine.process.as_ref().map(|process| process.log_thread.present().next_segment);
-        let fills_up = machine.fills_at_roll && next == Some(NextSegment::Coming);
-        if fills_up {
-            self.fill_disk_now(place);
-        }
-        fills_up
-    }
-
-    fn fill_disk_now(&mut self, place: Place) {
-        self.note_node(place, || "disk is full".to_owned());
-        self.machines[place].is_full = true;
-        self.machines[place].fills_at_roll = false;
-        self.machines[place].disk.set_space(Some(0));
-        let until: Time = self.now + self.chance.wait(3 * SECOND);
-        self.queue.schedule(until, Event::Space(place));
-    }
-
-    pub fn free_space(&mut self, place: Place) {
-        self.note_node(place, || "disk has space".to_owned());
-        self.machines[place].is_full = false;
-        self.machines[place].fills_at_roll = false;
-        self.machines[place].disk.set_space(None);
-    }
-
     /// Whether a majority of the voters of a list has sound disks, even without the disk of this
     /// machine.
     pub fn is_sound(&self, list: &MemberList, without: Option<Place>) -> bool {
-        let lacks =
-            |place: Place| self.machines[place].is_damaged || self.checks.lacks_former_end(place);
+        let lacks = |place: Place| {
+            self.machines[place].is_damaged || self.test.checks.lacks_former_end(place)
+        };
         let is_bad = |place: Place| lacks(place) || without == Some(place);
         let bad = list.voters().filter(|voter| is_bad(place_of(voter.id))).count();
         2 * bad < list.voters().count()
     }
 
     /// A sector of a minority's disks goes bad while the node is down.
-    fn damage(&mut self, place: Place) -> Checked {
+    fn damage(&mut self, place: Place) {
         if !self.may_be_damaged(place) || self.machines[place].is_damaged {
-            return Ok(());
+            return;
         }
         if self.machines[place].is_up() {
             let down = self.chance.wait(SECOND);
-            self.die(place, Death::Process, down)?;
+            self.kill(place, Death::Process, down);
         }
-        let Some((name, offset)) = self.some_old_block(place) else { return Ok(()) };
+        let Some((name, offset)) = self.some_old_block(place) else { return };
         let machine = &mut self.machines[place];
         machine.is_damaged = true;
         let mut bytes = machine.disk.contents(&name);
         bytes[offset] ^= 1 << self.chance.below(8);
         machine.disk.tamper(&name, bytes);
         self.note_node(place, || format!("{name} is damaged at {offset}"));
-        Ok(())
     }
 
     /// Whether all lists that may be in force would have a majority without this machine.
     fn may_be_damaged(&self, place: Place) -> bool {
         let alive = (0..self.machines.len()).filter(|place| !self.machines[*place].is_out);
-        let decided = self.checks.ledger().members().unwrap_or(&self.members);
-        let mut lists = self.checks.lists_in(alive).chain([decided]);
+        let decided = self.test.checks.ledger().members().unwrap_or(self.first_members(GROUP));
+        let mut lists = self.test.checks.lists_in(alive).chain([decided]);
         lists.all(|list| self.is_sound(list, Some(place)))
     }
 

@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
-use kvorum::storage::GROUP_BYTES_MAX;
+use kvorum::storage::{GROUP_BYTES_MAX, SnapshotSizes, Trigger};
 use kvorum_protocol::cluster_version::NEWEST;
+use kvorum_protocol::{MemberList, Role};
 
-use crate::cluster::sessions::SessionOptions;
+use super::GROUP;
+use super::sessions::SessionOptions;
 use crate::world::chance::Chance;
-use crate::world::network::Place;
-use crate::world::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
-use crate::world::snapshots::SnapshotOptions;
-
-/// A message that went astray arrives at the latest after so long.
-pub const STRAY_MAX: Time = 5 * SECOND;
+use crate::world::network::NetworkOptions;
+use crate::world::snapshots::{NEVER_BYTES, SnapshotOptions};
+use crate::world::time::{MICROSECOND, MILLISECOND, SECOND, Time};
+use crate::world::{DiskOptions, Place, Setup, id_of, member};
 
 /// A world, before it begins.
 #[derive(Clone, Debug)]
@@ -32,9 +32,6 @@ pub struct Options {
     pub quorum_timeout: Duration,
     /// How long faults last; then everything is healed.
     pub trouble: Time,
-    pub segment_bytes: u64,
-    /// What is written at once.
-    pub group_bytes_max: usize,
     pub snapshots: SnapshotOptions,
     pub clients: ClientOptions,
     pub sessions: SessionOptions,
@@ -70,29 +67,6 @@ pub struct ClientOptions {
     pub roaming_reads: f64,
     /// How often a write does.
     pub roaming_writes: f64,
-}
-
-#[derive(Clone, Debug)]
-pub struct NetworkOptions {
-    /// Mean time that a message takes beyond the least.
-    pub delay: Time,
-    /// Whether a message may overtake another.
-    pub reorders: bool,
-    pub loss: f64,
-    pub duplication: f64,
-    /// How often a message takes up to [`STRAY_MAX`].
-    pub strays: f64,
-    /// How often some bits of a message are changed.
-    pub flips: f64,
-}
-
-#[derive(Clone, Debug)]
-pub struct DiskOptions {
-    /// Mean time of a sync.
-    pub sync: Time,
-    /// How often a sync takes up to `slow_sync` instead.
-    pub slow_share: f64,
-    pub slow_sync: Time,
 }
 
 /// Mean times between faults of each class; `None` where the class does not exist.
@@ -134,6 +108,10 @@ impl Options {
         let voters = chance.weighted(&[(2, 1), (1, 2), (8, 3), (1, 4), (5, 5)]);
         let learners = chance.weighted(&[(4, 0), (2, 1), (1, 2)]);
         let (heartbeat, election) = chance.one_of(&[(20, 100), (50, 300), (50, 300), (100, 1000)]);
+        let quorum_timeout = Duration::from_millis(chance.one_of(&[300, 1000, 2000, 5000]));
+        let trouble = chance.between(30, 60) * SECOND;
+        let segment_bytes = chance.one_of(&[32 << 10, 64 << 10, 256 << 10]);
+        let group_bytes_max = chance.one_of(&[200, 4 << 10, GROUP_BYTES_MAX]);
         let mut options = Options {
             spares: 0,
             holds_version: false,
@@ -141,15 +119,13 @@ impl Options {
             learners,
             heartbeat: Duration::from_millis(heartbeat),
             election_timeout: Duration::from_millis(election),
-            quorum_timeout: Duration::from_millis(chance.one_of(&[300, 1000, 2000, 5000])),
-            trouble: chance.between(30, 60) * SECOND,
-            segment_bytes: chance.one_of(&[32 << 10, 64 << 10, 256 << 10]),
-            group_bytes_max: chance.one_of(&[200, 4 << 10, GROUP_BYTES_MAX]),
+            quorum_timeout,
+            trouble,
             snapshots: SnapshotOptions::draw(chance),
             clients: ClientOptions::draw(chance),
             sessions: SessionOptions::draw(chance),
             network: NetworkOptions::draw(chance),
-            disk: DiskOptions::draw(chance),
+            disk: DiskOptions::draw(chance, segment_bytes, group_bytes_max),
             faults: Faults::draw(chance),
         };
         if options.faults.members.is_some() {
@@ -158,6 +134,25 @@ impl Options {
             options.holds_version = chance.one_of(&[false, true]);
         }
         options
+    }
+
+    pub fn setup(&self) -> Setup {
+        let role = |place| if place < self.voters { Role::Voter } else { Role::Learner };
+        let members = (0..self.members()).map(|it| member(GROUP, id_of(it.into()), role(it)));
+        let members = match self.machines() {
+            1 => MemberList::lone(id_of(0), "g1:1"),
+            _ => MemberList::new(members.collect()),
+        };
+        Setup {
+            groups: vec![members.expect("the addresses are valid")],
+            spares: self.spares.into(),
+            network: self.network.clone(),
+            disk: self.disk.clone(),
+            snapshots: self.snapshots.clone(),
+            sessions: self.sessions.bounds,
+            retry_interval: 50 * MILLISECOND,
+            events_max: 3_000_000,
+        }
     }
 
     /// Returns the cluster version that a machine holds. Every leader has met one of a majority, so
@@ -203,6 +198,37 @@ impl ClientOptions {
     }
 }
 
+impl SnapshotOptions {
+    fn draw(chance: &mut Chance) -> SnapshotOptions {
+        // Some slices are so small that much changes before the walk is over.
+        let (slice_buckets, slice_sessions, pause) = chance.one_of(&[
+            (4, 1, 50 * MICROSECOND),
+            (30, 1, MILLISECOND),
+            (4096, 1, 5 * MILLISECOND),
+            (4096, 256, 50 * MICROSECOND),
+        ]);
+        let log_bytes_min = chance.one_of(&[20 << 10, 60 << 10, 200 << 10, 600 << 10]);
+        let takes_some = chance.happens(0.8);
+        SnapshotOptions {
+            trigger: Trigger {
+                log_percent: 0,
+                log_bytes_min: if takes_some { log_bytes_min } else { NEVER_BYTES },
+            },
+            sizes: SnapshotSizes {
+                slice_buckets,
+                slice_sessions,
+                slice_bytes: 64 << 10,
+                chunk_bytes: chance.one_of(&[1, 1 << 10, 256 << 10]),
+                // One is kept, or two; and the log is given up although members need it, or not.
+                older_bytes_max: chance.one_of(&[0, 200 << 10, 1 << 30]),
+            },
+            pause,
+            part_bytes: chance.one_of(&[4 << 10, 16 << 10, 256 << 10]),
+            every: if takes_some { chance.one_of(&[None, Some(5 * SECOND)]) } else { None },
+        }
+    }
+}
+
 impl NetworkOptions {
     fn draw(chance: &mut Chance) -> NetworkOptions {
         let slow = chance.happens(0.5);
@@ -213,6 +239,7 @@ impl NetworkOptions {
             delay,
             reorders,
             strays,
+            lingers: false,
             loss: if chance.happens(0.5) { chance.fraction(0.0, 0.3) } else { 0.0 },
             flips: if chance.happens(0.3) { chance.fraction(0.0, 0.02) } else { 0.0 },
             duplication: if chance.happens(0.5) { chance.fraction(0.0, 0.5) } else { 0.0 },
@@ -221,12 +248,15 @@ impl NetworkOptions {
 }
 
 impl DiskOptions {
-    fn draw(chance: &mut Chance) -> DiskOptions {
+    fn draw(chance: &mut Chance, segment_bytes: u64, group_bytes_max: usize) -> DiskOptions {
         let stalls = chance.happens(0.5);
         DiskOptions {
             sync: chance.between(100, 20_000) * MICROSECOND,
             slow_share: if stalls { chance.fraction(0.0, 0.05) } else { 0.0 },
             slow_sync: chance.between(100, 3000) * MILLISECOND,
+            segment_bytes,
+            batch_bytes_max: 8 << 10,
+            group_bytes_max,
         }
     }
 }

@@ -13,15 +13,14 @@ use kvorum::client::route::{
 use kvorum::core::{Refusal, SessionBounds};
 use kvorum_protocol::{LogIndex, Quorum, SessionSequence};
 
-use crate::cluster::clients::Wish;
-use crate::cluster::told::Told;
+use super::clients::Wish;
+use super::frontend::Told;
+use super::{Event, World};
 use crate::history::OperationId;
 use crate::world::chance::Chance;
-use crate::world::machine::place_of;
-use crate::world::network::Place;
-use crate::world::queue::{SECOND, Time};
-use crate::world::turn::is_not_applied;
-use crate::world::{Event, World};
+use crate::world::requests::is_not_applied;
+use crate::world::time::{SECOND, Time};
+use crate::world::{Place, place_of};
 
 /// Courses are numbered through.
 pub type CourseNumber = usize;
@@ -128,7 +127,7 @@ pub struct Course {
 impl World {
     /// Whether the client's writes are in a session.
     pub fn has_session(&self, client: u32) -> bool {
-        self.clients.clients[client as usize].session.is_some()
+        self.test.clients.clients[client as usize].session.is_some()
     }
 
     /// A write begins, if its session allows; or the session is asked for.
@@ -150,11 +149,11 @@ impl World {
         let deadline = self.instant_of(client) + deadline;
         let way = route::Course::new(Kind::Write { may_repeat: true }, deadline);
         let history = match &wish {
-            Wish::Key(call) => self.clients.note_call(client, call),
+            Wish::Key(call) => self.test.clients.note_call(client, call),
             Wish::Commands(_) | Wish::Session(_) => None,
         };
-        let decided = self.checks.ledger().end();
-        self.clients.courses.push(Course {
+        let decided = self.test.checks.ledger().end();
+        self.test.clients.courses.push(Course {
             client,
             wish,
             decided,
@@ -167,12 +166,12 @@ impl World {
             may_be_applied: false,
             is_over: false,
         });
-        self.clients.clients[client as usize].in_flight += 1;
-        self.send_course(self.clients.courses.len() - 1);
+        self.test.clients.clients[client as usize].in_flight += 1;
+        self.send_course(self.test.clients.courses.len() - 1);
     }
 
     fn session_of(&mut self, client: u32) -> &mut ClientSession {
-        self.clients.clients[client as usize].session.as_mut().expect("asked before")
+        self.test.clients.clients[client as usize].session.as_mut().expect("asked before")
     }
 
     fn instant_of(&mut self, client: u32) -> Instant {
@@ -183,33 +182,28 @@ impl World {
     /// A write is sent, for the first time or again. In the end with a W that there is, also when
     /// a voter is down for good.
     pub fn send_course(&mut self, number: CourseNumber) {
-        if self.clients.are_quiet {
-            self.clients.courses[number].quorum = None;
+        if self.test.clients.are_quiet {
+            self.test.clients.courses[number].quorum = None;
         }
-        let course = &mut self.clients.courses[number];
-        let client = &mut self.clients.clients[course.client as usize];
+        let course = &mut self.test.clients.courses[number];
+        let client = &mut self.test.clients.clients[course.client as usize];
         let session = client.session.as_mut().expect("it has one");
         let now = session.instant(self.now);
         match course.way.next(&mut session.router, now) {
             Step::Send(node) => course.node = node,
             Step::Wait(until) => {
-                let at = session.time(until);
-                return self.queue.schedule(at, Event::Resend(number));
+                let delay = session.time(until) - self.now;
+                return self.after(delay, Event::Resend(number));
             }
             Step::Fail(end) => return self.course_failed(number, end),
         }
         let place = course.node.0;
         self.send_write(number, Some(place));
         if self.chance.happens(TWINS) {
-            self.clients.courses[number].has_twin = true;
-            let at = self.now + self.chance.wait(TWIN_DELAY);
-            self.queue.schedule(at, Event::Twin(number));
+            self.test.clients.courses[number].has_twin = true;
+            let delay = self.chance.wait(TWIN_DELAY);
+            self.after(delay, Event::Twin(number));
         }
-    }
-
-    /// A twin of a sending comes out of the network. Nobody waits for its answer.
-    pub fn twin_comes(&mut self, number: CourseNumber) {
-        self.send_write(number, None);
     }
 
     /// What became of asking for a session: its name, or nothing.
@@ -223,8 +217,8 @@ impl World {
 
     /// A sending of a write was answered, or (`None`) was not.
     pub fn course_told(&mut self, number: CourseNumber, told: Option<&Told>) {
-        let course = &mut self.clients.courses[number];
-        let client = &mut self.clients.clients[course.client as usize];
+        let course = &mut self.test.clients.courses[number];
+        let client = &mut self.test.clients.clients[course.client as usize];
         let session = client.session.as_mut().expect("it has one");
         let (way, node, router) = (&mut course.way, course.node, &mut session.router);
         let now = session.epoch + Duration::from_nanos(self.now);
@@ -254,7 +248,7 @@ impl World {
             Verdict::Again => self.send_course(number),
         }
         if let Some(Told::Refused(Refusal::SessionExpired)) = told {
-            let Course { client, name, .. } = self.clients.courses[number];
+            let Course { client, name, .. } = self.test.clients.courses[number];
             self.session_of(client).sequences.expired(name.session);
         }
     }
@@ -262,20 +256,20 @@ impl World {
     /// The client library gives a write up. What it says of the outcome is taken at its word, so
     /// that the history shows if it is wrong.
     fn course_failed(&mut self, number: CourseNumber, end: End) {
-        self.clients.courses[number].may_be_applied = end.is_open;
+        self.test.clients.courses[number].may_be_applied = end.is_open;
         self.end_course(number);
     }
 
     /// A write is sent no more. If every sending was refused, it has never happened.
     fn end_course(&mut self, number: CourseNumber) {
-        let course = &mut self.clients.courses[number];
+        let course = &mut self.test.clients.courses[number];
         course.is_over = true;
-        let client = &mut self.clients.clients[course.client as usize];
+        let client = &mut self.test.clients.clients[course.client as usize];
         client.in_flight -= 1;
         client.session.as_mut().expect("it had one").sequences.resolve(course.name);
         let is_open = course.may_be_applied || course.has_twin;
         if let (false, Some(id)) = (is_open, course.history) {
-            self.clients.history.not_applied(id);
+            self.test.clients.history.not_applied(id);
         }
     }
 }

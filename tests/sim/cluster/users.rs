@@ -8,17 +8,17 @@ use kvorum::core::{Authentication, Node, Now, Options, Principal, ReplyTo};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, Op};
+use kvorum_replica::Origin;
 
-use crate::cluster::invariants::{Checked, ensure};
+use super::{Event, World};
 use crate::world::chance::Chance;
-use crate::world::machine::Process;
-use crate::world::queue::{MILLISECOND, Time};
-use crate::world::{Event, World};
+use crate::world::time::{MILLISECOND, Time};
+use crate::world::{Checked, Place, ensure};
 
 pub const USER_SEEDS: u64 = 1 << 33;
 
 /// The connection of all requests. Their replies are dropped.
-pub const CONNECTION: u64 = (1 << 62) + 2;
+pub const CONNECTION: Origin = Origin::Service(3);
 
 /// The database of all requests, which the model of the keys ignores.
 pub const DATABASE: u8 = 2;
@@ -48,7 +48,7 @@ fn submit(core: &mut Node, now: &Now, line: &str, principal: Option<Principal<'_
     let (words, mut bytes): (Vec<_>, _) = (line.split(' ').collect(), Vec::new());
     Call::encode(DATABASE, words.into_iter().map(str::as_bytes), &mut bytes);
     let command = Command::new(Op::Call(Call::written(&bytes)));
-    let to = ReplyTo { forwards: true, ..ReplyTo::new(CONNECTION, 0) };
+    let to = ReplyTo { forwards: true, ..CONNECTION.reply_to(0) };
     core.write_as(now, to, &command, &Options::default(), principal);
 }
 
@@ -68,31 +68,34 @@ fn write_as_user(core: &mut Node, now: &Now) {
 impl World {
     /// Sends a request to a random node.
     pub fn use_users(&mut self) {
-        let Some(pace) = self.users.pace.filter(|_| !self.clients.are_quiet) else { return };
-        self.queue.schedule(self.now + self.users.chance.wait(pace).max(1), Event::Users);
-        let place = self.users.chance.below(self.machines.len());
-        if let Some(process) = &mut self.machines[place].process {
-            process.user_requests += 1;
+        let Some(pace) = self.test.users.pace.filter(|_| !self.test.clients.are_quiet) else {
+            return;
+        };
+        let delay = self.test.users.chance.wait(pace);
+        self.after(delay, Event::Users);
+        let place = self.test.users.chance.below(self.machines.len());
+        if self.machines[place].is_up() {
+            self.test.frontends[place].user_requests += 1;
             self.wake(place);
         }
     }
 
     /// Passes the requests of this turn to the core.
-    pub fn serve_users(&mut self, process: &mut Process, now: &Now) {
-        for _ in 0..std::mem::take(&mut process.user_requests) {
-            let revocation = self.users.chance.one_of(&REVOCATIONS);
+    pub fn serve_users(&mut self, place: Place, node: &mut Node, now: &Now) {
+        for _ in 0..std::mem::take(&mut self.test.frontends[place].user_requests) {
+            let revocation = self.test.users.chance.one_of(&REVOCATIONS);
             let changes =
                 [(14, None), (3, Some(GRANT)), (1, Some(HARMLESS)), (2, Some(revocation))];
-            match self.users.chance.weighted(&changes) {
-                Some(change) => submit(&mut process.core, now, change, None),
-                None => write_as_user(&mut process.core, now),
+            match self.test.users.chance.weighted(&changes) {
+                Some(change) => submit(node, now, change, None),
+                None => write_as_user(node, now),
             }
         }
     }
 
     /// Each write in the log is by the user that exists there, and that user may write.
     pub fn judge_users(&self) -> Checked {
-        let ledger = self.checks.ledger();
+        let ledger = self.test.checks.ledger();
         let (mut created, mut is_on, mut may_write) = (None::<LogIndex>, false, false);
         let batches = ledger.batches_up_to(ledger.end());
         for (index, command) in batches.iter().flat_map(|batch| batch.entries()) {

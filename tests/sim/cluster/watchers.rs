@@ -1,21 +1,20 @@
 //! Clients that watch keys on any node, resuming from their last position. They read at random
 //! times, disconnect midway and resume on another node.
 //!
-//! They never write and have their own random number generator, so a run is the same with or
-//! without them.
+//! They never write and have their own random number generator.
 
 use std::collections::VecDeque;
 
 use kvorum::core::Now;
 use kvorum::watch::{Backpressure, Listeners, Target, WatchRequest};
 use kvorum_protocol::{KeyChange, LogIndex, Response};
+use kvorum_replica::Replica;
 
-use crate::cluster::invariants::{Change, Checked, Copy, ensure};
+use super::invariants::{Change, Copy};
+use super::{Event, World};
 use crate::world::chance::Chance;
-use crate::world::machine::Process;
-use crate::world::network::Place;
-use crate::world::queue::{MILLISECOND, SECOND, Time};
-use crate::world::{Event, World};
+use crate::world::time::{MILLISECOND, SECOND, Time};
+use crate::world::{Checked, Place, ensure};
 
 /// What they watch: all keys, one kind of them, or a single one.
 const PREFIXES: [&str; 5] = ["", "k", "e", "k0", "e0"];
@@ -82,6 +81,13 @@ impl Watchers {
         let history_bytes = chance.one_of(&[0, 2 << 10, 16 << 10, 32 << 20]);
         Watchers { chance, watchers, links: 0, history_bytes }
     }
+
+    /// Sends the events of the entries that a replica has applied.
+    pub fn notify(&mut self, replica: &mut Replica, now: &Now) {
+        let Watchers { chance, watchers, .. } = self;
+        let left = if chance.happens(0.2) { chance.below(4) } else { usize::MAX };
+        replica.watchers.listen(now.monotonic, &replica.node, &mut Links { watchers, left });
+    }
 }
 
 /// The connections, for one turn of a node.
@@ -137,23 +143,15 @@ impl Listeners for Links<'_> {
 
 impl World {
     pub fn begin_watching(&mut self) {
-        for number in 0..self.watchers.watchers.len() {
-            self.queue.schedule(0, Event::Watch(number));
+        for number in 0..self.test.watchers.watchers.len() {
+            self.after(0, Event::Watch(number));
         }
-    }
-
-    /// The end of a node's turn: those who watch are told what it has applied.
-    pub fn tell_watchers(&mut self, process: &mut Process, now: &Now) {
-        let Watchers { chance, watchers, .. } = &mut self.watchers;
-        let left = if chance.happens(0.2) { chance.below(4) } else { usize::MAX };
-        process.watchers.listen(now.monotonic, &process.core, &mut Links { watchers, left });
     }
 
     /// A client looks what has come, and goes on elsewhere if it has to.
     pub fn watch(&mut self, number: usize) -> Checked {
-        let Watchers { chance, watchers, .. } = &mut self.watchers;
-        let again = self.now + chance.wait(watchers[number].pace).max(MILLISECOND);
-        self.queue.schedule(again, Event::Watch(number));
+        let Watchers { chance, watchers, .. } = &mut self.test.watchers;
+        let delay = chance.wait(watchers[number].pace).max(MILLISECOND);
         let leaves = chance.happens(watchers[number].unrest);
         // What is on its way when a connection ends may be lost.
         let count = if leaves { chance.below(UNREAD_MAX) } else { usize::MAX };
@@ -161,6 +159,7 @@ impl World {
             let place = chance.below(self.machines.len());
             self.begin_watch(number, place);
         }
+        self.after(delay, Event::Watch(number));
         self.read_on(number, count)?;
         if leaves {
             self.end_watch(number);
@@ -174,21 +173,22 @@ impl World {
         else {
             return;
         };
-        let Watchers { chance, watchers, links, .. } = &mut self.watchers;
-        let (keys, end) = (self.checks.ledger().effects().keys(), self.checks.ledger().end());
+        let Watchers { chance, watchers, links, .. } = &mut self.test.watchers;
+        let (keys, end) =
+            (self.test.checks.ledger().effects().keys(), self.test.checks.ledger().end());
         let watcher = &mut watchers[number];
         // Who knows nothing yet begins with the keys that there were at some time.
         let mut is_chosen = true;
         if !watcher.copy.has_begun() {
             is_chosen = chance.happens(0.7);
             let from = LogIndex(chance.between(0, end.0));
-            watcher.copy.list(keys, if is_chosen { from } else { process.core.applied() });
+            watcher.copy.list(keys, if is_chosen { from } else { process.replica.node.applied() });
         }
         *links += 1;
         let (from, target) = (watcher.copy.told(), watcher.copy.target().clone());
-        let live = process.watchers.open(&process.core);
+        let live = process.replica.watchers.open(&process.replica.node);
         let request = WatchRequest { connection: *links, tag: 0, target, with_collections: false };
-        let begun = process.watchers.begin(request, from, is_chosen, live);
+        let begun = process.replica.watchers.begin(request, from, is_chosen, live);
         begun.expect("there is room for a few");
         let (life, unread) = (machine.life, VecDeque::new());
         watcher.link = Some(Link { place, life, id: *links, unread, is_full: false });
@@ -198,13 +198,13 @@ impl World {
 
     /// A client reads up to so many of the things that have come.
     fn read_on(&mut self, number: usize, count: usize) -> Checked {
-        let keys = self.checks.ledger().effects().keys();
-        let watcher = &mut self.watchers.watchers[number];
+        let keys = self.test.checks.ledger().effects().keys();
+        let watcher = &mut self.test.watchers.watchers[number];
         let Some(link) = &mut watcher.link else { return Ok(()) };
         for _ in 0..count.min(link.unread.len()) {
             match link.unread.pop_front().expect("it was counted") {
                 Heard::Changed { version, change, is_last } => {
-                    self.tally.told += 1;
+                    self.tally.watch_events += 1;
                     watcher.copy.hear(keys, version, change, is_last)?;
                 }
                 Heard::Progress(version) => watcher.copy.is_whole(keys, version)?,
@@ -224,7 +224,7 @@ impl World {
         match &mut machine.process {
             Some(process) if machine.life == link.life => {
                 if std::mem::take(&mut link.is_full) {
-                    process.watchers.resume(link.id);
+                    process.replica.watchers.resume(link.id);
                 }
             }
             _ => self.end_watch(number),
@@ -234,45 +234,43 @@ impl World {
 
     /// A connection ends, and what was not read is lost.
     fn end_watch(&mut self, number: usize) {
-        let watcher = &mut self.watchers.watchers[number];
+        let watcher = &mut self.test.watchers.watchers[number];
         watcher.copy.forget_part();
         let Some(link) = watcher.link.take() else { return };
         let machine = &mut self.machines[link.place];
         if let Some(process) = machine.process.as_mut().filter(|_| machine.life == link.life) {
-            process.watchers.forget(link.id);
+            process.replica.watchers.forget(link.id);
         }
     }
 
     /// At the end everybody who watches hears of everything.
     pub fn watchers_hear_all(&mut self) -> Checked {
-        let end = self.checks.ledger().end();
-        let places = (0..self.machines.len()).filter(|place| self.checks.is_member(*place));
+        let end = self.test.checks.ledger().end();
+        let places = (0..self.machines.len()).filter(|place| self.test.checks.is_member(*place));
         let places: Vec<Place> = places.collect();
-        for number in 0..self.watchers.watchers.len() {
+        for number in 0..self.test.watchers.watchers.len() {
             // A node that is no member hears nothing itself.
-            let link = &self.watchers.watchers[number].link;
+            let link = &self.test.watchers.watchers[number].link;
             if link.as_ref().is_some_and(|link| !places.contains(&link.place)) {
                 self.end_watch(number);
             }
             for look in 0..LAST_LOOKS {
-                let keys = self.checks.ledger().effects().keys();
-                if self.watchers.watchers[number].copy.lacks_nothing(keys, end).is_ok() {
+                let keys = self.test.checks.ledger().effects().keys();
+                if self.test.watchers.watchers[number].copy.lacks_nothing(keys, end).is_ok() {
                     break;
                 }
-                if self.watchers.watchers[number].link.is_none() {
+                if self.test.watchers.watchers[number].link.is_none() {
                     self.begin_watch(number, places[look % places.len()]);
                 }
-                let Some(link) = &self.watchers.watchers[number].link else { continue };
-                let place = link.place;
-                if let Some(mut process) = self.machines[place].process.take() {
-                    let now = self.machines[place].clock.now(self.now);
-                    self.tell_watchers(&mut process, &now);
-                    self.machines[place].process = Some(process);
+                let Some(link) = &self.test.watchers.watchers[number].link else { continue };
+                let now = self.clock(link.place);
+                if let Some(process) = &mut self.machines[link.place].process {
+                    self.test.watchers.notify(&mut process.replica, &now);
                 }
                 self.read_on(number, usize::MAX)?;
             }
-            let keys = self.checks.ledger().effects().keys();
-            self.watchers.watchers[number].copy.lacks_nothing(keys, end)?;
+            let keys = self.test.checks.ledger().effects().keys();
+            self.test.watchers.watchers[number].copy.lacks_nothing(keys, end)?;
         }
         Ok(())
     }

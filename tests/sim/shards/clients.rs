@@ -11,10 +11,10 @@ use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Op, Quorum};
 
 use super::requests::{Request, Response, Sender};
+use super::store::{Event, World};
 use super::workload::{Operation, TAGS};
-use super::world::{Event, World};
-use crate::world::queue::MILLISECOND;
-use crate::world::turn::is_not_applied;
+use crate::world::requests::is_not_applied;
+use crate::world::time::MILLISECOND;
 
 #[derive(Default)]
 pub struct Client {
@@ -47,16 +47,16 @@ impl fmt::Display for Client {
 impl World {
     pub fn start_clients(&mut self) {
         for client in 0..self.options.clients {
-            self.clients.push(Client::default());
+            self.test.clients.push(Client::default());
             self.after(0, Event::Client(client));
         }
     }
 
     fn begin_operation(&mut self, client: usize) -> Pending {
-        let operation = Rc::new(self.workload.draw(&mut self.chance, self.options.bulk));
+        let operation = Rc::new(self.test.workload.draw(&mut self.chance, self.options.bulk));
         let group = match operation.tag {
-            Some(tag) => self.clients[client].routes.get(&tag).copied().unwrap_or(ROOT),
-            None => self.groups[self.chance.below(self.groups.len())],
+            Some(tag) => self.test.clients[client].routes.get(&tag).copied().unwrap_or(ROOT),
+            None => self.machines[self.chance.below(self.machines.len())].group,
         };
         let is_tracked_write = operation.as_read().is_none() && operation.tag.is_some();
         let needs_session = is_tracked_write && self.chance.happens(0.6);
@@ -69,14 +69,14 @@ impl World {
     }
 
     pub fn send_operation(&mut self, number: usize) {
-        let mut pending = match self.clients[number].pending.take() {
+        let mut pending = match self.test.clients[number].pending.take() {
             Some(pending) => pending,
-            None if self.is_healed => return,
+            None if self.test.is_healed => return,
             None => self.begin_operation(number),
         };
         if pending.needs_session && pending.request.session.is_none() {
             pending.request.session =
-                self.clients[number].sessions.get_mut(&pending.group).map(|last| {
+                self.test.clients[number].sessions.get_mut(&pending.group).map(|last| {
                     last.sequence += 1;
                     *last
                 });
@@ -88,13 +88,13 @@ impl World {
         let places = self.places(pending.group);
         let any = places.start + self.chance.below(places.len());
         let place = self.leader(pending.group).filter(|_| self.chance.happens(0.7)).unwrap_or(any);
-        self.clients[number].pending = Some(pending);
-        self.observer.iter_mut().for_each(|observer| observer.add_request(&request));
+        self.test.clients[number].pending = Some(pending);
+        self.test.observer.iter_mut().for_each(|observer| observer.add_request(&request));
         self.send_request(place, request);
     }
 
     pub fn handle_response(&mut self, number: usize, response: &Response) {
-        let client = &mut self.clients[number];
+        let client = &mut self.test.clients[number];
         let Pending { request, group, needs_session } =
             client.pending.as_mut().expect("only an operation gets a response");
         let is_finished = match response {
@@ -103,13 +103,13 @@ impl World {
                 false
             }
             Response::Done(_, reply) => {
-                self.workload.learn(&request.operation, reply);
+                self.test.workload.learn(&request.operation, reply);
                 true
             }
             Response::Refused(Refusal::Moved { slot }) => {
                 let tag = request.operation.tag.expect("only a request with keys is redirected");
                 assert_eq!(*slot, TAGS[tag].slot, "MOVED names the slot of the request");
-                let observer = self.observer.as_ref().expect("clients are observed");
+                let observer = self.test.observer.as_ref().expect("clients are observed");
                 (*group, request.session) = (observer.map(*group).owner(*slot), None);
                 client.routes.insert(tag, *group);
                 false

@@ -13,7 +13,7 @@ use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::workload::{LEASE_DATABASE, TAGS, encode_call};
-use crate::cluster::invariants::{Checked, ensure};
+use crate::world::{Checked, ensure};
 
 /// A database and a key.
 type Name = (u8, String);

@@ -2,8 +2,8 @@
 //! remedies. Writes may be lost, so these runs have no clients. Instead, each tag has a marker key,
 //! and the store is checked every millisecond for a slot that two clusters serve.
 
+use kvorum::core::Node;
 use kvorum::core::shards::{ExtraStep, Holdings, Reconciliation, Trust, reconcile};
-use kvorum::core::{Node, Recovery};
 use kvorum::snapshot;
 use kvorum_protocol::shards::{
     Announcement, Envelope, Invitation, Map, Message as _, Move, MoveState, Phase, ROOT, SlotSet,
@@ -12,12 +12,12 @@ use kvorum_protocol::shards::{
 
 use super::operator::{STORE, bulk};
 use super::options::Disaster;
+use super::store::World;
 use super::workload::{TAGS, encode_call};
-use super::world::World;
-use crate::cluster::invariants::{Checked, ensure};
 use crate::memory_disk::{Loss, MemoryDisk};
-use crate::world::queue::{MICROSECOND, MILLISECOND, SECOND};
 use crate::world::snapshots::CLUSTER;
+use crate::world::time::{MICROSECOND, MILLISECOND, SECOND};
+use crate::world::{Checked, ensure};
 
 const ONE_SERVER: &str = "no slot is served by two groups";
 const NO_FOREIGN_CLUSTER: &str = "no client is sent to another cluster";
@@ -56,8 +56,7 @@ impl World {
             ensure(failed.is_none(), "a dead group blocks only itself", || format!("{failed:?}"))?;
         }
         self.extra_step((STORE, ROOT), ExtraStep::RequestRotation(()))?;
-        self.start_group(down);
-        Ok(())
+        self.start_group(down)
     }
 
     pub fn suffer(&mut self, disaster: Disaster) -> Checked {
@@ -67,9 +66,9 @@ impl World {
         }
         let group = self.begin_disaster()?;
         if disaster == Disaster::WholeStoreRestored {
-            self.numbers().for_each(|group| self.stop_group(group));
-            self.numbers().for_each(|group| self.restore_group(group));
-            self.numbers().for_each(|group| self.start_group(group));
+            self.groups().for_each(|group| self.stop_group(group));
+            self.groups().try_for_each(|group| self.restore_group(group))?;
+            self.groups().try_for_each(|group| self.start_group(group))?;
             return self.rejoin().and_then(|()| self.check_markers(&SlotSet::default()));
         }
         let image = |place: usize| self.machines[place].disk.after_power_cut(Loss::EACH[0], 0);
@@ -89,10 +88,10 @@ impl World {
             }
         }
         if disaster == Disaster::OldBackup {
-            self.restore_group(group);
+            self.restore_group(group)?;
         }
         if disaster != Disaster::LostGroup {
-            self.start_group(group);
+            self.start_group(group)?;
             if disaster == Disaster::ReusedAddress {
                 let map = Map { own: group, ..Map::new(STORE + 1, self.description(ROOT)) };
                 self.step(group, Step::Join(Invitation { map, secret: "other".repeat(8) }))?;
@@ -102,7 +101,7 @@ impl World {
         }
         let lost = self.abandon(group)?;
         self.check_markers(&lost)?;
-        self.start_group(group);
+        self.start_group(group)?;
         self.watch_servers(group)
     }
 
@@ -135,19 +134,23 @@ impl World {
         }
     }
 
-    fn start_group(&mut self, group: u32) {
+    fn start_group(&mut self, group: u32) -> Checked {
         for place in self.places(group) {
             self.machines[place].is_out = false;
-            self.start(place);
+            self.start(place)?;
         }
+        Ok(())
     }
 
     /// Replaces the disks of a stopped group as `kvorum restore` does, from its longest log.
-    fn restore_group(&mut self, group: u32) {
-        let members = self.members(group);
-        let recoveries: Vec<Recovery> = self.places(group).map(|it| self.recover(it).0).collect();
-        let states = recoveries.into_iter().map(|it| it.into_remains(members.clone()));
-        let mut best = states.max_by_key(|it| (it.head.end.term, it.head.end.index)).expect("one");
+    fn restore_group(&mut self, group: u32) -> Checked {
+        let mut states = Vec::new();
+        for place in self.places(group) {
+            let recovery = self.recover(place)?.expect("the disk never fails").recovery;
+            states.push(recovery.into_remains(self.first_members(group).clone()));
+        }
+        let best = states.into_iter().max_by_key(|it| (it.head.end.term, it.head.end.index));
+        let mut best = best.expect("a group has a member");
         best.leave_store();
         for place in self.places(group) {
             self.machines[place].disk = MemoryDisk::new();
@@ -155,6 +158,7 @@ impl World {
             snapshot::write(disk, CLUSTER, &best.head, &mut best.state, |_| {}).expect("it works");
             drop((best.state.store.end_walk(), best.state.sessions.end_walk()));
         }
+        Ok(())
     }
 
     /// Commits a step of cluster version 9, and returns its reply.
@@ -214,7 +218,7 @@ impl World {
         ensure(outcome.lost.is_empty(), "a restore loses no slot", || format!("{outcome:?}"))?;
         let claims = Reconciliation::claims(&outcome.kept, outcome.epoch + 1);
         let (store, _) = self.ready_leader(ROOT).and_then(identity).expect("it was surveyed");
-        for group in self.numbers() {
+        for group in self.groups() {
             self.check_servers()?;
             self.extra_step((store, group), ExtraStep::Assign(claims.clone()))?;
         }
@@ -232,7 +236,7 @@ impl World {
 
     /// Returns the groups of any sharded store that serve a tag.
     fn servers(&self, tag: usize) -> Vec<(u32, &Node)> {
-        let leaders = self.numbers().filter_map(|group| Some((group, self.ready_leader(group)?)));
+        let leaders = self.groups().filter_map(|group| Some((group, self.ready_leader(group)?)));
         let serves = |node: &Node| {
             node.store().is_sharded()
                 && node.store().shows(TAGS[tag].prefix.as_bytes())

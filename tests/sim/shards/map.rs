@@ -5,11 +5,11 @@ use kvorum_protocol::shards::{Map, ROOT};
 
 use super::options::Options;
 use super::requests::Traffic;
+use super::store::{Store, World};
 use super::workload::TAGS;
-use super::world::World;
-use crate::cluster::invariants::Checked;
+use crate::world::Checked;
 use crate::world::chance::Chance;
-use crate::world::queue::{MILLISECOND, SECOND, Time};
+use crate::world::time::{MILLISECOND, SECOND, Time};
 use crate::{number, variable};
 
 /// The time within which all nodes must have a change in their maps.
@@ -35,13 +35,13 @@ fn measure(world: &mut World, name: &str, has_change: impl Fn(&Map) -> bool) -> 
 /// Runs for one more second, and returns the traffic since the last call.
 fn take_traffic(world: &mut World) -> Checked<Vec<Traffic>> {
     world.run_for(SECOND)?;
-    Ok(world.requests.traffic.iter_mut().map(std::mem::take).collect())
+    Ok(world.test.requests.traffic.iter_mut().map(std::mem::take).collect())
 }
 
 fn run(groups: usize) -> Checked {
     // The root and group 2 have three nodes.
     let sizes = (0..groups).map(|at| if at < 2 { 3 } else { 1 }).collect();
-    let world = &mut World::unobserved(Options::calm(sizes), Chance::new(1));
+    let world = &mut Store::unobserved(Options::calm(sizes), Chance::new(1), None);
     world.build_store()?;
     let traffic = take_traffic(world)?;
     println!("{groups} groups have joined after {} ms: {:?}", world.now / MILLISECOND, traffic[0]);

@@ -1,10 +1,9 @@
-//! A simulator of sharded stores: several groups of real nodes, with the server's log and snapshot
-//! code, that move slots among them under client load.
+//! The test of a sharded store: several groups that move slots among them under client load.
 //!
 //! # Layout
-//! - [`world`]: the event loop; [`process`]: starts, turns and crashes of nodes; [`requests`]:
-//!   client requests, and the steps between groups; [`options`]: the configuration of a seed.
-//! - [`operator`]: builds the store, plans moves and waits for their end; [`nemesis`]: faults.
+//! - [`store`]: the hooks into the event loop, and faults; [`requests`]: client requests, and the
+//!   steps between groups; [`options`]: the configuration of a seed.
+//! - [`operator`]: builds the store, plans moves and waits for their end.
 //! - [`disasters`]: groups that are down for long, lost, empty or restored, and the remedies.
 //! - [`clients`]: routing, retries and sessions; [`workload`]: their commands.
 //! - [`observer`]: the invariants; [`contents`]: comparisons of the keys of a slot.
@@ -12,7 +11,7 @@
 //! - [`mutations`]: replays the logs of a store with damaged steps.
 //!
 //! # Running it
-//! The seed selects the simulator, so the variables of the [crate](crate) apply here too:
+//! The seed selects the test, so the variables of the [crate](crate) apply here too:
 //! - [`RANDOM_SEEDS`] have random plans and faults. For a long search, run
 //!   `KVORUM_SIM_SEEDS=3000000000..3000100000 cargo test --test sim whole_clusters`.
 //! - [`CRASH_POINT_SEEDS`] crash a leader at each step entry of a move in turn. The short form
@@ -25,20 +24,18 @@ mod contents;
 mod disasters;
 mod map;
 mod mutations;
-mod nemesis;
 mod observer;
 mod operator;
 mod options;
 mod requests;
 mod store;
 mod workload;
-mod world;
 
 use std::ops::Range;
 
 use crate::runner;
 
-pub use world::World;
+pub use store::Store;
 
 pub const RANDOM_SEEDS: Range<u64> = 3_000_000_000..4_000_000_000;
 
@@ -49,7 +46,7 @@ pub const CRASH_POINT_SEEDS: Range<u64> = 4_000_000_000..4_100_000_000;
 /// The seed modulo 8 selects the disaster.
 pub const DISASTER_SEEDS: Range<u64> = 4_100_000_000..4_200_000_000;
 
-/// Whether a seed belongs to this simulator.
+/// Whether a seed belongs to this test.
 pub fn has_seed(seed: u64) -> bool {
     [RANDOM_SEEDS, CRASH_POINT_SEEDS, DISASTER_SEEDS].iter().any(|seeds| seeds.contains(&seed))
 }

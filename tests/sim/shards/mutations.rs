@@ -18,11 +18,11 @@ use kvorum_protocol::{
 };
 
 use super::workload::encode_call;
-use super::{RANDOM_SEEDS, World};
+use super::{RANDOM_SEEDS, Store};
 use crate::memory_disk::MemoryDisk;
+use crate::world::Test;
 use crate::world::chance::Chance;
 use crate::world::snapshots::CLUSTER;
-use crate::world::trace::Trace;
 use crate::{number, variable};
 
 /// The factor by which indexes are spread out.
@@ -156,10 +156,10 @@ fn damaged_steps_leave_a_sound_state() {
     let stores = variable("KVORUM_SIM_MUTATIONS").map_or(1, |stores| number(&stores));
     for seed in RANDOM_SEEDS.take(stores) {
         println!("seed {seed}");
-        let mut world = World::new(seed, None, Trace::default());
-        world.run().unwrap();
-        let observer = world.observer.as_ref().expect("a run is observed");
-        for group in world.numbers() {
+        let mut world = Store::create(seed, None);
+        world.run_scenario().unwrap();
+        let observer = world.test.observer.as_ref().expect("a run is observed");
+        for group in world.groups() {
             (0..8).for_each(|_| replay(observer.log(group), &mut world.chance));
         }
     }

@@ -26,7 +26,7 @@ use super::contents::{self, Metadata, check_values};
 use super::options::Moment;
 use super::requests::{Request, Response, Sender};
 use super::workload::{LEASE_DATABASE, Operation, TAGS, tag_of};
-use crate::cluster::invariants::{Checked, Violation, ensure};
+use crate::world::{Checked, Violation, ensure};
 
 const ONE_OWNER: &str = "no slot is served by two groups";
 const NOT_LOST: &str = "an acknowledged write is applied";

@@ -15,11 +15,10 @@ use kvorum_protocol::shards::{
 use super::contents::slot_of;
 use super::options::{Moment, Scenario};
 use super::requests::{Request, Response, Sender};
+use super::store::World;
 use super::workload::{LIBRARY, Operation, SCRIPT, TAGS, encode_call};
-use super::world::World;
-use crate::cluster::invariants::{Checked, ensure};
-use crate::world::Tally;
-use crate::world::queue::{MILLISECOND, Time};
+use crate::world::time::{MILLISECOND, Time};
+use crate::world::{Checked, ensure};
 
 pub const STORE: u64 = 0x5707e;
 
@@ -33,10 +32,10 @@ pub fn bulk(reply: &[u8]) -> &[u8] {
 }
 
 impl World {
-    pub fn run(&mut self) -> Checked<Tally> {
+    pub fn run_scenario(&mut self) -> Checked {
         self.call(ROOT, &encode_call(0, &["FUNCTION", "LOAD", LIBRARY]))?;
         let digest = self.call(ROOT, &encode_call(0, &["SCRIPT", "LOAD", SCRIPT]))?;
-        self.workload.script = String::from_utf8_lossy(bulk(&digest)).into_owned();
+        self.test.workload.script = String::from_utf8_lossy(bulk(&digest)).into_owned();
         self.build_store()?;
         self.begin_faults();
         self.start_clients();
@@ -46,15 +45,13 @@ impl World {
                 self.crash_at_each_step(moment, cancels)?
             }
             Scenario::Outage => self.outlast_a_group()?,
-            Scenario::Disaster(disaster) => {
-                return self.suffer(disaster).map(|()| Tally { time: self.now, ..self.tally });
-            }
+            Scenario::Disaster(disaster) => return self.suffer(disaster),
         }
         self.heal();
         self.settle()?;
-        let observer = self.observer.as_ref().expect("a run is observed");
-        observer.check_end()?;
-        Ok(Tally { time: self.now, handovers: observer.handovers, ..self.tally })
+        let observer = self.test.observer.as_ref().expect("a run is observed");
+        self.tally.handovers = observer.handovers;
+        observer.check_end()
     }
 
     /// Sends a command to a group until it gets a reply.
@@ -65,8 +62,8 @@ impl World {
             self.run_until(RULE, |world| world.leader(group).is_some())?;
             let leader = self.leader(group).expect("it was awaited");
             self.send_request(leader, Request::new(Sender::Operator, Rc::clone(&operation)));
-            self.run_until(RULE, |world| world.requests.for_operator.is_some())?;
-            match self.requests.for_operator.take() {
+            self.run_until(RULE, |world| world.test.requests.for_operator.is_some())?;
+            match self.test.requests.for_operator.take() {
                 Some(Response::Done(_, reply)) => return Ok(reply),
                 _ => self.run_for(20 * MILLISECOND)?,
             }
@@ -81,7 +78,7 @@ impl World {
     /// Makes the groups a store, and waits until all have the same map.
     pub fn build_store(&mut self) -> Checked {
         let map = Map::new(STORE, self.description(ROOT));
-        for group in self.numbers().skip(1) {
+        for group in self.groups().skip(1) {
             let root = Invitation { map: map.clone(), secret: "secret".repeat(8) };
             let reply = self.step(ROOT, Step::Reserve(root))?;
             let invitation = Invitation::decode(bulk(&reply)).expect("an invitation");
@@ -167,8 +164,9 @@ impl World {
         for round in 1.. {
             let crashes = self.tally.crashes;
             for _ in 0..3 {
-                let steps = self.observer.as_ref().expect("a run is observed").steps.at(moment);
-                self.crash_point = Some((moment, steps + round));
+                let steps =
+                    self.test.observer.as_ref().expect("a run is observed").steps.at(moment);
+                self.test.crash_point = Some((moment, steps + round));
                 let last = self.plan(&[0], |owner| owner % 3 + 1)?;
                 if cancels {
                     let pause = self.chance.between(0, 30) * MILLISECOND;
@@ -184,7 +182,7 @@ impl World {
                 break;
             }
         }
-        self.crash_point = None;
+        self.test.crash_point = None;
         Ok(())
     }
 
@@ -200,15 +198,15 @@ impl World {
             let leader = u32::from(status.leader?.0);
             root.group(group).filter(|it| (it.term, it.leader) == (status.term.0, leader))
         };
-        self.numbers().all(|group| is_current(group).is_some())
+        self.groups().all(|group| is_current(group).is_some())
             && (0..self.machines.len()).all(agrees)
     }
 
     fn settle(&mut self) -> Checked {
-        self.run_until("every operation ends", |it| it.clients.iter().all(|it| it.is_idle()))?;
+        self.run_until("every operation ends", |it| it.test.clients.iter().all(|it| it.is_idle()))?;
         self.run_until(MOVES_END, |world| !world.has_open_moves())?;
         self.run_until("all maps agree", World::do_maps_agree)?;
-        self.run_until("an idle store sends no steps", |world| world.requests.is_idle())?;
+        self.run_until("an idle store sends no steps", |world| world.test.requests.is_idle())?;
         // Without clients, all leases expire.
         self.wait_for_nodes("no lease or key is left over", |node| {
             let map = &node.store().record().expect("the maps agree").map;

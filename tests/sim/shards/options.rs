@@ -1,10 +1,15 @@
-//! The configuration that a seed selects. Like [`crate::cluster::options`], it enables only some faults.
+//! The configuration that a seed selects. It enables only some faults.
 
-use kvorum::storage::{SnapshotSizes, Trigger};
+use kvorum::core::SessionBounds;
+use kvorum::storage::{GROUP_BYTES_MAX, SnapshotSizes, Trigger};
+use kvorum_protocol::{MemberList, Role};
 
 use super::{CRASH_POINT_SEEDS, DISASTER_SEEDS};
 use crate::world::chance::Chance;
-use crate::world::queue::{MICROSECOND, MILLISECOND, SECOND, Time};
+use crate::world::network::NetworkOptions;
+use crate::world::snapshots::{NEVER_BYTES, SnapshotOptions};
+use crate::world::time::{MICROSECOND, MILLISECOND, SECOND, Time};
+use crate::world::{DiskOptions, Setup, id_of, member};
 
 #[derive(Clone, Debug)]
 pub struct Options {
@@ -112,6 +117,36 @@ impl Options {
         }
     }
 
+    pub fn setup(&self) -> Setup {
+        let groups = (1..).zip(&self.sizes).map(|(group, size)| {
+            let members = (0..usize::from(*size)).map(|it| member(group, id_of(it), Role::Voter));
+            MemberList::new(members.collect()).expect("the addresses are valid")
+        });
+        Setup {
+            groups: groups.collect(),
+            spares: 0,
+            network: NetworkOptions { delay: self.delay, lingers: true, ..Default::default() },
+            disk: DiskOptions {
+                sync: self.sync,
+                slow_share: 0.0,
+                slow_sync: 0,
+                segment_bytes: 128 << 10,
+                batch_bytes_max: 32 << 10,
+                group_bytes_max: GROUP_BYTES_MAX,
+            },
+            snapshots: SnapshotOptions {
+                trigger: Trigger { log_percent: 0, log_bytes_min: NEVER_BYTES },
+                sizes: SNAPSHOT_SIZES,
+                pause: 5 * MILLISECOND,
+                part_bytes: 16 << 10,
+                every: self.snapshots,
+            },
+            sessions: SessionBounds::default(),
+            retry_interval: 5 * MILLISECOND,
+            events_max: 40_000 * u64::from(self.sizes.iter().sum::<u16>()),
+        }
+    }
+
     pub fn draw(seed: u64, chance: &mut Chance) -> Options {
         if CRASH_POINT_SEEDS.contains(&seed) {
             let moment = if seed & 2 == 0 { Moment::Appended } else { Moment::Committed };
@@ -158,11 +193,8 @@ impl Options {
     }
 }
 
-/// Snapshots are taken on demand only.
-pub const SNAPSHOT_TRIGGER: Trigger = Trigger { log_percent: 0, log_bytes_min: 1 << 40 };
-
 /// A walk takes many turns, and the log is dropped even if a member still needs it.
-pub const SNAPSHOT_SIZES: SnapshotSizes = SnapshotSizes {
+const SNAPSHOT_SIZES: SnapshotSizes = SnapshotSizes {
     slice_buckets: 256,
     slice_sessions: 1,
     slice_bytes: 4 << 10,

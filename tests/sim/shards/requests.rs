@@ -5,24 +5,16 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::rc::Rc;
 
-use kvorum::core::{
-    Answer, Lane, Node, Now, Options, Output, ReadContext, ReadOutcome, Refusal, ReplyTo,
-    StepRequest, WriteOutcome,
-};
+use kvorum::core::{Lane, Node, Now, Options, ReadContext, Refusal, ReplyTo, StepRequest};
 use kvorum_protocol::command::{Call, SessionSequence};
 use kvorum_protocol::shards::StepError;
 use kvorum_protocol::{Command, LogIndex, Op, Quorum};
 
+use super::store::{Event, World};
 use super::workload::Operation;
-use super::world::{Event, Life, World};
-use crate::cluster::clients::OpNumber;
-use crate::cluster::invariants::{Checked, Violation};
-use crate::world::machine::Process;
-use crate::world::network::Place;
-use crate::world::queue::{MILLISECOND, SECOND, Time};
-
-/// The longest time for which a node retries a request that the core defers.
-const DEFERRAL_MAX: Time = SECOND;
+use crate::world::requests::{ClientReply, OpNumber, Served};
+use crate::world::time::{MICROSECOND, MILLISECOND, Time};
+use crate::world::{Checked, Input, Life, Place};
 
 /// The recipient of a response.
 #[derive(Clone, Copy, Debug)]
@@ -53,13 +45,9 @@ pub enum Response {
     Lost,
 }
 
-type StepResult = (u64, Result<(), StepError>);
-
 pub struct Requests {
     open: BTreeMap<OpNumber, Request>,
     last_number: OpNumber,
-    /// The replies to steps that each process receives in its next turn.
-    step_results: BTreeMap<Life, Vec<StepResult>>,
     /// The response to the operator's last request.
     pub for_operator: Option<Response>,
     /// The steps that each group has sent and received.
@@ -80,13 +68,6 @@ impl Request {
 }
 
 impl Response {
-    pub fn of_answer(answer: &Answer, out: &Output, node: &Node) -> Response {
-        match answer {
-            Answer::Refused(refusal) => Response::Refused(*refusal),
-            answer => Response::from(out.response(answer, node.members())),
-        }
-    }
-
     /// Returns the result of the step that has this response.
     fn step_result(&self) -> Result<(), StepError> {
         match self {
@@ -102,8 +83,12 @@ impl Response {
     }
 }
 
-impl From<kvorum_protocol::Response<'_>> for Response {
-    fn from(response: kvorum_protocol::Response<'_>) -> Response {
+impl ClientReply for Response {
+    fn of_refusal(refusal: Refusal) -> Response {
+        Response::Refused(refusal)
+    }
+
+    fn of_response(response: kvorum_protocol::Response<'_>) -> Response {
         use kvorum_protocol::Response::{Deleted, NotFound, Reply, Value, Written};
         match response {
             Written { version } | Deleted { version, .. } => Response::Done(version, Vec::new()),
@@ -131,14 +116,9 @@ impl Requests {
         Requests {
             open: BTreeMap::new(),
             last_number: 0,
-            step_results: BTreeMap::new(),
             for_operator: None,
             traffic: vec![Traffic::default(); groups],
         }
-    }
-
-    pub fn take_step_results(&mut self, life: Life) -> Vec<StepResult> {
-        self.step_results.remove(&life).unwrap_or_default()
     }
 
     /// Whether no request is on its way or waiting at a node.
@@ -149,7 +129,12 @@ impl Requests {
 
 impl World {
     fn is_unlucky(&mut self, probability: f64) -> bool {
-        !self.is_healed && self.chance.happens(probability)
+        !self.test.is_healed && self.chance.happens(probability)
+    }
+
+    /// Returns the duration of one message.
+    fn latency(&mut self) -> Time {
+        50 * MICROSECOND + self.chance.wait(self.options.delay)
     }
 
     /// Returns the duration of a timeout, or of a message that has gone astray.
@@ -171,15 +156,15 @@ impl World {
     }
 
     fn open_request(&mut self, place: Place, request: Request, delay: Time) {
-        self.requests.last_number += 1;
-        self.requests.open.insert(self.requests.last_number, request);
-        self.after(delay, Event::Request(place, self.requests.last_number));
+        self.test.requests.last_number += 1;
+        self.test.requests.open.insert(self.test.requests.last_number, request);
+        self.after(delay, Event::Request(place, self.test.requests.last_number));
     }
 
     pub fn send_step(&mut self, from: Place, step: StepRequest) {
-        let traffic = &mut self.requests.traffic;
+        let traffic = &mut self.test.requests.traffic;
         traffic[step.group as usize - 1].received += 1;
-        let own = &mut traffic[self.groups[from] as usize - 1];
+        let own = &mut traffic[self.machines[from].group as usize - 1];
         (own.sent, own.sent_bytes) = (own.sent + 1, own.sent_bytes + step.call.len() as u64);
         let sender = Sender::Group(self.life(from), step.id);
         let Some(to) = self.leader(step.group).filter(|_| !self.is_isolated(from)) else {
@@ -194,42 +179,32 @@ impl World {
     }
 
     pub fn receive_request(&mut self, place: Place, number: OpNumber) {
-        match &mut self.machines[place].process {
-            Some(process) => process.requests.push_back(number),
-            None => return self.break_request(number),
+        if !self.machines[place].is_up() {
+            return self.break_request(number);
         }
-        self.turn_by(place, self.now);
+        self.machines[place].requests.arrived.push(number);
+        self.wake(place);
     }
 
-    /// Passes the deferred and the new requests to the core, and returns the immediate responses.
-    pub fn serve_requests(&self, process: &mut Process, now: &Now) -> Vec<(OpNumber, Response)> {
-        let mut requests = std::mem::take(&mut process.backlog);
-        requests.extend(process.requests.drain(..).map(|it| (it, self.now + DEFERRAL_MAX)));
-        let mut responses = Vec::new();
-        for (number, deadline) in requests {
-            match serve(process, now, number, &self.requests.open[&number]) {
-                Served::Now(response) => responses.push((number, response)),
-                Served::Later if deadline > self.now => {
-                    process.backlog.push_back((number, deadline));
-                    continue;
-                }
-                Served::Later => responses.push((number, Response::Refused(Refusal::Busy))),
-                Served::Waiting => {}
-            }
-            process.waiting.insert(number, deadline);
+    /// Passes a request to the core.
+    pub fn serve(&self, node: &mut Node, now: &Now, number: OpNumber) -> Served<Response> {
+        let request = &self.test.requests.open[&number];
+        let to = ReplyTo { forwards: request.forwards, ..ReplyTo::new(number.into(), number) };
+        let options = Options { quorum: request.quorum, timeout: None };
+        if let Some(read) = request.operation.as_read() {
+            let context = ReadContext { to, after: LogIndex(0), hash: None, options };
+            return Served::of_read(node.read(now, &context, &read, &mut Vec::new()));
         }
-        responses
+        let command = Command { session: request.session, op: request.operation.as_write() };
+        Served::of_write(node.write(now, to, &command, &options))
     }
 
     /// Checks a node's response, and sends it.
     pub fn respond(&mut self, place: Place, number: OpNumber, mut response: Response) -> Checked {
-        let Some(request) = self.requests.open.remove(&number) else {
-            let what = format!("request {number}: {response:?}");
-            return Err(Violation { rule: "every request gets one response", what });
-        };
-        self.note(place, || format!("replies {response:.80?} to {}", request.operation));
+        let request = self.test.requests.open.remove(&number).expect("the request is open");
+        self.note_node(place, || format!("replies {response:.80?} to {}", request.operation));
         self.tally.answers += 1;
-        if let Some(observer) = &mut self.observer {
+        if let Some(observer) = &mut self.test.observer {
             observer.check_response(&request, &response)?;
         }
         let (faults, mut delay) = (self.options.faults, self.latency());
@@ -244,7 +219,7 @@ impl World {
 
     /// Fails a request whose node has crashed.
     pub fn break_request(&mut self, number: OpNumber) {
-        let request = self.requests.open.remove(&number).expect("the request is open");
+        let request = self.test.requests.open.remove(&number).expect("the request is open");
         let delay = self.latency();
         self.after(delay, Event::Response(request.sender, Response::Lost));
     }
@@ -252,39 +227,11 @@ impl World {
     pub fn receive_response(&mut self, sender: Sender, response: Response) {
         match sender {
             Sender::Client(client) => self.handle_response(client, &response),
-            Sender::Operator => self.requests.for_operator = Some(response),
-            Sender::Group(life, id) if self.process(life).is_some() => {
-                let results = self.requests.step_results.entry(life).or_default();
-                results.push((id, response.step_result()));
-                self.turn_by(life.0, self.now);
+            Sender::Operator => self.test.requests.for_operator = Some(response),
+            Sender::Group(life, id) if self.is_alive(life) => {
+                self.give(life.0, Input::StepReply(id, response.step_result()));
             }
             Sender::Group(..) | Sender::Nobody => {}
         }
-    }
-}
-
-enum Served {
-    Now(Response),
-    Waiting,
-    Later,
-}
-
-fn serve(process: &mut Process, now: &Now, number: OpNumber, request: &Request) -> Served {
-    let to = ReplyTo { forwards: request.forwards, ..ReplyTo::new(number.into(), number) };
-    let options = Options { quorum: request.quorum, timeout: None };
-    if let Some(read) = request.operation.as_read() {
-        let context = ReadContext { to, after: LogIndex(0), hash: None, options };
-        return match process.core.read(now, &context, &read, &mut process.scratch) {
-            Ok(ReadOutcome::Ready(response, _)) => Served::Now(response.into()),
-            Ok(ReadOutcome::Waiting { .. }) => Served::Waiting,
-            Ok(ReadOutcome::Later) => Served::Later,
-            Err(refusal) => Served::Now(Response::Refused(refusal)),
-        };
-    }
-    let command = Command { session: request.session, op: request.operation.as_write() };
-    match process.core.write(now, to, &command, &options) {
-        WriteOutcome::Waiting(_) | WriteOutcome::Forwarded => Served::Waiting,
-        WriteOutcome::Later => Served::Later,
-        WriteOutcome::Refused(refusal) => Served::Now(Response::Refused(refusal)),
     }
 }

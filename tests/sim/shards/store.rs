@@ -1,153 +1,224 @@
-//! The starts, turns and crashes of nodes, and their disks. A turn has the order of
-//! `src/server/reactor/mod.rs`.
+//! Connects the clients and the observer of a sharded store to the simulated machines, and injects
+//! the faults of machines and clocks. [`super::requests`] injects the faults of requests.
 
 use std::time::Duration;
 
 use kvorum::core::shards::Trust;
-use kvorum::core::{
-    Fetch, Node, NodeConfig, Now, Output, Record, Recovery, ReplyTo, SessionBounds, SnapshotFetch,
-    StepRequest,
-};
-use kvorum::snapshot::{self, SnapshotInfo};
-use kvorum::storage::{GROUP_BYTES_MAX, LogQueue, SnapshotDone, Snapshots, SnapshotsConfig};
-use kvorum::wal::{self, Fetcher, Identity, WalConfig};
-use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::shards::Group;
-use kvorum_protocol::{ClusterId, LogIndex, Lsn, NodeId, cluster_version};
+use kvorum::core::{Node, NodeConfig, Now, Output, Record, Reply};
+use kvorum::crash::injected_bugs::Bug;
+use kvorum_protocol::shards::{Group, GroupMember};
+use kvorum_protocol::{ClusterId, LogIndex, Lsn};
+use kvorum_replica::Replica;
 
-use super::options::{SNAPSHOT_SIZES, SNAPSHOT_TRIGGER};
-use super::requests::Response;
-use super::world::{Event, Life, World};
-use crate::cluster::clients::OpNumber;
-use crate::cluster::invariants::{Checked, Violation, ensure};
-use crate::cluster::members::OPERATOR;
+use super::clients::Client;
+use super::observer::Observer;
+use super::options::{Moment, Options, Scenario};
+use super::requests::{Requests, Response, Sender};
+use super::workload::Workload;
 use crate::memory_disk::Loss;
-use crate::world::log::{LogThread, Next};
-use crate::world::machine::{Input, Process, place_of};
-use crate::world::network::Place;
-use crate::world::queue::{MICROSECOND, MILLISECOND, Time};
-use crate::world::snapshots::{CLUSTER, SnapshotThread};
-use crate::world::wire;
+use crate::world::chance::Chance;
+use crate::world::requests::{ClientReply, OpNumber};
+use crate::world::time::{MILLISECOND, SECOND, Time};
+use crate::world::{Checked, Death, Input, Life, Observation, Place, Test};
 
-const ELECTION_TIMEOUT: Duration = Duration::from_millis(300);
+/// The longest wait for anything that must happen in a store without faults.
+const PATIENCE: Time = 60 * SECOND;
 
-/// The interval at which requests are retried that the core has deferred.
-const RETRY: Time = 5 * MILLISECOND;
+pub type World = crate::world::World<Store>;
 
-const SOUND_DISK: &str = "the disk never fails";
-
-/// The output of one turn.
-#[derive(Default)]
-struct Effects {
-    records: Vec<(Lsn, Record)>,
-    messages: Vec<(NodeId, Message)>,
-    fetches: Vec<Fetch>,
-    snapshot_fetches: Vec<SnapshotFetch>,
-    snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
-    steps: Vec<StepRequest>,
-    responses: Vec<(OpNumber, Response)>,
+pub struct Store {
+    pub requests: Requests,
+    pub clients: Vec<Client>,
+    pub workload: Workload,
+    /// `None` in stores that are too large for a second copy of each state, or that lose writes.
+    pub observer: Option<Observer>,
+    /// The leader crashes when the [count of step entries](Observer::steps) reaches this number.
+    pub crash_point: Option<(Moment, u64)>,
+    /// No fault is injected any more, and no client begins an operation.
+    pub is_healed: bool,
+    /// Set if the process crashes at the end of the current turn.
+    crash: Option<Crash>,
 }
 
-impl Effects {
-    fn take(&mut self, out: &mut Output, node: &Node) {
-        self.records.append(&mut out.records);
-        self.messages.append(&mut out.messages);
-        self.fetches.append(&mut out.fetches);
-        self.snapshot_fetches.append(&mut out.snapshot_fetches);
-        self.snapshot_parts.append(&mut out.snapshot_parts);
-        self.steps.append(&mut out.steps);
-        let replies = out.replies.iter().filter(|reply| reply.to.connection != OPERATOR);
-        let responses = replies.map(|it| (it.to.tag, Response::of_answer(&it.answer, out, node)));
-        self.responses.extend(responses);
-        out.clear();
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Crash {
+    BeforeSending,
+    AfterSending,
+}
+
+pub enum Event {
+    Request(Place, OpNumber),
+    Response(Sender, Response),
+    /// A client sends its operation, or begins a new one.
+    Client(usize),
+    Fault,
+    /// A node checks which server responds at the addresses of the other groups.
+    Verify(Life),
+}
+
+impl Store {
+    pub fn unobserved(options: Options, chance: Chance, bug: Option<Bug>) -> World {
+        let store = Store {
+            requests: Requests::new(options.sizes.len()),
+            clients: Vec::new(),
+            workload: Workload::default(),
+            observer: None,
+            crash_point: None,
+            is_healed: true,
+            crash: None,
+        };
+        let setup = options.setup();
+        let mut world = World::new(store, options, setup, chance, bug);
+        (0..world.machines.len()).for_each(|place| world.start_after(place, 0));
+        world
+    }
+}
+
+impl Test for Store {
+    type Options = Options;
+    type Event = Event;
+
+    fn create(seed: u64, bug: Option<Bug>) -> World {
+        let mut chance = Chance::new(seed);
+        let mut world = Store::unobserved(Options::draw(seed, &mut chance), chance, bug);
+        let loses_writes = matches!(world.options.scenario, Scenario::Disaster(_));
+        world.test.observer = (!loses_writes).then(|| Observer::new(world.groups().len(), bug));
+        world
     }
 
-    fn poll(&mut self, process: &mut Process) {
-        let mut has_more = true;
-        while has_more {
-            has_more = process.core.poll(&mut process.out);
-            self.take(&mut process.out, &process.core);
+    fn run(world: &mut World) -> Checked {
+        world.run_scenario()
+    }
+
+    fn handle(world: &mut World, event: Event) -> Checked {
+        match event {
+            Event::Request(place, number) => world.receive_request(place, number),
+            Event::Response(sender, response) => world.receive_response(sender, response),
+            Event::Client(client) => world.send_operation(client),
+            Event::Fault => world.inject_fault(),
+            Event::Verify(life) if world.is_alive(life) => world.verify(life),
+            Event::Verify(_) => {}
+        }
+        Ok(())
+    }
+
+    fn observe(world: &mut World, place: Place, observation: Observation<'_>) -> Checked {
+        match (observation, &world.test.observer) {
+            (Observation::Snapshot(head, state), Some(observer)) => {
+                observer.check_hash(world.machines[place].group, head.end.index, state)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    fn describe(world: &World) -> String {
+        let groups = world.groups().take(3).map(|group| {
+            let Some(node) = world.leader(group).and_then(|place| world.node(place)) else {
+                return format!("group {group} has no leader\n");
+            };
+            let (status, progress) = (node.status(), node.shard_status().progress);
+            format!("group {group}: {status:?}, {progress:?}, {:?}\n", node.store().record())
+        });
+        let clients = world.test.clients.iter().map(|client| format!("{client:.200}\n"));
+        groups.chain(clients).collect()
+    }
+
+    fn configure(world: &mut World, place: Place, base: NodeConfig) -> NodeConfig {
+        let group = world.machines[place].group;
+        let memory_max = world.options.memory_max.filter(|(limited, _)| *limited == group);
+        NodeConfig {
+            quorum_timeout: Duration::from_secs(1),
+            memory_max: memory_max.map(|(_, bytes)| bytes),
+            log_cache_bytes: 16 << 10,
+            history_bytes: 16 << 10,
+            slice_steps: world.chance.one_of(&[100, 250_000]),
+            piece_bytes: world.options.piece_bytes,
+            ..base
+        }
+    }
+
+    fn on_start(world: &mut World, place: Place, node: &mut Node) {
+        // In a large store, verification would cause most of the events.
+        if world.groups().len() <= 3 {
+            node.set_asking(true);
+            world.after(2 * MILLISECOND, Event::Verify(world.life(place)));
+        }
+        let Group { cluster, members, .. } = world.description(world.machines[place].group);
+        node.describe_group(ClusterId(cluster), members);
+    }
+
+    fn on_exit(world: &mut World, _: Place, unanswered: Vec<OpNumber>) {
+        unanswered.into_iter().for_each(|number| world.break_request(number));
+    }
+
+    fn serve(world: &mut World, place: Place, replica: &mut Replica, now: &Now) -> Checked {
+        let node = &mut replica.node;
+        if node.wants_secret() {
+            node.propose_secret(format!("{:032}", world.chance.seed()));
+        }
+        let responses = world.serve_requests(place, node, |it, node, op| it.serve(node, now, op));
+        responses.into_iter().try_for_each(|(op, response)| world.respond(place, op, response))
+    }
+
+    fn on_output(world: &mut World, place: Place, node: &Node, out: &mut Output) -> Checked {
+        world.check_node(place, node, &out.records)?;
+        if world.test.crash == Some(Crash::BeforeSending) {
+            out.clear();
+        }
+        out.steps.drain(..).for_each(|step| world.send_step(place, step));
+        Ok(())
+    }
+
+    fn reply(world: &mut World, place: Place, replica: &mut Replica, reply: &Reply) -> Checked {
+        let response = Response::of_answer(&reply.answer, &replica.out, &replica.node);
+        world.complete_request(place, reply.to.tag)?;
+        world.respond(place, reply.to.tag, response)
+    }
+
+    fn after_turn(world: &mut World, place: Place) {
+        if world.test.crash.take().is_some() {
+            let down = world.chance.one_of(&[1, 100]) * MILLISECOND;
+            world.crash(place, down);
         }
     }
 }
 
 impl World {
-    /// Reads a disk, and returns its state, its log writer and its snapshots.
-    pub fn recover(&mut self, place: Place) -> (Recovery, wal::Writer, Vec<SnapshotInfo>) {
-        let (id, disk) = (self.machines[place].id, self.machines[place].disk.handle());
-        let (secret, bounds) = (self.chance.seed(), SessionBounds::default());
-        snapshot::remove_temporary_files(&*disk).expect(SOUND_DISK);
-        let kept = snapshot::list(&*disk).expect(SOUND_DISK);
-        let mut recovery = kept.first().map_or_else(
-            || Recovery::new(secret),
-            |newest| {
-                let loaded = snapshot::load(&*disk, newest, Some(CLUSTER), 1, secret, bounds);
-                let (head, state) = loaded.expect(SOUND_DISK);
-                Recovery::from_snapshot(head, state)
-            },
-        );
-        recovery = recovery.of(id);
-        recovery.bug = self.bug;
-        let config = WalConfig {
-            segment_bytes_min: 64 << 10,
-            segment_bytes_max: 128 << 10,
-            batch_bytes_max: 32 << 10,
-            reserve_bytes: 4 << 10,
-            prepare_in_background: false,
-            snapshot_index: kept.first().map_or(LogIndex(0), |newest| newest.index),
-            ..WalConfig::new(Identity { cluster: CLUSTER, node: id, incarnation: 1 })
-        };
-        let (writer, _) = wal::open(disk, config, &mut recovery).expect(SOUND_DISK);
-        (recovery, writer, kept)
+    /// Runs until a condition holds, which is checked every millisecond.
+    pub fn run_until(&mut self, rule: &'static str, holds: impl Fn(&World) -> bool) -> Checked {
+        let end = self.now + PATIENCE;
+        while !holds(self) {
+            self.require(self.now < end, rule)?;
+            self.run_for(MILLISECOND)?;
+        }
+        Ok(())
     }
 
-    /// Starts a process from the contents of its disk.
-    pub fn start(&mut self, place: Place) {
-        let (recovery, writer, kept) = self.recover(place);
-        let (group, machine) = (self.groups[place], &self.machines[place]);
-        let (id, disk, now) = (machine.id, machine.disk.handle(), machine.clock.now(self.now));
-        let log_thread = LogThread::new(writer, self.epoch);
-        let mut core = Node::new(self.config(place), recovery, log_thread.status().room_bytes);
-        self.bug.into_iter().for_each(|bug| core.seed_bug(bug));
-        if self.has_verifiers() {
-            core.set_asking(true);
-            self.after(2 * MILLISECOND, Event::Verify(self.life(place)));
-        }
-        let description = self.description(group);
-        core.describe_group(ClusterId(description.cluster), description.members);
-        let (trigger, sizes) = (SNAPSHOT_TRIGGER, SNAPSHOT_SIZES);
-        let snapshots =
-            Snapshots::new(SnapshotsConfig { trigger, sizes, kept, log_bytes: 0 }, &now);
-        let (log, fetcher) = (LogQueue::new(&core, GROUP_BYTES_MAX), Fetcher::new(disk.clone()));
-        let thread = SnapshotThread::new(disk, SessionBounds::default(), 16 << 10);
-        let process = Process::new(core, log, log_thread, fetcher, snapshots, thread);
-        self.machines[place].process = Some(Box::new(process));
-        self.note(place, || "starts".to_owned());
-        for peer in self.running_peers(place) {
-            self.give(self.life(peer), Input::Joined(id));
-            self.give(self.life(place), Input::Joined(self.machines[peer].id));
-        }
-        self.turn_by(place, self.now);
-        self.maintain_log(self.life(place));
-        self.schedule_snapshot(self.life(place));
-    }
-
-    /// Whether the nodes check each other. In a large store, that would be most of the events.
-    fn has_verifiers(&self) -> bool {
-        self.options.sizes.len() <= 3
+    /// Returns a group as the shell describes it.
+    pub fn description(&self, number: u32) -> Group {
+        let list = self.first_members(number);
+        let members = list.members().iter().map(|member| GroupMember {
+            id: member.id.0.into(),
+            client: member.client.clone(),
+            cluster: None,
+            is_voter: true,
+            is_reachable: true,
+        });
+        let (cluster, members) = (list.cluster_id().0, members.collect());
+        Group { number, cluster, members, ..Group::default() }
     }
 
     /// Does what `server/shards/verifier.rs` does.
-    pub fn verify(&mut self, life: Life) {
-        let (own, mut answers) = (self.groups[life.0], Vec::new());
-        for group in self.numbers().filter(|group| *group != own) {
+    fn verify(&mut self, life: Life) {
+        let (own, mut answers) = (self.machines[life.0].group, Vec::new());
+        for group in self.groups().filter(|group| *group != own) {
             let Group { cluster, members, .. } = self.description(group);
             for (place, member) in self.places(group).zip(members) {
                 let record = |node: &Node| node.store().record().cloned();
                 answers.push((group, cluster, member.client, self.node(place).map(record)));
             }
         }
-        let Some(Process { core, .. }) = self.process(life) else { return };
+        let core = &mut self.process(life.0).replica.node;
         for (group, cluster, address, answer) in answers {
             let trust = answer.map_or(Trust::Down, |record| {
                 let trust =
@@ -163,299 +234,89 @@ impl World {
         self.after(500 * MILLISECOND, Event::Verify(life));
     }
 
-    fn config(&mut self, place: Place) -> NodeConfig {
-        let group = self.groups[place];
-        let memory_max = self.options.memory_max.filter(|(limited, _)| *limited == group);
-        NodeConfig {
-            quorum_timeout: Duration::from_secs(1),
-            election_timeout: ELECTION_TIMEOUT,
-            // This network loses messages without closing a connection.
-            resend_timeout: ELECTION_TIMEOUT,
-            memory_max: memory_max.map(|(_, bytes)| bytes),
-            log_cache_bytes: 16 << 10,
-            history_bytes: 16 << 10,
-            checkpoint_entries: 16,
-            slice_steps: self.chance.one_of(&[100, 250_000]),
-            piece_bytes: self.options.piece_bytes,
-            seed: self.chance.seed(),
-            ..NodeConfig::new(self.machines[place].id, self.members(group))
-        }
-    }
-
-    fn running_peers(&self, place: Place) -> Vec<Place> {
-        let peers = self.places(self.groups[place]).filter(|peer| *peer != place);
-        peers.filter(|peer| self.machines[*peer].is_up()).collect()
-    }
-
-    /// Cuts the power of a machine, and restarts it after `down`.
-    pub fn crash(&mut self, place: Place, down: Time) {
-        let (loss, seed) = (self.chance.one_of(&Loss::EACH), self.chance.seed());
-        let machine = &mut self.machines[place];
-        let Some(process) = machine.process.take() else { return };
-        machine.disk.stop();
-        machine.disk = machine.disk.after_power_cut(loss, seed);
-        (machine.life, machine.paused_until, machine.turn_at) = (machine.life + 1, 0, Time::MAX);
-        let id = machine.id;
-        self.tally.crashes += 1;
-        self.note(place, || format!("crashes, and loses {loss:?} of its unsynced writes"));
-        let deferred = process.backlog.iter().map(|(number, _)| number);
-        for number in process.waiting.keys().chain(&process.requests).chain(deferred) {
-            self.break_request(*number);
-        }
-        for peer in self.running_peers(place) {
-            let delay = self.latency();
-            self.after(delay, Event::Input(self.life(peer), Input::Lost(id)));
-        }
-        self.after(down, Event::Start(place));
-    }
-
-    /// Returns a process, unless it has crashed.
-    pub fn process(&mut self, (place, life): Life) -> Option<&mut Process> {
-        let machine = &mut self.machines[place];
-        machine.process.as_deref_mut().filter(|_| machine.life == life)
-    }
-
-    pub fn give(&mut self, life: Life, input: Input) {
-        if let Some(process) = self.process(life) {
-            process.inbox.push(input);
-            self.turn_by(life.0, self.now);
-        }
-    }
-
-    // The turn
-
-    pub fn turn(&mut self, place: Place) -> Checked {
-        let machine = &mut self.machines[place];
-        if machine.turn_at != self.now {
-            return Ok(());
-        }
-        machine.turn_at = Time::MAX;
-        if machine.paused_until > self.now {
-            self.turn_by(place, self.now);
-            return Ok(());
-        }
-        let Some(mut process) = machine.process.take() else { return Ok(()) };
-        let now = machine.clock.now(self.now);
-        let effects = self.run_core(place, &mut process, &now)?;
-        let crashes = self.observe(place, &process.core, &effects.records)?;
-        if !crashes || self.chance.happens(0.5) {
-            self.deliver(place, &mut process, effects)?;
-        }
-        self.step_snapshots(place, &mut process, &now);
-        if let Some(batch_bytes) = process.core.take_wanted_capacity() {
-            process.log_thread.make_space(batch_bytes);
-            self.after(0, Event::Maintain(self.life(place)));
-        }
-        if let Some(group) = process.log.next_group(process.core.status().committed) {
-            process.log_thread.write(group).expect(SOUND_DISK);
-            self.begin_sync(self.life(place));
-        }
-        if !process.backlog.is_empty() {
-            self.turn_by(place, self.now + RETRY);
-        }
-        let deadline = process.core.deadline().min(process.log.growth_ends(&process.core));
-        let deadline = deadline.min(process.snapshots.deadline());
-        if let Some(at) = self.machines[place].clock.time_of(deadline) {
-            self.turn_by(place, at.max(self.now + 100 * MICROSECOND));
-        }
-        self.machines[place].process = Some(process);
-        if crashes {
-            let down = self.chance.one_of(&[1, 100]) * MILLISECOND;
-            self.crash(place, down);
-        }
-        Ok(())
-    }
-
-    fn run_core(&mut self, place: Place, process: &mut Process, now: &Now) -> Checked<Effects> {
-        let status = process.log_thread.status();
-        if process.told.replace(status) != Some(status) {
-            process.log.on_status(&status, &mut process.core);
-            process.snapshots.note_log(status.appended_bytes, status.log_bytes);
-        }
-        for input in std::mem::take(&mut process.inbox) {
-            take_input(process, now, input)?;
-        }
-        for (id, result) in self.requests.take_step_results(self.life(place)) {
-            process.core.step_replied(now, id, result);
-        }
-        if process.core.wants_secret() {
-            process.core.propose_secret(format!("{:032}", self.chance.seed()));
-        }
-        process.core.tick(now);
-        let mut effects = Effects::default();
-        effects.poll(process);
-        effects.responses.extend(self.serve_requests(process, now));
-        if !process.core.is_alone() {
-            effects.poll(process);
-        }
-        if process.log.seal(now, &mut process.core, &mut process.out) {
-            effects.take(&mut process.out, &process.core);
-        }
-        Ok(effects)
-    }
-
-    /// Shows a node to the observer. Returns whether the node crashes in this turn.
-    fn observe(&mut self, place: Place, node: &Node, records: &[(Lsn, Record)]) -> Checked<bool> {
-        let Some(observer) = &mut self.observer else { return Ok(false) };
-        let (group, before) = (self.groups[place], observer.steps);
+    /// Shows a node to the observer, and decides whether it crashes in this turn.
+    fn check_node(&mut self, place: Place, node: &Node, records: &[(Lsn, Record)]) -> Checked {
+        let Some(observer) = &mut self.test.observer else { return Ok(()) };
+        let (group, before) = (self.machines[place].group, observer.steps);
         observer.add_batches(group, records.iter().chain(node.records()));
         let name = format_args!("g{group}");
         observer.check_node(group, node, &mut |what| self.trace.line(self.now, name, what))?;
         let steps = observer.steps;
-        let is_reached = self.crash_point.take_if(|(moment, count)| steps.at(*moment) >= *count);
-        let is_at_risk = steps != before && !self.is_healed;
+        let is_reached =
+            self.test.crash_point.take_if(|(moment, count)| steps.at(*moment) >= *count);
+        let is_at_risk = steps != before && !self.test.is_healed;
         let probability = self.options.faults.crash_at_step;
-        Ok(is_reached.is_some() || is_at_risk && self.chance.happens(probability))
-    }
-
-    fn deliver(&mut self, place: Place, process: &mut Process, mut effects: Effects) -> Checked {
-        let (life, first) = (self.life(place), self.places(self.groups[place]).start);
-        process.log.push(&mut effects.records);
-        for (to, message) in effects.messages {
-            let (to, from) = (first + place_of(to), self.machines[place].id);
-            if !self.is_isolated(place) && !self.is_isolated(to) {
-                let delay = self.peer_latency(place, to);
-                self.after(delay, Event::Frame(self.life(to), from, wire::encode(&message)));
-            }
-        }
-        for fetch in effects.fetches {
-            // A snapshot may have replaced these entries, or this snapshot.
-            let batches = process.fetcher.fetch(&fetch).unwrap_or_default();
-            let input = Input::Fetched(fetch.member, fetch.from, batches);
-            self.after(MILLISECOND, Event::Input(life, input));
-        }
-        for fetch in effects.snapshot_fetches {
-            let part = process.snapshot_thread.reader.read(fetch.index, fetch.offset).ok();
-            self.after(MILLISECOND, Event::Input(life, Input::SnapshotFetched(fetch.member, part)));
-        }
-        for (from, chunk) in effects.snapshot_parts {
-            process.snapshots.store_chunk(from, chunk);
-        }
-        for step in effects.steps {
-            self.send_step(place, step);
-        }
-        for (number, response) in effects.responses {
-            process.waiting.remove(&number);
-            self.respond(place, number, response)?;
+        if is_reached.is_some() || is_at_risk && self.chance.happens(probability) {
+            let crash = self.chance.one_of(&[Crash::BeforeSending, Crash::AfterSending]);
+            self.test.crash.get_or_insert(crash);
         }
         Ok(())
     }
 
-    // The log
+    // Faults
 
-    fn begin_sync(&mut self, life: Life) {
-        let duration = 20 * MICROSECOND + self.chance.wait(self.options.sync);
-        self.after(duration, Event::Synced(life));
-    }
-
-    pub fn finish_sync(&mut self, life: Life) {
-        let Some(process) = self.process(life) else { return };
-        process.log_thread.synced().expect(SOUND_DISK);
-        self.maintain_log(life);
-    }
-
-    pub fn maintain_log(&mut self, life: Life) {
-        let now = self.now;
-        let Some(process) = self.process(life) else { return };
-        let next = process.log_thread.maintain(now).expect(SOUND_DISK);
-        let has_news = process.told != Some(process.log_thread.status());
-        match next {
-            Next::Sync => self.begin_sync(life),
-            Next::Rest(Some(at)) if process.tend_at.is_none_or(|it| it <= now || at < it) => {
-                let at = *process.tend_at.insert(at.max(now + MILLISECOND));
-                self.queue.schedule(at, Event::Maintain(life));
-            }
-            Next::Rest(_) => {}
-        }
-        if has_news {
-            self.turn_by(life.0, now);
+    /// Cuts the power of a machine, and restarts it after `down`. Its peers notice at once.
+    pub fn crash(&mut self, place: Place, down: Time) {
+        if self.machines[place].is_up() {
+            let loss = self.chance.one_of(&Loss::EACH);
+            self.kill(place, Death::Power(loss), down);
+            self.refuse_peers(place);
         }
     }
 
-    // Snapshots
+    pub fn begin_faults(&mut self) {
+        self.test.is_healed = false;
+        (0..self.machines.len()).for_each(|place| self.skew_clock(place));
+        self.schedule_fault();
+    }
 
-    fn schedule_snapshot(&mut self, life: Life) {
-        if let Some(mean) = self.options.snapshots {
+    /// Ends all faults. Machines that are down, paused or isolated soon return by themselves.
+    pub fn heal(&mut self) {
+        self.test.is_healed = true;
+        self.machines.iter_mut().for_each(|machine| machine.clock.wall_offset_ms = 0);
+    }
+
+    fn schedule_fault(&mut self) {
+        if let Some(mean) = self.options.faults.every {
             let delay = self.chance.wait(mean);
-            self.after(delay, Event::SnapshotDue(life));
+            self.after(delay, Event::Fault);
         }
     }
 
-    pub fn demand_snapshot(&mut self, life: Life) {
-        let Some(process) = self.process(life) else { return };
-        process.snapshots.demand(ReplyTo::new(OPERATOR, 0));
-        self.turn_by(life.0, self.now);
-        self.schedule_snapshot(life);
-    }
-
-    fn step_snapshots(&mut self, place: Place, process: &mut Process, now: &Now) {
-        let Process { snapshots, snapshot_thread: thread, core, out, .. } = process;
-        if let Some(index) = snapshots.step(now, || now.monotonic, true, core, &mut out.replies) {
-            process.log_thread.release(index);
-            self.after(0, Event::Maintain(self.life(place)));
+    pub fn inject_fault(&mut self) {
+        if self.test.is_healed {
+            return;
         }
-        if snapshots.has_work() {
-            self.turn_by(place, self.now + 5 * MILLISECOND);
-        }
-        let was_idle = thread.jobs.is_empty();
-        thread.jobs.extend(snapshots.take_jobs());
-        if was_idle && !thread.jobs.is_empty() {
-            self.after(MILLISECOND, Event::SnapshotWork(self.life(place)));
-        }
-    }
-
-    /// Executes the pending jobs. Each finished snapshot is loaded, and must have the right state.
-    pub fn work_on_snapshots(&mut self, life: Life) -> Checked {
-        let Some(process) = self.process(life) else { return Ok(()) };
-        let (thread, mut results) = (&mut process.snapshot_thread, Vec::new());
-        for job in thread.jobs.drain(..) {
-            thread.work.handle(job, &mut |done| results.push(done));
-        }
-        let broken = |what: String| Violation { rule: "a snapshot can be loaded", what };
-        for done in results {
-            match &done {
-                SnapshotDone::Written(info) => {
-                    self.note(life.0, || format!("has written snapshot {}", info.index));
-                    let (disk, bounds) = (&self.machines[life.0].disk, SessionBounds::default());
-                    let loaded = snapshot::load(disk, info, Some(CLUSTER), 1, 7, bounds);
-                    let (_, state) = loaded.map_err(|error| broken(error.to_string()))?;
-                    if let Some(observer) = &self.observer {
-                        observer.check_hash(self.groups[life.0], info.index, &state)?;
-                    }
-                }
-                SnapshotDone::Failed { error, .. }
-                | SnapshotDone::Lost { error, .. }
-                | SnapshotDone::Loaded(_, Err(error)) => return Err(broken(error.to_string())),
-                SnapshotDone::Loaded(index, Ok(_)) => {
-                    self.note(life.0, || format!("installs snapshot {index}"));
-                }
-                SnapshotDone::Took | SnapshotDone::Kept { .. } | SnapshotDone::Arrived(..) => {}
+        self.schedule_fault();
+        self.tally.faults += 1;
+        let any = self.chance.below(self.machines.len());
+        let group = self.machines[any].group;
+        let place = self.leader(group).filter(|_| self.chance.happens(0.6)).unwrap_or(any);
+        let duration = self.chance.magnitude(5, 2000) * MILLISECOND;
+        match self.chance.below(8) {
+            0..3 => self.crash(place, duration),
+            3 => self.places(group).for_each(|place| self.crash(place, duration)),
+            4 => {
+                self.note_node(place, || format!("pauses for {duration} ns"));
+                self.machines[place].paused_until = self.now + duration;
             }
-            self.give(life, Input::Snapshot(done));
+            5 => {
+                self.note_node(place, || format!("is isolated for {duration} ns"));
+                self.network.isolated_until[place] = self.now + duration;
+            }
+            6 => self.give(place, Input::Transfer(None)),
+            _ => self.skew_clock(place),
         }
-        Ok(())
     }
-}
 
-fn take_input(process: &mut Process, now: &Now, input: Input) -> Checked {
-    let core = &mut process.core;
-    match input {
-        Input::Message(from, message) => {
-            let received = core.receive(now, from, message);
-            ensure(received.is_ok(), "peers follow the protocol", || format!("{received:?}"))?;
-        }
-        Input::Joined(member) => {
-            core.met(member, cluster_version::NEWEST);
-            core.member_connected(now, member);
-        }
-        Input::Lost(member) => core.member_lost(now, member),
-        Input::Fetched(member, from, batches) => core.fetched(now, member, from, batches),
-        Input::SnapshotFetched(member, part) => core.snapshot_fetched(now, member, part),
-        Input::Snapshot(done) => {
-            process.snapshots.take_done(now, done, core, &mut process.out.replies);
-        }
-        Input::Transfer(to) => drop(core.transfer(now, to)),
-        Input::Change(_) => unreachable!("the members of a group never change"),
+    fn skew_clock(&mut self, place: Place) {
+        let skew_ms = self.options.faults.skew_ms;
+        let offset = self.chance.between(0, 2 * skew_ms).cast_signed() - skew_ms.cast_signed();
+        self.machines[place].clock.wall_offset_ms = offset;
+        self.note_node(place, || format!("has a clock error of {offset} ms"));
     }
-    Ok(())
+
+    pub fn is_isolated(&self, place: Place) -> bool {
+        self.network.isolated_until[place] > self.now
+    }
 }

@@ -3,7 +3,7 @@
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 
-use crate::world::queue::Time;
+use super::time::Time;
 
 /// The one source of chance of a world. The same seed draws the same numbers on every machine that
 /// builds the same generator.

@@ -146,7 +146,7 @@ impl LogImage {
     }
 
     /// Bytes of the batches that go beyond `index`.
-    pub fn bytes_behind(&self, index: LogIndex) -> u64 {
+    pub fn bytes_after(&self, index: LogIndex) -> u64 {
         let behind = self.batches.iter().filter(|batch| batch.header().last_index() > index);
         behind.map(|batch| batch.bytes().len() as u64).sum()
     }
@@ -186,14 +186,12 @@ pub fn list_in(batch: &Batch) -> Option<MemberList> {
 }
 
 /// Recovers a node, and shows an observer what was there.
-pub struct Observed<'a> {
+pub struct Observed {
     pub recovery: Recovery,
     pub image: LogImage,
-    /// What the process before had: its batches need not be decoded again.
-    pub before: &'a LogImage,
 }
 
-impl RecoverySink for Observed<'_> {
+impl RecoverySink for Observed {
     fn start(&mut self, lsn: Lsn, state: &LogState) {
         (self.image.lsn, self.image.base) = (lsn, state.end);
         (self.image.term, self.image.voted_for) = (state.term, state.voted_for);
@@ -208,12 +206,8 @@ impl RecoverySink for Observed<'_> {
         record: &RecordView<'_>,
     ) -> Result<(), ReplayError> {
         let owned = match record {
-            RecordView::Batch { header, bytes } => {
-                let known = self.before.batch_at(header.first_index);
-                let known = known.filter(|batch| batch.header() == header);
-                Record::Batch(known.cloned().unwrap_or_else(|| {
-                    Batch::decode(bytes.to_vec().into()).expect("the log has checked it")
-                }))
+            RecordView::Batch { bytes, .. } => {
+                Record::Batch(Batch::decode(bytes.to_vec().into()).expect("the log has checked it"))
             }
             RecordView::TermVote { term, voted_for } => {
                 Record::TermVote { term: *term, voted_for: *voted_for }

@@ -4,12 +4,27 @@
 use std::time::{Duration, Instant};
 
 use kvorum::config::Fsync;
-use kvorum::core::Record;
+use kvorum::core::{Fetch, NextSegment, Record};
 use kvorum::storage::{Group, GroupWriter, LogStatus};
 use kvorum::wal::{WalError, Writer};
-use kvorum_protocol::{LogIndex, Lsn};
+use kvorum_protocol::{LogIndex, Lsn, Op};
 
-use crate::world::queue::Time;
+use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
+use super::trace::words_of_record;
+use super::{Checked, Death, Event, Input, Observation, Place, Process, ProcessEvent, Test, World};
+
+#[derive(Clone, Debug)]
+pub struct DiskOptions {
+    /// Mean time of a sync.
+    pub sync: Time,
+    /// How often a sync takes up to `slow_sync` instead.
+    pub slow_share: f64,
+    pub slow_sync: Time,
+    pub segment_bytes: u64,
+    pub batch_bytes_max: usize,
+    /// The size limit of one write.
+    pub group_bytes_max: usize,
+}
 
 pub struct LogThread {
     writer: GroupWriter,
@@ -24,11 +39,17 @@ pub struct LogThread {
     /// The length of a batch that waits for room.
     wanted_bytes: Option<usize>,
     /// How the log stands, as the process can know it.
-    news: LogStatus,
+    status: LogStatus,
+    /// The last status that the process has read.
+    reported: Option<LogStatus>,
+    /// The time of the next scheduled maintenance.
+    maintain_at: Option<Time>,
+    /// The duration of the latest sync.
+    pub sync_time: Time,
 }
 
 /// What the thread does next.
-pub enum Next {
+enum Next {
     /// A sync begins.
     Sync,
     /// Nothing before this time, unless it is asked.
@@ -38,22 +59,31 @@ pub enum Next {
 impl LogThread {
     pub fn new(writer: Writer, epoch: Instant) -> LogThread {
         let writer = GroupWriter::new(writer, Fsync::Always);
-        let news = writer.status();
-        let (records, release, wanted_bytes) = (Vec::new(), None, None);
-        LogThread { writer, epoch, records, is_syncing: false, release, wanted_bytes, news }
+        LogThread {
+            status: writer.status(),
+            writer,
+            epoch,
+            records: Vec::new(),
+            is_syncing: false,
+            release: None,
+            wanted_bytes: None,
+            reported: None,
+            maintain_at: None,
+            sync_time: 0,
+        }
     }
 
     pub fn status(&self) -> LogStatus {
-        self.news
+        self.status
     }
 
-    /// The same at this moment, whether it was told or not.
-    pub fn present(&self) -> LogStatus {
-        self.writer.status()
+    /// Returns the status if it has changed since the last call.
+    pub fn take_progress(&mut self) -> Option<LogStatus> {
+        (self.reported.replace(self.status) != Some(self.status)).then_some(self.status)
     }
 
     /// Writes a group, as far as there is room. A sync begins.
-    pub fn write(&mut self, group: Group) -> Result<(), WalError> {
+    fn write(&mut self, group: Group) -> Result<(), WalError> {
         assert!(self.records.is_empty(), "one group at a time");
         self.writer.stage(&group);
         self.records = group.records;
@@ -63,17 +93,12 @@ impl LogThread {
     }
 
     /// The sync is through. Answers with the records that are durable now.
-    pub fn synced(&mut self) -> Result<Vec<(Lsn, Record)>, WalError> {
+    fn synced(&mut self) -> Result<Vec<(Lsn, Record)>, WalError> {
         self.is_syncing = false;
         self.writer.sync()?;
-        self.news = self.writer.status();
-        let count = self.records.partition_point(|(lsn, _)| *lsn <= self.news.durable);
+        self.status = self.writer.status();
+        let count = self.records.partition_point(|(lsn, _)| *lsn <= self.status.durable);
         Ok(self.records.drain(..count).collect())
-    }
-
-    /// After a sync: what the disk had no room for.
-    pub fn lacking(&self) -> impl Iterator<Item = &Record> {
-        self.records.iter().map(|(_, record)| record)
     }
 
     /// Snapshots cover everything up to `index`, and nobody needs it.
@@ -86,7 +111,7 @@ impl LogThread {
     }
 
     /// What happens beside the groups.
-    pub fn maintain(&mut self, now: Time) -> Result<Next, WalError> {
+    fn maintain(&mut self, now: Time) -> Result<Next, WalError> {
         if self.is_syncing {
             return Ok(Next::Rest(None));
         }
@@ -103,11 +128,124 @@ impl LogThread {
             return Ok(Next::Sync);
         }
         let at = self.writer.maintain(now)?;
-        self.news = self.writer.status();
+        self.status = self.writer.status();
         let at = at.map(|at| {
             let nanos = at.saturating_duration_since(self.epoch).as_nanos();
             Time::try_from(nanos).expect("worlds are short")
         });
         Ok(Next::Rest(at))
     }
+}
+
+impl<T: Test> World<T> {
+    pub(super) fn write_log(&mut self, place: Place, group: Group) -> Checked {
+        if let Err(error) = self.process(place).log.write(group) {
+            return self.fail_log(place, &error);
+        }
+        self.begin_sync(place);
+        Ok(())
+    }
+
+    fn begin_sync(&mut self, place: Place) {
+        let DiskOptions { sync, slow_share, slow_sync, .. } = self.setup.disk;
+        let mut duration = 20 * MICROSECOND + self.chance.wait(sync);
+        let next_segment = self.process(place).log.writer.status().next_segment;
+        let fills_up = self.machines[place].fills_at_roll && next_segment == NextSegment::Coming;
+        if fills_up {
+            self.fill_disk(place);
+        }
+        // A slow sync lets much happen before the node detects that its disk is full.
+        if fills_up || self.chance.happens(slow_share) {
+            duration += self.chance.between(0, slow_sync);
+        }
+        self.process(place).log.sync_time = duration;
+        self.schedule_for(place, duration, ProcessEvent::Synced);
+    }
+
+    pub(super) fn finish_sync(&mut self, place: Place) -> Checked {
+        match self.process(place).log.synced() {
+            Ok(records) => T::observe(self, place, Observation::Synced(&records))?,
+            Err(error) => return self.fail_log(place, &error),
+        }
+        self.note_node(place, || "sync".to_owned());
+        // The remaining records wait for disk space. An optional one would delay the next vote.
+        let mut remaining = self.process(place).log.records.iter().map(|(_, it)| it);
+        if let Some(record) = remaining.find(|it| is_optional(it)).map(words_of_record) {
+            return self.machines[place].ensure(false, "no vote waits for disk space", record);
+        }
+        self.wake(place);
+        self.maintain_log(place)
+    }
+
+    pub(super) fn maintain_log(&mut self, place: Place) -> Checked {
+        let now = self.now;
+        let log = &mut self.process(place).log;
+        let next = log.maintain(now);
+        let has_progress = log.reported != Some(log.status);
+        match next {
+            Ok(Next::Sync) => self.begin_sync(place),
+            Ok(Next::Rest(Some(at))) => {
+                let at = at.max(now + MILLISECOND);
+                if log.maintain_at.is_none_or(|scheduled| scheduled <= now || at < scheduled) {
+                    log.maintain_at = Some(at);
+                    self.schedule_for(place, at - now, ProcessEvent::MaintainLog);
+                }
+            }
+            Ok(Next::Rest(None)) => {}
+            Err(error) => return self.fail_log(place, &error),
+        }
+        if has_progress {
+            self.wake(place);
+        }
+        Ok(())
+    }
+
+    /// Stops a process whose log has failed.
+    fn fail_log(&mut self, place: Place, error: &WalError) -> Checked {
+        self.note_node(place, || format!("stops: {error}"));
+        let machine = &self.machines[place];
+        machine.ensure(machine.is_doomed, "the log fails only with its disk", error)?;
+        let down = self.chance.wait(500 * MILLISECOND);
+        self.kill(place, Death::Process, down);
+        Ok(())
+    }
+
+    /// Reads entries for a lagging member.
+    pub(super) fn read_log(&mut self, place: Place, fetch: &Fetch) -> Checked {
+        let Process { replica, fetcher, .. } = self.process(place);
+        let read = fetcher.fetch(fetch);
+        let is_compacted = fetch.from <= replica.node.log_floor();
+        self.note_node(place, || format!("reads {fetch:?}: {:?}", read.as_ref().map(Vec::len)));
+        let machine = &self.machines[place];
+        let may_fail = machine.is_doomed || machine.is_damaged || is_compacted;
+        match &read {
+            Ok(batches) => T::observe(self, place, Observation::Fetched(fetch, batches))?,
+            Err(error) => machine.ensure(may_fail, "an intact log can be read", error)?,
+        }
+        self.give(place, Input::Fetched(fetch.member, fetch.from, read.unwrap_or_default()));
+        Ok(())
+    }
+
+    /// Makes a disk full for a while.
+    pub fn fill_disk(&mut self, place: Place) {
+        self.note_node(place, || "disk is full".to_owned());
+        self.machines[place].is_full = true;
+        self.machines[place].fills_at_roll = false;
+        self.machines[place].disk.set_space(Some(0));
+        let until = self.now + self.chance.wait(3 * SECOND);
+        self.queue.push(until, Event::FreeSpace(place));
+    }
+
+    pub fn free_space(&mut self, place: Place) {
+        self.note_node(place, || "disk has space".to_owned());
+        self.machines[place].is_full = false;
+        self.machines[place].fills_at_roll = false;
+        self.machines[place].disk.set_space(None);
+    }
+}
+
+/// Whether a node can refuse a record. It cannot refuse the first entry of a term.
+fn is_optional(record: &Record) -> bool {
+    let Record::Batch(batch) = record else { return false };
+    batch.entries().any(|(_, command)| !matches!(command.op, Op::Noop | Op::Raise { .. }))
 }

@@ -1,160 +1,130 @@
 //! A simulated machine: a clock, a disk, and most of the time a process.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::fmt::{self, Display};
 
-use kvorum::core::{Node, Output, SnapshotPart};
-use kvorum::storage::{LogQueue, LogStatus, SnapshotDone, Snapshots};
+use kvorum::core::{Node, SnapshotPart};
+use kvorum::storage::SnapshotDone;
 use kvorum::wal::Fetcher;
-use kvorum::watch::Watchers;
 use kvorum_protocol::peer::Message;
-use kvorum_protocol::{Batch, Change, LogIndex, NodeId};
+use kvorum_protocol::shards::StepError;
+use kvorum_protocol::{Batch, LogIndex, Member, NodeId, Role};
+use kvorum_replica::Replica;
 
-use crate::cluster::clients::OpNumber;
+use super::log::LogThread;
+use super::requests::RequestQueue;
+use super::snapshots::SnapshotThread;
+use super::time::{Clock, Time};
+use super::{Checked, ensure};
 use crate::memory_disk::MemoryDisk;
-use crate::world::clock::Clock;
-use crate::world::log::LogThread;
-use crate::world::network::Place;
-use crate::world::queue::Time;
-use crate::world::snapshots::SnapshotThread;
+
+/// The index of a machine.
+pub type Place = usize;
 
 pub struct Machine {
+    pub group: u32,
     pub id: NodeId,
+    /// The cluster version that the node is configured to hold.
+    pub held_version: Option<u16>,
     pub clock: Clock,
     pub disk: MemoryDisk,
-    /// `None` while the node is down.
+    /// `None` while the node is down, and during its turn.
     pub process: Option<Box<Process>>,
-    /// Counts the processes: what was meant for one never reaches the next.
+    pub requests: RequestQueue,
+    /// The number of processes that have ended.
     pub life: u32,
-    /// The process gets nothing to do before this.
     pub paused_until: Time,
-    /// When the process has its next turn. Other turns in the queue are void.
-    pub turn_at: Time,
-    /// The disk has no space for more.
+    /// The time of the next turn. Other turns in the queue are ignored.
+    pub(super) turn_at: Time,
+    /// Whether the disk is full.
     pub is_full: bool,
-    /// It is going to be full when the log begins its next segment.
+    /// Whether the disk becomes full when the log begins its next segment.
     pub fills_at_roll: bool,
-    /// A sector was damaged: the log may refuse to open.
+    /// Whether a sector is damaged, so that the log may fail to open.
     pub is_damaged: bool,
-    /// The log has refused, for good; or it is no member, not yet or not any more.
-    pub is_out: bool,
-    /// An operation of the disk is going to fail.
+    /// Whether a disk operation is going to fail.
     pub is_doomed: bool,
+    /// Whether the machine is out of service, and starts no process.
+    pub is_out: bool,
 }
 
-/// What a crash forgets.
+/// The state that a crash loses.
 pub struct Process {
-    pub core: Node,
-    /// Records on their way to the thread that writes them.
-    pub log: LogQueue,
-    pub log_thread: LogThread,
-    /// Reads the log back.
-    pub fetcher: Fetcher,
-    pub snapshots: Snapshots,
-    pub snapshot_thread: SnapshotThread,
-    pub watchers: Watchers,
-    pub out: Output,
-    /// What the log said last.
-    pub told: Option<LogStatus>,
-    /// What came since the last turn.
-    pub inbox: Vec<Input>,
-    pub requests: VecDeque<OpNumber>,
-    /// The number of etcd requests that have arrived.
-    pub etcd_requests: usize,
-    /// The number of requests of the administrator and the user that have arrived.
-    pub user_requests: usize,
-    /// Requests that the core could not take, with the time when the node gives them up.
-    pub backlog: VecDeque<(OpNumber, Time)>,
-    /// Requests whose answer is due, and the latest time for it.
-    pub waiting: BTreeMap<OpNumber, Time>,
-    /// The last write of each connection.
-    pub last_writes: BTreeMap<u64, LogIndex>,
-    /// When the log wants to be tended.
-    pub tend_at: Option<Time>,
-    /// Which members its connections are with: [`Node::members_version`].
-    pub members_version: u64,
-    /// How many turns in a row have wanted the next one at once.
-    pub hurries: u32,
-    pub scratch: Vec<u8>,
+    pub replica: Replica,
+    pub(super) log: LogThread,
+    pub(super) fetcher: Fetcher,
+    pub(super) snapshots: SnapshotThread,
+    /// The input since the last turn.
+    pub(super) inbox: Vec<Input>,
+    /// The [`Node::members_version`] that the peer connections reflect.
+    pub(super) members_version: u64,
+    /// The number of consecutive turns that have ended with an expired timer.
+    pub(super) busy_turns: u32,
 }
 
-/// What the other members cause.
 pub enum Input {
     Message(NodeId, Message),
-    Joined(NodeId),
+    Connected(Place),
     Lost(NodeId),
     Fetched(NodeId, LogIndex, Vec<Batch>),
     SnapshotFetched(NodeId, Option<SnapshotPart>),
-    /// What has become of a snapshot.
     Snapshot(SnapshotDone),
-    /// An operator asks for it.
+    /// Another group's reply to the step with this id.
+    StepReply(u64, Result<(), StepError>),
+    /// An operator requests a leadership transfer.
     Transfer(Option<NodeId>),
-    /// The same.
-    Change(Change),
 }
 
 impl Machine {
-    pub fn new(place: Place, clock: Clock) -> Machine {
+    pub fn new(group: u32, id: NodeId, is_out: bool) -> Machine {
         Machine {
-            id: id_of(place),
-            clock,
+            group,
+            id,
+            held_version: None,
+            clock: Clock { pace: 1000, wall_offset_ms: 0 },
             disk: MemoryDisk::new(),
             process: None,
+            requests: RequestQueue::default(),
             life: 0,
             paused_until: 0,
             turn_at: Time::MAX,
             is_full: false,
             fills_at_roll: false,
             is_damaged: false,
-            is_out: false,
             is_doomed: false,
+            is_out,
         }
     }
 
     pub fn is_up(&self) -> bool {
         self.process.is_some()
     }
-}
 
-impl Process {
-    pub fn new(
-        core: Node,
-        log: LogQueue,
-        log_thread: LogThread,
-        fetcher: Fetcher,
-        snapshots: Snapshots,
-        snapshot_thread: SnapshotThread,
-    ) -> Process {
-        Process {
-            core,
-            log,
-            log_thread,
-            fetcher,
-            snapshots,
-            snapshot_thread,
-            watchers: Watchers::default(),
-            out: Output::default(),
-            told: None,
-            inbox: Vec::new(),
-            requests: VecDeque::new(),
-            etcd_requests: 0,
-            user_requests: 0,
-            backlog: VecDeque::new(),
-            waiting: BTreeMap::new(),
-            last_writes: BTreeMap::new(),
-            tend_at: None,
-            members_version: 0,
-            hurries: 0,
-            scratch: Vec::new(),
-        }
+    pub fn node(&self) -> Option<&Node> {
+        self.process.as_ref().map(|process| &process.replica.node)
+    }
+
+    /// Like [`ensure`], and names this machine.
+    pub fn ensure(&self, holds: bool, rule: &'static str, what: impl Display) -> Checked {
+        ensure(holds, rule, || format!("{self}: {what}"))
     }
 }
 
-/// The name of the node at a place.
-pub fn id_of(place: Place) -> NodeId {
-    NodeId(u16::try_from(place + 1).expect("clusters are small"))
+impl Display for Machine {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("g{}n{}", self.group, self.id))
+    }
 }
 
-/// The place of the node with a name.
+pub fn member(group: u32, id: NodeId, role: Role) -> Member {
+    Member { id, role, client: format!("g{group}:{id}"), peer: format!("g{group}:{}", 1000 + id.0) }
+}
+
+/// Returns the id of the node at a place, counted from the first machine of its group.
+pub fn id_of(place: Place) -> NodeId {
+    NodeId(u16::try_from(place + 1).expect("groups are small"))
+}
+
+/// The inverse of [`id_of`].
 pub fn place_of(id: NodeId) -> Place {
     usize::from(id.0) - 1
 }

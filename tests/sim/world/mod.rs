@@ -1,299 +1,292 @@
-//! The simulation's machines, network, clients and event loop.
+//! The simulated machines, disks and network of a store, and the event loop. An unsharded cluster
+//! is a store of one group.
 //!
-//! Only the code under test is real: [`kvorum::core::Node`], [`kvorum::storage`] and their
-//! dependencies. All randomness comes from one seed, so a seed always gives the same run.
+//! Each process runs the server's [`Replica`] and storage code. A [`Test`] adds clients, faults and
+//! invariants. All randomness comes from one seed, so a seed always gives the same run.
 
 pub mod chance;
-pub mod clock;
 pub mod image;
-pub mod life;
-pub mod log;
-pub mod machine;
+mod life;
+mod log;
+mod machine;
 pub mod network;
-pub mod queue;
+pub mod requests;
 pub mod snapshots;
+pub mod time;
 pub mod trace;
-pub mod turn;
-pub mod wire;
+mod turn;
 
+use std::fmt::Debug;
+use std::ops::Range;
 use std::time::Instant;
 
-use bytes::Bytes;
-use kvorum::core::{Fetch, SnapshotFetch};
+use kvorum::core::state::State;
+use kvorum::core::{
+    Fetch, LogEnd, Node, NodeConfig, Now, Output, Record, Reply, SessionBounds, SnapshotFetch,
+    SnapshotHead,
+};
 use kvorum::crash::injected_bugs::Bug;
-use kvorum::storage::SnapshotDone;
-use kvorum_protocol::{Member, MemberList, NodeId, Role};
+use kvorum::storage::LogTail;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::{Batch, Lsn, MemberList};
+use kvorum_replica::Replica;
 
-use crate::cluster::clients::{Clients, OpNumber};
-use crate::cluster::commands::LeaderTimes;
-use crate::cluster::ending::Ending;
-use crate::cluster::etcd::Etcd;
-use crate::cluster::forwarding::Forwarding;
-use crate::cluster::invariants::{Checked, Invariants, ensure};
-use crate::cluster::nemesis::{Fault, wrong_clock_ms};
-use crate::cluster::options::Options;
-use crate::cluster::sessions::CourseNumber;
-use crate::cluster::told::Told;
-use crate::cluster::users::Users;
-use crate::cluster::watchers::Watchers;
-use crate::world::chance::Chance;
-use crate::world::clock::Clock;
-use crate::world::machine::{Input, Machine, id_of};
-use crate::world::network::{Network, Place};
-use crate::world::queue::{MICROSECOND, MILLISECOND, Queue, SECOND, Time};
-use crate::world::trace::{self, Trace};
+use chance::Chance;
+use image::LogImage;
+use network::{Network, NetworkOptions, Packet};
+use requests::OpNumber;
+use snapshots::SnapshotOptions;
+use time::{MICROSECOND, Queue, Time};
+use trace::Trace;
 
-/// More than any sound world has: beyond it something chatters without end.
-const EVENTS_MAX: u64 = 3_000_000;
+pub use life::Death;
+pub use log::DiskOptions;
+pub use machine::{Input, Machine, Place, Process, id_of, member, place_of};
 
-/// How often the observer looks for answers that are overdue.
-const LOOK_INTERVAL: Time = 100 * MILLISECOND;
-
-/// How long after an event a process gets to it, at most.
+/// The longest time from an event to the turn that handles it.
 const TURN_DELAY_MAX: Time = 100 * MICROSECOND;
 
-pub enum Event {
-    /// A process has a turn.
-    Turn(Place),
-    Deliver {
-        from: Place,
-        to: Place,
-        connection: u32,
-        frame: Bytes,
-        /// Bits of it were flipped.
-        was_changed: bool,
-    },
-    /// A sync of this life is through.
-    Synced(Place, u32),
-    /// The log of this life wants to be tended.
-    Maintain(Place, u32),
-    /// A part of the log is read back by the process of this life.
-    ReadBack {
+/// The clients, faults and invariants that run in a [`World`].
+pub trait Test: Sized {
+    /// The configuration that a seed selects.
+    type Options: Debug;
+    type Event;
+
+    /// Creates the world of a seed.
+    fn create(seed: u64, bug: Option<Bug>) -> World<Self>;
+
+    /// Runs the test to its end.
+    fn run(world: &mut World<Self>) -> Checked;
+
+    fn handle(world: &mut World<Self>, event: Self::Event) -> Checked;
+
+    fn observe(world: &mut World<Self>, place: Place, observation: Observation<'_>) -> Checked;
+
+    /// Describes the nodes and clients, to explain why they make no progress.
+    fn describe(world: &World<Self>) -> String;
+
+    /// Completes the configuration of a process that starts.
+    fn configure(world: &mut World<Self>, place: Place, base: NodeConfig) -> NodeConfig;
+
+    fn on_start(_: &mut World<Self>, _: Place, _: &mut Node) {}
+
+    /// Breaks the connections of a process that has ended.
+    fn on_exit(world: &mut World<Self>, place: Place, unanswered: Vec<OpNumber>);
+
+    /// Passes the requests of a turn to the replica.
+    fn serve(world: &mut World<Self>, place: Place, replica: &mut Replica, now: &Now) -> Checked;
+
+    /// Inspects the core's output before it is sent.
+    fn on_output(world: &mut World<Self>, place: Place, node: &Node, out: &mut Output) -> Checked;
+
+    /// Checks a reply of the core, and sends it to its client.
+    fn reply(
+        world: &mut World<Self>,
         place: Place,
-        life: u32,
-        fetch: Fetch,
-    },
-    /// The same for a part of a snapshot.
-    ReadSnapshot {
-        place: Place,
-        life: u32,
-        fetch: SnapshotFetch,
-    },
-    /// The thread of this life that writes snapshots does something.
-    SnapshotWork(Place, u32),
-    /// It has loaded a leader's snapshot.
-    Loaded {
-        place: Place,
-        life: u32,
-        done: Box<SnapshotDone>,
-    },
-    /// Two nodes try to connect.
-    Connect(Place, Place),
-    /// A node finds that another is gone, if it still is.
-    Refused {
-        place: Place,
-        gone: Place,
-        life: u32,
-    },
-    Start(Place),
-    Fault(Fault),
-    /// The partition with this number is over.
-    Mend(u32),
-    /// A disk has space again.
-    Space(Place),
-    /// A client may ask.
-    Ask(u32),
-    /// A request reaches the process of this life.
-    Request(OpNumber, u32),
-    /// An answer reaches its client.
-    Answer(OpNumber, Told),
-    /// A client's connection broke under a request.
-    Broken(OpNumber),
-    GiveUp(OpNumber),
-    /// Somebody who watches keys looks what he was told.
-    Watch(usize),
-    /// The etcd clients act.
-    Etcd,
-    /// The administrator or the user acts.
-    Users,
-    /// A client sends a write of its session again.
-    Resend(CourseNumber),
-    /// The network has kept a copy of a sending until now.
-    Twin(CourseNumber),
-    LookForOverdue,
-    /// All faults end.
-    Heal,
-    /// How far is the ending?
-    Ending,
+        replica: &mut Replica,
+        reply: &Reply,
+    ) -> Checked;
+
+    /// Sends the watch events of a turn.
+    fn notify(_: &mut World<Self>, _: &mut Replica, _: &Now) {}
+
+    fn after_turn(_: &mut World<Self>, _: Place) {}
 }
 
-pub struct World {
-    pub options: Options,
+/// An event at one machine that a [`Test`] can check.
+pub enum Observation<'a> {
+    /// A process starts from this log, and from the snapshot with this end.
+    Recovered(&'a LogImage, Option<LogEnd>),
+    /// The log was truncated at a damaged block.
+    Repaired,
+    /// The node is about to use its clocks.
+    Clock(&'a Node, &'a Now),
+    Sent(Place, &'a Message),
+    Synced(&'a [(Lsn, Record)]),
+    /// The process reports its durable log tail to the peers.
+    Durable(&'a LogTail),
+    Fetched(&'a Fetch, &'a [Batch]),
+    /// A snapshot was loaded from the disk.
+    Snapshot(&'a SnapshotHead, &'a State),
+    /// A leader's snapshot has replaced the log.
+    Installed(&'a LogEnd),
+}
+
+/// A broken invariant.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Violation {
+    pub rule: &'static str,
+    pub what: String,
+}
+
+pub type Checked<T = ()> = Result<T, Violation>;
+
+/// Returns a violation of `rule`, described by `what`, unless the condition `holds`.
+pub fn ensure(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Checked {
+    if holds { Ok(()) } else { Err(Violation { rule, what: what() }) }
+}
+
+/// The configuration of the machines.
+pub struct Setup {
+    /// The initial members of each group, starting with group 1.
+    pub groups: Vec<MemberList>,
+    /// The number of machines in each group that are not initial members.
+    pub spares: usize,
+    pub network: NetworkOptions,
+    pub disk: DiskOptions,
+    pub snapshots: SnapshotOptions,
+    pub sessions: SessionBounds,
+    /// The retry interval of requests that the core defers.
+    pub retry_interval: Time,
+    /// More events than this indicate a busy loop.
+    pub events_max: u64,
+}
+
+/// One run of a machine's process: its place, and [`Machine::life`].
+pub type Life = (Place, u32);
+
+enum Event<E> {
+    Start(Place),
+    Turn(Place),
+    Connect(Place, Place),
+    /// An event that is dropped if its process has ended.
+    Process(Life, ProcessEvent),
+    /// A full disk has space again.
+    FreeSpace(Place),
+    Test(E),
+}
+
+enum ProcessEvent {
+    Packet(Packet),
+    /// This peer's machine refuses a connection, unless the peer has restarted.
+    Refused(Place),
+    Input(Box<Input>),
+    Synced,
+    MaintainLog,
+    ReadLog(Fetch),
+    ReadSnapshot(SnapshotFetch),
+    SnapshotWork,
+    SnapshotRequest,
+}
+
+pub struct World<T: Test> {
+    pub test: T,
+    pub options: T::Options,
+    pub setup: Setup,
+    /// The bug that is injected into all nodes.
+    pub bug: Option<Bug>,
     pub chance: Chance,
     pub now: Time,
-    /// When virtual time began, for code that takes the clock of the standard library as an
-    /// argument. Another moment in every run, so that whoever looks at the real clock is found out.
-    pub epoch: Instant,
-    pub queue: Queue<Event>,
+    /// The origin of virtual time, for code that takes an [`Instant`]. It differs in every run, so
+    /// that a use of the real clock changes the trace.
+    epoch: Instant,
+    queue: Queue<Event<T::Event>>,
+    /// Ordered by group.
     pub machines: Vec<Machine>,
     pub network: Network,
-    pub clients: Clients,
-    pub forwarding: Forwarding,
-    pub watchers: Watchers,
-    pub etcd: Etcd,
-    pub users: Users,
-    pub checks: Invariants,
-    pub leader_times: LeaderTimes,
     pub trace: Trace,
-    pub members: MemberList,
-    pub ending: Ending,
-    /// Counts the partitions.
-    pub partitions: u32,
     pub tally: Tally,
-    /// Every core has this one.
-    pub bug: Option<Bug>,
 }
 
-/// What a world has been through.
+/// The statistics of a run.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Tally {
     pub events: u64,
     pub crashes: u64,
-    /// Logs that were cut where they were damaged.
+    /// Logs that were truncated at a damaged block.
     pub repairs: u64,
     pub faults: u64,
-    /// Answers that were checked.
+    /// Replies that were checked.
     pub answers: u64,
-    /// Changes that were told to those who watch keys.
-    pub told: u64,
+    pub watch_events: u64,
     pub elections: u64,
     /// Changes of the owner of a slot that has keys.
     pub handovers: u64,
-    /// Histories of one key that were too long to decide.
+    /// Histories of one key that were too long to check.
     pub undecided: u64,
     pub time: Time,
 }
 
-impl World {
-    pub fn new(seed: u64, bug: Option<Bug>, trace: Trace) -> World {
-        let mut chance = Chance::new(seed);
-        let options = Options::draw(&mut chance);
-        let nodes = usize::from(options.machines());
-        let first = usize::from(options.members());
-        let machines = (0..nodes)
-            .map(|place| {
-                let drift = options.faults.drift;
-                let pace = chance.between(1000 - drift, 1000 + drift);
-                // Where clocks jump, some are off from the beginning.
-                let is_off = options.faults.wall_jump.is_some() && chance.happens(0.5);
-                let wall_offset_ms = if is_off { wrong_clock_ms(&mut chance) } else { 0 };
-                let mut machine = Machine::new(place, Clock { pace, wall_offset_ms });
-                machine.is_out = place >= first;
-                machine
-            })
-            .collect();
+impl<T: Test> World<T> {
+    /// Creates a world in which no process has started.
+    pub fn new(
+        test: T,
+        options: T::Options,
+        setup: Setup,
+        chance: Chance,
+        bug: Option<Bug>,
+    ) -> Self {
+        let mut machines = Vec::new();
+        for (group, members) in (1..).zip(&setup.groups) {
+            let ids = (0..members.members().len() + setup.spares).map(id_of);
+            machines.extend(ids.map(|id| Machine::new(group, id, members.get(id).is_none())));
+        }
         World {
             now: 0,
             epoch: Instant::now(),
             queue: Queue::new(),
-            machines,
-            network: Network::new(nodes, options.network.clone()),
-            clients: Clients::new(&options, &mut chance),
-            forwarding: Forwarding::new(seed),
-            watchers: Watchers::new(seed),
-            etcd: Etcd::new(seed),
-            users: Users::new(seed, options.holds_version),
-            checks: Invariants::new(nodes, &options),
-            leader_times: LeaderTimes::default(),
-            trace,
-            members: members(&options),
-            ending: Ending::Trouble,
-            partitions: 0,
+            network: Network::new(machines.len(), setup.network.clone()),
+            trace: Trace::default(),
             tally: Tally::default(),
+            test,
+            options,
+            setup,
             bug,
             chance,
-            options,
+            machines,
         }
     }
 
-    /// Lives through everything.
-    pub fn run(&mut self) -> Checked<Tally> {
-        for place in 0..self.machines.len() {
-            let at = self.chance.between(0, SECOND / 10);
-            self.queue.schedule(at, Event::Start(place));
-        }
-        self.begin_asking();
-        self.begin_watching();
-        self.use_etcd()?;
-        self.use_users();
-        self.begin_trouble();
-        self.queue.schedule(LOOK_INTERVAL, Event::LookForOverdue);
-        self.queue.schedule(self.options.trouble, Event::Heal);
-        while self.ending != Ending::Over {
-            let (at, event) = self.queue.pop().expect("somebody always looks");
-            assert!(at >= self.now, "time goes on");
+    // The event loop
+
+    pub fn run_for(&mut self, duration: Time) -> Checked {
+        let end = self.now + duration;
+        while let Some((at, event)) = self.queue.pop_until(end) {
+            assert!(at >= self.now, "time never goes back");
             self.now = at;
             self.tally.events += 1;
-            ensure(self.tally.events < EVENTS_MAX, "no storm of messages", String::new)?;
-            self.happen(event)?;
+            self.require(self.tally.events <= self.setup.events_max, "no node is in a busy loop")?;
+            self.handle(event)?;
         }
-        self.finish()
+        self.now = end;
+        Ok(())
     }
 
-    fn happen(&mut self, event: Event) -> Checked {
+    fn handle(&mut self, event: Event<T::Event>) -> Checked {
         match event {
-            Event::Turn(place) => self.turn(place)?,
-            Event::Deliver { from, to, connection, frame, was_changed } => {
-                if self.network.arrive(from, to, connection) {
-                    self.take_frame(from, to, &frame, was_changed)?;
-                }
-            }
-            Event::Synced(place, life) => self.synced(place, life)?,
-            Event::Maintain(place, life) => self.maintain(place, life)?,
-            Event::ReadBack { place, life, fetch } => self.read_back(place, life, &fetch)?,
-            Event::ReadSnapshot { place, life, fetch } => self.read_snapshot(place, life, fetch)?,
-            Event::SnapshotWork(place, life) => self.work_on_snapshots(place, life)?,
-            Event::Loaded { place, life, done } => {
-                if self.machines[place].life == life {
-                    self.give(place, Input::Snapshot(*done));
-                }
-            }
-            Event::Connect(one, other) => self.connect(one, other),
-            Event::Refused { place, gone, life } => {
-                if self.machines[place].life == life && !self.machines[gone].is_up() {
-                    self.give(place, Input::Lost(id_of(gone)));
-                }
-            }
             Event::Start(place) => self.start(place)?,
-            Event::Fault(fault) => self.strike(fault)?,
-            Event::Mend(number) => {
-                if number == self.partitions {
-                    self.note("net", || "the partition is over".to_owned());
-                    self.network.mend();
+            Event::Turn(place) => self.turn(place)?,
+            Event::Connect(one, other) => self.connect(one, other),
+            Event::Process(life, _) if !self.is_alive(life) => {}
+            Event::Process((place, _), event) => match event {
+                ProcessEvent::Packet(packet) => self.receive_packet(place, &packet)?,
+                ProcessEvent::Refused(peer) if self.machines[peer].is_up() => {}
+                ProcessEvent::Refused(peer) => {
+                    self.give(place, Input::Lost(self.machines[peer].id))
                 }
-            }
-            Event::Space(place) => self.free_space(place),
-            Event::Ask(client) => self.ask(client),
-            Event::Request(op, life) => self.request(op, life),
-            Event::Answer(op, told) => self.told(op, &told),
-            Event::Broken(op) => self.broken(op),
-            Event::GiveUp(op) => self.give_up(op),
-            Event::Watch(watcher) => self.watch(watcher)?,
-            Event::Etcd => self.use_etcd()?,
-            Event::Users => self.use_users(),
-            Event::Resend(course) => self.send_course(course),
-            Event::Twin(course) => self.twin_comes(course),
-            Event::LookForOverdue => {
-                self.look_for_overdue()?;
-                self.queue.schedule(self.now + LOOK_INTERVAL, Event::LookForOverdue);
-            }
-            Event::Heal => self.heal()?,
-            Event::Ending => self.go_on_ending()?,
+                ProcessEvent::Input(input) => self.give(place, *input),
+                ProcessEvent::Synced => self.finish_sync(place)?,
+                ProcessEvent::MaintainLog => self.maintain_log(place)?,
+                ProcessEvent::ReadLog(fetch) => self.read_log(place, &fetch)?,
+                ProcessEvent::ReadSnapshot(fetch) => self.read_snapshot(place, &fetch),
+                ProcessEvent::SnapshotWork => self.work_on_snapshots(place)?,
+                ProcessEvent::SnapshotRequest => self.request_snapshot(place),
+            },
+            Event::FreeSpace(place) => self.free_space(place),
+            Event::Test(event) => T::handle(self, event)?,
         }
         Ok(())
     }
 
-    /// Something comes to a process; it gets to it soon, together with what else comes until then.
+    pub fn after(&mut self, delay: Time, event: T::Event) {
+        self.queue.push(self.now + delay, Event::Test(event));
+    }
+
+    fn schedule_for(&mut self, place: Place, delay: Time, event: ProcessEvent) {
+        self.queue.push(self.now + delay, Event::Process(self.life(place), event));
+    }
+
+    /// Queues an input for the next turn of a process, unless the machine is down.
     pub fn give(&mut self, place: Place, input: Input) {
         if let Some(process) = &mut self.machines[place].process {
             process.inbox.push(input);
@@ -301,79 +294,87 @@ impl World {
         }
     }
 
-    /// The process at a place shall have a turn soon.
+    /// Schedules a turn after a short delay, during which more input can arrive.
     pub fn wake(&mut self, place: Place) {
         let delay = self.chance.between(1, TURN_DELAY_MAX);
         self.turn_by(place, self.now + delay);
     }
 
-    /// The process at a place shall have a turn at this time, or before.
-    pub fn turn_by(&mut self, place: Place, at: Time) {
+    /// Schedules a turn, unless an earlier one is scheduled.
+    fn turn_by(&mut self, place: Place, at: Time) {
         let machine = &mut self.machines[place];
         let at = at.max(machine.paused_until);
         if at < machine.turn_at {
             machine.turn_at = at;
-            self.queue.schedule(at, Event::Turn(place));
+            self.queue.push(at, Event::Turn(place));
         }
     }
 
-    // Connections
+    // Groups and machines
 
-    fn connect(&mut self, one: Place, other: Place) {
-        let are_up = self.machines[one].is_up() && self.machines[other].is_up();
-        if !are_up || self.network.connection(one, other).is_some() {
-            return;
-        }
-        if !self.network.can_connect(one, other) {
-            let again = self.now + self.chance.between(10, 500) * MILLISECOND;
-            self.queue.schedule(again, Event::Connect(one, other));
-            return;
-        }
-        for (one, other) in [(one, other), (other, one)] {
-            if self.knows_removed(one, other) {
-                return self.dismiss(other);
-            }
-        }
-        self.network.connect(one, other);
-        self.note("net", || format!("n{} and n{} are connected", one + 1, other + 1));
-        self.give(one, Input::Joined(id_of(other)));
-        self.give(other, Input::Joined(id_of(one)));
+    pub fn groups(&self) -> Range<u32> {
+        1..self.machines.last().expect("there is a machine").group + 1
     }
 
-    /// Two nodes shall connect, soon.
-    pub fn connect_soon(&mut self, one: Place, other: Place) {
-        let at = self.now + self.chance.between(100, 20_000) * MICROSECOND;
-        self.queue.schedule(at, Event::Connect(one, other));
+    pub fn first_members(&self, group: u32) -> &MemberList {
+        &self.setup.groups[group as usize - 1]
     }
 
-    // For people
+    pub fn places(&self, group: u32) -> Range<Place> {
+        let end_of = |group| self.machines.partition_point(|it| it.group <= group);
+        end_of(group - 1)..end_of(group)
+    }
 
-    /// Notes what happened to a node.
+    /// Returns the other machines of a machine's group.
+    fn peers(&self, place: Place) -> impl Iterator<Item = Place> + use<T> {
+        self.places(self.machines[place].group).filter(move |peer| *peer != place)
+    }
+
+    pub fn life(&self, place: Place) -> Life {
+        (place, self.machines[place].life)
+    }
+
+    pub fn is_alive(&self, (place, life): Life) -> bool {
+        self.machines[place].life == life && self.machines[place].is_up()
+    }
+
+    pub fn clock(&self, place: Place) -> Now {
+        self.machines[place].clock.now(self.now)
+    }
+
+    /// Returns the process of a machine that is up, outside of its turn.
+    pub fn process(&mut self, place: Place) -> &mut Process {
+        self.machines[place].process.as_mut().expect("the process is running")
+    }
+
+    pub fn node(&self, place: Place) -> Option<&Node> {
+        self.machines[place].node()
+    }
+
+    /// Returns the nodes that are running.
+    pub fn nodes(&self) -> impl Iterator<Item = &Node> {
+        self.machines.iter().filter_map(Machine::node)
+    }
+
+    /// Returns the place of a group's leader with the highest term.
+    pub fn leader(&self, group: u32) -> Option<Place> {
+        let term = |place| Some(self.node(place).filter(|node| node.leads())?.status().term);
+        let leaders = self.places(group).filter_map(|place| Some((term(place)?, place)));
+        leaders.max().map(|(_, place)| place)
+    }
+
+    // Diagnosis
+
+    /// Like [`ensure`], with a description of all nodes.
+    pub fn require(&self, holds: bool, rule: &'static str) -> Checked {
+        ensure(holds, rule, || T::describe(self))
+    }
+
     pub fn note_node(&mut self, place: Place, what: impl FnOnce() -> String) {
-        self.trace.line(self.now, trace::Node(id_of(place)), what);
+        self.trace.line(self.now, &self.machines[place], what);
     }
 
-    pub fn note(&mut self, who: &str, what: impl FnOnce() -> String) {
-        self.trace.line(self.now, who, what);
+    pub fn note(&mut self, source: &str, what: impl FnOnce() -> String) {
+        self.trace.line(self.now, source, what);
     }
-
-    /// A leader, if there is one that is up.
-    pub fn some_leader(&self) -> Option<Place> {
-        let leads = |machine: &Machine| {
-            machine.process.as_ref().is_some_and(|process| process.core.is_ready())
-        };
-        self.machines.iter().position(leads)
-    }
-}
-
-fn members(options: &Options) -> MemberList {
-    let member = |place: u16| {
-        let role = if place < options.voters { Role::Voter } else { Role::Learner };
-        let id = NodeId(place + 1);
-        Member { id, role, client: format!("n:{id}"), peer: format!("n:{}", 1000 + id.0) }
-    };
-    if options.machines() == 1 {
-        return MemberList::lone(NodeId(1), "n:1").expect("a good address");
-    }
-    MemberList::new((0..options.members()).map(member).collect()).expect("good addresses")
 }

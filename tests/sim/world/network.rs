@@ -1,15 +1,53 @@
 //! The simulated network: connections that open and close, and one-way links that drop, duplicate,
-//! delay and reorder messages.
+//! delay, reorder and corrupt messages. Messages are encoded with the real codec.
 
-use crate::cluster::options::{NetworkOptions, STRAY_MAX};
-use crate::world::chance::Chance;
-use crate::world::queue::{MICROSECOND, Time};
+use bytes::Bytes;
+use kvorum_protocol::DecodeError;
+use kvorum_protocol::peer::Message;
+use kvorum_protocol::peer::frame::{Phase, frame_bytes};
+use kvorum_protocol::peer::wire::{self, Frame};
+
+use super::chance::Chance;
+use super::time::{MICROSECOND, MILLISECOND, SECOND, Time};
+use super::trace::words;
+use super::{Checked, Event, Input, Observation, Place, ProcessEvent, Test, World};
 
 /// The least time that any message takes.
 const DELAY_MIN: Time = 20 * MICROSECOND;
 
-/// Nodes by their place, from 0.
-pub type Place = usize;
+/// A message that went astray arrives at the latest after so long.
+const STRAY_MAX: Time = 5 * SECOND;
+
+/// The most bits that change in one frame: few enough for the checksums to notice for certain.
+const FLIPS_MAX: u64 = 3;
+
+/// Messages on one link at once. What a core may have under way to one member is bounded, whatever
+/// the network does; this is far above it, and far below what an endless repetition makes.
+const IN_FLIGHT_MAX: usize = 4_000;
+
+#[derive(Clone, Debug, Default)]
+pub struct NetworkOptions {
+    /// Mean time that a message takes beyond the least.
+    pub delay: Time,
+    /// Whether a message may overtake another.
+    pub reorders: bool,
+    pub loss: f64,
+    pub duplication: f64,
+    /// How often a message takes up to [`STRAY_MAX`].
+    pub strays: f64,
+    /// How often some bits of a message are changed.
+    pub flips: f64,
+    /// Whether the messages in flight still arrive after their connection has closed.
+    pub lingers: bool,
+}
+
+/// A frame in flight.
+pub(super) struct Packet {
+    from: Place,
+    connection: u32,
+    frame: Bytes,
+    is_corrupt: bool,
+}
 
 /// One direction between two nodes.
 #[derive(Clone, Copy, Default)]
@@ -27,7 +65,7 @@ struct Link {
 /// A pair of nodes.
 #[derive(Clone, Copy, Default)]
 struct Connection {
-    stands: bool,
+    is_open: bool,
     /// Counts the connections of the pair: what was sent on one never arrives on the next.
     number: u32,
 }
@@ -36,6 +74,8 @@ pub struct Network {
     nodes: usize,
     links: Vec<Link>,
     connections: Vec<Connection>,
+    /// Each machine is cut off from all others until this time.
+    pub isolated_until: Vec<Time>,
     options: NetworkOptions,
 }
 
@@ -45,6 +85,7 @@ impl Network {
             nodes,
             links: vec![Link::default(); nodes * nodes],
             connections: vec![Connection::default(); nodes * nodes],
+            isolated_until: vec![0; nodes],
             options,
         }
     }
@@ -62,7 +103,7 @@ impl Network {
     /// The number of the connection, if there is one.
     pub fn connection(&self, one: Place, other: Place) -> Option<u32> {
         let connection = self.connections[self.pair(one, other)];
-        connection.stands.then_some(connection.number)
+        connection.is_open.then_some(connection.number)
     }
 
     /// Whether a connection could be made now.
@@ -70,10 +111,10 @@ impl Network {
         !self.link(one, other).cut && !self.link(other, one).cut
     }
 
-    pub fn connect(&mut self, one: Place, other: Place) {
+    fn connect(&mut self, one: Place, other: Place) {
         let pair = self.pair(one, other);
         let number = self.connections[pair].number + 1;
-        self.connections[pair] = Connection { stands: true, number };
+        self.connections[pair] = Connection { is_open: true, number };
         for (from, to) in [(one, other), (other, one)] {
             self.link(from, to).in_flight = 0;
         }
@@ -81,16 +122,17 @@ impl Network {
 
     pub fn disconnect(&mut self, one: Place, other: Place) {
         let pair = self.pair(one, other);
-        self.connections[pair].stands = false;
+        self.connections[pair].is_open = false;
     }
 
     // Messages
 
     /// When a message arrives that leaves now: never, once or twice.
-    pub fn send(&mut self, chance: &mut Chance, now: Time, from: Place, to: Place) -> Vec<Time> {
+    fn send(&mut self, chance: &mut Chance, now: Time, from: Place, to: Place) -> Vec<Time> {
         let NetworkOptions { delay, reorders, loss, duplication, strays, .. } = self.options;
+        let is_isolated = self.isolated_until[from].max(self.isolated_until[to]) > now;
         let link = self.link(from, to);
-        if link.cut || chance.happens(loss) {
+        if is_isolated || link.cut || chance.happens(loss) {
             return Vec::new();
         }
         let copies = if chance.happens(duplication) { 2 } else { 1 };
@@ -112,23 +154,14 @@ impl Network {
         arrivals
     }
 
-    /// Whether a link flips bits of what it carries now.
-    pub fn changes(&self, chance: &mut Chance) -> bool {
-        chance.happens(self.options.flips)
-    }
-
     /// A message of this connection arrives; false when the connection is gone.
-    pub fn arrive(&mut self, from: Place, to: Place, connection: u32) -> bool {
-        if self.connection(from, to) != Some(connection) {
+    fn arrive(&mut self, from: Place, to: Place, connection: u32) -> bool {
+        let Connection { is_open, number } = self.connections[self.pair(from, to)];
+        if number != connection || !is_open && !self.options.lingers {
             return false;
         }
         self.link(from, to).in_flight -= 1;
         true
-    }
-
-    /// How many messages are on their way from one node to another.
-    pub fn in_flight(&mut self, from: Place, to: Place) -> usize {
-        self.link(from, to).in_flight
     }
 
     // Faults
@@ -156,4 +189,116 @@ impl Network {
         self.options.flips = 0.0;
         self.options.delay = self.options.delay.min(1000 * MICROSECOND);
     }
+}
+
+impl<T: Test> World<T> {
+    pub(super) fn connect(&mut self, one: Place, other: Place) {
+        let are_up = self.machines[one].is_up() && self.machines[other].is_up();
+        if !are_up || self.network.connection(one, other).is_some() {
+            return;
+        }
+        if !self.network.can_connect(one, other) {
+            let again = self.now + self.chance.between(10, 500) * MILLISECOND;
+            return self.queue.push(again, Event::Connect(one, other));
+        }
+        for (one, other) in [(one, other), (other, one)] {
+            if self.has_removed(one, other) {
+                return self.retire(other);
+            }
+        }
+        self.network.connect(one, other);
+        self.give(one, Input::Connected(other));
+        self.give(other, Input::Connected(one));
+    }
+
+    pub(super) fn connect_soon(&mut self, one: Place, other: Place) {
+        let at = self.now + self.chance.between(100, 20_000) * MICROSECOND;
+        self.queue.push(at, Event::Connect(one, other));
+    }
+
+    /// Closes a connection, and opens another one soon.
+    pub fn reconnect(&mut self, one: Place, other: Place) {
+        self.network.disconnect(one, other);
+        self.connect_soon(one, other);
+    }
+
+    pub(super) fn send(&mut self, from: Place, to: Place, message: &Message) -> Checked {
+        T::observe(self, from, Observation::Sent(to, message))?;
+        let (now, id) = (self.now, self.machines[to].id);
+        let Some(connection) = self.network.connection(from, to) else {
+            self.note_node(from, || format!("-> n{id} {} (no connection)", words(message)));
+            return Ok(());
+        };
+        let arrivals = self.network.send(&mut self.chance, now, from, to);
+        self.note_node(from, || {
+            let fate = match arrivals.as_slice() {
+                [] => "lost".to_owned(),
+                [at] => format!("{} us", (at - now) / MICROSECOND),
+                all => format!("{} times", all.len()),
+            };
+            format!("-> n{id} {} ({fate})", words(message))
+        });
+        let is_bounded = self.network.link(from, to).in_flight <= IN_FLIGHT_MAX;
+        self.machines[from].ensure(is_bounded, "queues are bounded", format_args!("to n{id}"))?;
+        let frame = encode(message);
+        for at in arrivals {
+            let is_corrupt = self.chance.happens(self.network.options.flips);
+            let frame =
+                if is_corrupt { flip_bits(&mut self.chance, &frame) } else { frame.clone() };
+            let packet = Packet { from, connection, frame, is_corrupt };
+            self.schedule_for(to, at - now, ProcessEvent::Packet(packet));
+        }
+        Ok(())
+    }
+
+    /// Passes a message to its receiver, or closes the connection if the frame is corrupt.
+    pub(super) fn receive_packet(&mut self, to: Place, packet: &Packet) -> Checked {
+        if !self.network.arrive(packet.from, to, packet.connection) {
+            return Ok(());
+        }
+        let (id, decoded) = (self.machines[packet.from].id, decode(&packet.frame));
+        let rule = "exactly the corrupt frames are rejected";
+        let is_right = decoded.is_err() == packet.is_corrupt;
+        self.machines[to].ensure(is_right, rule, format_args!("from n{id}: {decoded:?}"))?;
+        match decoded {
+            Ok(message) => self.give(to, Input::Message(id, message)),
+            Err(error) => {
+                self.note_node(to, || format!("closes the connection to n{id}: {error}"));
+                self.reconnect(packet.from, to);
+            }
+        }
+        Ok(())
+    }
+}
+
+fn encode(message: &Message) -> Bytes {
+    let mut frame = Vec::new();
+    for batch in wire::encode(message, &mut frame) {
+        frame.extend_from_slice(batch.bytes());
+    }
+    frame.into()
+}
+
+fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
+    match frame_bytes(frame, Phase::Open)? {
+        Some(length) if length == frame.len() => match wire::decode(frame)? {
+            Frame::Message(message) => Ok(message),
+            Frame::Durable { .. } => Err(DecodeError::Invalid("a frame that no core sends")),
+        },
+        // It would end within the next one, or begin it too early: nothing fits from here on.
+        _ => Err(DecodeError::Invalid("frame length")),
+    }
+}
+
+/// The frame with some bits changed.
+fn flip_bits(chance: &mut Chance, frame: &Bytes) -> Bytes {
+    let mut changed = frame.to_vec();
+    let first = chance.below(changed.len() * 8);
+    changed[first / 8] ^= 1 << (first % 8);
+    for _ in 1..chance.between(1, FLIPS_MAX) {
+        // Never the first one again: at least that stays changed.
+        let bit = (first + 1 + chance.below(changed.len() * 8 - 1)) % (changed.len() * 8);
+        changed[bit / 8] ^= 1 << (bit % 8);
+    }
+    changed.into()
 }

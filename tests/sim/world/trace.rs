@@ -7,10 +7,10 @@ use std::collections::VecDeque;
 use std::fmt;
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use kvorum_protocol::NodeId;
+use kvorum::core::Record;
 use kvorum_protocol::peer::{Append, Message, SnapshotChunk};
 
-use crate::world::queue::{MICROSECOND, Time};
+use super::time::{MICROSECOND, Time};
 
 /// The last lines, and a hash of all.
 #[derive(Default)]
@@ -33,11 +33,11 @@ impl Trace {
     }
 
     /// Notes what happened to whom.
-    pub fn line(&mut self, at: Time, who: impl fmt::Display, what: impl FnOnce() -> String) {
+    pub fn line(&mut self, at: Time, source: impl fmt::Display, what: impl FnOnce() -> String) {
         let Some(written) = &mut self.written else { return };
         let (ms, us) = (at / 1_000_000, at / MICROSECOND % 1000);
         // Some values are long.
-        let line = format!("{ms:>7}.{us:03} {who:<5} {:.300}", what());
+        let line = format!("{ms:>7}.{us:03} {source:<5} {:.300}", what());
         line.hash(&mut written.hasher);
         if written.lines.len() == written.lines_max {
             written.lines.pop_front();
@@ -54,15 +54,6 @@ impl Trace {
     /// Two runs with the same hash went through the same events.
     pub fn hash(&self) -> u64 {
         self.written.as_ref().map_or(0, |written| written.hasher.finish())
-    }
-}
-
-/// A node in a trace.
-pub struct Node(pub NodeId);
-
-impl fmt::Display for Node {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.pad(&format!("n{}", self.0))
     }
 }
 
@@ -151,5 +142,17 @@ pub fn words(message: &Message) -> String {
         Message::StateDiffers { term, index, hash, is_majority } => {
             format!("STATE_DIFFERS term={term} index={index} hash={hash:016x} {is_majority}")
         }
+    }
+}
+
+pub fn words_of_record(record: &Record) -> String {
+    match record {
+        Record::Batch(batch) => {
+            let header = batch.header();
+            format!("BATCH {}..{} term={}", header.first_index, header.last_index(), header.term)
+        }
+        Record::TermVote { term, voted_for } => format!("TERM {term} vote={voted_for:?}"),
+        Record::Truncate { end } => format!("TRUNCATE to {}", end.index),
+        Record::Install { end } => format!("INSTALL up to {}", end.index),
     }
 }

@@ -1,49 +1,28 @@
-//! One event loop iteration of a process, in the order of `src/server/reactor/mod.rs`: log events, peer
-//! messages, timers and requests, then all of the core's output.
+//! The simulated [`Host`] of a replica. The order of a turn is the server's: see [`Replica::turn`].
 
-use kvorum::core::{
-    Answer, Fetch, Node, Now, Options, Output, ReadContext, ReadOutcome, Record, Refusal, ReplyTo,
-    SnapshotFetch, WriteOutcome,
+use std::cell::Cell;
+use std::time::Duration;
+
+use kvorum::core::{Instant, Now};
+use kvorum::storage::{Group, SnapshotDone};
+use kvorum_protocol::{NodeId, cluster_version};
+use kvorum_replica::{Host, LogJob, Origin, Replica};
+
+use super::requests::OPERATOR;
+use super::time::{MICROSECOND, MILLISECOND, Time};
+use super::{
+    Checked, Input, Observation, Place, Process, ProcessEvent, Test, Violation, World, place_of,
 };
-use kvorum::crash::injected_bugs::Bug;
-use kvorum_protocol::peer::{Message, SnapshotChunk};
-use kvorum_protocol::{
-    Command, LogIndex, Lsn, MemberList, NodeId, Op, Quorum, Read, cluster_version,
-};
 
-use crate::cluster::clients::{Op as Asked, OpNumber, Wish, key_bytes};
-use crate::cluster::etcd;
-use crate::cluster::invariants::{Checked, ensure};
-use crate::cluster::members::OPERATOR;
-use crate::cluster::told::Told;
-use crate::cluster::users;
-use crate::register::Action;
-use crate::world::machine::{Input, Process, place_of};
-use crate::world::network::Place;
-use crate::world::queue::{MICROSECOND, MILLISECOND, Time};
-use crate::world::trace::words;
-use crate::world::wire;
-use crate::world::{Event, World};
-
-/// How often a request that the core could not take is tried again without news from the log.
-const BACKLOG_RETRY: Time = 50 * MILLISECOND;
-
-/// How late an answer may be: the core looks every 10 ms, and turns take their time.
-const ANSWER_SLACK: Time = 60 * MILLISECOND;
-
-/// How long it takes to apply a slice of what is decided.
+/// How long it takes to apply a slice of the committed entries.
 const SLICE: Time = 2 * MILLISECOND;
 
-/// How often in a row a process may want its next turn at once: one may have a reason.
-const HURRIES_MAX: u32 = 4;
+/// The limit of consecutive turns that apply nothing and leave a timer expired.
+const BUSY_TURNS_MAX: u32 = 4;
 
-/// Messages on one link at once. What a core may have under way to one member is bounded, whatever
-/// the network does; this is far above it, and far below what an endless repetition makes.
-const IN_FLIGHT_MAX: usize = 4_000;
-
-impl World {
-    pub fn turn(&mut self, place: Place) -> Checked {
-        let machine = &mut self.machines[place];
+impl<T: Test> World<T> {
+    pub(super) fn turn(&mut self, place: Place) -> Checked {
+        let (now, machine) = (self.clock(place), &mut self.machines[place]);
         if machine.turn_at != self.now {
             return Ok(());
         }
@@ -52,477 +31,217 @@ impl World {
             self.turn_by(place, self.now);
             return Ok(());
         }
-        let Some(mut process) = machine.process.take() else { return Ok(()) };
-        let applied = process.core.applied();
-        let checked = self.run_turn(place, &mut process);
-        let deadline = process.core.deadline();
-        let beside = process.log.growth_ends(&process.core).min(process.snapshots.deadline());
-        let machine = &mut self.machines[place];
-        machine.process = Some(process);
-        checked?;
-        if self.leave_removed(place) {
-            return Ok(());
+        let Some(process) = machine.process.take() else { return Ok(()) };
+        let is_idle = process.inbox.is_empty() && machine.requests.arrived.is_empty();
+        let applied = process.replica.node.applied();
+        let mut turn = Turn { world: self, place, process, group: None };
+        turn.observe_clock(&now)?;
+        Replica::turn(&mut turn, now, is_idle)?;
+        turn.check_and_sleep(&now, turn.process.replica.node.applied() > applied)?;
+        let Turn { process, group, .. } = turn;
+        self.machines[place].process = Some(process);
+        group.map_or(Ok(()), |group| self.write_log(place, group))?;
+        if self.machines[place].is_up() {
+            self.follow_removals(place);
         }
-        let machine = &mut self.machines[place];
-        let local = machine.clock.now(self.now).monotonic;
-        let process = machine.process.as_mut().expect("it was put back");
-        let has_applied = process.core.applied() > applied || process.core.is_midway();
-        process.hurries = if deadline > local || has_applied { 0 } else { process.hurries + 1 };
-        ensure(process.hurries < HURRIES_MAX, "timers that have run out are done with", || {
-            let status = process.core.status();
-            format!("n{} wants to be called again at once: {deadline:?}, {status:?}", place + 1)
-        })?;
-        let has_sliced = has_applied && process.core.applied() < process.core.status().committed;
-        if let Some(at) = machine.clock.time_of(deadline.min(beside)) {
-            let takes = if has_sliced { SLICE } else { MICROSECOND };
-            self.turn_by(place, at.max(self.now + takes));
-        }
-        self.submit(place)
+        T::after_turn(self, place);
+        Ok(())
+    }
+}
+
+struct Turn<'w, T: Test> {
+    world: &'w mut World<T>,
+    place: Place,
+    process: Box<Process>,
+    /// The records to write after the turn, when a disk error can end the process.
+    group: Option<Group>,
+}
+
+impl<T: Test> Host for Turn<'_, T> {
+    type Credentials = ();
+    type Error = Violation;
+
+    fn replica(&mut self) -> &mut Replica {
+        &mut self.process.replica
     }
 
-    fn run_turn(&mut self, place: Place, process: &mut Process) -> Checked {
-        let clock = self.machines[place].clock;
-        let now = clock.now(self.now);
-        self.checks.clocks.is_read(place, self.now, clock.wall_offset_ms);
-        let news = process.log_thread.status();
-        if process.told != Some(news) {
-            process.told = Some(news);
-            if let Some(tail) = process.log.on_status(&news, &mut process.core) {
-                self.checks.remembers(place, &tail)?;
+    fn poll_log(&mut self) -> Checked<bool> {
+        let Process { replica, log, .. } = &mut *self.process;
+        let Some(status) = log.take_progress() else { return Ok(false) };
+        if let Some(tail) = replica.on_log_status(&status, || Duration::from_nanos(log.sync_time)) {
+            T::observe(self.world, self.place, Observation::Durable(&tail))?;
+        }
+        Ok(true)
+    }
+
+    fn write_log(&mut self, job: LogJob) {
+        match job {
+            LogJob::Append(group) => return assert!(self.group.replace(group).is_none()),
+            LogJob::Reserve(batch_bytes) => self.process.log.make_space(batch_bytes),
+            LogJob::Release(index) => {
+                self.world.note_node(self.place, || format!("drops its log up to {index}"));
+                self.process.log.release(index);
             }
-            process.snapshots.note_log(news.appended_bytes, news.log_bytes);
         }
-        let is_idle = process.inbox.is_empty() && process.requests.is_empty();
-        for input in std::mem::take(&mut process.inbox) {
-            self.note_leader_time(process, &now);
-            self.take_in(place, process, &now, input)?;
+        self.world.schedule_for(self.place, 0, ProcessEvent::MaintainLog);
+    }
+
+    fn receive(&mut self, now: &Now) -> Checked {
+        for input in std::mem::take(&mut self.process.inbox) {
+            self.take_input(now, input)?;
+            self.observe_clock(now)?;
         }
-        self.note_leader_time(process, &now);
-        let disagreement = process.core.take_disagreement();
-        ensure(disagreement.is_none(), "nobody is found to have another state", || {
-            format!("n{}: {disagreement:?}", place + 1)
-        })?;
-        process.core.tick(&now);
-        let mut said = Said::default();
-        self.speak(process, &mut said);
-        self.serve_requests(place, process, &now, &mut said);
-        self.serve_etcd(process, &now, &mut said.etcd);
-        self.serve_users(process, &now);
-        if !process.core.is_alone() {
-            self.speak(process, &mut said);
+        let found = self.replica().node.take_disagreement();
+        let machine = &self.world.machines[self.place];
+        machine.ensure(found.is_none(), "no node detects a divergence", format_args!("{found:?}"))
+    }
+
+    fn serve(&mut self, now: &mut Now, _: Option<usize>) -> Checked {
+        T::serve(self.world, self.place, &mut self.process.replica, now)
+    }
+
+    fn send(&mut self, _: &Now) -> Checked {
+        let (world, place, replica) = (&mut *self.world, self.place, &mut self.process.replica);
+        T::on_output(world, place, &replica.node, &mut replica.out)?;
+        let first = world.places(world.machines[place].group).start;
+        for (to, message) in &replica.out.messages {
+            world.send(place, first + place_of(*to), message)?;
         }
-        if process.log.seal(&now, &mut process.core, &mut process.out) {
-            said.take(&mut process.out, &self.members);
-        }
-        self.deliver(place, process, said)?;
-        if let Some(batch_bytes) = process.core.take_wanted_capacity() {
-            process.log_thread.make_space(batch_bytes);
-            self.tend_soon(place);
-        }
-        self.tell_watchers(process, &now);
-        self.step_snapshots(place, process, &now, is_idle)?;
-        if !process.backlog.is_empty() {
-            self.turn_by(place, self.now + BACKLOG_RETRY);
+        let reads = replica.out.fetches.drain(..).map(ProcessEvent::ReadLog);
+        for read in
+            reads.chain(replica.out.snapshot_fetches.drain(..).map(ProcessEvent::ReadSnapshot))
+        {
+            let delay = world.chance.between(100, 10_000) * MICROSECOND;
+            world.schedule_for(place, delay, read);
         }
         Ok(())
     }
 
-    fn speak(&self, process: &mut Process, said: &mut Said) {
-        process.core.decide();
-        // Some entries count as long: the watchdog sends a keepalive while they are applied.
-        let (applied, committed) = (process.core.applied(), process.core.status().committed);
-        if applied < committed
-            && committed.0.is_multiple_of(4)
-            && let Some(keepalive) = process.core.keepalive()
-        {
-            let members = process.core.members().members().iter().map(|member| member.id);
-            let others = members.filter(|id| *id != process.core.config().id);
-            let recipients = others.filter(|id| keepalive.is_for(*id));
-            said.messages.extend(recipients.map(|id| (id, keepalive.message.clone())));
-        }
-        loop {
-            let has_more = process.core.poll(&mut process.out);
-            process.last_writes.extend(process.out.forwarded.iter().copied());
-            said.take(&mut process.out, &self.members);
-            if !has_more {
-                return;
+    fn reply(&mut self, _: &Now) -> Checked {
+        for reply in std::mem::take(&mut self.replica().out.replies) {
+            match Origin::of(reply.to) {
+                OPERATOR => self.world.check_operator_reply(self.place, &reply)?,
+                _ => T::reply(self.world, self.place, &mut self.process.replica, &reply)?,
             }
         }
+        Ok(())
     }
 
-    /// A leader goes by this time when it is asked what a read may see.
-    fn note_leader_time(&mut self, process: &Process, now: &Now) {
-        if process.core.leads() {
-            self.leader_times.note(self.now, process.core.log_time_now(now));
+    fn notify(&mut self, now: &Now) -> Checked {
+        T::notify(self.world, &mut self.process.replica, now);
+        Ok(())
+    }
+
+    fn end_turn(&mut self, now: &Now) -> Checked {
+        let Process { replica, snapshots: thread, .. } = &mut *self.process;
+        let was_idle = thread.jobs.is_empty();
+        thread.jobs.extend(replica.snapshots.take_jobs());
+        if was_idle && !thread.jobs.is_empty() {
+            self.world.schedule_snapshot_work(self.place, 100 * MICROSECOND);
         }
+        self.reply(now)
     }
 
-    fn take_in(&mut self, place: Place, process: &mut Process, now: &Now, input: Input) -> Checked {
-        let core = &mut process.core;
-        let version = core.cluster_version();
-        let is_held = self.options.held_version(0).is_none_or(|held| version <= held);
-        ensure(is_held, "a held cluster version does not rise", || {
-            format!("n{} is at cluster version {version}", place + 1)
-        })?;
+    fn has_ready(&self) -> bool {
+        !self.world.machines[self.place].requests.arrived.is_empty()
+    }
+
+    /// Returns a clock that advances with each reading.
+    fn clock(&mut self, now: &Now) -> impl Fn() -> Instant + 'static {
+        let step = Duration::from_nanos(self.world.chance.between(MICROSECOND, MILLISECOND));
+        let time = Cell::new(now.monotonic);
+        move || time.replace(time.get().after(step))
+    }
+
+    /// Treats some entries as long, so that the watchdog sends a keepalive while they are applied.
+    fn run_commands<R>(&mut self, section: impl FnOnce(&mut Replica) -> R) -> R {
+        let Replica { node, out, .. } = self.replica();
+        let committed = node.status().committed;
+        if node.applied() < committed
+            && committed.0.is_multiple_of(4)
+            && let Some(keepalive) = node.keepalive()
+        {
+            let is_recipient = |id: &NodeId| *id != node.config().id && keepalive.is_for(*id);
+            let recipients = node.members().members().iter().map(|it| it.id).filter(is_recipient);
+            out.messages.extend(recipients.map(|id| (id, keepalive.message.clone())));
+        }
+        section(self.replica())
+    }
+}
+
+impl<T: Test> Turn<'_, T> {
+    fn observe_clock(&mut self, now: &Now) -> Checked {
+        T::observe(self.world, self.place, Observation::Clock(&self.process.replica.node, now))
+    }
+
+    fn take_input(&mut self, now: &Now, input: Input) -> Checked {
+        let (world, place, node) = (&mut *self.world, self.place, &mut self.process.replica.node);
         match input {
             Input::Message(from, message) => {
-                let received = core.receive(now, from, message);
-                ensure(received.is_ok(), "nobody sends what nobody may send", || {
-                    format!("n{} refuses a message of n{from}: {received:?}", place + 1)
-                })?;
+                let received = node.receive(now, from, message);
+                let what = format_args!("from n{from}: {received:?}");
+                world.machines[place].ensure(
+                    received.is_ok(),
+                    "peers follow the protocol",
+                    what,
+                )?;
             }
-            Input::Joined(member) => {
-                let held = self.options.held_version(place_of(member));
-                core.met(member, held.unwrap_or(cluster_version::NEWEST));
-                core.member_connected(now, member);
+            Input::Connected(peer) => {
+                let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
+                world.note_node(place, || format!("is connected to n{id}"));
+                node.met(id, held.unwrap_or(cluster_version::NEWEST));
+                node.member_connected(now, id);
             }
             Input::Lost(member) => {
-                self.note_node(place, || format!("finds that n{member} is gone"));
-                core.member_lost(now, member);
+                world.note_node(place, || format!("finds that n{member} is down"));
+                node.member_lost(now, member);
             }
-            Input::Fetched(member, from, batches) => core.fetched(now, member, from, batches),
-            Input::Change(change) => self.change_members(place, core, now, &change),
-            Input::SnapshotFetched(member, part) => core.snapshot_fetched(now, member, part),
-            Input::Snapshot(done) => self.hear_of_snapshot(place, process, now, done)?,
+            Input::Fetched(member, from, batches) => node.fetched(now, member, from, batches),
+            Input::SnapshotFetched(member, part) => node.snapshot_fetched(now, member, part),
+            Input::Snapshot(done) => self.take_snapshot_result(now, done)?,
+            Input::StepReply(id, result) => node.step_replied(now, id, result),
             Input::Transfer(to) => {
-                let begun = core.transfer(now, to);
-                self.note_node(place, || format!("shall hand over to {to:?}: {begun:?}"));
+                let begun = node.transfer(now, to);
+                world.note_node(place, || format!("transfers leadership to {to:?}: {begun:?}"));
             }
         }
         Ok(())
     }
 
-    // What the core says
-
-    /// Does what the core has said. All of it may be done in any order; the observer wants to see
-    /// what is written before what is said of it.
-    fn deliver(&mut self, place: Place, process: &mut Process, mut said: Said) -> Checked {
-        for (lsn, record) in said.records.iter().chain(process.core.records()) {
-            // What the core has not handed out is seen once, too.
-            if *lsn > self.checks.sealed(place).lsn {
-                self.note_node(place, || format!("makes {lsn}: {}", words_of_record(record)));
-                self.checks.seals(place, *lsn, record)?;
-            }
-        }
-        let (status, core) = (process.core.status(), &process.core);
-        self.checks.goes_by(place, core.members_index(), core.members())?;
-        self.checks.shows(place, &status)?;
-        if self.bug != Some(Bug::DeleteSkipped) && !core.is_loading() && !core.is_midway() {
-            self.checks.hashes(place, status.applied, process.core.state().hash())?;
-        }
-        for member in process.core.progress() {
-            self.checks.counts(place, status.term, &member)?;
-        }
-        process.log.push(&mut said.records);
-        for (to, message) in said.messages {
-            self.send(place, place_of(to), message)?;
-        }
-        for fetch in said.fetches {
-            let at = self.now + self.chance.between(100, 10_000) * MICROSECOND;
-            let life = self.machines[place].life;
-            self.queue.schedule(at, Event::ReadBack { place, life, fetch });
-        }
-        for fetch in said.snapshot_fetches {
-            let at = self.now + self.chance.between(100, 10_000) * MICROSECOND;
-            let life = self.machines[place].life;
-            self.queue.schedule(at, Event::ReadSnapshot { place, life, fetch });
-        }
-        for (from, chunk) in said.snapshot_parts {
-            process.snapshots.store_chunk(from, chunk);
-        }
-        for (number, told) in said.late_answers {
-            let is_due = process.waiting.remove(&number).is_some();
-            ensure(is_due, "every request gets one answer", || {
-                format!("n{} answers request {number} unasked: {told:?}", place + 1)
-            })?;
-            self.answer(place, &process.core, number, told)?;
-        }
-        for (tag, reply) in said.etcd {
-            self.check_etcd_reply(&process.core, tag, reply)?;
-        }
-        let mut at_once = said.answers.into_iter();
-        at_once.try_for_each(|(number, told)| self.answer(place, &process.core, number, told))
-    }
-
-    fn send(&mut self, from: Place, to: Place, message: Message) -> Checked {
-        self.checks.sends(from, to, &message)?;
-        let Some(connection) = self.network.connection(from, to) else {
-            self.note_node(from, || format!("-> n{} {} (no connection)", to + 1, words(&message)));
+    fn take_snapshot_result(&mut self, now: &Now, done: SnapshotDone) -> Checked {
+        let replica = &mut self.process.replica;
+        let committed = replica.node.status().committed;
+        let arrived = match &done {
+            SnapshotDone::Arrived(_, head) if head.end.index > committed => Some(head.end),
+            _ => None,
+        };
+        replica.on_snapshot_done(now, done);
+        let Some(end) = arrived.filter(|end| end.index == replica.node.applied()) else {
             return Ok(());
         };
-        let arrivals = self.network.send(&mut self.chance, self.now, from, to);
-        let now = self.now;
-        self.note_node(from, || {
-            let fate = match arrivals.as_slice() {
-                [] => "lost".to_owned(),
-                [at] => format!("{} us", (at - now) / MICROSECOND),
-                all => format!("{} times", all.len()),
-            };
-            format!("-> n{} {} ({fate})", to + 1, words(&message))
-        });
-        let in_flight = self.network.in_flight(from, to);
-        ensure(in_flight <= IN_FLIGHT_MAX, "queues are bounded", || {
-            format!("{in_flight} messages from n{} to n{}", from + 1, to + 1)
-        })?;
-        let whole = wire::encode(&message);
-        for at in arrivals {
-            let was_changed = self.network.changes(&mut self.chance);
-            let frame = match was_changed {
-                true => wire::flip_bits(&mut self.chance, &whole),
-                false => whole.clone(),
-            };
-            self.queue.schedule(at, Event::Deliver { from, to, connection, frame, was_changed });
+        self.world.note_node(self.place, || format!("installs snapshot {}", end.index));
+        T::observe(self.world, self.place, Observation::Installed(&end))
+    }
+
+    /// Checks the invariants that hold between turns, and schedules the next turn.
+    fn check_and_sleep(&mut self, now: &Now, has_applied: bool) -> Checked {
+        let Process { replica, busy_turns, .. } = &mut *self.process;
+        let (world, node) = (&mut *self.world, &replica.node);
+        let (machine, status) = (&world.machines[self.place], node.status());
+        let what = format_args!("{status:?}");
+        replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
+        let has_progress = has_applied || node.is_midway();
+        let is_busy = !has_progress && replica.has_expired_timer(now);
+        *busy_turns = if is_busy { *busy_turns + 1 } else { 0 };
+        machine.ensure(*busy_turns < BUSY_TURNS_MAX, "a turn handles its expired timers", what)?;
+        if let Some(at) = machine.clock.time_of(replica.deadline()) {
+            let is_slicing = has_progress && status.applied < status.committed;
+            let duration = if is_slicing { SLICE } else { MICROSECOND };
+            world.turn_by(self.place, at.max(world.now + duration));
+        }
+        if replica.snapshots.has_work() {
+            world.turn_by(self.place, world.now + world.setup.snapshots.pause);
         }
         Ok(())
-    }
-
-    // Requests
-
-    fn serve_requests(&mut self, place: Place, process: &mut Process, now: &Now, said: &mut Said) {
-        for (op, give_up_at) in std::mem::take(&mut process.backlog) {
-            if give_up_at <= self.now {
-                said.answers.push((op, Told::Refused(Refusal::Busy)));
-            } else {
-                self.serve(place, process, now, op, Some(give_up_at), said);
-            }
-        }
-        while let Some(op) = process.requests.pop_front() {
-            self.serve(place, process, now, op, None, said);
-        }
-    }
-
-    fn serve(
-        &mut self,
-        place: Place,
-        process: &mut Process,
-        now: &Now,
-        number: OpNumber,
-        give_up_at: Option<Time>,
-        said: &mut Said,
-    ) {
-        self.clients.op_mut(number).members_version = process.core.members_version();
-        let op = self.clients.op(number).clone();
-        let to = ReplyTo { forwards: self.forwards(&op), ..ReplyTo::new(op.connection, number) };
-        let options = Options { quorum: op.quorum, timeout: None };
-        let timeout = self.options.quorum_timeout;
-        let deadline = self.machines[place].clock.time_of(now.monotonic.after(timeout));
-        let deadline = deadline.expect("timeouts are short");
-        let outcome = match &op.wish {
-            Wish::Key(call) if call.action == Action::Get => {
-                read(process, now, &op, to, &Read::Get(&key_bytes(call)))
-            }
-            Wish::Commands(commands) if commands.only_reads => {
-                read(process, now, &op, to, &commands.read(&commands.encode()))
-            }
-            Wish::Commands(commands) => {
-                let session = self.clients.course(&op).map(|course| course.name);
-                let bytes = commands.encode();
-                write(process, now, to, &Command { session, op: commands.op(&bytes) }, &options)
-            }
-            Wish::Key(call) => {
-                let (key, value) = (key_bytes(call), self.clients.value_bytes(call));
-                let change = match &value {
-                    Some(value) => Op::Set { key: &key, value },
-                    None => Op::Delete { key: &key },
-                };
-                let session = self.clients.course(&op).map(|course| course.name);
-                write(process, now, to, &Command { session, op: change }, &options)
-            }
-            Wish::Session(window) => {
-                let open = Command::new(Op::OpenSession { window: *window });
-                write(process, now, to, &open, &options)
-            }
-        };
-        if to.forwards && !matches!(outcome, Served::Later) {
-            self.forwarding.accept(op.connection, number);
-        }
-        match outcome {
-            Served::Now(told) => said.answers.push((number, told)),
-            Served::Waits => {
-                process.waiting.insert(number, deadline + ANSWER_SLACK);
-            }
-            Served::Later => process.backlog.push_back((number, give_up_at.unwrap_or(deadline))),
-        }
-    }
-
-    /// An answer leaves a node: what it says is checked before anybody hears it.
-    fn answer(&mut self, place: Place, core: &Node, number: OpNumber, told: Told) -> Checked {
-        let voters: Vec<NodeId> = core.members().voters().map(|voter| voter.id).collect();
-        let op = self.clients.op_mut(number);
-        let is_read = op.is_read() && !matches!(told, Told::Refused(_));
-        if !is_read || op.members_version == core.members_version() {
-            op.voters.clone_from(&voters);
-        }
-        let op = self.clients.op(number);
-        let mut write = self.clients.write(op, voters.len());
-        if self.forwards(op) && matches!(op.quorum, None | Some(Quorum::Majority)) {
-            // The majority is that of the leader's voters, which this node may not know yet.
-            write.iter_mut().for_each(|write| write.copies = 0);
-        }
-        let course = self.clients.course(op);
-        let effects = self.checks.ledger().effects();
-        if is_read && op.is_strict() {
-            self.checks.has_applied(place, op.decided)?;
-        }
-        if !matches!(told, Told::Refused(_)) {
-            self.answers_commands(place, number, &told, core.applied())?;
-        }
-        match (&told, course) {
-            (Told::Written(_) | Told::Deleted(..) | Told::Reply(..), Some(course)) => {
-                effects.is_told(course.name, &told)?;
-            }
-            (Told::Refused(Refusal::SessionExpired), Some(course)) => {
-                effects.is_over(course.name)?;
-            }
-            (Told::Refused(Refusal::SequenceTooOld), Some(course)) => {
-                ensure(course.is_over, "a window holds what its client may send", || {
-                    format!("n{} has forgotten {:?}", place + 1, course.name)
-                })?;
-            }
-            _ => {}
-        }
-        match (&told, &write) {
-            (
-                Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _),
-                Some(write),
-            ) => {
-                self.checks.acknowledges(place, write, *version)?;
-            }
-            (Told::Value(version, value), _) => {
-                if let Some(call) = op.call() {
-                    self.checks.reads(place, &key_bytes(call), *version, value.as_bytes())?;
-                }
-            }
-            // A write of a session may be in the log nevertheless, by another sending. A forwarded
-            // one may have been in a log that was truncated.
-            (Told::Refused(refusal), Some(write))
-                if course.is_none() && !self.forwards(op) && is_not_applied(*refusal) =>
-            {
-                self.checks.promises.refuses(write)?;
-            }
-            _ => {}
-        }
-        self.tally.answers += 1;
-        self.forwarding.reply(number, &told);
-        self.note_node(place, || format!("answers request {number}: {told:?}"));
-        let at = self.now + self.clients.delay(&mut self.chance);
-        self.queue.schedule(at, Event::Answer(number, told));
-        Ok(())
-    }
-
-    /// Every request is answered in time, unless its node dies.
-    pub fn look_for_overdue(&mut self) -> Checked {
-        for (place, machine) in self.machines.iter().enumerate() {
-            let Some(process) = &machine.process else { continue };
-            // A process that was paused needs a moment.
-            let grace = machine.paused_until + ANSWER_SLACK;
-            let overdue = process.waiting.iter().find(|(_, at)| self.now > **at.max(&&grace));
-            ensure(overdue.is_none(), "every request gets one answer", || {
-                format!("n{} owes an answer to request, since: {overdue:?}", place + 1)
-            })?;
-        }
-        Ok(())
-    }
-}
-
-fn read(process: &mut Process, now: &Now, op: &Asked, to: ReplyTo, read: &Read<'_>) -> Served {
-    let after = process.last_writes.get(&op.connection).copied().unwrap_or(LogIndex(0));
-    let options = Options { quorum: op.quorum, timeout: None };
-    let asker = ReadContext { to, after, hash: None, options };
-    match process.core.read(now, &asker, read, &mut process.scratch) {
-        Ok(ReadOutcome::Ready(response, _)) => Served::Now(Told::from(&response)),
-        Ok(ReadOutcome::Waiting { .. }) => Served::Waits,
-        Ok(ReadOutcome::Later) => Served::Later,
-        Err(refusal) => Served::Now(Told::Refused(refusal)),
-    }
-}
-
-fn write(
-    process: &mut Process,
-    now: &Now,
-    to: ReplyTo,
-    command: &Command<'_>,
-    options: &Options,
-) -> Served {
-    match process.core.write(now, to, command, options) {
-        WriteOutcome::Waiting(index) => {
-            process.last_writes.insert(to.connection, index);
-            Served::Waits
-        }
-        WriteOutcome::Forwarded => Served::Waits,
-        WriteOutcome::Later => Served::Later,
-        WriteOutcome::Refused(refusal) => Served::Now(Told::Refused(refusal)),
-    }
-}
-
-enum Served {
-    Now(Told),
-    Waits,
-    Later,
-}
-
-/// Whether the contract promises, for a write, that this means "not in the log, and never will be".
-pub fn is_not_applied(refusal: Refusal) -> bool {
-    !matches!(refusal, Refusal::QuorumTimeout | Refusal::LeaderChanged)
-}
-
-pub fn words_of_record(record: &Record) -> String {
-    match record {
-        Record::Batch(batch) => {
-            let header = batch.header();
-            format!("BATCH {}..{} term={}", header.first_index, header.last_index(), header.term)
-        }
-        Record::TermVote { term, voted_for } => format!("TERM {term} vote={voted_for:?}"),
-        Record::Truncate { end } => format!("TRUNCATE to {}", end.index),
-        Record::Install { end } => format!("INSTALL up to {}", end.index),
-    }
-}
-
-/// What a core says in a turn.
-#[derive(Default)]
-struct Said {
-    records: Vec<(Lsn, Record)>,
-    messages: Vec<(NodeId, Message)>,
-    fetches: Vec<Fetch>,
-    snapshot_fetches: Vec<SnapshotFetch>,
-    snapshot_parts: Vec<(NodeId, SnapshotChunk)>,
-    /// To requests that have waited.
-    late_answers: Vec<(OpNumber, Told)>,
-    /// To requests of this turn.
-    answers: Vec<(OpNumber, Told)>,
-    etcd: Vec<(u32, etcd::Reply)>,
-}
-
-impl Said {
-    /// Takes over all of an output.
-    fn take(&mut self, out: &mut Output, members: &MemberList) {
-        self.records.append(&mut out.records);
-        self.messages.append(&mut out.messages);
-        self.fetches.append(&mut out.fetches);
-        self.snapshot_fetches.append(&mut out.snapshot_fetches);
-        self.snapshot_parts.append(&mut out.snapshot_parts);
-        for reply in out.replies.extract_if(.., |it| etcd::CONNECTIONS.contains(&it.to.connection))
-        {
-            let contents = match reply.answer {
-                Answer::Refused(_) => None,
-                Answer::Reply { version, start, end } => {
-                    Some((version, out.values.bytes[start..end].to_vec()))
-                }
-                Answer::Number(0) => Some(Default::default()),
-                other => unreachable!("no etcd request gets {other:?}"),
-            };
-            self.etcd.push((reply.to.tag, contents));
-        }
-        let unchecked = [OPERATOR, users::CONNECTION];
-        let of_clients = out.replies.iter().filter(|it| !unchecked.contains(&it.to.connection));
-        let answers = of_clients.map(|reply| {
-            let told = match &reply.answer {
-                Answer::Refused(refusal) => Told::Refused(*refusal),
-                answer => Told::from(&out.response(answer, members)),
-            };
-            (reply.to.tag, told)
-        });
-        self.late_answers.extend(answers);
-        out.clear();
     }
 }

@@ -2,12 +2,9 @@
 
 use kvorum_protocol::{BatchHeader, Term};
 
-use super::{Checked, ensure};
-use crate::world::clock::right_ms;
 use crate::world::image::LogImage;
-use crate::world::machine::place_of;
-use crate::world::network::Place;
-use crate::world::queue::{MILLISECOND, Time};
+use crate::world::time::{MILLISECOND, Time, right_ms};
+use crate::world::{Checked, Place, ensure, place_of};
 
 /// What is lost to whole milliseconds, and how old a leader may be told the others' clocks.
 const SLACK_MS: i64 = 10;

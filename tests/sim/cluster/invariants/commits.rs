@@ -7,9 +7,8 @@ use kvorum::core::SessionBounds;
 use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, MemberList, Term};
 
 use super::effects::Effects;
-use super::{Checked, ensure};
 use crate::world::image::{LogImage, list_in};
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 /// Every batch that anybody ever knew to be decided, in order.
 pub struct Ledger {

@@ -5,9 +5,8 @@ use std::collections::BTreeMap;
 use kvorum::core::MemberProgress;
 use kvorum_protocol::{LogIndex, Term};
 
-use super::{Checked, ensure};
 use crate::world::image::LogImage;
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 /// What every node has acknowledged in each term.
 #[derive(Default)]

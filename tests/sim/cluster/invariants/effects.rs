@@ -14,10 +14,10 @@ use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Op, SessionSequence, 
 use super::etcd::EtcdModel;
 use super::keys::Keys;
 use super::locks::Locks;
-use super::{Checked, ensure};
 use crate::cluster::commands::{Check, is_gone};
-use crate::cluster::told::Told;
+use crate::cluster::frontend::Told;
 use crate::cluster::{locks, users};
+use crate::world::{Checked, ensure};
 
 /// A session that is not over.
 struct Alive {

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use kvorum_protocol::Term;
 use kvorum_protocol::peer::Message;
 
-use super::{Checked, ensure};
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 #[derive(Default)]
 pub struct Elections {

@@ -10,7 +10,7 @@ use kvorum_protocol::LogIndex;
 use kvorum_protocol::command::Call;
 
 use super::locks::Locks;
-use super::{Checked, ensure};
+use crate::world::{Checked, ensure};
 
 #[derive(Clone, Default)]
 struct Revision {

@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum_protocol::LogIndex;
 
-use super::{Checked, ensure};
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 /// The state hash at each index at which some node has stopped applying for a while, and who was
 /// the first to show it.

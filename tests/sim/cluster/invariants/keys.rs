@@ -11,7 +11,7 @@ use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::cluster::commands::{Check, Commands, QUEUE, StreamModel};
-use crate::cluster::told::Told;
+use crate::cluster::frontend::Told;
 
 /// A key that exists until its deadline.
 #[derive(Clone, Debug, PartialEq, Eq)]

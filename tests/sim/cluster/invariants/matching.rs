@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum_protocol::{Batch, BatchHeader, LogIndex, Term};
 
-use super::{Checked, ensure};
+use crate::world::{Checked, ensure};
 
 /// Every batch that was ever written. Each names the checksum of the one before, so it is enough
 /// that there are no two of the same term that start at the same place.

@@ -3,11 +3,10 @@
 
 use kvorum_protocol::{Batch, LogIndex, MemberList, NodeId};
 
-use super::{Checked, Ledger, ensure};
-use crate::cluster::members::PROMOTION_LAG_MAX;
+use super::Ledger;
+use crate::cluster::nemesis::PROMOTION_LAG_MAX;
 use crate::world::image::{LogImage, list_in};
-use crate::world::machine::place_of;
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure, place_of};
 
 /// What there is to know about who may become a voter.
 pub struct Members {

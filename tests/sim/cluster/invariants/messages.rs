@@ -6,9 +6,8 @@ use kvorum_protocol::peer::Message;
 use kvorum_protocol::{LogIndex, Term};
 
 use super::elections::is_of_no_term;
-use super::{Checked, ensure};
 use crate::world::image::LogImage;
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 /// The term, the vote and the entries that a message vouches for are on the sender's disk.
 pub fn is_backed_by_the_disk(

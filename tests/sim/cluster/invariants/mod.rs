@@ -25,29 +25,14 @@ use kvorum::storage::LogTail;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, Op, Term};
 
-use crate::cluster::options::Options;
+use super::options::Options;
 use crate::world::image::LogImage;
-use crate::world::machine::{id_of, place_of};
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure, id_of, place_of};
 
 pub use commits::Ledger;
 pub use etcd::EtcdModel;
 pub use promises::{Promises, Write};
 pub use watches::{Change, Copy};
-
-/// A broken rule.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Violation {
-    pub rule: &'static str,
-    pub what: String,
-}
-
-pub type Checked<T = ()> = Result<T, Violation>;
-
-/// The rule holds, or is broken like this.
-pub fn ensure(holds: bool, rule: &'static str, what: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(Violation { rule, what: what() }) }
-}
 
 /// What the voters of a log's last member list hold, of what all hold.
 fn voters<'a>(log: &LogImage, all: &'a [LogImage]) -> Vec<&'a LogImage> {

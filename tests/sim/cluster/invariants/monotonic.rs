@@ -3,8 +3,7 @@
 use kvorum::core::{NodeStatus, RaftRole};
 use kvorum_protocol::{LogIndex, Term};
 
-use super::{Checked, ensure};
-use crate::world::network::Place;
+use crate::world::{Checked, Place, ensure};
 
 /// What a process has shown last.
 #[derive(Clone, Copy, Default)]

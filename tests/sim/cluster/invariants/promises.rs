@@ -4,8 +4,9 @@ use std::collections::HashSet;
 
 use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, Op};
 
-use super::{Checked, Ledger, ensure};
+use super::Ledger;
 use crate::world::image::LogImage;
+use crate::world::{Checked, ensure};
 
 /// A write that a client was told about.
 #[derive(Clone, Debug)]

@@ -7,7 +7,7 @@ use kvorum::watch::Target;
 use kvorum_protocol::{ChangeKind, KeyChange, LogIndex};
 
 use super::keys::{Keys, Written};
-use super::{Checked, ensure};
+use crate::world::{Checked, ensure};
 
 const EVERY_CHANGE: &str = "who watches is told every change once";
 

@@ -1,7 +1,9 @@
-//! The event queue, ordered by virtual time.
+//! Virtual time, the clocks of a node, and the event queue.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::BinaryHeap;
+
+use kvorum::core::{Instant, Now};
 
 /// Nanoseconds since the beginning of the world.
 pub type Time = u64;
@@ -9,6 +11,36 @@ pub type Time = u64;
 pub const MICROSECOND: Time = 1_000;
 pub const MILLISECOND: Time = 1_000_000;
 pub const SECOND: Time = 1_000_000_000;
+
+/// When every world begins, on the wall: some day in 2026.
+const WALL_START_MS: u64 = 1_790_000_000_000;
+
+/// What a right clock on the wall shows at `time`.
+pub fn right_ms(time: Time) -> u64 {
+    WALL_START_MS + time / MILLISECOND
+}
+
+/// How a node sees time.
+#[derive(Clone, Copy, Debug)]
+pub struct Clock {
+    /// Nanoseconds of the monotonic clock per 1000 of the world: 800 to 1200.
+    pub pace: u64,
+    /// How far the wall clock is off.
+    pub wall_offset_ms: i64,
+}
+
+impl Clock {
+    /// What the node reads at `time`.
+    pub fn now(&self, time: Time) -> Now {
+        let wall_ms = right_ms(time).saturating_add_signed(self.wall_offset_ms);
+        Now { monotonic: Instant(time / 1000 * self.pace), wall_ms }
+    }
+
+    /// The first time at which the node's monotonic clock shows `instant`.
+    pub fn time_of(&self, instant: Instant) -> Option<Time> {
+        (instant != Instant::NEVER).then(|| instant.0.div_ceil(self.pace).saturating_mul(1000))
+    }
+}
 
 /// Events by time; those of one moment in the order in which they were scheduled.
 pub struct Queue<E> {
@@ -27,13 +59,14 @@ impl<E> Queue<E> {
         Queue { heap: BinaryHeap::new(), scheduled: 0 }
     }
 
-    pub fn schedule(&mut self, at: Time, event: E) {
+    pub fn push(&mut self, at: Time, event: E) {
         self.scheduled += 1;
         self.heap.push(Reverse(Scheduled { at, number: self.scheduled, event }));
     }
 
-    /// The next event and its time.
-    pub fn pop(&mut self) -> Option<(Time, E)> {
+    /// Removes the next event, unless it comes after `end`.
+    pub fn pop_until(&mut self, end: Time) -> Option<(Time, E)> {
+        self.heap.peek().filter(|Reverse(next)| next.at <= end)?;
         self.heap.pop().map(|Reverse(next)| (next.at, next.event))
     }
 }
