@@ -31,7 +31,7 @@ use std::ops::Range;
 
 use kvorum::crash::injected_bugs::Bug;
 
-use crate::cluster::{ETCD_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
 
 /// The short form.
 const SEEDS: Range<u64> = 0..100;
@@ -41,6 +41,9 @@ const SEEDS_WITH_ETCD: Range<u64> = ETCD_SEEDS..ETCD_SEEDS + 30;
 
 /// The seeds of the short form that also revoke permissions.
 const SEEDS_WITH_USERS: Range<u64> = USER_SEEDS..USER_SEEDS + 12;
+
+/// The seeds of the short form that also have blocked commands.
+const SEEDS_WITH_BLOCKING: Range<u64> = BLOCKING_SEEDS..BLOCKING_SEEDS + 20;
 
 /// How many events a failure shows.
 const LINES: usize = 60;
@@ -108,6 +111,11 @@ fn etcd_clients_see_every_revision_once() {
 #[test]
 fn no_write_follows_the_revocation_of_its_user() {
     run(SEEDS_WITH_USERS, |_| {});
+}
+
+#[test]
+fn blocked_pops_lose_no_element_and_no_wake_up() {
+    run(SEEDS_WITH_BLOCKING, |_| {});
 }
 
 /// Nothing but the seed decides what happens.

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use kvorum::crash::injected_bugs::Bug;
 use kvorum_test_support::witnesses::Witnesses;
 
-use crate::cluster::{ETCD_SEEDS, USER_SEEDS};
+use crate::cluster::{BLOCKING_SEEDS, ETCD_SEEDS, USER_SEEDS};
 use crate::{number, runner, shards, variable};
 
 /// Every bug has to be found within so many seeds.
@@ -35,6 +35,7 @@ fn first_seed(bug: Bug) -> u64 {
     match bug {
         Bug::EtcdIndexLostAtInstall | Bug::EtcdReadIsLocal => ETCD_SEEDS,
         Bug::TrustsLaggingMember | Bug::WritesPassUserChange => USER_SEEDS,
+        Bug::WakeUpLost => BLOCKING_SEEDS,
         _ if Bug::OF_SHARDS.contains(&bug) => shards::RANDOM_SEEDS.start,
         _ if Bug::OF_DISASTERS.contains(&bug) => shards::DISASTER_SEEDS.start,
         _ => 0,

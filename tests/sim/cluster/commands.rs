@@ -118,6 +118,13 @@ impl Commands {
     }
 }
 
+/// Encodes a command whose words are separated by spaces.
+pub fn encode_line(database: u8, line: &str) -> Vec<u8> {
+    let (words, mut bytes): (Vec<_>, _) = (line.split_whitespace().collect(), Vec::new());
+    command::Call::encode(database, words.into_iter().map(str::as_bytes), &mut bytes);
+    bytes
+}
+
 fn transaction(bytes: &[u8]) -> Transaction<'_> {
     Transaction::decode(bytes).expect("just written")
 }

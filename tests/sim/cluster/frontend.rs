@@ -6,7 +6,7 @@ use kvorum::core::{Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutco
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Response};
 
 use super::clients::{Wish, key_bytes};
-use super::{Event, World};
+use super::{Event, World, blocking};
 use crate::register::{self, Action};
 use crate::world::requests::{ClientReply, OpNumber, Served, is_not_applied};
 use crate::world::time::{MILLISECOND, Time};
@@ -26,6 +26,7 @@ pub struct Frontend {
     pub etcd_requests: usize,
     /// The number of requests of the administrator and the user that have arrived.
     pub user_requests: usize,
+    pub blocking: Vec<blocking::Request>,
 }
 
 /// What a client hears.

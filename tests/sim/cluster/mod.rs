@@ -4,8 +4,10 @@
 //! - [`invariants`]: safety checks; [`ending`]: liveness checks after all faults heal.
 //! - [`clients`]: reads and writes, which [`frontend`] passes to the nodes; [`commands`]: expiry,
 //!   counters and transactions; [`locks`]: leases and locks; [`sessions`]: retries; [`forwarding`].
-//! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations.
+//! - [`watchers`]: watches; [`etcd`]: the etcd keyspace; [`users`]: revocations; [`blocking`]:
+//!   blocked commands.
 
+mod blocking;
 mod clients;
 mod commands;
 mod ending;
@@ -30,6 +32,7 @@ use crate::world::requests::{ClientReply, OpNumber};
 use crate::world::time::SECOND;
 use crate::world::trace::words_of_record;
 use crate::world::{Checked, Observation, Place, Test};
+use blocking::Consumer;
 use clients::Clients;
 use commands::LeaderTimes;
 use etcd::Etcd;
@@ -42,6 +45,7 @@ use sessions::CourseNumber;
 use users::Users;
 use watchers::Watchers;
 
+pub use blocking::BLOCKING_SEEDS;
 pub use etcd::ETCD_SEEDS;
 pub use users::USER_SEEDS;
 
@@ -58,6 +62,7 @@ pub struct Cluster {
     watchers: Watchers,
     etcd: Etcd,
     users: Users,
+    consumers: Vec<Consumer>,
     checks: Invariants,
     leader_times: LeaderTimes,
     /// The number of the latest partition.
@@ -84,6 +89,9 @@ pub enum Event {
     Watch(usize),
     Etcd,
     Users,
+    /// A new consumer appears.
+    Consumer,
+    Blocking(Place, blocking::Request),
     CheckDeadlines,
 }
 
@@ -102,11 +110,16 @@ impl Test for Cluster {
             watchers: Watchers::new(seed),
             etcd: Etcd::new(seed),
             users: Users::new(seed, options.holds_version),
+            consumers: Vec::new(),
             checks: Invariants::new(nodes, &options),
             leader_times: LeaderTimes::default(),
             partitions: 0,
         };
-        World::new(cluster, options, setup, chance, bug)
+        let mut world = World::new(cluster, options, setup, chance, bug);
+        if seed & BLOCKING_SEEDS != 0 {
+            world.after(0, Event::Consumer);
+        }
+        world
     }
 
     fn run(world: &mut World) -> Checked {
@@ -127,6 +140,7 @@ impl Test for Cluster {
         world.judge_forwarding()?;
         world.watchers_hear_all()?;
         world.judge_etcd()?;
+        world.check_consumers()?;
         world.judge_users()
     }
 
@@ -147,6 +161,8 @@ impl Test for Cluster {
             Event::Watch(watcher) => world.watch(watcher)?,
             Event::Etcd => world.use_etcd()?,
             Event::Users => world.use_users(),
+            Event::Consumer => world.add_consumer(),
+            Event::Blocking(place, request) => world.receive_blocking(place, request),
             Event::CheckDeadlines => world.check_deadlines()?,
         }
         Ok(())
@@ -199,10 +215,12 @@ impl Test for Cluster {
 
     fn on_exit(world: &mut World, place: Place, unanswered: Vec<OpNumber>) {
         world.test.frontends[place] = Frontend::default();
+        world.drop_consumers(place);
         unanswered.into_iter().for_each(|op| world.transmit(Event::Broken(op)));
     }
 
     fn serve(world: &mut World, place: Place, replica: &mut Replica, now: &Now) -> Checked {
+        world.serve_blocking(place, replica, now)?;
         let node = &mut replica.node;
         world.serve_clients(place, node, now)?;
         world.serve_etcd(place, node, now)?;
@@ -228,7 +246,8 @@ impl Test for Cluster {
             etcd::WRITER | etcd::READER => {
                 world.check_etcd_reply(node, to.tag, etcd::reply_of(answer, out))
             }
-            users::CONNECTION => Ok(()),
+            Origin::Waiters => world.reply_to_waiter(replica, reply),
+            users::CONNECTION | blocking::PRODUCER => Ok(()),
             origin => unreachable!("{origin:?} sends no requests"),
         }
     }

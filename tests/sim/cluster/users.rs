@@ -10,6 +10,7 @@ use kvorum_protocol::limits::USERS;
 use kvorum_protocol::{Command, LogIndex, Op};
 use kvorum_replica::Origin;
 
+use super::commands::encode_line;
 use super::{Event, World};
 use crate::world::chance::Chance;
 use crate::world::time::{MILLISECOND, Time};
@@ -45,8 +46,7 @@ impl Users {
 }
 
 fn submit(core: &mut Node, now: &Now, line: &str, principal: Option<Principal<'_>>) {
-    let (words, mut bytes): (Vec<_>, _) = (line.split(' ').collect(), Vec::new());
-    Call::encode(DATABASE, words.into_iter().map(str::as_bytes), &mut bytes);
+    let bytes = encode_line(DATABASE, line);
     let command = Command::new(Op::Call(Call::written(&bytes)));
     let to = ReplyTo { forwards: true, ..CONNECTION.reply_to(0) };
     core.write_as(now, to, &command, &Options::default(), principal);
@@ -95,15 +95,8 @@ impl World {
 
     /// Each write in the log is by the user that exists there, and that user may write.
     pub fn judge_users(&self) -> Checked {
-        let ledger = self.test.checks.ledger();
         let (mut created, mut is_on, mut may_write) = (None::<LogIndex>, false, false);
-        let batches = ledger.batches_up_to(ledger.end());
-        for (index, command) in batches.iter().flat_map(|batch| batch.entries()) {
-            let Op::Call(call) = command.op else { continue };
-            if call.is_etcd() || call.database() != DATABASE {
-                continue;
-            }
-            let line = call.iter().map(String::from_utf8_lossy).collect::<Vec<_>>().join(" ");
+        for (index, line) in self.test.checks.ledger().calls_in(DATABASE) {
             if line.starts_with("SET") {
                 let is_same = created.is_some_and(|created| line == format!("SET k {created}"));
                 ensure(is_same && may_write, "no write follows its user's revocation", || {

@@ -4,7 +4,7 @@
 use std::ops::Range;
 
 use kvorum::core::SessionBounds;
-use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, MemberList, Term};
+use kvorum_protocol::{Batch, BatchHeader, Command, LogIndex, MemberList, Op, Term};
 
 use super::effects::Effects;
 use crate::world::image::{LogImage, list_in};
@@ -129,6 +129,17 @@ impl Ledger {
     pub fn command_at(&self, index: LogIndex) -> Option<Command<'_>> {
         let batch = self.batch_at(index)?;
         batch.entries().find(|(at, _)| *at == index).map(|(_, command)| command)
+    }
+
+    /// Returns the committed commands of a database as text.
+    pub fn calls_in(&self, database: u8) -> impl Iterator<Item = (LogIndex, String)> {
+        let entries = self.decided.iter().flat_map(|decided| decided.batch.entries());
+        entries.filter_map(move |(index, command)| match command.op {
+            Op::Call(call) if !call.is_etcd() && call.database() == database => {
+                Some((index, Vec::from_iter(call.iter().map(String::from_utf8_lossy)).join(" ")))
+            }
+            _ => None,
+        })
     }
 
     /// What all of them have done.

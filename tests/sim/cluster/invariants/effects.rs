@@ -16,7 +16,7 @@ use super::keys::Keys;
 use super::locks::Locks;
 use crate::cluster::commands::{Check, is_gone};
 use crate::cluster::frontend::Told;
-use crate::cluster::{locks, users};
+use crate::cluster::{blocking, locks, users};
 use crate::world::{Checked, ensure};
 
 /// A session that is not over.
@@ -122,7 +122,9 @@ impl Effects {
                 self.etcd.apply(index, call, &mut self.locks);
                 return None;
             }
-            Op::Call(call) if call.database() == users::DATABASE => return None,
+            Op::Call(call) if matches!(call.database(), users::DATABASE | blocking::DATABASE) => {
+                return None;
+            }
             Op::Call(call) => Told::Reply(index, self.run(index, call)),
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {
