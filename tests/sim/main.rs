@@ -49,7 +49,7 @@ const SEEDS_WITH_BLOCKING: Range<u64> = BLOCKING_SEEDS..BLOCKING_SEEDS + 20;
 const LINES: usize = 60;
 
 fn number<N: std::str::FromStr>(text: &str) -> N {
-    text.parse().unwrap_or_else(|_| panic!("{text} is no number"))
+    text.parse().unwrap_or_else(|_| panic!("{text} is not a number"))
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -60,7 +60,7 @@ fn seeds(text: &str) -> Range<u64> {
     let parsed = text
         .split_once("..")
         .and_then(|(start, end)| Some(start.trim().parse().ok()?..end.trim().parse().ok()?));
-    parsed.unwrap_or_else(|| panic!("KVORUM_SIM_SEEDS={text}: it is written 0..100"))
+    parsed.unwrap_or_else(|| panic!("KVORUM_SIM_SEEDS={text}: expected a range such as 0..100"))
 }
 
 /// The bug that the environment asks for.
@@ -75,9 +75,9 @@ fn run(seeds: Range<u64>, progress: impl FnMut(&runner::Total) + Send) {
     match runner::run(seeds, bug(), progress) {
         Ok(total) => println!("{total}"),
         Err(failed) => {
-            let story = runner::replay(failed.seed, bug(), LINES);
-            let is_same = story.result.as_ref().err() == Some(&failed.violation);
-            println!("{story}");
+            let report = runner::replay(failed.seed, bug(), LINES);
+            let is_same = report.result.as_ref().err() == Some(&failed.violation);
+            println!("{report}");
             assert!(is_same, "it did not fail again in the same way: {failed:?}");
             panic!("seed {}: {}: {}", failed.seed, failed.violation.rule, failed.violation.what);
         }
@@ -85,7 +85,7 @@ fn run(seeds: Range<u64>, progress: impl FnMut(&runner::Total) + Send) {
 }
 
 #[test]
-fn whole_clusters_keep_every_promise() {
+fn whole_clusters_keep_all_invariants() {
     if variable("KVORUM_SIM_SEED").is_some() {
         return;
     }
@@ -118,9 +118,8 @@ fn blocked_pops_lose_no_element_and_no_wake_up() {
     run(SEEDS_WITH_BLOCKING, |_| {});
 }
 
-/// Nothing but the seed decides what happens.
 #[test]
-fn the_same_seed_is_the_same_world() {
+fn a_seed_determines_all_events() {
     let replay = |seed| runner::replay(seed, None, LINES);
     for seed in 0..8 {
         let (once, again) = (replay(seed), replay(seed));
@@ -129,12 +128,12 @@ fn the_same_seed_is_the_same_world() {
     }
 }
 
-/// With `KVORUM_SIM_SEED`, tells all about one seed.
+/// Prints the options and the trace of `KVORUM_SIM_SEED`.
 #[test]
 fn replay() {
     let Some(seed) = variable("KVORUM_SIM_SEED") else { return };
     let lines = variable("KVORUM_SIM_LINES").map_or(LINES, |lines| number(&lines));
-    let story = runner::replay(number(&seed), bug(), lines);
-    println!("{story}");
-    assert!(story.result.is_ok(), "seed {seed} fails");
+    let report = runner::replay(number(&seed), bug(), lines);
+    println!("{report}");
+    assert!(report.result.is_ok(), "seed {seed} fails");
 }

@@ -16,7 +16,7 @@ use crate::world::time::SECOND;
 use crate::world::trace::Trace;
 use crate::world::{Tally, Test, Violation};
 
-/// A world that broke a rule.
+/// A seed that violates an invariant.
 #[derive(Debug)]
 pub struct Failed {
     pub seed: u64,
@@ -24,11 +24,11 @@ pub struct Failed {
 }
 
 thread_local! {
-    /// What the last panic of this thread said.
+    /// The message of this thread's last panic.
     static PANIC: RefCell<String> = const { RefCell::new(String::new()) };
 }
 
-/// Panics of worlds are findings, to be told with their seed; others are shown as ever.
+/// Records the panics of simulations, to report them with their seed. Other panics are printed.
 fn catch_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
@@ -36,7 +36,7 @@ fn catch_panics() {
         panic::set_hook(Box::new(move |info| {
             let is_world = thread::current().name().is_some_and(|name| name.starts_with(WORLDS));
             if is_world {
-                PANIC.with_borrow_mut(|said| *said = info.to_string());
+                PANIC.with_borrow_mut(|message| *message = info.to_string());
             } else {
                 show(info);
             }
@@ -47,24 +47,24 @@ fn catch_panics() {
 /// Names the threads that run worlds.
 const WORLDS: &str = "worlds";
 
-fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
+fn simulate(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
     let run = if shards::has_seed(seed) { run_test::<Store> } else { run_test::<Cluster> };
     run(seed, bug, trace)
 }
 
 /// Runs one seed. A panic of the code under test counts as a violation.
-fn run_test<T: Test>(seed: u64, bug: Option<Bug>, trace: Trace) -> Story {
+fn run_test<T: Test>(seed: u64, bug: Option<Bug>, trace: Trace) -> Report {
     let mut world = T::create(seed, bug);
     world.trace = trace;
     let result = panic::catch_unwind(AssertUnwindSafe(|| T::run(&mut world)))
         .unwrap_or_else(|_| Err(Violation { rule: "no assertion fails", what: PANIC.take() }))
         .map(|()| Tally { time: world.now, ..world.tally });
     let options = format!("{:#?}", world.options);
-    Story { seed, result, options, trace: world.trace.text(), hash: world.trace.hash() }
+    Report { seed, result, options, trace: world.trace.text(), hash: world.trace.hash() }
 }
 
 /// Runs the closure on a thread whose panics are findings.
-fn among_worlds<T: Send>(run: impl FnOnce() -> T + Send) -> T {
+fn on_world_thread<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     catch_panics();
     thread::scope(|scope| {
         let thread = thread::Builder::new().name(WORLDS.to_owned()).spawn_scoped(scope, run);
@@ -72,14 +72,14 @@ fn among_worlds<T: Send>(run: impl FnOnce() -> T + Send) -> T {
     })
 }
 
-/// Runs one seed for people: what it is, how it ends, and so many of the last events before.
-pub fn replay(seed: u64, bug: Option<Bug>, lines_max: usize) -> Story {
-    among_worlds(|| simulate(seed, bug, Trace::of_lines(lines_max)))
+/// Runs one seed, and keeps the last lines of its trace.
+pub fn replay(seed: u64, bug: Option<Bug>, lines_max: usize) -> Report {
+    on_world_thread(|| simulate(seed, bug, Trace::of_lines(lines_max)))
 }
 
-/// All that there is to tell of one world.
+/// The result, options and trace of one run.
 #[derive(Debug)]
-pub struct Story {
+pub struct Report {
     pub seed: u64,
     pub result: Result<Tally, Violation>,
     options: String,
@@ -88,7 +88,7 @@ pub struct Story {
     pub hash: u64,
 }
 
-impl fmt::Display for Story {
+impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let seed = self.seed;
         write!(f, "{}\n\n{}\nseed {seed}: ", self.options, self.trace)?;
@@ -101,8 +101,8 @@ impl fmt::Display for Story {
     }
 }
 
-/// Runs all seeds, as many at once as there are processors. Stops at the first that fails, which is
-/// the lowest: all before it have begun by then, and are brought to their end.
+/// Runs seeds on all processors. Stops at a failure and returns the lowest failing seed: all lower
+/// ones have begun by then, and run to their end.
 pub fn run(
     seeds: Range<u64>,
     bug: Option<Bug>,
@@ -122,7 +122,7 @@ pub fn run(
                         break;
                     }
                     let result = simulate(seed, bug, Trace::default()).result;
-                    let mut total = total.lock().expect("nobody panics with it");
+                    let mut total = total.lock().expect("no thread panics with the lock");
                     let (sum, failed, progress) = &mut *total;
                     match result {
                         Ok(tally) => {
@@ -142,11 +142,11 @@ pub fn run(
             thread.expect("a thread more");
         }
     });
-    let (total, failed, _) = total.into_inner().expect("nobody panics with it");
+    let (total, failed, _) = total.into_inner().expect("no thread panics with the lock");
     failed.map_or(Ok(total), Err)
 }
 
-/// What many worlds have been through.
+/// The statistics of many runs.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Total {
     pub seeds: u64,
@@ -171,7 +171,7 @@ impl AddAssign<Tally> for Total {
 }
 
 impl Total {
-    /// How long all worlds together lasted, in their own time.
+    /// Returns the total virtual time.
     #[must_use]
     pub fn hours(&self) -> f64 {
         (self.tally.time / SECOND) as f64 / 3600.0

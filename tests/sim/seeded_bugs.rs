@@ -12,7 +12,7 @@ use crate::{number, runner, shards, variable};
 /// Every bug has to be found within so many seeds.
 const SEEDS_MAX: u64 = 500;
 
-/// Between the seeds where two searches for one bug begin.
+/// The distance between the first seeds of two searches for one bug.
 const STRIDE: u64 = 100_000;
 
 #[test]
@@ -85,14 +85,13 @@ fn measure_searches(bugs: &[Bug], searches: u64) {
     assert!(missed.is_empty(), "not found within {SEEDS_MAX} seeds: {missed:?}");
 }
 
-/// A node that applies wrongly is found by the nodes themselves, not only by an observer who sees
-/// all states.
+/// The nodes detect a diverged state themselves, without the global observer.
 #[test]
-fn the_nodes_find_a_state_that_differs() {
+fn the_nodes_detect_a_diverged_state() {
     const RULE: &str = "no node detects a divergence";
     let is_found = |seed| {
         let run = runner::run(seed..seed + 1, Some(Bug::DeleteSkipped), |_| {});
         run.is_err_and(|failed| failed.violation.rule == RULE)
     };
-    assert!((0..100).any(is_found), "nobody has noticed");
+    assert!((0..100).any(is_found), "no node has detected the divergence");
 }

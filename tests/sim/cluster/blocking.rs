@@ -16,7 +16,7 @@ use kvorum_replica::blocking::{Admission, BlockRequest, End};
 use kvorum_replica::{Origin, Replica};
 
 use super::commands::{encode_line, is_gone};
-use super::frontend::Told;
+use super::frontend::Outcome;
 use super::invariants::Ledger;
 use super::{Event, GROUP, World};
 use crate::world::requests::{ClientReply, is_not_applied};
@@ -191,11 +191,11 @@ impl World {
         let Replica { node, out, waiters, .. } = replica;
         let response = out.response(&reply.answer, node.members());
         let Some(blocked) = waiters.on_reply(reply, &response, node) else { return Ok(()) };
-        let state = match Told::of_answer(&reply.answer, out, node) {
-            Told::Refused(refusal) if is_not_applied(refusal) => State::Unserved,
-            Told::Refused(_) => State::Unknown,
-            told if is_gone(&told) => State::Unknown,
-            Told::Reply(_, reply) => State::Served(reply),
+        let state = match Outcome::of_answer(&reply.answer, out, node) {
+            Outcome::Refused(refusal) if is_not_applied(refusal) => State::Unserved,
+            Outcome::Refused(_) => State::Unknown,
+            outcome if is_gone(&outcome) => State::Unknown,
+            Outcome::Reply(_, reply) => State::Served(reply),
             other => unreachable!("no pop returns {other:?}"),
         };
         self.unblock(blocked.tag, state)

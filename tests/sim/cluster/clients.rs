@@ -11,11 +11,11 @@ use kvorum::core::Refusal;
 use kvorum_protocol::{LogIndex, NodeId, Quorum};
 
 use super::commands::Commands;
-use super::frontend::Told;
+use super::frontend::Outcome;
 use super::invariants::Write;
 use super::locks::{self, Hold};
 use super::options::{ClientOptions, Options};
-use super::sessions::{ClientSession, Course, CourseNumber};
+use super::sessions::{ClientSession, SessionWrite, WriteNumber};
 use super::{Event, World};
 use crate::history::OperationId;
 use crate::linearizable::STEPS_MAX;
@@ -25,77 +25,75 @@ use crate::world::requests::{OpNumber, is_not_applied};
 use crate::world::time::{MICROSECOND, Time};
 use crate::world::{Checked, Place, ensure, place_of, trace};
 
-/// What a request asks for.
+/// The operation of a request.
 #[derive(Clone, Debug)]
-pub enum Wish {
-    /// Something of a key.
+pub enum Operation {
+    /// A read or write of one key.
     Key(Call),
-    /// Something of keys that end.
+    /// Commands on expiring keys.
     Commands(Rc<Commands>),
-    /// A session with this window.
+    /// Opens a session with this window.
     Session(u32),
 }
 
-impl Wish {
+impl Operation {
     fn is_read(&self) -> bool {
         match self {
-            Wish::Key(call) => call.action == Action::Get,
-            Wish::Commands(commands) => commands.only_reads,
-            Wish::Session(_) => false,
+            Operation::Key(call) => call.action == Action::Get,
+            Operation::Commands(commands) => commands.only_reads,
+            Operation::Session(_) => false,
         }
     }
 }
 
-/// One request. A write of a session is sent in as many as it takes.
+/// One request. A session write takes one for each attempt.
 #[derive(Clone, Debug)]
 pub struct Op {
     pub client: u32,
-    pub wish: Wish,
-    /// W or R, if the client says it.
+    pub operation: Operation,
+    /// W or R, if the client sets it.
     pub quorum: Option<Quorum>,
     /// Its place in the history of linearizable operations, if it belongs there.
     history: Option<OperationId>,
     /// The write of a session that it sends.
-    course: Option<CourseNumber>,
+    session_write: Option<WriteNumber>,
     place: Place,
     /// The connection that carries it: of one client, to one process.
     pub connection: u64,
     is_done: bool,
     pub called_at: Time,
-    /// How many elections were won by then.
+    /// The number of elections before its call.
     pub elections: usize,
-    /// What was decided when it was called.
-    pub decided: LogIndex,
+    /// The commit index at its call.
+    pub committed: LogIndex,
     /// How many writes of its key were acknowledged when it was called.
     acknowledged: usize,
-    /// The members that its node went by when it took the request, counted as
-    /// [`kvorum::core::Node::members_version`] does.
+    /// The [`kvorum::core::Node::members_version`] of its node at its admission.
     pub members_version: u64,
     /// The voters when it was answered; none if they have changed while a read waited.
     pub voters: Vec<NodeId>,
 }
 
 impl Op {
-    /// What it asks of a key; `None` if it asks for a session.
+    /// Returns the operation on a single key, if it is one.
     pub fn call(&self) -> Option<&Call> {
-        match &self.wish {
-            Wish::Key(call) => Some(call),
-            Wish::Commands(_) | Wish::Session(_) => None,
+        match &self.operation {
+            Operation::Key(call) => Some(call),
+            Operation::Commands(_) | Operation::Session(_) => None,
         }
     }
 
     pub fn is_read(&self) -> bool {
-        self.wish.is_read()
+        self.operation.is_read()
     }
 
     /// Whether it has to be linearizable.
     pub fn is_strict(&self) -> bool {
         let is_local = self.quorum == Some(Quorum::Count(1));
-        self.history.is_some() || matches!(self.wish, Wish::Commands(_)) && !is_local
+        self.history.is_some() || matches!(self.operation, Operation::Commands(_)) && !is_local
     }
 }
 
-/// The bytes that go over the wire.
 pub fn key_bytes(call: &Call) -> Vec<u8> {
     format!("k{}", call.key).into_bytes()
 }
@@ -103,9 +101,7 @@ pub fn key_bytes(call: &Call) -> Vec<u8> {
 pub struct Client {
     place: Place,
     pub in_flight: usize,
-    /// What it knows of its place at the lock.
     pub hold: Hold,
-    /// For those whose writes are in one.
     pub session: Option<ClientSession>,
 }
 
@@ -115,7 +111,7 @@ struct Kept {
     op: OpNumber,
     /// W.
     copies: usize,
-    /// Those among whom so many held it.
+    /// The voters among which W was counted.
     voters: Vec<NodeId>,
 }
 
@@ -127,10 +123,10 @@ impl Kept {
     }
 }
 
-/// What a read with R = k told, and the last write that it had to see.
+/// The result of a read with R = k, and the last write that it had to see.
 struct Seen {
     read: OpNumber,
-    told: Option<LogIndex>,
+    outcome: Option<LogIndex>,
     must_see: (LogIndex, OpNumber),
 }
 
@@ -139,20 +135,20 @@ pub struct Clients {
     pub clients: Vec<Client>,
     ops: Vec<Op>,
     /// The writes of sessions.
-    pub courses: Vec<Course>,
+    pub session_writes: Vec<SessionWrite>,
     pub history: StoreHistory,
     /// By key.
     relaxed: Vec<Vec<Kept>>,
     seen: Vec<Seen>,
-    /// The last version of each key that ends, as far as anybody was told.
+    /// The last version of each expiring key that any client has received.
     pub versions: BTreeMap<String, u64>,
     /// How many values were set.
     values: u64,
-    /// Clients ask nothing of their own any more.
+    /// Whether the clients have stopped starting operations.
     pub are_quiet: bool,
     /// How many of the last operations are not answered.
-    pub fresh_open: usize,
-    fresh_from: OpNumber,
+    pub final_open: usize,
+    final_from: OpNumber,
 }
 
 impl Clients {
@@ -171,15 +167,15 @@ impl Clients {
             options: options.clients.clone(),
             clients,
             ops: Vec::new(),
-            courses: Vec::new(),
+            session_writes: Vec::new(),
             history: StoreHistory::default(),
             relaxed: (0..options.clients.keys).map(|_| Vec::new()).collect(),
             seen: Vec::new(),
             versions: BTreeMap::new(),
             values: 0,
             are_quiet: false,
-            fresh_open: 0,
-            fresh_from: OpNumber::MAX,
+            final_open: 0,
+            final_from: OpNumber::MAX,
         }
     }
 
@@ -192,33 +188,33 @@ impl Clients {
     }
 
     /// The write of a session that a request sends.
-    pub fn course(&self, op: &Op) -> Option<&Course> {
-        op.course.map(|number| &self.courses[number])
+    pub fn session_write(&self, op: &Op) -> Option<&SessionWrite> {
+        op.session_write.map(|number| &self.session_writes[number])
     }
 
-    /// A call begins; its place in the history, if it belongs there.
+    /// Adds a call to the history, if it must be linearizable.
     pub fn note_call(&mut self, client: u32, call: &Call) -> Option<OperationId> {
         let is_strict = call.key < self.options.keys;
         is_strict.then(|| self.history.call(client, call.clone()))
     }
 
-    /// What is to be stored, if anything is, as it goes over the wire.
+    /// Returns the encoded value of a `SET`.
     pub fn value_bytes(&self, call: &Call) -> Option<Vec<u8>> {
         let Action::Set(value) = call.action else { return None };
         let digits = if value % 2 == 0 { self.options.large_bytes } else { 0 };
         Some(format!("{value:0digits$}").into_bytes())
     }
 
-    /// The write that a request is, if it is one, in a cluster of so many voters.
+    /// Returns the write of a request in a cluster with this many voters.
     pub fn write(&self, op: &Op, voters: usize) -> Option<Write> {
-        let (key, value) = match &op.wish {
+        let (key, value) = match &op.operation {
             _ if op.is_read() => return None,
-            Wish::Key(call) => (key_bytes(call), self.value_bytes(call)),
-            Wish::Commands(commands) => commands.as_write(),
-            Wish::Session(_) => return None,
+            Operation::Key(call) => (key_bytes(call), self.value_bytes(call)),
+            Operation::Commands(commands) => commands.as_write(),
+            Operation::Session(_) => return None,
         };
         let copies = op.quorum.map_or(0, |quorum| size(quorum, voters));
-        let at_least = match op.quorum.is_none() || op.course.is_some() {
+        let at_least = match op.quorum.is_none() || op.session_write.is_some() {
             true => size(Quorum::Majority, voters),
             false => 0,
         };
@@ -226,7 +222,7 @@ impl Clients {
         Some(Write { key, value, copies })
     }
 
-    /// A value that nobody has set.
+    /// Returns a value that has not been used.
     pub fn new_value(&mut self) -> u64 {
         self.values += 1;
         self.values
@@ -237,17 +233,17 @@ impl Clients {
         self.clients.iter().any(|client| client.in_flight > 0)
     }
 
-    /// Somebody is told the version of a key that ends.
-    fn learn(&mut self, op: &Op, told: &Told) {
+    /// Records the version of an expiring key, or the state of the lock, from a reply.
+    fn learn(&mut self, op: &Op, outcome: &Outcome) {
         let (
-            Wish::Commands(commands),
-            Told::Value(LogIndex(version), _) | Told::Reply(LogIndex(version @ 1..), _),
-        ) = (&op.wish, told)
+            Operation::Commands(commands),
+            Outcome::Value(LogIndex(version), _) | Outcome::Reply(LogIndex(version @ 1..), _),
+        ) = (&op.operation, outcome)
         else {
             return;
         };
         if commands.database == locks::DATABASE {
-            let Told::Reply(_, reply) = told else { unreachable!("they are written out") };
+            let Outcome::Reply(_, reply) = outcome else { unreachable!("they are written out") };
             return self.clients[op.client as usize].hold.learn(commands, reply);
         }
         self.versions.insert(commands.key().to_owned(), *version);
@@ -270,7 +266,7 @@ impl Clients {
     }
 }
 
-/// How many of so many voters are asked for, also when it is more than there are.
+/// Returns the size of a quorum, which may exceed the number of voters.
 fn size(quorum: Quorum, voters: usize) -> usize {
     match quorum {
         Quorum::Count(count) => usize::from(count),
@@ -279,15 +275,15 @@ fn size(quorum: Quorum, voters: usize) -> usize {
 }
 
 impl World {
-    pub fn begin_asking(&mut self) {
+    pub fn start_clients(&mut self) {
         for client in 0..self.options.clients.count {
             let delay = self.chance.wait(self.options.clients.think);
             self.after(delay, Event::Client(client));
         }
     }
 
-    /// A client has its moment.
-    pub fn ask(&mut self, client: u32) {
+    /// Starts an operation, unless the client has too many in flight.
+    pub fn start_operation(&mut self, client: u32) {
         if self.test.clients.are_quiet {
             return;
         }
@@ -299,54 +295,54 @@ impl World {
         }
         let is_read = self.chance.between(1, 100) <= reads_percent;
         if !is_read && self.chance.happens(self.options.clients.locks) {
-            if let Some(commands) = self.some_step_with_the_lock(client) {
-                self.say(client, commands);
+            if let Some(commands) = self.some_lock_commands(client) {
+                self.send_commands(client, commands);
             }
             return;
         }
         if self.chance.happens(self.options.clients.commands) {
             let commands = self.some_commands(is_read);
-            return self.say(client, commands);
+            return self.send_commands(client, commands);
         }
         let is_relaxed = relaxed && self.chance.happens(0.5);
         let key = u32::try_from(self.chance.below(keys as usize)).expect("keys are few");
         let key = key + if is_relaxed { keys } else { 0 };
         let action = match is_read {
             true => Action::Get,
-            // Not on the second kind: an absent key tells no version.
+            // Not on the second kind: an absent key has no version.
             false if !is_relaxed && self.chance.happens(0.1) => Action::Delete,
             false => Action::Set(self.test.clients.new_value()),
         };
         let quorum = if is_relaxed { self.any_quorum() } else { self.strict_quorum(is_read) };
         let call = Call { key, action };
         if !is_read && self.has_session(client) {
-            return self.begin_course(client, Wish::Key(call), quorum);
+            return self.begin_write(client, Operation::Key(call), quorum);
         }
         self.call(client, call, quorum);
     }
 
     /// A client sends commands, in its session if it has one and they write.
-    fn say(&mut self, client: u32, commands: Commands) {
+    fn send_commands(&mut self, client: u32, commands: Commands) {
         let only_reads = commands.only_reads;
-        let wish = Wish::Commands(Rc::new(commands));
+        let operation = Operation::Commands(Rc::new(commands));
         let is_local = only_reads && self.chance.happens(0.25);
         let quorum = if is_local { Some(Quorum::Count(1)) } else { self.strict_quorum(only_reads) };
         if !only_reads && self.has_session(client) {
-            return self.begin_course(client, wish, quorum);
+            return self.begin_write(client, operation, quorum);
         }
         self.test.clients.clients[client as usize].in_flight += 1;
-        self.send_request(client, wish, quorum, None, None, None);
+        self.send_request(client, operation, quorum, None, None, None);
     }
 
-    /// Where members change, also more than there are voters.
+    /// Draws a quorum. With membership changes, it may exceed the number of voters.
     fn any_quorum(&mut self) -> Option<Quorum> {
         let count = self.chance.between(1, u64::from(self.options.voters_max()));
         Some(Quorum::Count(u8::try_from(count).expect("voters are few")))
     }
 
-    /// A quorum that keeps operations linearizable. R = 1 never does, not even with one voter: a
-    /// learner too answers it at once. Nor does any number where members change: whoever is asked
-    /// may go by voters that are none any more.
+    /// Draws a quorum that keeps operations linearizable. R = 1 never does, even with one voter,
+    /// because a learner also answers it at once. With membership changes no fixed R does, because
+    /// the node may count former voters.
     fn strict_quorum(&mut self, is_read: bool) -> Option<Quorum> {
         let voters = u64::from(self.options.voters_max());
         if is_read && (voters == 1 || self.options.faults.members.is_some()) {
@@ -361,54 +357,55 @@ impl World {
     fn call(&mut self, client: u32, call: Call, quorum: Option<Quorum>) {
         let history = self.test.clients.note_call(client, &call);
         self.test.clients.clients[client as usize].in_flight += 1;
-        self.send_request(client, Wish::Key(call), quorum, history, None, None);
+        self.send_request(client, Operation::Key(call), quorum, history, None, None);
     }
 
     /// Asks for a session with this window.
     pub fn open_session(&mut self, client: u32, window: u32) {
         self.test.clients.clients[client as usize].in_flight += 1;
         let quorum = self.any_quorum();
-        self.send_request(client, Wish::Session(window), quorum, None, None, None);
+        self.send_request(client, Operation::Session(window), quorum, None, None, None);
     }
 
-    /// Sends a write of a session to a node of the client's choice, which waits for the answer; or
-    /// anywhere, and nobody does.
-    pub fn send_write(&mut self, number: CourseNumber, to: Option<Place>) {
-        let course = &self.test.clients.courses[number];
-        let (client, wish) = (course.client, course.wish.clone());
-        let (quorum, history) = (course.quorum, course.history);
-        let op = self.send_request(client, wish, quorum, history, Some(number), to);
+    /// Sends a session write to a node. Without a node, sends a duplicate whose reply is ignored.
+    pub fn send_write(&mut self, number: WriteNumber, to: Option<Place>) {
+        let session_write = &self.test.clients.session_writes[number];
+        let (client, operation) = (session_write.client, session_write.operation.clone());
+        let (quorum, history) = (session_write.quorum, session_write.history);
+        let op = self.send_request(client, operation, quorum, history, Some(number), to);
         self.test.clients.ops[op as usize].is_done = to.is_none();
     }
 
     fn send_request(
         &mut self,
         client: u32,
-        wish: Wish,
+        operation: Operation,
         quorum: Option<Quorum>,
         history: Option<OperationId>,
-        course: Option<CourseNumber>,
+        session_write: Option<WriteNumber>,
         to: Option<Place>,
     ) -> OpNumber {
-        let number = OpNumber::try_from(self.test.clients.ops.len()).expect("worlds are short");
-        let read = match &wish {
-            Wish::Key(call) if call.action == Action::Get => Some(call),
+        let number = OpNumber::try_from(self.test.clients.ops.len()).expect("runs are short");
+        let read = match &operation {
+            Operation::Key(call) if call.action == Action::Get => Some(call),
             _ => None,
         };
         let options = &self.options.clients;
-        let roaming = if wish.is_read() { options.roaming_reads } else { options.roaming_writes };
+        let roaming =
+            if operation.is_read() { options.roaming_reads } else { options.roaming_writes };
         let roams = self.chance.happens(roaming) && !self.test.clients.are_quiet;
         let leader = self.test.clients.clients[client as usize].place;
         let place = if roams { self.chance.below(self.machines.len()) } else { leader };
         let place = to.unwrap_or(place);
         let acknowledged = read.map_or(0, |read| self.test.clients.kept(read.key).len());
         let who = trace::Client(client);
-        let name = course.map(|course| self.test.clients.courses[course].name);
+        let name =
+            session_write.map(|session_write| self.test.clients.session_writes[session_write].name);
         self.trace.line(self.now, who, || {
-            let what = match &wish {
-                Wish::Key(call) => call.to_string(),
-                Wish::Commands(commands) => commands.to_string(),
-                Wish::Session(window) => format!("OPEN_SESSION {window}"),
+            let what = match &operation {
+                Operation::Key(call) => call.to_string(),
+                Operation::Commands(commands) => commands.to_string(),
+                Operation::Session(window) => format!("OPEN_SESSION {window}"),
             };
             let name = name.map_or(String::new(), |name| {
                 format!(" session={} sequence={}", name.session, name.sequence)
@@ -419,16 +416,16 @@ impl World {
         let connection = u64::from(client) << 40 | (place as u64) << 32 | u64::from(life);
         self.test.clients.ops.push(Op {
             client,
-            wish,
+            operation,
             quorum,
             history,
-            course,
+            session_write,
             place,
             connection,
             is_done: false,
             called_at: self.now,
             elections: self.test.checks.elections(),
-            decided: self.test.checks.ledger().end(),
+            committed: self.test.checks.ledger().end(),
             acknowledged,
             members_version: 0,
             voters: Vec::new(),
@@ -440,7 +437,7 @@ impl World {
         number
     }
 
-    /// A request comes to its node, which may be gone.
+    /// Queues a request at its process, unless that has ended.
     pub fn request(&mut self, number: OpNumber, life: u32) {
         let place = self.test.clients.op(number).place;
         if self.is_alive((place, life)) {
@@ -457,41 +454,41 @@ impl World {
         self.after(latency, event);
     }
 
-    // What a client hears of its request
+    // Replies
 
-    pub fn told(&mut self, number: OpNumber, told: &Told) {
-        let is_fresh = number >= self.test.clients.fresh_from;
+    pub fn receive_reply(&mut self, number: OpNumber, outcome: &Outcome) {
+        let is_final = number >= self.test.clients.final_from;
         let Some(op) = self.finish_op(number) else { return };
-        if let Told::Refused(refusal) = told {
+        if let Outcome::Refused(refusal) = outcome {
             let somewhere = self.chance.below(self.machines.len());
             self.test.clients.clients[op.client as usize].place = match refusal {
                 Refusal::NotLeader { leader } => place_of(*leader),
                 _ => somewhere,
             };
             let is_void = op.is_read() || is_not_applied(*refusal);
-            match (op.course, op.history) {
+            match (op.session_write, op.history) {
                 (None, Some(id)) if is_void => self.test.clients.history.not_applied(id),
                 _ => {}
             }
-            return self.go_on(&op, Some(told));
+            return self.update_session(&op, Some(outcome));
         }
-        self.go_on(&op, Some(told));
-        self.test.clients.learn(&op, told);
+        self.update_session(&op, Some(outcome));
+        self.test.clients.learn(&op, outcome);
         let Some(call) = op.call() else { return };
-        // What clients go on to retry is never the last that they are asked for.
-        self.test.clients.fresh_open -= usize::from(is_fresh && op.course.is_none());
+        // The retries of earlier session writes are not among the final requests.
+        self.test.clients.final_open -= usize::from(is_final && op.session_write.is_none());
         if let Some(id) = op.history {
-            self.test.clients.history.returned(id, told.answer());
+            self.test.clients.history.returned(id, outcome.answer());
             return;
         }
-        let version = match told {
-            Told::Written(version) | Told::Value(version, _) => Some(*version),
+        let version = match outcome {
+            Outcome::Written(version) | Outcome::Value(version, _) => Some(*version),
             _ => None,
         };
         match (call.action, version) {
-            (Action::Get, told) => {
+            (Action::Get, outcome) => {
                 let must_see = self.test.clients.must_see(&op);
-                let seen = must_see.map(|must_see| Seen { read: number, told, must_see });
+                let seen = must_see.map(|must_see| Seen { read: number, outcome, must_see });
                 self.test.clients.seen.extend(seen);
             }
             (Action::Set(_), Some(version)) => {
@@ -505,11 +502,11 @@ impl World {
         }
     }
 
-    /// What the end of a request means for the session that it is about.
-    fn go_on(&mut self, op: &Op, told: Option<&Told>) {
-        match (&op.wish, op.course) {
-            (Wish::Session(_), _) => self.session_opened(op.client, told),
-            (_, Some(course)) => self.course_told(course, told),
+    /// Passes the result of a request to its session.
+    fn update_session(&mut self, op: &Op, outcome: Option<&Outcome>) {
+        match (&op.operation, op.session_write) {
+            (Operation::Session(_), _) => self.session_opened(op.client, outcome),
+            (_, Some(session_write)) => self.on_attempt_reply(session_write, outcome),
             (_, None) => {}
         }
     }
@@ -518,7 +515,7 @@ impl World {
         let Some(op) = self.finish_op(number) else { return };
         let somewhere = self.chance.below(self.machines.len());
         self.test.clients.clients[op.client as usize].place = somewhere;
-        self.go_on(&op, None);
+        self.update_session(&op, None);
     }
 
     /// The operation, unless its client has finished with it before.
@@ -527,7 +524,7 @@ impl World {
         if std::mem::replace(&mut op.is_done, true) {
             return None;
         }
-        if op.course.is_none() {
+        if op.session_write.is_none() {
             self.test.clients.clients[op.client as usize].in_flight -= 1;
         }
         Some(op.clone())
@@ -535,10 +532,10 @@ impl World {
 
     // At the end
 
-    /// Every client writes and reads once more, the one at the leader, the other anywhere.
-    pub fn ask_afresh(&mut self, leader: Place) {
-        self.test.clients.fresh_open = 0;
-        self.test.clients.fresh_from =
+    /// Lets every client write and read once more.
+    pub fn send_final_requests(&mut self, leader: Place) {
+        self.test.clients.final_open = 0;
+        self.test.clients.final_from =
             OpNumber::try_from(self.test.clients.ops.len()).expect("short");
         for client in 0..self.options.clients.count {
             self.test.clients.clients[client as usize].place = leader;
@@ -546,27 +543,27 @@ impl World {
             let value = self.test.clients.new_value();
             for action in [Action::Set(value), Action::Get] {
                 self.call(client, Call { key, action }, None);
-                self.test.clients.fresh_open += 1;
+                self.test.clients.final_open += 1;
             }
         }
     }
 
-    /// What all clients saw together is what the contract allows.
-    pub fn judge_clients(&mut self) -> Checked {
+    /// Checks linearizability, and the guarantees of smaller quorums.
+    pub fn check_clients(&mut self) -> Checked {
         match check_store(&self.test.clients.history, STEPS_MAX / 4) {
             Ok(_) => {}
             Err(Failure::OutOfSteps(..)) => self.tally.undecided += 1,
             Err(failure) => ensure(false, "linearizability", || failure.to_string())?,
         }
-        for Seen { read, told, must_see: (version, write) } in &self.test.clients.seen {
+        for Seen { read, outcome, must_see: (version, write) } in &self.test.clients.seen {
             let write = self.test.clients.op(*write);
             let write = self.test.clients.write(write, write.voters.len());
             let write = write.expect("it was a write");
             let is_excused =
                 self.test.checks.promises.may_be_lost(*version, &write, self.test.checks.ledger());
-            let has_seen = told.is_some_and(|told| told >= *version);
+            let has_seen = outcome.is_some_and(|outcome| outcome >= *version);
             ensure(has_seen || is_excused, "with W + R > N a read sees every write", || {
-                format!("request {read} was told {told:?} after {write:?} had version {version}")
+                format!("request {read} returned {outcome:?} after {write:?} had version {version}")
             })?;
         }
         Ok(())

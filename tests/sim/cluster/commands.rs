@@ -1,5 +1,5 @@
 //! The workload for the third kind of keys: expiring numbers that clients change with commands and
-//! transactions. Replies are checked against the committed entries ([`crate::cluster::invariants`]).
+//! transactions. Replies are checked against the committed entries ([`super::invariants`]).
 
 use std::collections::{BTreeSet, VecDeque};
 use std::fmt;
@@ -9,15 +9,15 @@ use kvorum_collections::stream::StreamId;
 use kvorum_protocol::command::{self, Expected, Transaction, TransactionBuilder};
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, Quorum, Read};
 
-use super::clients::Wish;
-use super::frontend::Told;
+use super::clients::Operation;
+use super::frontend::Outcome;
 use super::{World, locks};
 use crate::world::chance::Chance;
 use crate::world::requests::OpNumber;
 use crate::world::time::Time;
 use crate::world::{Checked, Place, ensure};
 
-/// How long keys live: many end while somebody asks for them.
+/// The TTLs. Many keys expire during a request.
 const LIFETIMES_MS: [u64; 6] = [1, 20, 100, 300, 1000, 5000];
 
 /// The key of a list that clients use as a job queue.
@@ -26,7 +26,7 @@ pub const QUEUE: &str = "queue";
 /// The key of a stream that clients use as a job queue, with one consumer group.
 pub const STREAM: &str = "stream";
 
-/// What a node says of a write whose reply it does not know any more.
+/// The error for a write whose reply the node has discarded.
 const GONE: &str = "-REPLYGONE ";
 
 /// A version that a key must have; 0: it is absent.
@@ -36,30 +36,29 @@ pub struct Check {
     pub version: u64,
 }
 
-/// What a client says: one command, or a transaction of some.
+/// One command, or a transaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Commands {
-    /// Of each the name, the key and what comes behind it.
+    /// The name, key and further arguments of each command.
     pub calls: Vec<Vec<String>>,
-    /// Only a transaction has any.
+    /// The conditions of a transaction.
     pub checks: Vec<Check>,
-    /// Only while the lock has this token.
+    /// The fencing token that the lock must have.
     pub token: Option<LogIndex>,
-    /// That of the keys.
     pub database: u8,
     pub is_transaction: bool,
     pub only_reads: bool,
-    /// GET, SET and DEL in the short form that is made for them.
+    /// Whether GET, SET or DEL uses its dedicated short encoding.
     pub is_short: bool,
 }
 
 impl Commands {
-    /// That of the first command.
+    /// Returns the key of the first command.
     pub fn key(&self) -> &str {
         &self.calls[0][1]
     }
 
-    /// What goes over the wire, but for the short form.
+    /// Returns the general encoding.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         let words = |call: &Vec<String>| call.clone().into_iter().map(String::into_bytes);
@@ -85,7 +84,7 @@ impl Commands {
         bytes
     }
 
-    /// The write that they are; `bytes` are what [`encode`](Commands::encode) has made.
+    /// Returns the write. `bytes` is the result of [`encode`](Commands::encode).
     pub fn op<'a>(&'a self, bytes: &'a [u8]) -> Op<'a> {
         let words: Vec<&str> = self.calls[0].iter().map(String::as_str).collect();
         match words[..] {
@@ -98,7 +97,7 @@ impl Commands {
         }
     }
 
-    /// Key and value of what a log has for them; or all of it as the key.
+    /// Returns the key and value of the log entry. The general encoding counts as a key.
     pub fn as_write(&self) -> (Vec<u8>, Option<Vec<u8>>) {
         let bytes = self.encode();
         match self.op(&bytes) {
@@ -108,7 +107,7 @@ impl Commands {
         }
     }
 
-    /// The same of a read.
+    /// Returns the read. `bytes` is the result of [`encode`](Commands::encode).
     pub fn read<'a>(&'a self, bytes: &'a [u8]) -> Read<'a> {
         match self.is_transaction {
             true => Read::Transaction(transaction(bytes)),
@@ -196,7 +195,7 @@ impl StreamModel {
     }
 }
 
-/// The log time of leaders, as far as it decides what reads see.
+/// The log times of leaders, which decide whether a read sees a key as expired.
 #[derive(Default)]
 pub struct LeaderTimes(Vec<(Time, LogTimeMs)>);
 
@@ -205,7 +204,7 @@ impl LeaderTimes {
         self.0.push((now, time));
     }
 
-    /// What any leader went by since then, at least.
+    /// Returns the lowest log time that a leader has used since `start`.
     fn since(&self, start: Time) -> LogTimeMs {
         let recent = self.0.iter().rev().take_while(|(at, _)| *at >= start);
         recent.map(|(_, time)| *time).min().unwrap_or_default()
@@ -213,7 +212,7 @@ impl LeaderTimes {
 }
 
 impl World {
-    /// A client thinks of something. What it knows of versions is what any of them was told.
+    /// Draws commands. Their conditions use the versions that any client has received.
     pub fn some_commands(&mut self, only_reads: bool) -> Commands {
         let is_transaction = self.chance.happens(0.25);
         let count = if is_transaction { self.chance.between(1, 3) } else { 1 };
@@ -236,7 +235,7 @@ impl World {
     }
 
     fn some_key(&mut self) -> String {
-        let keys = self.options.clients.ending_keys as usize;
+        let keys = self.options.clients.expiring_keys as usize;
         format!("e{}", self.chance.below(keys))
     }
 
@@ -295,50 +294,55 @@ impl World {
         line.split(' ').map(str::to_owned).collect()
     }
 
-    /// A node answers commands: with what they have done, or what there was to read.
+    /// Checks the reply to commands against the model.
     pub fn answers_commands(
         &self,
         place: Place,
         number: OpNumber,
-        told: &Told,
+        outcome: &Outcome,
         applied: LogIndex,
     ) -> Checked {
         let op = self.test.clients.op(number);
-        let Wish::Commands(commands) = &op.wish else { return Ok(()) };
+        let Operation::Commands(commands) = &op.operation else { return Ok(()) };
         let effects = self.test.checks.ledger().effects();
-        let shown = || format!("n{} answers {commands} with {told:?}", place + 1);
+        let shown = || format!("n{} answers {commands} with {outcome:?}", place + 1);
         if commands.only_reads {
             let by_leader = matches!(op.quorum, None | Some(Quorum::Majority));
-            // Another leader may be a little behind the one that was asked; and where no entry can
-            // be made, time stands still.
+            // A new leader's time may lag, and log time stops while no entry can be written.
             let is_exact = by_leader
                 && op.elections == self.test.checks.elections()
                 && self.options.faults.full_disk.is_none()
                 && self.options.faults.disk_error.is_none();
             let time =
                 if is_exact { self.test.leader_times.since(op.called_at) } else { LogTimeMs(0) };
-            // R = 1 may see any state that there was, but a whole one.
-            let first = if op.is_strict() { op.decided } else { LogIndex(0) };
-            let is_right = effects.keys().explain(commands, told, (first, applied), time);
+            // R = 1 may see any earlier state, but no partial entry.
+            let first = if op.is_strict() { op.committed } else { LogIndex(0) };
+            let is_right = effects.keys().explain(commands, outcome, (first, applied), time);
             return ensure(is_right, "a read sees one state since it was called", || {
                 format!("{}, {first}..{applied}, time {time:?}", shown())
             });
         }
-        let version = match told {
-            Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _) => version,
-            other => unreachable!("{other:?} is no answer to a write"),
+        let version = match outcome {
+            Outcome::Written(version)
+            | Outcome::Deleted(version, _)
+            | Outcome::Reply(version, _) => version,
+            other => unreachable!("{other:?} is not a reply to a write"),
         };
-        let since = self.test.clients.course(op).map_or(op.decided, |course| course.decided);
+        let since = self
+            .test
+            .clients
+            .session_write(op)
+            .map_or(op.committed, |session_write| session_write.committed);
         ensure(*version > since, "a write takes effect after it was called", shown)?;
-        ensure(effects.is_answer(*version, told), "a write is told what it did", || {
+        ensure(effects.is_answer(*version, outcome), "a write returns its outcome", || {
             format!("{}, which did {:?}", shown(), effects.answer_at(*version))
         })
     }
 }
 
-/// Whether a reply is one that was forgotten, as those are that a snapshot covers.
-pub fn is_gone(told: &Told) -> bool {
-    matches!(told, Told::Reply(_, reply) if reply.starts_with(GONE))
+/// Whether the node has discarded the reply, as it does when a snapshot covers the entry.
+pub fn is_gone(outcome: &Outcome) -> bool {
+    matches!(outcome, Outcome::Reply(_, reply) if reply.starts_with(GONE))
 }
 
 fn has_short_form(calls: &[Vec<String>]) -> bool {

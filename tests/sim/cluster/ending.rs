@@ -60,12 +60,12 @@ impl World {
         self.test.checks.clocks.are_right();
 
         let deadline = self.now + REQUESTS_MAX;
-        self.ask_afresh(leader);
-        while self.test.clients.fresh_open > 0 {
+        self.send_final_requests(leader);
+        while self.test.clients.final_open > 0 {
             if let (false, Some((leader, _))) = (self.test.clients.wait(), self.converged_leader())
             {
                 // They were refused, perhaps by a node that has yet to detect free disk space.
-                self.ask_afresh(leader);
+                self.send_final_requests(leader);
             }
             self.poll(deadline, "a healed cluster answers")?;
         }
@@ -107,8 +107,7 @@ impl World {
         (leaders.len() == 1 && states.len() == 1).then(|| leaders[0])
     }
 
-    /// State machine safety: the state of every node is what the decided commands add up to, and
-    /// each write of a session does so once.
+    /// State machine safety: each member has the state of the model.
     pub fn check_states(&self) -> Checked {
         let ledger = self.test.checks.ledger();
         let (effects, end) = (ledger.effects(), ledger.end());

@@ -187,14 +187,14 @@ impl World {
 
     pub fn check_etcd_reply(&mut self, core: &Node, tag: u32, reply: Reply) -> Checked {
         let (request, ledger) = (self.test.etcd.requests.remove(&tag), self.test.checks.ledger());
-        ensure(request.is_some(), "every request gets one answer", || format!("etcd {tag}"))?;
+        ensure(request.is_some(), "every request gets one reply", || format!("etcd {tag}"))?;
         self.tally.answers += 1;
         match (request, reply, core.etcd()) {
             (Some(Request::Write(write)), Some((index, reply)), _) => {
                 ledger.effects().etcd().has_replied(index, &write, &reply)
             }
             (Some(Request::Read(revision)), Some(_), Some(view)) => {
-                ensure(view.revision() >= revision, "a read sees what was decided before", || {
+                ensure(view.revision() >= revision, "a read sees all earlier commits", || {
                     format!("revision {} is read after {revision}", view.revision())
                 })?;
                 ledger.effects().etcd().is_listed_by(view)
@@ -204,7 +204,7 @@ impl World {
     }
 
     /// At the end, every member has the last revision, and every watcher reaches it.
-    pub fn judge_etcd(&mut self) -> Checked {
+    pub fn check_etcd(&mut self) -> Checked {
         let model = self.test.checks.ledger().effects().etcd();
         let members =
             self.machines.iter().enumerate().filter(|it| self.test.checks.is_member(it.0));

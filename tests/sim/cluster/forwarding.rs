@@ -7,7 +7,7 @@ use kvorum_protocol::{LogIndex, Op, Quorum};
 
 use super::World;
 use super::clients::Op as Request;
-use super::frontend::Told;
+use super::frontend::Outcome;
 use crate::world::chance::Chance;
 use crate::world::requests::{OpNumber, is_not_applied};
 use crate::world::{Checked, ensure};
@@ -17,7 +17,7 @@ pub struct Forwarding {
     clients: u64,
     /// The requests that each connection's node has accepted, in order.
     accepted: BTreeMap<u64, Vec<OpNumber>>,
-    replies: BTreeMap<OpNumber, Told>,
+    replies: BTreeMap<OpNumber, Outcome>,
 }
 
 impl Forwarding {
@@ -32,8 +32,8 @@ impl Forwarding {
         self.accepted.entry(connection).or_default().push(request);
     }
 
-    pub fn reply(&mut self, request: OpNumber, told: &Told) {
-        self.replies.insert(request, told.clone());
+    pub fn reply(&mut self, request: OpNumber, outcome: &Outcome) {
+        self.replies.insert(request, outcome.clone());
     }
 }
 
@@ -52,20 +52,20 @@ impl World {
         self.test.forwarding.clients >> request.client & 1 == 1 && !self.has_session(request.client)
     }
 
-    pub fn judge_forwarding(&self) -> Checked {
+    pub fn check_forwarding(&self) -> Checked {
         let applied = self.values_applied_once()?;
         for requests in self.test.forwarding.accepted.values() {
             let mut earlier = Earlier::default();
             for number in requests {
-                let Some(told) = self.test.forwarding.replies.get(number) else { continue };
+                let Some(outcome) = self.test.forwarding.replies.get(number) else { continue };
                 let request = self.test.clients.op(*number);
-                let shown = || format!("request {number} is answered with {told:?}");
-                if matches!(told, Told::Refused(refusal) if is_not_applied(*refusal)) {
+                let shown = || format!("request {number} is answered with {outcome:?}");
+                if matches!(outcome, Outcome::Refused(refusal) if is_not_applied(*refusal)) {
                     let value = self.test.clients.write(request, 1).and_then(|write| write.value);
                     let is_applied = value.is_some_and(|value| applied.contains(&value));
                     ensure(!is_applied, "a refused write is never applied", shown)?;
                 }
-                ensure(earlier.allows(request, told), "a connection keeps its order", shown)?;
+                ensure(earlier.allows(request, outcome), "a connection keeps its order", shown)?;
             }
         }
         Ok(())
@@ -91,27 +91,29 @@ impl World {
 
 impl Earlier {
     /// Whether a reply can follow the earlier ones. Quorums below a majority promise no order.
-    fn allows(&mut self, request: &Request, told: &Told) -> bool {
+    fn allows(&mut self, request: &Request, outcome: &Outcome) -> bool {
         if !matches!(request.quorum, None | Some(Quorum::Majority | Quorum::All)) {
             return true;
         }
         let key = request.call().map(|call| call.key);
-        match *told {
-            Told::Value(version, _) => {
+        match *outcome {
+            Outcome::Value(version, _) => {
                 self.seen = self.seen.max(version);
                 key.and_then(|key| self.writes.get(&key)).is_none_or(|own| version >= *own)
             }
-            Told::Reply(version, _) if request.is_read() => {
+            Outcome::Reply(version, _) if request.is_read() => {
                 self.seen = self.seen.max(version);
                 version >= self.last_write
             }
-            Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _) => {
+            Outcome::Written(version)
+            | Outcome::Deleted(version, _)
+            | Outcome::Reply(version, _) => {
                 let is_in_order = version > self.last_write.max(self.seen);
                 self.last_write = version;
                 self.writes.extend(key.map(|key| (key, version)));
                 is_in_order
             }
-            Told::NotFound | Told::Refused(_) => true,
+            Outcome::NotFound | Outcome::Refused(_) => true,
         }
     }
 }

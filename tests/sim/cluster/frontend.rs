@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use kvorum::core::{Node, Now, Options, ReadContext, Refusal, ReplyTo, WriteOutcome};
 use kvorum_protocol::{Change, Command, LogIndex, NodeId, Op, Quorum, Read, Response};
 
-use super::clients::{Wish, key_bytes};
+use super::clients::{Operation, key_bytes};
 use super::{Event, World, blocking};
 use crate::register::{self, Action};
 use crate::world::requests::{ClientReply, OpNumber, Served, is_not_applied};
@@ -29,58 +29,58 @@ pub struct Frontend {
     pub blocking: Vec<blocking::Request>,
 }
 
-/// What a client hears.
+/// The reply that a client receives.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Told {
+pub enum Outcome {
     Written(LogIndex),
-    /// And whether the key was there.
+    /// The version, and whether the key existed.
     Deleted(LogIndex, bool),
     Value(LogIndex, String),
     NotFound,
-    /// What commands have answered, and the entry that they were.
+    /// The entry and the reply of commands.
     Reply(LogIndex, String),
     Refused(Refusal),
 }
 
-impl ClientReply for Told {
-    fn of_refusal(refusal: Refusal) -> Told {
-        Told::Refused(refusal)
+impl ClientReply for Outcome {
+    fn of_refusal(refusal: Refusal) -> Outcome {
+        Outcome::Refused(refusal)
     }
 
-    fn of_response(response: Response<'_>) -> Told {
+    fn of_response(response: Response<'_>) -> Outcome {
         match response {
-            Response::Written { version } => Told::Written(version),
-            Response::Deleted { version, count } => Told::Deleted(version, count > 0),
+            Response::Written { version } => Outcome::Written(version),
+            Response::Deleted { version, count } => Outcome::Deleted(version, count > 0),
             Response::Value { version, value } => {
-                Told::Value(version, String::from_utf8_lossy(value).into_owned())
+                Outcome::Value(version, String::from_utf8_lossy(value).into_owned())
             }
-            Response::NotFound => Told::NotFound,
+            Response::NotFound => Outcome::NotFound,
             Response::Reply { version, reply } => {
-                Told::Reply(version, String::from_utf8_lossy(reply).into_owned())
+                Outcome::Reply(version, String::from_utf8_lossy(reply).into_owned())
             }
-            other => panic!("nobody asked for {other:?}"),
+            other => panic!("no request returns {other:?}"),
         }
     }
 }
 
-impl Told {
-    /// The same for the history of a register.
+impl Outcome {
+    /// Converts the reply for the history of a register.
     ///
     /// # Panics
-    /// For what answers no question about one key.
+    /// If the reply does not concern a single key.
     pub fn answer(&self) -> register::Answer {
         match self {
-            Told::Written(version) => register::Answer::Written { version: Some(version.0) },
-            Told::Deleted(version, existed) => {
+            Outcome::Written(version) => register::Answer::Written { version: Some(version.0) },
+            Outcome::Deleted(version, existed) => {
                 register::Answer::Deleted { existed: *existed, version: Some(version.0) }
             }
-            Told::Value(version, value) => {
+            Outcome::Value(version, value) => {
                 let value = value.parse().expect("values are numbers");
                 register::Answer::Value { value, version: Some(version.0) }
             }
-            Told::NotFound => register::Answer::NotFound,
-            Told::Reply(..) => unreachable!("no command was sent"),
-            Told::Refused(refusal) => unreachable!("{refusal:?} is no answer"),
+            Outcome::NotFound => register::Answer::NotFound,
+            Outcome::Reply(..) => unreachable!("no command was sent"),
+            Outcome::Refused(refusal) => unreachable!("{refusal:?} is not a reply"),
         }
     }
 }
@@ -99,12 +99,12 @@ impl World {
         node: &mut Node,
         now: &Now,
         number: OpNumber,
-    ) -> Served<Told> {
+    ) -> Served<Outcome> {
         self.test.clients.op_mut(number).members_version = node.members_version();
         let op = self.test.clients.op(number);
         let to = ReplyTo { forwards: self.forwards(op), ..ReplyTo::new(op.connection, number) };
         let options = Options { quorum: op.quorum, timeout: None };
-        let session = self.test.clients.course(op).map(|course| course.name);
+        let session = self.test.clients.session_write(op).map(|session_write| session_write.name);
         let last_write = self.test.frontends[place].last_writes.entry(op.connection).or_default();
         let context = ReadContext { to, after: *last_write, hash: None, options };
         let read = |node: &mut Node, read: Read<'_>| {
@@ -117,15 +117,17 @@ impl World {
             }
             Served::of_write(outcome)
         };
-        let served = match &op.wish {
-            Wish::Key(call) => match (&key_bytes(call), &self.test.clients.value_bytes(call)) {
-                (key, _) if call.action == Action::Get => read(node, Read::Get(key)),
-                (key, Some(value)) => write(node, Op::Set { key, value }),
-                (key, None) => write(node, Op::Delete { key }),
-            },
-            Wish::Commands(it) if it.only_reads => read(node, it.read(&it.encode())),
-            Wish::Commands(it) => write(node, it.op(&it.encode())),
-            Wish::Session(window) => write(node, Op::OpenSession { window: *window }),
+        let served = match &op.operation {
+            Operation::Key(call) => {
+                match (&key_bytes(call), &self.test.clients.value_bytes(call)) {
+                    (key, _) if call.action == Action::Get => read(node, Read::Get(key)),
+                    (key, Some(value)) => write(node, Op::Set { key, value }),
+                    (key, None) => write(node, Op::Delete { key }),
+                }
+            }
+            Operation::Commands(it) if it.only_reads => read(node, it.read(&it.encode())),
+            Operation::Commands(it) => write(node, it.op(&it.encode())),
+            Operation::Session(window) => write(node, Op::OpenSession { window: *window }),
         };
         if to.forwards && !matches!(served, Served::Later) {
             self.test.forwarding.accept(to.connection, number);
@@ -133,11 +135,17 @@ impl World {
         served
     }
 
-    /// An answer leaves a node: what it says is checked before anybody hears it.
-    pub fn answer(&mut self, place: Place, core: &Node, number: OpNumber, told: Told) -> Checked {
+    /// Checks a reply, and sends it.
+    pub fn answer(
+        &mut self,
+        place: Place,
+        core: &Node,
+        number: OpNumber,
+        outcome: Outcome,
+    ) -> Checked {
         let voters: Vec<NodeId> = core.members().voters().map(|voter| voter.id).collect();
         let op = self.test.clients.op_mut(number);
-        let is_read = op.is_read() && !matches!(told, Told::Refused(_));
+        let is_read = op.is_read() && !matches!(outcome, Outcome::Refused(_));
         if !is_read || op.members_version == core.members_version() {
             op.voters.clone_from(&voters);
         }
@@ -147,53 +155,58 @@ impl World {
             // The majority is that of the leader's voters, which this node may not know yet.
             write.iter_mut().for_each(|write| write.copies = 0);
         }
-        let course = self.test.clients.course(op);
+        let session_write = self.test.clients.session_write(op);
         let effects = self.test.checks.ledger().effects();
         if is_read && op.is_strict() {
-            self.test.checks.has_applied(place, op.decided)?;
+            self.test.checks.has_applied(place, op.committed)?;
         }
-        if !matches!(told, Told::Refused(_)) {
-            self.answers_commands(place, number, &told, core.applied())?;
+        if !matches!(outcome, Outcome::Refused(_)) {
+            self.answers_commands(place, number, &outcome, core.applied())?;
         }
-        match (&told, course) {
-            (Told::Written(_) | Told::Deleted(..) | Told::Reply(..), Some(course)) => {
-                effects.is_told(course.name, &told)?;
+        match (&outcome, session_write) {
+            (
+                Outcome::Written(_) | Outcome::Deleted(..) | Outcome::Reply(..),
+                Some(session_write),
+            ) => {
+                effects.check_reply(session_write.name, &outcome)?;
             }
-            (Told::Refused(Refusal::SessionExpired), Some(course)) => {
-                effects.is_over(course.name)?;
+            (Outcome::Refused(Refusal::SessionExpired), Some(session_write)) => {
+                effects.is_over(session_write.name)?;
             }
-            (Told::Refused(Refusal::SequenceTooOld), Some(course)) => {
-                ensure(course.is_over, "a window holds what its client may send", || {
-                    format!("n{} has forgotten {:?}", place + 1, course.name)
+            (Outcome::Refused(Refusal::SequenceTooOld), Some(session_write)) => {
+                ensure(session_write.is_over, "a window covers its client's retries", || {
+                    format!("n{} has forgotten {:?}", place + 1, session_write.name)
                 })?;
             }
             _ => {}
         }
-        match (&told, &write) {
+        match (&outcome, &write) {
             (
-                Told::Written(version) | Told::Deleted(version, _) | Told::Reply(version, _),
+                Outcome::Written(version)
+                | Outcome::Deleted(version, _)
+                | Outcome::Reply(version, _),
                 Some(write),
             ) => {
                 self.test.checks.acknowledges(place, write, *version)?;
             }
-            (Told::Value(version, value), _) => {
+            (Outcome::Value(version, value), _) => {
                 if let Some(call) = op.call() {
                     self.test.checks.reads(place, &key_bytes(call), *version, value.as_bytes())?;
                 }
             }
-            // A write of a session may be in the log nevertheless, by another sending. A forwarded
-            // one may have been in a log that was truncated.
-            (Told::Refused(refusal), Some(write))
-                if course.is_none() && !self.forwards(op) && is_not_applied(*refusal) =>
+            // Another attempt of a session write may be in the log. A forwarded write may have been
+            // in a log that was truncated.
+            (Outcome::Refused(refusal), Some(write))
+                if session_write.is_none() && !self.forwards(op) && is_not_applied(*refusal) =>
             {
                 self.test.checks.promises.refuses(write)?;
             }
             _ => {}
         }
         self.tally.answers += 1;
-        self.test.forwarding.reply(number, &told);
-        self.note_node(place, || format!("answers request {number}: {told:?}"));
-        self.transmit(Event::Answer(number, told));
+        self.test.forwarding.reply(number, &outcome);
+        self.note_node(place, || format!("answers request {number}: {outcome:?}"));
+        self.transmit(Event::Answer(number, outcome));
         Ok(())
     }
 

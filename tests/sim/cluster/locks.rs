@@ -9,16 +9,16 @@ use super::commands::Commands;
 /// A database of their own, so that other commands leave these keys alone.
 pub const DATABASE: u8 = 1;
 
-/// What all of them want.
+/// The key of the lock.
 pub const LOCK: &str = "lock";
 
-/// What only the holder may write.
+/// The key that only the holder may write.
 pub const GUARDED: &str = "guarded";
 
-/// The least that there is, and some more.
+/// The minimum TTL, and a longer one.
 const TTLS_MS: [u64; 3] = [1000, 1000, 3000];
 
-/// What a client knows of its place at the lock.
+/// A client's view of its lease and of the lock.
 #[derive(Clone, Debug, Default)]
 pub struct Hold {
     /// Its lease; 0: it has none.
@@ -30,7 +30,7 @@ pub struct Hold {
 impl Hold {
     /// The node has answered commands that are about the lock.
     pub fn learn(&mut self, commands: &Commands, reply: &str) {
-        let number_behind = |words: &str| -> Option<u64> {
+        let number_after = |words: &str| -> Option<u64> {
             let (_, rest) = reply.split_once(words)?;
             rest.split("\r\n").next()?.parse().ok()
         };
@@ -38,15 +38,15 @@ impl Hold {
             "LOCK" => {
                 let numbers: Vec<u64> =
                     reply.split("\r\n:").skip(1).filter_map(|n| n.trim().parse().ok()).collect();
-                // One that was forgotten says nothing.
+                // The node may have discarded the reply.
                 let [lease, token] = numbers[..] else { return };
                 *self = Hold { lease, token };
             }
-            "LEASE" => match number_behind("token\r\n:") {
+            "LEASE" => match number_after("token\r\n:") {
                 Some(token) => self.token = token,
                 None => *self = Hold::default(),
             },
-            // The token was refused: somebody else has the lock.
+            // The token was refused: another client has the lock.
             _ if reply == "*-1\r\n" => *self = Hold::default(),
             _ => {}
         }
@@ -54,8 +54,8 @@ impl Hold {
 }
 
 impl World {
-    /// What a client does about the lock, if anything.
-    pub fn some_step_with_the_lock(&mut self, client: u32) -> Option<Commands> {
+    /// Draws a client's next commands for the lock.
+    pub fn some_lock_commands(&mut self, client: u32) -> Option<Commands> {
         let Hold { lease, token } = self.test.clients.clients[client as usize].hold;
         let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect();
         let id = lease.to_string();

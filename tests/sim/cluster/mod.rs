@@ -37,11 +37,11 @@ use clients::Clients;
 use commands::LeaderTimes;
 use etcd::Etcd;
 use forwarding::Forwarding;
-use frontend::{Frontend, Told};
+use frontend::{Frontend, Outcome};
 use invariants::Invariants;
 use nemesis::{Fault, PROMOTION_LAG_MAX, wrong_clock_ms};
 use options::Options;
-use sessions::CourseNumber;
+use sessions::WriteNumber;
 use users::Users;
 use watchers::Watchers;
 
@@ -78,13 +78,13 @@ pub enum Event {
     /// A request reaches the process of this life.
     Request(OpNumber, u32),
     /// A reply reaches its client.
-    Answer(OpNumber, Told),
+    Answer(OpNumber, Outcome),
     /// A request times out, or its connection breaks.
     Broken(OpNumber),
     /// A client resends a write of its session.
-    Resend(CourseNumber),
+    Resend(WriteNumber),
     /// The network delivers a late duplicate of such a write.
-    Twin(CourseNumber),
+    Duplicate(WriteNumber),
     /// A watcher reads its events.
     Watch(usize),
     Etcd,
@@ -124,40 +124,40 @@ impl Test for Cluster {
 
     fn run(world: &mut World) -> Checked {
         world.places(GROUP).for_each(|place| world.boot(place));
-        world.begin_asking();
-        world.begin_watching();
-        world.begin_trouble();
+        world.start_clients();
+        world.start_watchers();
+        world.start_faults();
         for event in [Event::Etcd, Event::Users, Event::CheckDeadlines] {
             world.after(0, event);
         }
-        world.run_for(world.options.trouble)?;
+        world.run_for(world.options.fault_duration)?;
         world.heal();
         world.check_liveness()?;
         world.tally.elections = world.test.checks.elections() as u64;
         world.test.checks.finish()?;
         world.check_states()?;
-        world.judge_clients()?;
-        world.judge_forwarding()?;
-        world.watchers_hear_all()?;
-        world.judge_etcd()?;
+        world.check_clients()?;
+        world.check_forwarding()?;
+        world.check_watchers()?;
+        world.check_etcd()?;
         world.check_consumers()?;
-        world.judge_users()
+        world.check_users()
     }
 
     fn handle(world: &mut World, event: Event) -> Checked {
         match event {
-            Event::Fault(fault) => world.strike(fault),
+            Event::Fault(fault) => world.inject_fault(fault),
             Event::Mend(number) if number < world.test.partitions => {}
             Event::Mend(_) => {
                 world.note("net", || "the partition ends".to_owned());
                 world.network.mend();
             }
-            Event::Client(client) => world.ask(client),
+            Event::Client(client) => world.start_operation(client),
             Event::Request(op, life) => world.request(op, life),
-            Event::Answer(op, told) => world.told(op, &told),
+            Event::Answer(op, outcome) => world.receive_reply(op, &outcome),
             Event::Broken(op) => world.broken(op),
-            Event::Resend(course) => world.send_course(course),
-            Event::Twin(course) => world.send_write(course, None),
+            Event::Resend(write) => world.send_attempt(write),
+            Event::Duplicate(write) => world.send_write(write, None),
             Event::Watch(watcher) => world.watch(watcher)?,
             Event::Etcd => world.use_etcd()?,
             Event::Users => world.use_users(),
@@ -174,7 +174,7 @@ impl Test for Cluster {
             Observation::Recovered(log, end) => {
                 checks.recovers(place, log.clone(), end.as_ref())?
             }
-            Observation::Repaired => checks.gives_up(place),
+            Observation::Repaired => checks.repairs(place),
             Observation::Clock(node, now) => {
                 checks.clocks.is_read(place, world.now, world.machines[place].clock.wall_offset_ms);
                 if node.leads() {
@@ -183,7 +183,7 @@ impl Test for Cluster {
             }
             Observation::Sent(to, message) => checks.sends(place, to, message)?,
             Observation::Synced(records) => checks.syncs(place, records),
-            Observation::Durable(tail) => checks.remembers(place, tail)?,
+            Observation::Durable(tail) => checks.reports_tail(place, tail)?,
             Observation::Fetched(fetch, batches) => checks.reads_back(place, fetch, batches)?,
             Observation::Snapshot(head, state) => checks.is_state_at(place, head, state)?,
             Observation::Installed(end) => checks.installs(place, end)?,
@@ -241,7 +241,7 @@ impl Test for Cluster {
         match Origin::of(*to) {
             Origin::Client(_) => {
                 world.complete_request(place, to.tag)?;
-                world.answer(place, node, to.tag, Told::of_answer(answer, out, node))
+                world.answer(place, node, to.tag, Outcome::of_answer(answer, out, node))
             }
             etcd::WRITER | etcd::READER => {
                 world.check_etcd_reply(node, to.tag, etcd::reply_of(answer, out))
@@ -282,7 +282,7 @@ impl World {
             (&mut self.test.checks, node.status(), node.cluster_version());
         let is_held = self.options.held_version(0).is_none_or(|held| version <= held);
         self.machines[place].ensure(is_held, "a held cluster version does not rise", version)?;
-        checks.goes_by(place, node.members_index(), node.members())?;
+        checks.uses_members(place, node.members_index(), node.members())?;
         checks.shows(place, &status)?;
         // The nodes must detect this bug themselves.
         if self.bug != Some(Bug::DeleteSkipped) && !node.is_loading() && !node.is_midway() {

@@ -43,7 +43,7 @@ pub fn wrong_clock_ms(chance: &mut Chance) -> i64 {
 }
 
 impl World {
-    pub fn begin_trouble(&mut self) {
+    pub fn start_faults(&mut self) {
         for fault in [
             Crash, Pause, Partition, Clog, Reset, WallJump, DiskError, FullDisk, Transfer, Damage,
             Members,
@@ -69,13 +69,13 @@ impl World {
         };
         if let Some(every) = every {
             let delay = self.chance.wait(every);
-            if self.now + delay < self.options.trouble {
+            if self.now + delay < self.options.fault_duration {
                 self.after(delay, Event::Fault(fault));
             }
         }
     }
 
-    pub fn strike(&mut self, fault: Fault) {
+    pub fn inject_fault(&mut self, fault: Fault) {
         self.schedule_fault(fault);
         self.tally.faults += 1;
         let place = self.victim();
@@ -103,15 +103,15 @@ impl World {
         }
     }
 
-    /// Whom it hits: the leader more often than others, since most rules are about leaders.
+    /// Draws a machine, with a bias towards the leader, because most invariants concern leaders.
     fn victim(&mut self) -> Place {
-        let anybody = self.chance.below(self.machines.len());
+        let any = self.chance.below(self.machines.len());
         let hits_leader = self.chance.happens(0.4);
         let is_ready = |place: &Place| self.node(*place).is_some_and(Node::is_ready);
-        self.places(GROUP).find(is_ready).filter(|_| hits_leader).unwrap_or(anybody)
+        self.places(GROUP).find(is_ready).filter(|_| hits_leader).unwrap_or(any)
     }
 
-    fn somebody_else(&mut self, than: Place) -> Option<Place> {
+    fn other_machine(&mut self, than: Place) -> Option<Place> {
         let nodes = self.machines.len();
         (nodes > 1).then(|| (than + 1 + self.chance.below(nodes - 1)) % nodes)
     }
@@ -127,7 +127,7 @@ impl World {
         } else {
             vec![place]
         };
-        // In a blackout all go the same way.
+        // All victims fail in the same way.
         let is_power = self.chance.happens(crashes.power_share);
         for place in victims {
             let down = self.chance.wait(crashes.down);
@@ -135,7 +135,7 @@ impl World {
                 continue;
             }
             if is_power && self.chance.happens(0.3) {
-                // In the middle of something.
+                // The power fails during a later disk operation.
                 let at = self.chance.between(1, 6);
                 self.note_node(place, || format!("loses power at disk operation {at}"));
                 self.machines[place].disk.crash_at(at);
@@ -161,7 +161,7 @@ impl World {
 
     fn partition(&mut self) {
         let nodes = self.machines.len();
-        let Some(other) = self.somebody_else(0) else { return };
+        let Some(other) = self.other_machine(0) else { return };
         self.network.mend();
         let shape = self.chance.weighted(&[(3, 0), (2, 1), (1, 2), (1, 3)]);
         let (name, alone): (_, Vec<Place>) = match shape {
@@ -194,7 +194,7 @@ impl World {
 
     fn clog(&mut self) {
         let from = self.victim();
-        let Some(to) = self.somebody_else(from) else { return };
+        let Some(to) = self.other_machine(from) else { return };
         let clog = self.chance.between(0, 5 * SECOND);
         self.note("net", || format!("n{} -> n{} is stuck {clog} ns", from + 1, to + 1));
         self.network.clog(from, to, self.now + clog);
@@ -202,19 +202,19 @@ impl World {
 
     fn reset(&mut self) {
         let one = self.victim();
-        let Some(other) = self.somebody_else(one) else { return };
+        let Some(other) = self.other_machine(one) else { return };
         self.note("net", || format!("n{} - n{} is reset", one + 1, other + 1));
         self.reconnect(one, other);
     }
 
     // Membership
 
-    /// An operator asks whoever leads, or believes to, for a change; or for two at once.
-    fn ask_for_change(&mut self, anybody: Place) {
+    /// Sends one or two membership changes to a node in the leader role.
+    fn ask_for_change(&mut self, any: Place) {
         let leads = |place: &Place| self.node(*place).is_some_and(Node::leads);
         let leaders: Vec<Place> = (0..self.machines.len()).filter(leads).collect();
         let place = match leaders[..] {
-            [] => anybody,
+            [] => any,
             _ => leaders[self.chance.below(leaders.len())],
         };
         let count = self.chance.one_of(&[1, 1, 2]);
@@ -225,7 +225,7 @@ impl World {
         }
     }
 
-    /// A change that may make sense, by the list of the node at a place.
+    /// Draws a plausible change of a node's member list.
     fn some_change(&mut self, place: Place) -> Option<Change> {
         let list = self.node(place)?.members().clone();
         let is_new =
@@ -233,7 +233,7 @@ impl World {
         let new: Vec<Place> = (0..self.machines.len()).filter(is_new).collect();
         let learners: Vec<_> = list.learners().map(|member| member.id).collect();
         let voters: Vec<_> = list.voters().map(|member| member.id).collect();
-        let everybody: Vec<_> = list.members().iter().map(|member| member.id).collect();
+        let all: Vec<_> = list.members().iter().map(|member| member.id).collect();
         let kind = self.chance.weighted(&[(3, 0), (4, 1), (1, 2), (2, 3), (1, 4)]);
         Some(match kind {
             0 if !new.is_empty() => {
@@ -241,21 +241,21 @@ impl World {
             }
             1 if !learners.is_empty() => Change::Promote(self.chance.one_of(&learners)),
             2 => Change::Demote(self.chance.one_of(&voters)),
-            3 => Change::Remove(self.chance.one_of(&everybody)),
+            3 => Change::Remove(self.chance.one_of(&all)),
             // The leader, most often.
             _ => Change::Remove(id_of(place)),
         })
     }
 
-    /// The change reaches the node.
+    /// Passes a membership change to the core.
     pub fn change_members(&mut self, place: Place, core: &mut Node, now: &Now, change: &Change) {
-        // Nobody who knows that a disk is bad asks for voters that can never decide anything.
+        // An operator does not choose voters whose damaged disks would prevent a quorum.
         if core.members().changed(change).is_ok_and(|list| !self.is_sound(&list, None)) {
-            return self.note_node(place, || format!("better not {change}"));
+            return self.note_node(place, || format!("is not asked to {change}"));
         }
         let to = OPERATOR.reply_to(0);
         let begun = core.change_members(now, to, change, None, None);
-        self.note_node(place, || format!("shall {change}: {begun:?}"));
+        self.note_node(place, || format!("is asked to {change}: {begun:?}"));
         if let (Ok(_), Change::Add(member)) = (begun, change) {
             let place = place_of(member.id);
             self.machines[place].is_out = false;
@@ -310,14 +310,13 @@ impl World {
     /// Whether all lists that may be in force would have a majority without this machine.
     fn may_be_damaged(&self, place: Place) -> bool {
         let alive = (0..self.machines.len()).filter(|place| !self.machines[*place].is_out);
-        let decided = self.test.checks.ledger().members().unwrap_or(self.first_members(GROUP));
-        let mut lists = self.test.checks.lists_in(alive).chain([decided]);
+        let committed = self.test.checks.ledger().members().unwrap_or(self.first_members(GROUP));
+        let mut lists = self.test.checks.lists_in(alive).chain([committed]);
         lists.all(|list| self.is_sound(list, Some(place)))
     }
 
-    /// A byte of the log that is known to be durable from what stands behind it: a later segment
-    /// has begun, or in the last one, the last group says so. Damage to that group itself can not
-    /// be told from a torn write (see the caveats of [`kvorum::wal`]).
+    /// Draws a byte of the log that a later segment or the last group proves durable. Damage to
+    /// that group itself is indistinguishable from a torn write (see [`kvorum::wal`]).
     fn some_old_block(&mut self, place: Place) -> Option<(String, usize)> {
         let disk = &self.machines[place].disk;
         let mut names = disk.list().expect("the disk works");
@@ -346,8 +345,8 @@ impl World {
     }
 }
 
-/// So much of a segment was durable when its last group was written, as that says. Behind it may
-/// stand what was there before the file was recycled.
+/// Returns the durable length that a segment's last group records. Old contents of a recycled file
+/// may follow.
 fn durable_bytes(segment: &[u8]) -> usize {
     let number = |bytes: &[u8], at: usize| {
         u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"))

@@ -18,12 +18,11 @@ use crate::world::snapshots::{NEVER_BYTES, SnapshotOptions};
 use crate::world::time::{MICROSECOND, MILLISECOND, SECOND, Time};
 use crate::world::{DiskOptions, Place, Setup, id_of, member};
 
-/// A world, before it begins.
 #[derive(Clone, Debug)]
 pub struct Options {
     pub voters: u16,
     pub learners: u16,
-    /// Machines that are no members at first.
+    /// The number of machines that are not initial members.
     pub spares: u16,
     /// Whether a majority of the voters holds the cluster version.
     pub holds_version: bool,
@@ -31,7 +30,7 @@ pub struct Options {
     pub election_timeout: Duration,
     pub quorum_timeout: Duration,
     /// How long faults last; then everything is healed.
-    pub trouble: Time,
+    pub fault_duration: Time,
     pub snapshots: SnapshotOptions,
     pub clients: ClientOptions,
     pub sessions: SessionOptions,
@@ -45,13 +44,13 @@ pub struct ClientOptions {
     pub count: u32,
     /// Keys whose operations must be linearizable.
     pub keys: u32,
-    /// As many more keys for operations with a W or R below a majority.
+    /// Whether there is a second set of keys, for operations with any W or R.
     pub relaxed: bool,
-    /// Keys that end, and that commands change.
-    pub ending_keys: u32,
-    /// How often a client asks for these.
+    /// The number of keys for commands, which may expire.
+    pub expiring_keys: u32,
+    /// The share of operations on those keys.
     pub commands: f64,
-    /// How often it does something about the lock instead of another write.
+    /// The share of writes that concern the lock.
     pub locks: f64,
     /// How many requests a client sends before it waits.
     pub depth: usize,
@@ -63,9 +62,9 @@ pub struct ClientOptions {
     pub patience: Time,
     /// Of 100 operations, how many are reads.
     pub reads_percent: u64,
-    /// How often a read asks anybody instead of the leader, as far as the client knows.
+    /// The share of reads that go to a random node instead of the known leader.
     pub roaming_reads: f64,
-    /// How often a write does.
+    /// The share of writes that do so.
     pub roaming_writes: f64,
 }
 
@@ -109,7 +108,7 @@ impl Options {
         let learners = chance.weighted(&[(4, 0), (2, 1), (1, 2)]);
         let (heartbeat, election) = chance.one_of(&[(20, 100), (50, 300), (50, 300), (100, 1000)]);
         let quorum_timeout = Duration::from_millis(chance.one_of(&[300, 1000, 2000, 5000]));
-        let trouble = chance.between(30, 60) * SECOND;
+        let fault_duration = chance.between(30, 60) * SECOND;
         let segment_bytes = chance.one_of(&[32 << 10, 64 << 10, 256 << 10]);
         let group_bytes_max = chance.one_of(&[200, 4 << 10, GROUP_BYTES_MAX]);
         let mut options = Options {
@@ -120,7 +119,7 @@ impl Options {
             heartbeat: Duration::from_millis(heartbeat),
             election_timeout: Duration::from_millis(election),
             quorum_timeout,
-            trouble,
+            fault_duration,
             snapshots: SnapshotOptions::draw(chance),
             clients: ClientOptions::draw(chance),
             sessions: SessionOptions::draw(chance),
@@ -161,7 +160,7 @@ impl Options {
         (self.holds_version && place <= usize::from(self.voters / 2)).then_some(NEWEST - 1)
     }
 
-    /// Those of the first boot.
+    /// Returns the number of initial members.
     pub fn members(&self) -> u16 {
         self.voters + self.learners
     }
@@ -170,7 +169,7 @@ impl Options {
         self.members() + self.spares
     }
 
-    /// As many voters as there can ever be.
+    /// Returns the highest possible number of voters.
     pub fn voters_max(&self) -> u16 {
         if self.faults.members.is_some() { self.machines() } else { self.voters }
     }
@@ -183,12 +182,12 @@ impl ClientOptions {
             count,
             keys: chance.one_of(&[1, 1, 2, 3, 5, 8]),
             relaxed: chance.happens(0.5),
-            ending_keys: chance.one_of(&[1, 2, 4]),
+            expiring_keys: chance.one_of(&[1, 2, 4]),
             commands: chance.one_of(&[0.0, 0.3, 0.8]),
             locks: chance.one_of(&[0.0, 0.0, 0.1, 0.5]),
             depth: chance.one_of(&[1, 1, 2, 4, 8]),
             large_bytes: chance.one_of(&[0, 0, 3000]),
-            // All clients together, so that histories and logs stay of one size.
+            // The total rate is independent of the count, which limits the size of histories.
             think: u64::from(count) * chance.magnitude(8, 60) * MILLISECOND,
             patience: chance.between(200, 6000) * MILLISECOND,
             reads_percent: chance.one_of(&[20, 50, 50, 80]),
@@ -219,7 +218,7 @@ impl SnapshotOptions {
                 slice_sessions,
                 slice_bytes: 64 << 10,
                 chunk_bytes: chance.one_of(&[1, 1 << 10, 256 << 10]),
-                // One is kept, or two; and the log is given up although members need it, or not.
+                // This decides whether an older snapshot, and the log for lagging members, is kept.
                 older_bytes_max: chance.one_of(&[0, 200 << 10, 1 << 30]),
             },
             pause,

@@ -13,8 +13,8 @@ use kvorum::client::route::{
 use kvorum::core::{Refusal, SessionBounds};
 use kvorum_protocol::{LogIndex, Quorum, SessionSequence};
 
-use super::clients::Wish;
-use super::frontend::Told;
+use super::clients::Operation;
+use super::frontend::Outcome;
 use super::{Event, World};
 use crate::history::OperationId;
 use crate::world::chance::Chance;
@@ -22,28 +22,25 @@ use crate::world::requests::is_not_applied;
 use crate::world::time::{SECOND, Time};
 use crate::world::{Place, place_of};
 
-/// Courses are numbered through.
-pub type CourseNumber = usize;
+pub type WriteNumber = usize;
 
-/// How long a call may take in all, in patiences with one sending.
+/// The time limit of a call, as a multiple of the timeout of one attempt.
 const CALL_PATIENCE: u32 = 8;
 
-/// How often a sending has a twin that comes long after, by a way that its client has forgotten.
-const TWINS: f64 = 0.05;
+/// The probability that the network delivers a late duplicate of an attempt.
+const DUPLICATES: f64 = 0.05;
 
-/// How long after, in the mean.
-const TWIN_DELAY: Time = SECOND;
+/// The mean delay of such a duplicate.
+const DUPLICATE_DELAY: Time = SECOND;
 
-/// How often a client loses interest instead.
+/// The probability that a client abandons a write instead of retrying it.
 const ABANDONS: f64 = 0.03;
 
-/// What a world's sessions are like.
 #[derive(Clone, Debug)]
 pub struct SessionOptions {
-    /// How often a client has one.
+    /// The share of clients with a session.
     pub share: f64,
     pub window: u32,
-    /// What all nodes are told.
     pub bounds: SessionBounds,
 }
 
@@ -62,16 +59,15 @@ impl SessionOptions {
     }
 }
 
-/// What a client knows of its session, and of the nodes.
+/// A client's session and routing state.
 #[derive(Debug)]
 pub struct ClientSession {
     window: u32,
-    /// It was asked for.
     is_opening: bool,
     sequences: Sequences,
-    /// Knows the node at each place by that index.
+    /// Its node indexes are places.
     router: Router,
-    /// The beginning of the world on the clock of the router, which is never read.
+    /// The origin of the router's time.
     epoch: Instant,
 }
 
@@ -93,22 +89,21 @@ impl ClientSession {
 
     fn time(&self, instant: Instant) -> Time {
         let nanoseconds = (instant - self.epoch).as_nanos();
-        Time::try_from(nanoseconds).expect("worlds are short")
+        Time::try_from(nanoseconds).expect("runs are short")
     }
 }
 
-/// How a client calls the node at a place.
 fn address(place: Place) -> String {
     format!("n{}:6379", place + 1)
 }
 
-/// A write on its way through the cluster.
+/// A session write, across all of its attempts.
 #[derive(Debug)]
-pub struct Course {
+pub struct SessionWrite {
     pub client: u32,
-    pub wish: Wish,
-    /// What was decided when it was called.
-    pub decided: LogIndex,
+    pub operation: Operation,
+    /// The commit index at its call.
+    pub committed: LogIndex,
     pub quorum: Option<Quorum>,
     pub name: SessionSequence,
     /// Its place in the history of linearizable operations, if it belongs there.
@@ -116,11 +111,11 @@ pub struct Course {
     way: route::Course,
     /// Where it was sent last.
     node: NodeIndex,
-    /// A sending of it has a twin, of which its client does not know.
-    has_twin: bool,
-    /// A sending of it was not refused.
+    /// Whether the network has duplicated an attempt.
+    has_duplicate: bool,
+    /// Whether any attempt was not refused.
     may_be_applied: bool,
-    /// Its client sends it no more.
+    /// Whether its client has stopped retrying.
     pub is_over: bool,
 }
 
@@ -130,8 +125,8 @@ impl World {
         self.test.clients.clients[client as usize].session.is_some()
     }
 
-    /// A write begins, if its session allows; or the session is asked for.
-    pub fn begin_course(&mut self, client: u32, wish: Wish, quorum: Option<Quorum>) {
+    /// Starts a write if the session's window allows it, or opens the session.
+    pub fn begin_write(&mut self, client: u32, operation: Operation, quorum: Option<Quorum>) {
         let patience = self.options.clients.patience;
         let session = self.session_of(client);
         let name = match session.sequences.number() {
@@ -148,26 +143,26 @@ impl World {
         let deadline = Duration::from_nanos(patience) * CALL_PATIENCE;
         let deadline = self.instant_of(client) + deadline;
         let way = route::Course::new(Kind::Write { may_repeat: true }, deadline);
-        let history = match &wish {
-            Wish::Key(call) => self.test.clients.note_call(client, call),
-            Wish::Commands(_) | Wish::Session(_) => None,
+        let history = match &operation {
+            Operation::Key(call) => self.test.clients.note_call(client, call),
+            Operation::Commands(_) | Operation::Session(_) => None,
         };
-        let decided = self.test.checks.ledger().end();
-        self.test.clients.courses.push(Course {
+        let committed = self.test.checks.ledger().end();
+        self.test.clients.session_writes.push(SessionWrite {
             client,
-            wish,
-            decided,
+            operation,
+            committed,
             quorum,
             name,
             history,
             way,
             node: NodeIndex(0),
-            has_twin: false,
+            has_duplicate: false,
             may_be_applied: false,
             is_over: false,
         });
         self.test.clients.clients[client as usize].in_flight += 1;
-        self.send_course(self.test.clients.courses.len() - 1);
+        self.send_attempt(self.test.clients.session_writes.len() - 1);
     }
 
     fn session_of(&mut self, client: u32) -> &mut ClientSession {
@@ -179,61 +174,61 @@ impl World {
         self.session_of(client).instant(now)
     }
 
-    /// A write is sent, for the first time or again. In the end with a W that there is, also when
-    /// a voter is down for good.
-    pub fn send_course(&mut self, number: CourseNumber) {
+    /// Sends the next attempt. After the faults it uses the default W, because a voter may be down
+    /// permanently.
+    pub fn send_attempt(&mut self, number: WriteNumber) {
         if self.test.clients.are_quiet {
-            self.test.clients.courses[number].quorum = None;
+            self.test.clients.session_writes[number].quorum = None;
         }
-        let course = &mut self.test.clients.courses[number];
-        let client = &mut self.test.clients.clients[course.client as usize];
+        let write = &mut self.test.clients.session_writes[number];
+        let client = &mut self.test.clients.clients[write.client as usize];
         let session = client.session.as_mut().expect("it has one");
         let now = session.instant(self.now);
-        match course.way.next(&mut session.router, now) {
-            Step::Send(node) => course.node = node,
+        match write.way.next(&mut session.router, now) {
+            Step::Send(node) => write.node = node,
             Step::Wait(until) => {
                 let delay = session.time(until) - self.now;
                 return self.after(delay, Event::Resend(number));
             }
-            Step::Fail(end) => return self.course_failed(number, end),
+            Step::Fail(end) => return self.fail_write(number, end),
         }
-        let place = course.node.0;
+        let place = write.node.0;
         self.send_write(number, Some(place));
-        if self.chance.happens(TWINS) {
-            self.test.clients.courses[number].has_twin = true;
-            let delay = self.chance.wait(TWIN_DELAY);
-            self.after(delay, Event::Twin(number));
+        if self.chance.happens(DUPLICATES) {
+            self.test.clients.session_writes[number].has_duplicate = true;
+            let delay = self.chance.wait(DUPLICATE_DELAY);
+            self.after(delay, Event::Duplicate(number));
         }
     }
 
-    /// What became of asking for a session: its name, or nothing.
-    pub fn session_opened(&mut self, client: u32, told: Option<&Told>) {
+    /// Takes the reply to the opening of a session, if there is one.
+    pub fn session_opened(&mut self, client: u32, outcome: Option<&Outcome>) {
         let session = self.session_of(client);
         session.is_opening = false;
-        if let Some(Told::Written(version)) = told {
+        if let Some(Outcome::Written(version)) = outcome {
             session.sequences.opened(version.0);
         }
     }
 
-    /// A sending of a write was answered, or (`None`) was not.
-    pub fn course_told(&mut self, number: CourseNumber, told: Option<&Told>) {
-        let course = &mut self.test.clients.courses[number];
-        let client = &mut self.test.clients.clients[course.client as usize];
+    /// Takes the reply to an attempt, if there is one.
+    pub fn on_attempt_reply(&mut self, number: WriteNumber, outcome: Option<&Outcome>) {
+        let write = &mut self.test.clients.session_writes[number];
+        let client = &mut self.test.clients.clients[write.client as usize];
         let session = client.session.as_mut().expect("it has one");
-        let (way, node, router) = (&mut course.way, course.node, &mut session.router);
+        let (way, node, router) = (&mut write.way, write.node, &mut session.router);
         let now = session.epoch + Duration::from_nanos(self.now);
         let leader;
-        let heard = match told {
+        let heard = match outcome {
             None => None,
-            Some(Told::Refused(Refusal::NotLeader { leader: id })) => {
+            Some(Outcome::Refused(Refusal::NotLeader { leader: id })) => {
                 leader = address(place_of(*id));
                 Some(Heard::NotLeader(&leader))
             }
-            Some(Told::Refused(refusal)) => Some(Heard::Refused(refusal.code())),
+            Some(Outcome::Refused(refusal)) => Some(Heard::Refused(refusal.code())),
             Some(_) => Some(Heard::Answer),
         };
-        course.may_be_applied |= match told {
-            Some(Told::Refused(refusal)) => !is_not_applied(*refusal),
+        write.may_be_applied |= match outcome {
+            Some(Outcome::Refused(refusal)) => !is_not_applied(*refusal),
             _ => true,
         };
         let verdict = match heard {
@@ -241,34 +236,34 @@ impl World {
             Some(heard) => way.heard(router, node, &heard, None, now),
         };
         match verdict {
-            Verdict::Done => self.end_course(number),
-            Verdict::Fail(end) => self.course_failed(number, end),
-            Verdict::NewSession => self.end_course(number),
-            Verdict::Again if self.chance.happens(ABANDONS) => self.end_course(number),
-            Verdict::Again => self.send_course(number),
+            Verdict::Done => self.end_write(number),
+            Verdict::Fail(end) => self.fail_write(number, end),
+            Verdict::NewSession => self.end_write(number),
+            Verdict::Again if self.chance.happens(ABANDONS) => self.end_write(number),
+            Verdict::Again => self.send_attempt(number),
         }
-        if let Some(Told::Refused(Refusal::SessionExpired)) = told {
-            let Course { client, name, .. } = self.test.clients.courses[number];
+        if let Some(Outcome::Refused(Refusal::SessionExpired)) = outcome {
+            let SessionWrite { client, name, .. } = self.test.clients.session_writes[number];
             self.session_of(client).sequences.expired(name.session);
         }
     }
 
-    /// The client library gives a write up. What it says of the outcome is taken at its word, so
-    /// that the history shows if it is wrong.
-    fn course_failed(&mut self, number: CourseNumber, end: End) {
-        self.test.clients.courses[number].may_be_applied = end.is_open;
-        self.end_course(number);
+    /// Ends a write that the client library has failed. The history records the library's verdict,
+    /// and so checks it.
+    fn fail_write(&mut self, number: WriteNumber, end: End) {
+        self.test.clients.session_writes[number].may_be_applied = end.is_open;
+        self.end_write(number);
     }
 
-    /// A write is sent no more. If every sending was refused, it has never happened.
-    fn end_course(&mut self, number: CourseNumber) {
-        let course = &mut self.test.clients.courses[number];
-        course.is_over = true;
-        let client = &mut self.test.clients.clients[course.client as usize];
+    /// Stops retrying a write. It is not applied if every attempt was refused.
+    fn end_write(&mut self, number: WriteNumber) {
+        let write = &mut self.test.clients.session_writes[number];
+        write.is_over = true;
+        let client = &mut self.test.clients.clients[write.client as usize];
         client.in_flight -= 1;
-        client.session.as_mut().expect("it had one").sequences.resolve(course.name);
-        let is_open = course.may_be_applied || course.has_twin;
-        if let (false, Some(id)) = (is_open, course.history) {
+        client.session.as_mut().expect("it had one").sequences.resolve(write.name);
+        let is_open = write.may_be_applied || write.has_duplicate;
+        if let (false, Some(id)) = (is_open, write.history) {
             self.test.clients.history.not_applied(id);
         }
     }

@@ -94,7 +94,7 @@ impl World {
     }
 
     /// Each write in the log is by the user that exists there, and that user may write.
-    pub fn judge_users(&self) -> Checked {
+    pub fn check_users(&self) -> Checked {
         let (mut created, mut is_on, mut may_write) = (None::<LogIndex>, false, false);
         for (index, line) in self.test.checks.ledger().calls_in(DATABASE) {
             if line.starts_with("SET") {

@@ -10,29 +10,28 @@ use kvorum::watch::{Backpressure, Listeners, Target, WatchRequest};
 use kvorum_protocol::{KeyChange, LogIndex, Response};
 use kvorum_replica::Replica;
 
-use super::invariants::{Change, Copy};
+use super::invariants::{Change, Mirror};
 use super::{Event, World};
 use crate::world::chance::Chance;
 use crate::world::time::{MILLISECOND, SECOND, Time};
 use crate::world::{Checked, Place, ensure};
 
-/// What they watch: all keys, one kind of them, or a single one.
+/// The watched prefixes: all keys, one kind, or a single key.
 const PREFIXES: [&str; 5] = ["", "k", "e", "k0", "e0"];
 
-/// Mean times between two looks at what has come.
+/// The mean times between two reads.
 const PACES: [Time; 3] = [10 * MILLISECOND, 200 * MILLISECOND, 3 * SECOND];
 
-/// How often they leave when they have looked: some stay while their node is cut off for long.
-const UNREST: [f64; 3] = [0.0, 0.01, 0.1];
+/// The probabilities of disconnecting after a read. Some watchers outlast a long partition.
+const CHURN: [f64; 3] = [0.0, 0.01, 0.1];
 
-/// How many changes a node keeps on their way to a client that does not read.
+/// The number of events that a node buffers for a client.
 const UNREAD_MAX: usize = 8;
 
-/// How often whoever is still behind at the end is given the chance to hear more.
-const LAST_LOOKS: usize = 1000;
+/// The number of reads within which a watcher must catch up at the end.
+const FINAL_READS: usize = 1000;
 
-/// What a node tells.
-enum Heard {
+enum Notification {
     Changed { version: LogIndex, change: Change, is_last: bool },
     Progress(LogIndex),
     Behind(LogIndex),
@@ -43,39 +42,36 @@ struct Link {
     place: Place,
     life: u32,
     id: u64,
-    unread: VecDeque<Heard>,
+    unread: VecDeque<Notification>,
     /// The node waits until the client has read.
     is_full: bool,
 }
 
 struct Watcher {
     pace: Time,
-    /// How often it leaves.
-    unrest: f64,
+    /// The probability of disconnecting after a read.
+    churn: f64,
     link: Option<Link>,
-    /// What it makes of what it hears.
-    copy: Copy,
+    mirror: Mirror,
 }
 
-/// All of them.
 pub struct Watchers {
     chance: Chance,
     watchers: Vec<Watcher>,
     /// How many connections they have had.
     links: u64,
-    /// What nodes keep for them, in bytes.
+    /// The size of each node's watch history.
     pub history_bytes: usize,
 }
 
 impl Watchers {
     pub fn new(seed: u64) -> Watchers {
-        // Another one than that of the world.
         let mut chance = Chance::new(!seed);
         let watchers = (0..chance.below(6)).map(|_| {
             let prefix = chance.one_of(&PREFIXES).as_bytes().into();
             let target = Target { database: 0, is_whole_key: chance.happens(0.2), prefix };
-            let (pace, unrest) = (chance.one_of(&PACES), chance.one_of(&UNREST));
-            Watcher { pace, unrest, link: None, copy: Copy::new(target) }
+            let (pace, churn) = (chance.one_of(&PACES), chance.one_of(&CHURN));
+            Watcher { pace, churn, link: None, mirror: Mirror::new(target) }
         });
         let watchers = watchers.collect();
         let history_bytes = chance.one_of(&[0, 2 << 10, 16 << 10, 32 << 20]);
@@ -93,12 +89,12 @@ impl Watchers {
 /// The connections, for one turn of a node.
 struct Links<'a> {
     watchers: &'a mut [Watcher],
-    /// How much more may be told.
+    /// The remaining number of events in this turn.
     left: usize,
 }
 
 impl Links<'_> {
-    /// `None`: its client has gone.
+    /// Returns a connection, unless it is closed.
     fn find(&mut self, id: u64) -> Option<&mut Link> {
         let mut links = self.watchers.iter_mut().filter_map(|watcher| watcher.link.as_mut());
         links.find(|link| link.id == id)
@@ -125,42 +121,42 @@ impl Listeners for Links<'_> {
 
     fn answer(&mut self, id: u64, _: u32, response: &Response<'_>) {
         self.left = self.left.saturating_sub(1);
-        let heard = match response {
-            Response::Changed(change) => Heard::Changed {
+        let notification = match response {
+            Response::Changed(change) => Notification::Changed {
                 version: change.version,
                 change: Change::from(change),
                 is_last: change.is_last,
             },
-            Response::Progress { version } => Heard::Progress(*version),
-            Response::Behind { from } => Heard::Behind(*from),
-            other => unreachable!("no watch is told {other:?}"),
+            Response::Progress { version } => Notification::Progress(*version),
+            Response::Behind { from } => Notification::Behind(*from),
+            other => unreachable!("no watch receives {other:?}"),
         };
         if let Some(link) = self.find(id) {
-            link.unread.push_back(heard);
+            link.unread.push_back(notification);
         }
     }
 }
 
 impl World {
-    pub fn begin_watching(&mut self) {
+    pub fn start_watchers(&mut self) {
         for number in 0..self.test.watchers.watchers.len() {
             self.after(0, Event::Watch(number));
         }
     }
 
-    /// A client looks what has come, and goes on elsewhere if it has to.
+    /// Lets a client read its events, and reconnect if necessary.
     pub fn watch(&mut self, number: usize) -> Checked {
         let Watchers { chance, watchers, .. } = &mut self.test.watchers;
         let delay = chance.wait(watchers[number].pace).max(MILLISECOND);
-        let leaves = chance.happens(watchers[number].unrest);
-        // What is on its way when a connection ends may be lost.
+        let leaves = chance.happens(watchers[number].churn);
+        // Events in flight may be lost when the connection closes.
         let count = if leaves { chance.below(UNREAD_MAX) } else { usize::MAX };
         if watchers[number].link.is_none() {
             let place = chance.below(self.machines.len());
             self.begin_watch(number, place);
         }
         self.after(delay, Event::Watch(number));
-        self.read_on(number, count)?;
+        self.read_events(number, count)?;
         if leaves {
             self.end_watch(number);
         }
@@ -177,44 +173,46 @@ impl World {
         let (keys, end) =
             (self.test.checks.ledger().effects().keys(), self.test.checks.ledger().end());
         let watcher = &mut watchers[number];
-        // Who knows nothing yet begins with the keys that there were at some time.
+        // A new watcher lists the keys at some index.
         let mut is_chosen = true;
-        if !watcher.copy.has_begun() {
+        if !watcher.mirror.has_begun() {
             is_chosen = chance.happens(0.7);
             let from = LogIndex(chance.between(0, end.0));
-            watcher.copy.list(keys, if is_chosen { from } else { process.replica.node.applied() });
+            watcher
+                .mirror
+                .list(keys, if is_chosen { from } else { process.replica.node.applied() });
         }
         *links += 1;
-        let (from, target) = (watcher.copy.told(), watcher.copy.target().clone());
+        let (from, target) = (watcher.mirror.position(), watcher.mirror.target().clone());
         let live = process.replica.watchers.open(&process.replica.node);
         let request = WatchRequest { connection: *links, tag: 0, target, with_collections: false };
         let begun = process.replica.watchers.begin(request, from, is_chosen, live);
         begun.expect("there is room for a few");
         let (life, unread) = (machine.life, VecDeque::new());
         watcher.link = Some(Link { place, life, id: *links, unread, is_full: false });
-        let told = watcher.copy.told();
-        self.note("watch", || format!("w{number} watches at n{} from {told}", place + 1));
+        let position = watcher.mirror.position();
+        self.note("watch", || format!("w{number} watches at n{} from {position}", place + 1));
     }
 
-    /// A client reads up to so many of the things that have come.
-    fn read_on(&mut self, number: usize, count: usize) -> Checked {
+    /// Reads up to `count` events.
+    fn read_events(&mut self, number: usize, count: usize) -> Checked {
         let keys = self.test.checks.ledger().effects().keys();
         let watcher = &mut self.test.watchers.watchers[number];
         let Some(link) = &mut watcher.link else { return Ok(()) };
         for _ in 0..count.min(link.unread.len()) {
             match link.unread.pop_front().expect("it was counted") {
-                Heard::Changed { version, change, is_last } => {
+                Notification::Changed { version, change, is_last } => {
                     self.tally.watch_events += 1;
-                    watcher.copy.hear(keys, version, change, is_last)?;
+                    watcher.mirror.receive(keys, version, change, is_last)?;
                 }
-                Heard::Progress(version) => watcher.copy.is_whole(keys, version)?,
-                Heard::Behind(from) => {
-                    let told = watcher.copy.told();
-                    ensure(from >= told, "a watch never goes back", || {
-                        format!("w{number} knows {told}, and shall go on behind {from}")
+                Notification::Progress(version) => watcher.mirror.is_whole(keys, version)?,
+                Notification::Behind(from) => {
+                    let position = watcher.mirror.position();
+                    ensure(from >= position, "a watch never goes back", || {
+                        format!("w{number} is at {position}, and must resume after {from}")
                     })?;
                     // It lists the keys, and watches from there.
-                    watcher.copy.list(keys, from);
+                    watcher.mirror.list(keys, from);
                     watcher.link = None;
                     return Ok(());
                 }
@@ -232,10 +230,10 @@ impl World {
         Ok(())
     }
 
-    /// A connection ends, and what was not read is lost.
+    /// Closes a connection, which loses its unread events.
     fn end_watch(&mut self, number: usize) {
         let watcher = &mut self.test.watchers.watchers[number];
-        watcher.copy.forget_part();
+        watcher.mirror.forget_part();
         let Some(link) = watcher.link.take() else { return };
         let machine = &mut self.machines[link.place];
         if let Some(process) = machine.process.as_mut().filter(|_| machine.life == link.life) {
@@ -243,20 +241,20 @@ impl World {
         }
     }
 
-    /// At the end everybody who watches hears of everything.
-    pub fn watchers_hear_all(&mut self) -> Checked {
+    /// Checks that every watcher eventually receives all changes.
+    pub fn check_watchers(&mut self) -> Checked {
         let end = self.test.checks.ledger().end();
         let places = (0..self.machines.len()).filter(|place| self.test.checks.is_member(*place));
         let places: Vec<Place> = places.collect();
         for number in 0..self.test.watchers.watchers.len() {
-            // A node that is no member hears nothing itself.
+            // A removed node receives no more entries.
             let link = &self.test.watchers.watchers[number].link;
             if link.as_ref().is_some_and(|link| !places.contains(&link.place)) {
                 self.end_watch(number);
             }
-            for look in 0..LAST_LOOKS {
+            for look in 0..FINAL_READS {
                 let keys = self.test.checks.ledger().effects().keys();
-                if self.test.watchers.watchers[number].copy.lacks_nothing(keys, end).is_ok() {
+                if self.test.watchers.watchers[number].mirror.lacks_nothing(keys, end).is_ok() {
                     break;
                 }
                 if self.test.watchers.watchers[number].link.is_none() {
@@ -267,10 +265,10 @@ impl World {
                 if let Some(process) = &mut self.machines[link.place].process {
                     self.test.watchers.notify(&mut process.replica, &now);
                 }
-                self.read_on(number, usize::MAX)?;
+                self.read_events(number, usize::MAX)?;
             }
             let keys = self.test.checks.ledger().effects().keys();
-            self.test.watchers.watchers[number].copy.lacks_nothing(keys, end)?;
+            self.test.watchers.watchers[number].mirror.lacks_nothing(keys, end)?;
         }
         Ok(())
     }

@@ -5,8 +5,7 @@ use rand::{RngExt, SeedableRng};
 
 use super::time::Time;
 
-/// The one source of chance of a world. The same seed draws the same numbers on every machine that
-/// builds the same generator.
+/// A random number generator. A seed gives the same numbers on every machine.
 pub struct Chance(StdRng);
 
 impl Chance {
@@ -14,7 +13,7 @@ impl Chance {
         Chance(StdRng::seed_from_u64(seed))
     }
 
-    /// True so often.
+    /// Returns true with this probability.
     pub fn happens(&mut self, probability: f64) -> bool {
         self.0.random_bool(probability)
     }
@@ -37,7 +36,7 @@ impl Chance {
         choices[self.below(choices.len())]
     }
 
-    /// One of the choices, each as likely as its weight says.
+    /// Draws a choice in proportion to its weight.
     pub fn weighted<T: Copy>(&mut self, choices: &[(u64, T)]) -> T {
         let sum: u64 = choices.iter().map(|(weight, _)| weight).sum();
         let mut drawn = self.between(0, sum - 1);
@@ -50,8 +49,7 @@ impl Chance {
         unreachable!("the weights were summed")
     }
 
-    /// How long until the next of events that come independently, `mean` apart: most come soon,
-    /// and a few late. At most ten times the mean.
+    /// Draws an exponentially distributed delay of at most ten times the mean.
     pub fn wait(&mut self, mean: Time) -> Time {
         let uniform = self.0.random_range(f64::EPSILON..1.0);
         let wait = -uniform.ln() * mean as f64;
@@ -68,7 +66,7 @@ impl Chance {
         drawn.clamp(low, high)
     }
 
-    /// A seed for something of its own.
+    /// Draws a seed for another generator.
     pub fn seed(&mut self) -> u64 {
         self.0.random()
     }

@@ -22,14 +22,15 @@ pub struct LogImage {
     pub lost: Vec<Batch>,
     /// Position of the last record.
     pub lsn: Lsn,
-    /// A snapshot is durable, and the record of it is not made yet: what stands before it is void.
+    /// The index of a durable snapshot whose record is pending. Entries before that record are
+    /// void.
     awaits_install: Option<LogIndex>,
     /// The last entry of the log that this snapshot takes the place of.
     replaced: EntryId,
 }
 
 impl LogImage {
-    /// The next record. Answers with the batches that it has voided.
+    /// Applies the next record, and returns the batches that it truncates.
     pub fn apply(&mut self, lsn: Lsn, record: &Record) -> Vec<Batch> {
         assert_eq!(lsn, self.lsn.next(), "records come in order");
         self.lsn = lsn;
@@ -51,16 +52,16 @@ impl LogImage {
                 let kept = self.batches.partition_point(|b| b.header().last_index() <= end.index);
                 return self.batches.split_off(kept);
             }
-            // The observer has seen to it before.
+            // The observer has already called `install`.
             Record::Install { end } => {
-                // Not of an earlier one, if there are several at once.
+                // The record may belong to an earlier snapshot.
                 self.awaits_install = self.awaits_install.filter(|index| *index != end.index);
             }
         }
         Vec::new()
     }
 
-    /// What was damaged behind the last record is cut off.
+    /// Applies the record of a repair.
     pub fn repaired(&mut self, lsn: Lsn, state: &LogState) {
         assert_eq!(lsn, self.lsn.next(), "records come in order");
         self.lsn = lsn;
@@ -68,7 +69,7 @@ impl LogImage {
         self.former_end = state.former_end;
     }
 
-    /// What it has lost of `before`, durably.
+    /// Records and returns the batches of `before` that a repair has dropped.
     pub fn loses(&mut self, before: &LogImage) -> Vec<Batch> {
         let is_lost = |batch: &&Batch| !self.holds(batch.header());
         let lost: Vec<Batch> = before.batches.iter().filter(is_lost).cloned().collect();
@@ -77,12 +78,12 @@ impl LogImage {
         lost
     }
 
-    /// Whether it does not reach as far any more as before a repair.
+    /// Whether it is still shorter than before a repair.
     pub fn lacks_former_end(&self) -> bool {
         self.last() < self.former_end
     }
 
-    /// The last batch behind the snapshot.
+    /// Returns the last batch after the snapshot.
     pub fn last_batch(&self) -> Option<&Batch> {
         self.batches.last()
     }
@@ -93,13 +94,13 @@ impl LogImage {
         last.unwrap_or(self.base).id()
     }
 
-    /// Whether it ended so until a snapshot took its place a moment ago: what the node has said
-    /// before that, in the same turn, is on its way.
+    /// Whether it ended with this entry until a snapshot replaced it in this turn. Messages from
+    /// earlier in the turn still name that entry.
     pub fn has_just_ended_with(&self, last: EntryId) -> bool {
         self.awaits_install.is_some() && self.replaced == last
     }
 
-    /// Whether a later snapshot has come behind one whose record was never written.
+    /// Whether this snapshot follows one whose record was never written.
     pub fn is_overtaken_by(&self, snapshot: &LogEnd) -> bool {
         self.awaits_install.is_some_and(|index| index < snapshot.index)
     }
@@ -109,9 +110,9 @@ impl LogImage {
         self.lists.last()
     }
 
-    /// A snapshot up to `end` takes the place of the log; `decided` are the batches that it stands
-    /// for. Answers with the batches that are voided.
-    pub fn install(&mut self, end: &LogEnd, decided: Vec<Batch>) -> Vec<Batch> {
+    /// Replaces the log with a snapshot that covers the batches `committed`. Returns the discarded
+    /// batches.
+    pub fn install(&mut self, end: &LogEnd, committed: Vec<Batch>) -> Vec<Batch> {
         let goes_through = |image: &LogImage| {
             let last = image.batch_at(end.index).map(|batch| LogEnd::of(batch.header()));
             image.base == *end || last == Some(*end)
@@ -120,14 +121,14 @@ impl LogImage {
             let all = batches.iter();
             all.filter_map(|b| Some((b.header().first_index, list_in(b)?))).collect()
         };
-        self.lists = lists_in(&decided);
-        let old = std::mem::replace(&mut self.batches, decided);
+        self.lists = lists_in(&committed);
+        let old = std::mem::replace(&mut self.batches, committed);
         let kept = LogImage { batches: old, base: self.base, ..LogImage::default() };
         self.base = LogEnd::default();
         if goes_through(&kept) {
-            let behind = kept.batches.partition_point(|b| b.header().last_index() <= end.index);
-            self.batches.extend_from_slice(&kept.batches[behind..]);
-            self.lists.extend(lists_in(&kept.batches[behind..]));
+            let after = kept.batches.partition_point(|b| b.header().last_index() <= end.index);
+            self.batches.extend_from_slice(&kept.batches[after..]);
+            self.lists.extend(lists_in(&kept.batches[after..]));
             return Vec::new();
         }
         (self.awaits_install, self.replaced) = (Some(end.index), kept.last());
@@ -140,15 +141,15 @@ impl LogImage {
         self.batches.last().map_or(self.base.index, |batch| batch.header().last_index())
     }
 
-    /// Whether it ends so. While a snapshot waits for its record, only the term can be told.
+    /// Whether it has this tail. While a snapshot's record is pending, only the term is compared.
     pub fn ends_like(&self, tail: &LogTail) -> bool {
         self.term == tail.term && (self.awaits_install.is_some() || self.end() == tail.last)
     }
 
     /// Bytes of the batches that go beyond `index`.
     pub fn bytes_after(&self, index: LogIndex) -> u64 {
-        let behind = self.batches.iter().filter(|batch| batch.header().last_index() > index);
-        behind.map(|batch| batch.bytes().len() as u64).sum()
+        let after = self.batches.iter().filter(|batch| batch.header().last_index() > index);
+        after.map(|batch| batch.bytes().len() as u64).sum()
     }
 
     /// The batch that holds the entry at `index`.
@@ -162,8 +163,7 @@ impl LogImage {
         self.batch_at(header.first_index).is_some_and(|batch| batch.header() == header)
     }
 
-    /// Whether it holds this batch, or has held it before a repair: it is as good as there where
-    /// votes are concerned.
+    /// Whether it holds this batch or has lost it in a repair, which is equivalent for votes.
     pub fn has_held(&self, header: &BatchHeader) -> bool {
         self.holds(header) || self.lost.iter().any(|batch| batch.header() == header)
     }
@@ -171,8 +171,8 @@ impl LogImage {
     /// The batches from the one that holds `from` on, up to the one before `end`.
     pub fn range(&self, from: LogIndex, end: LogIndex) -> &[Batch] {
         let first = self.batches.partition_point(|batch| batch.header().last_index() < from);
-        let behind = self.batches.partition_point(|batch| batch.header().first_index < end);
-        &self.batches[first..behind.max(first)]
+        let after = self.batches.partition_point(|batch| batch.header().first_index < end);
+        &self.batches[first..after.max(first)]
     }
 }
 
@@ -185,7 +185,7 @@ pub fn list_in(batch: &Batch) -> Option<MemberList> {
     }
 }
 
-/// Recovers a node, and shows an observer what was there.
+/// Recovers a node, and builds an image of its log.
 pub struct Observed {
     pub recovery: Recovery,
     pub image: LogImage,
@@ -214,7 +214,7 @@ impl RecoverySink for Observed {
             }
             RecordView::Truncate { end } => Record::Truncate { end: *end },
             RecordView::Install { end } => {
-                // Its batches are the observer's to add, who knows them.
+                // The observer adds the batches that the snapshot covers.
                 self.image.base = *end;
                 self.image.batches.clear();
                 Record::Install { end: *end }
@@ -223,7 +223,7 @@ impl RecoverySink for Observed {
                 self.image.repaired(lsn, state);
                 return RecoverySink::record(&mut self.recovery, lsn, commit, record);
             }
-            RecordView::State { .. } | RecordView::Mark => unreachable!("marks are not told"),
+            RecordView::State { .. } | RecordView::Mark => unreachable!("the log skips marks"),
         };
         self.image.apply(lsn, &owned);
         RecoverySink::record(&mut self.recovery, lsn, commit, record)

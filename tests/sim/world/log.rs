@@ -28,17 +28,17 @@ pub struct DiskOptions {
 
 pub struct LogThread {
     writer: GroupWriter,
-    /// The writer knows time only as differences.
+    /// The origin of the writer's time.
     epoch: Instant,
-    /// With the writer, and not known to be durable.
+    /// The staged records that are not yet durable.
     records: Vec<(Lsn, Record)>,
-    /// Something is written, and its sync is under way: there is time for nothing else.
+    /// Whether the thread is blocked in a sync.
     is_syncing: bool,
-    /// What may be given up when there is time.
+    /// The index up to which the log can be dropped.
     release: Option<LogIndex>,
-    /// The length of a batch that waits for room.
+    /// The length of a batch that waits for disk space.
     wanted_bytes: Option<usize>,
-    /// How the log stands, as the process can know it.
+    /// The status that the thread has published.
     status: LogStatus,
     /// The last status that the process has read.
     reported: Option<LogStatus>,
@@ -48,11 +48,11 @@ pub struct LogThread {
     pub sync_time: Time,
 }
 
-/// What the thread does next.
+/// The next action of the thread.
 enum Next {
     /// A sync begins.
     Sync,
-    /// Nothing before this time, unless it is asked.
+    /// It sleeps until this time, or until its next job.
     Rest(Option<Time>),
 }
 
@@ -82,7 +82,7 @@ impl LogThread {
         (self.reported.replace(self.status) != Some(self.status)).then_some(self.status)
     }
 
-    /// Writes a group, as far as there is room. A sync begins.
+    /// Writes as much of a group as fits, and begins a sync.
     fn write(&mut self, group: Group) -> Result<(), WalError> {
         assert!(self.records.is_empty(), "one group at a time");
         self.writer.stage(&group);
@@ -92,7 +92,7 @@ impl LogThread {
         Ok(())
     }
 
-    /// The sync is through. Answers with the records that are durable now.
+    /// Ends the sync, and returns the records that have become durable.
     fn synced(&mut self) -> Result<Vec<(Lsn, Record)>, WalError> {
         self.is_syncing = false;
         self.writer.sync()?;
@@ -101,7 +101,6 @@ impl LogThread {
         Ok(self.records.drain(..count).collect())
     }
 
-    /// Snapshots cover everything up to `index`, and nobody needs it.
     pub fn release(&mut self, index: LogIndex) {
         self.release = Some(index);
     }
@@ -110,7 +109,7 @@ impl LogThread {
         self.wanted_bytes = Some(batch_bytes);
     }
 
-    /// What happens beside the groups.
+    /// Drops and prepares segments, and retries a write that has waited for space.
     fn maintain(&mut self, now: Time) -> Result<Next, WalError> {
         if self.is_syncing {
             return Ok(Next::Rest(None));
@@ -131,7 +130,7 @@ impl LogThread {
         self.status = self.writer.status();
         let at = at.map(|at| {
             let nanos = at.saturating_duration_since(self.epoch).as_nanos();
-            Time::try_from(nanos).expect("worlds are short")
+            Time::try_from(nanos).expect("runs are short")
         });
         Ok(Next::Rest(at))
     }

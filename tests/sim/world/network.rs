@@ -15,19 +15,19 @@ use super::{Checked, Event, Input, Observation, Place, ProcessEvent, Test, World
 /// The least time that any message takes.
 const DELAY_MIN: Time = 20 * MICROSECOND;
 
-/// A message that went astray arrives at the latest after so long.
+/// The longest delay of a stray message.
 const STRAY_MAX: Time = 5 * SECOND;
 
 /// The most bits that change in one frame: few enough for the checksums to notice for certain.
 const FLIPS_MAX: u64 = 3;
 
-/// Messages on one link at once. What a core may have under way to one member is bounded, whatever
-/// the network does; this is far above it, and far below what an endless repetition makes.
+/// The limit of messages on one link. It is far above the core's window, so only an endless
+/// repetition reaches it.
 const IN_FLIGHT_MAX: usize = 4_000;
 
 #[derive(Clone, Debug, Default)]
 pub struct NetworkOptions {
-    /// Mean time that a message takes beyond the least.
+    /// The mean delay of a message beyond the minimum.
     pub delay: Time,
     /// Whether a message may overtake another.
     pub reorders: bool,
@@ -52,13 +52,12 @@ pub(super) struct Packet {
 /// One direction between two nodes.
 #[derive(Clone, Copy, Default)]
 struct Link {
-    /// Nothing comes through.
+    /// Whether it drops all messages.
     cut: bool,
-    /// What comes before this is held back until then.
+    /// Messages are delayed until this time.
     clogged_until: Time,
     /// When the last message so far arrives.
     last_arrival: Time,
-    /// Messages on their way.
     in_flight: usize,
 }
 
@@ -66,7 +65,7 @@ struct Link {
 #[derive(Clone, Copy, Default)]
 struct Connection {
     is_open: bool,
-    /// Counts the connections of the pair: what was sent on one never arrives on the next.
+    /// Counts the connections of the pair. A message never arrives on a later connection.
     number: u32,
 }
 
@@ -127,7 +126,7 @@ impl Network {
 
     // Messages
 
-    /// When a message arrives that leaves now: never, once or twice.
+    /// Returns the arrival times of a message: none, one or two.
     fn send(&mut self, chance: &mut Chance, now: Time, from: Place, to: Place) -> Vec<Time> {
         let NetworkOptions { delay, reorders, loss, duplication, strays, .. } = self.options;
         let is_isolated = self.isolated_until[from].max(self.isolated_until[to]) > now;
@@ -154,7 +153,7 @@ impl Network {
         arrivals
     }
 
-    /// A message of this connection arrives; false when the connection is gone.
+    /// Removes a message from its link. Returns false if it is lost with its connection.
     fn arrive(&mut self, from: Place, to: Place, connection: u32) -> bool {
         let Connection { is_open, number } = self.connections[self.pair(from, to)];
         if number != connection || !is_open && !self.options.lingers {
@@ -174,12 +173,12 @@ impl Network {
         self.link(from, to).clogged_until = until;
     }
 
-    /// All links carry everything that is sent from now on.
+    /// Ends a partition.
     pub fn mend(&mut self) {
         self.links.iter_mut().for_each(|link| link.cut = false);
     }
 
-    /// All links carry everything, soon.
+    /// Ends all network faults.
     pub fn heal(&mut self) {
         self.mend();
         for link in &mut self.links {
@@ -285,7 +284,7 @@ fn decode(frame: &Bytes) -> Result<Message, DecodeError> {
             Frame::Message(message) => Ok(message),
             Frame::Durable { .. } => Err(DecodeError::Invalid("a frame that no core sends")),
         },
-        // It would end within the next one, or begin it too early: nothing fits from here on.
+        // A wrong length would misalign all later frames.
         _ => Err(DecodeError::Invalid("frame length")),
     }
 }
@@ -296,7 +295,7 @@ fn flip_bits(chance: &mut Chance, frame: &Bytes) -> Bytes {
     let first = chance.below(changed.len() * 8);
     changed[first / 8] ^= 1 << (first % 8);
     for _ in 1..chance.between(1, FLIPS_MAX) {
-        // Never the first one again: at least that stays changed.
+        // The first bit is excluded, so that the frame stays corrupt.
         let bit = (first + 1 + chance.below(changed.len() * 8 - 1)) % (changed.len() * 8);
         changed[bit / 8] ^= 1 << (bit % 8);
     }

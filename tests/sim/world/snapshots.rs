@@ -19,7 +19,7 @@ use super::{Checked, Input, Observation, Place, ProcessEvent, Setup, Test, World
 /// The cluster of all simulated nodes.
 pub const CLUSTER: ClusterId = ClusterId(0xc1);
 
-/// More than any log here ever has.
+/// A size that no simulated log reaches.
 pub const NEVER_BYTES: u64 = 1 << 40;
 
 /// How nodes take and use snapshots.
@@ -27,22 +27,21 @@ pub const NEVER_BYTES: u64 = 1 << 40;
 pub struct SnapshotOptions {
     pub trigger: Trigger,
     pub sizes: SnapshotSizes,
-    /// Between two slices, while nobody asks anything.
+    /// The time between two slices on an idle node.
     pub pause: Time,
-    /// How much of one a message carries.
+    /// The size of the part in one message.
     pub part_bytes: usize,
     /// The mean time between two requests of an operator.
     pub every: Option<Time>,
 }
 
-/// What a snapshot holds.
 type Loaded = (SnapshotHead, State);
 
 /// The thread of a process that writes snapshots, and the one that reads them for others.
 pub struct SnapshotThread {
     work: SnapshotWork,
     pub jobs: VecDeque<SnapshotJob>,
-    /// What the node's own snapshot begins with.
+    /// The head of the snapshot that is being written.
     head: Option<Box<SnapshotHead>>,
     reader: PartReader,
 }

@@ -12,15 +12,15 @@ pub const MICROSECOND: Time = 1_000;
 pub const MILLISECOND: Time = 1_000_000;
 pub const SECOND: Time = 1_000_000_000;
 
-/// When every world begins, on the wall: some day in 2026.
+/// The wall-clock time at which every run begins, in 2026.
 const WALL_START_MS: u64 = 1_790_000_000_000;
 
-/// What a right clock on the wall shows at `time`.
+/// Returns the reading of a correct wall clock.
 pub fn right_ms(time: Time) -> u64 {
     WALL_START_MS + time / MILLISECOND
 }
 
-/// How a node sees time.
+/// A node's two clocks: a monotonic clock that drifts, and a wall clock that also jumps.
 #[derive(Clone, Copy, Debug)]
 pub struct Clock {
     /// Nanoseconds of the monotonic clock per 1000 of the world: 800 to 1200.
@@ -30,7 +30,6 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// What the node reads at `time`.
     pub fn now(&self, time: Time) -> Now {
         let wall_ms = right_ms(time).saturating_add_signed(self.wall_offset_ms);
         Now { monotonic: Instant(time / 1000 * self.pace), wall_ms }

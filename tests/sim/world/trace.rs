@@ -15,7 +15,7 @@ use super::time::{MICROSECOND, Time};
 /// The last lines, and a hash of all.
 #[derive(Default)]
 pub struct Trace {
-    /// `None` when nobody wants to know.
+    /// `None` if tracing is off.
     written: Option<Written>,
 }
 
@@ -26,13 +26,12 @@ struct Written {
 }
 
 impl Trace {
-    /// Keeps so many of the last lines.
+    /// Creates a trace that keeps the last lines.
     pub fn of_lines(lines_max: usize) -> Trace {
         let written = Written { lines_max, lines: VecDeque::new(), hasher: DefaultHasher::new() };
         Trace { written: Some(written) }
     }
 
-    /// Notes what happened to whom.
     pub fn line(&mut self, at: Time, source: impl fmt::Display, what: impl FnOnce() -> String) {
         let Some(written) = &mut self.written else { return };
         let (ms, us) = (at / 1_000_000, at / MICROSECOND % 1000);
@@ -66,7 +65,7 @@ impl fmt::Display for Client {
     }
 }
 
-/// A message in Raft's words.
+/// Formats a message.
 pub fn words(message: &Message) -> String {
     match message {
         Message::PreVoteRequest { term, last, last_term } => {

@@ -6,23 +6,22 @@ use crate::world::image::LogImage;
 use crate::world::time::{MILLISECOND, Time, right_ms};
 use crate::world::{Checked, Place, ensure, place_of};
 
-/// What is lost to whole milliseconds, and how old a leader may be told the others' clocks.
+/// The allowance for rounding, and for the age of the clock readings that a leader receives.
 const SLACK_MS: i64 = 10;
 
-/// How far log time may be behind right clocks: heartbeats and the network take their time.
+/// How far log time may lag correct clocks, because of heartbeats and network delays.
 const LAG_MAX_MS: i64 = 1000;
 
-/// What the clocks of all nodes have shown.
+/// The clock readings of all nodes.
 pub struct Clocks {
-    /// How far each was ahead of a right one at the most, since the world began: what it has shown
-    /// then is carried forward.
+    /// The largest lead that each clock has had. Log time carries it forward.
     ahead_ms: Vec<i64>,
-    /// How far log time may be ahead because of them. It keeps that when they are set back.
+    /// The resulting limit for the lead of log time. It stays when the clocks are set back.
     allowed_ms: i64,
-    /// How far monotonic clocks run apart, in thousandths: what they carry forward is off by that.
+    /// The drift of monotonic clocks in thousandths, which adds to the carried lead.
     drift: u64,
     now: Time,
-    /// All clocks are right, and everybody is heard.
+    /// Whether all clocks are correct and all nodes are connected.
     are_right: bool,
 }
 
@@ -32,13 +31,13 @@ impl Clocks {
         Clocks { ahead_ms, allowed_ms: i64::MIN, drift, now: 0, are_right: false }
     }
 
-    /// A process looks at its clock, which is off by so much.
+    /// Records a clock reading with this error.
     pub fn is_read(&mut self, place: Place, now: Time, offset_ms: i64) {
         self.now = now;
         self.ahead_ms[place] = self.ahead_ms[place].max(offset_ms);
     }
 
-    /// From now on clocks are right, and a healed network carries what they show.
+    /// Records that all clocks are correct and the network has healed.
     pub fn are_right(&mut self) {
         self.are_right = true;
     }
@@ -72,6 +71,6 @@ impl Clocks {
 pub fn never_goes_back(place: Place, header: &BatchHeader, log: &LogImage) -> Checked {
     let before = log.last_batch().map_or(log.base.time, |batch| batch.header().log_time);
     ensure(before <= header.log_time, "log time never goes back", || {
-        format!("n{} appends {header:?} behind {before:?}", place + 1)
+        format!("n{} appends {header:?} after {before:?}", place + 1)
     })
 }

@@ -8,30 +8,34 @@ use kvorum_protocol::{LogIndex, Term};
 use crate::world::image::LogImage;
 use crate::world::{Checked, Place, ensure};
 
-/// What every node has acknowledged in each term.
+/// The index that each node has acknowledged in each term.
 #[derive(Default)]
 pub struct Counting {
-    said: BTreeMap<(Place, Term), LogIndex>,
+    acked: BTreeMap<(Place, Term), LogIndex>,
 }
 
 impl Counting {
-    /// A node says that it holds entries durably.
+    /// Records an acknowledgement.
     pub fn acknowledges(&mut self, place: Place, term: Term, durable: LogIndex) {
-        let said = self.said.entry((place, term)).or_default();
-        *said = durable.max(*said);
+        let acked = self.acked.entry((place, term)).or_default();
+        *acked = durable.max(*acked);
     }
 
-    /// A leader counts no more than the member has said in this term: what it said before may be
-    /// of entries that were replaced since.
+    /// A leader counts only the acknowledgements of its term: earlier ones may cover replaced
+    /// entries.
     pub fn counts(&self, place: Place, term: Term, other: Place, counted: LogIndex) -> Checked {
-        let said = self.said.get(&(other, term)).copied().unwrap_or_default();
-        ensure(counted <= said, "a leader counts what its term has said", || {
-            format!("n{} counts {counted} on n{}, which has said {said}", place + 1, other + 1)
+        let acked = self.acked.get(&(other, term)).copied().unwrap_or_default();
+        ensure(counted <= acked, "a leader counts the acknowledgements of its term", || {
+            format!(
+                "n{} counts {counted} on n{}, which has acknowledged {acked}",
+                place + 1,
+                other + 1
+            )
         })
     }
 }
 
-/// And it is there, unless it was replaced in a later term.
+/// The entries that a leader counts are durable, unless a later term has replaced them.
 pub fn is_there(
     place: Place,
     term: Term,
@@ -42,8 +46,8 @@ pub fn is_there(
 ) -> Checked {
     let counted = leader.batch_at(member.durable).map(|batch| *batch.header());
     let Some(counted) = counted.filter(|_| sealed.term <= term) else { return Ok(()) };
-    // What a repair has given up counts until the leader hears of it.
-    ensure(durable.has_held(&counted), "what a leader counts is durable", || {
+    // Entries that a repair has dropped count until the member reports the repair.
+    ensure(durable.has_held(&counted), "counted entries are durable", || {
         format!("n{} counts {counted:?} on n{}", place + 1, member.id)
     })
 }

@@ -15,11 +15,11 @@ use super::etcd::EtcdModel;
 use super::keys::Keys;
 use super::locks::Locks;
 use crate::cluster::commands::{Check, is_gone};
-use crate::cluster::frontend::Told;
+use crate::cluster::frontend::Outcome;
 use crate::cluster::{blocking, locks, users};
 use crate::world::{Checked, ensure};
 
-/// A session that is not over.
+/// An open session.
 struct Alive {
     window: u32,
     last_used: LogIndex,
@@ -32,11 +32,11 @@ pub struct Effects {
     bounds: SessionBounds,
     alive: BTreeMap<LogIndex, Alive>,
     /// The outcomes of all writes that ever took effect in a session.
-    outcomes: BTreeMap<(u64, u64), Told>,
-    /// The writes that did not.
+    outcomes: BTreeMap<(u64, u64), Outcome>,
+    /// The session writes that had no effect.
     void: BTreeSet<LogIndex>,
-    /// What each entry has answered that took effect.
-    answers: BTreeMap<LogIndex, Told>,
+    /// The reply of each entry that took effect.
+    answers: BTreeMap<LogIndex, Outcome>,
     keys: Keys,
     locks: Locks,
     etcd: EtcdModel,
@@ -56,8 +56,8 @@ impl Effects {
         }
     }
 
-    /// One more batch is decided.
-    pub fn decided(&mut self, batch: &Batch) {
+    /// Applies a committed batch.
+    pub fn committed(&mut self, batch: &Batch) {
         let time = batch.header().log_time;
         self.keys.advance(batch.header().last_index(), time);
         for (index, command) in batch.entries() {
@@ -68,8 +68,8 @@ impl Effects {
                     self.change(index, &command);
                 }
                 (_, Some(name)) if self.is_new(name, index, time) => {
-                    let told = self.change(index, &command).expect("a write tells something");
-                    self.outcomes.insert((name.session, name.sequence), told);
+                    let outcome = self.change(index, &command).expect("a write has a reply");
+                    self.outcomes.insert((name.session, name.sequence), outcome);
                 }
                 (_, Some(_)) => {
                     self.void.insert(index);
@@ -111,13 +111,13 @@ impl Effects {
         !self.outcomes.contains_key(&(name.session, name.sequence))
     }
 
-    fn change(&mut self, index: LogIndex, command: &Command<'_>) -> Option<Told> {
-        let told = match command.op {
+    fn change(&mut self, index: LogIndex, command: &Command<'_>) -> Option<Outcome> {
+        let outcome = match command.op {
             Op::Set { key, value } => {
                 self.keys.set(index, text(key), text(value));
-                Told::Written(index)
+                Outcome::Written(index)
             }
-            Op::Delete { key } => Told::Deleted(index, self.keys.delete(index, text(key))),
+            Op::Delete { key } => Outcome::Deleted(index, self.keys.delete(index, text(key))),
             Op::Call(call) if call.is_etcd() => {
                 self.etcd.apply(index, call, &mut self.locks);
                 return None;
@@ -125,7 +125,7 @@ impl Effects {
             Op::Call(call) if matches!(call.database(), users::DATABASE | blocking::DATABASE) => {
                 return None;
             }
-            Op::Call(call) => Told::Reply(index, self.run(index, call)),
+            Op::Call(call) => Outcome::Reply(index, self.run(index, call)),
             Op::Transaction(transaction) => {
                 let holds = transaction.checks().all(|check| match check.expected {
                     Expected::Version(LogIndex(version)) => {
@@ -142,7 +142,7 @@ impl Effects {
                     }
                     false => "*-1\r\n".to_owned(),
                 };
-                Told::Reply(index, reply)
+                Outcome::Reply(index, reply)
             }
             Op::Remove(removal) => {
                 self.locks.end_due(removal).into_iter().for_each(|id| self.etcd.end_lease(id));
@@ -158,8 +158,8 @@ impl Effects {
             }
             _ => return None,
         };
-        self.answers.insert(index, told.clone());
-        Some(told)
+        self.answers.insert(index, outcome.clone());
+        Some(outcome)
     }
 
     fn run(&mut self, index: LogIndex, call: Call<'_>) -> String {
@@ -170,29 +170,28 @@ impl Effects {
         }
     }
 
-    /// What the entry at an index has answered.
-    pub fn answer_at(&self, index: LogIndex) -> Option<&Told> {
+    pub fn answer_at(&self, index: LogIndex) -> Option<&Outcome> {
         self.answers.get(&index)
     }
 
-    /// Whether the one who waits for the entry at an index may be told this.
-    pub fn is_answer(&self, index: LogIndex, told: &Told) -> bool {
-        self.answer_at(index).is_some_and(|answer| answer == told || is_gone(told))
+    /// Whether this is a valid reply to the entry at an index.
+    pub fn is_answer(&self, index: LogIndex, outcome: &Outcome) -> bool {
+        self.answer_at(index).is_some_and(|answer| answer == outcome || is_gone(outcome))
     }
 
-    /// A node answers a write of a session.
-    pub fn is_told(&self, name: SessionSequence, told: &Told) -> Checked {
+    /// Checks the reply to a session write.
+    pub fn check_reply(&self, name: SessionSequence, outcome: &Outcome) -> Checked {
         let known = self.outcomes.get(&(name.session, name.sequence));
-        let is_known = known == Some(told) || known.is_some() && is_gone(told);
-        ensure(is_known, "a write of a session is told its one outcome", || {
-            format!("{name:?} is told {told:?}, what happened is {known:?}")
+        let is_known = known == Some(outcome) || known.is_some() && is_gone(outcome);
+        ensure(is_known, "a session write returns its first outcome", || {
+            format!("{name:?} returns {outcome:?} instead of {known:?}")
         })
     }
 
-    /// A node says that a session is over.
+    /// Checks that a session has expired.
     pub fn is_over(&self, name: SessionSequence) -> Checked {
         let is_over = !self.alive.contains_key(&LogIndex(name.session));
-        ensure(is_over, "only a session that is over is called so", || format!("{name:?}"))
+        ensure(is_over, "an open session is not reported as expired", || format!("{name:?}"))
     }
 
     /// Whether the entry changed a key.
@@ -209,12 +208,12 @@ impl Effects {
         &self.keys
     }
 
-    /// What a node that has applied all that is decided has otherwise, if anything.
+    /// Returns the first difference from the store of a node that has applied all entries.
     pub fn differ_from(&self, store: &Store) -> Option<String> {
         self.keys.differ_from(store).or_else(|| self.locks.differ_from(store))
     }
 
-    /// Whether a node that has applied all that is decided has these sessions.
+    /// Whether the model has these sessions.
     pub fn are_sessions(&self, sessions: &Sessions) -> bool {
         let known = self.alive.iter().map(|(id, session)| (*id, session.last_used));
         known.eq(sessions.in_order().into_iter().map(|(id, session)| (id, session.last_used)))

@@ -10,10 +10,10 @@ use crate::world::{Checked, Place, ensure};
 #[derive(Default)]
 pub struct Elections {
     leaders: BTreeMap<Term, Place>,
-    /// Who got whose vote in a term, as seen on the wire.
+    /// Each node's vote in each term, according to its messages.
     votes: BTreeMap<(Place, Term), Place>,
-    /// The highest term that each node has spoken in.
-    spoken: BTreeMap<Place, Term>,
+    /// The highest term in each node's messages.
+    sent_term: BTreeMap<Place, Term>,
 }
 
 impl Elections {
@@ -25,9 +25,9 @@ impl Elections {
         })
     }
 
-    /// One vote in a term: whatever leaves a node names the same candidate. A candidate's request
-    /// is its vote for itself.
-    pub fn speaks(&mut self, from: Place, to: Place, message: &Message) -> Checked {
+    /// All messages of a node in one term name the same candidate. A candidate's request is its
+    /// vote for itself.
+    pub fn sends(&mut self, from: Place, to: Place, message: &Message) -> Checked {
         let vote = match message {
             Message::VoteRequest { term, .. } => Some((*term, from)),
             Message::VoteReply { term, granted: true } => Some((*term, to)),
@@ -41,18 +41,18 @@ impl Elections {
             })?;
         }
         if !is_of_no_term(message) {
-            let spoken = self.spoken.entry(from).or_default();
-            *spoken = message.term().max(*spoken);
+            let sent_term = self.sent_term.entry(from).or_default();
+            *sent_term = message.term().max(*sent_term);
         }
         Ok(())
     }
 
-    /// A node never goes back behind a term that it has spoken in (Raft paper, figure 2: the term
-    /// is persistent).
-    pub fn comes_back(&self, place: Place, term: Term) -> Checked {
-        let spoken = self.spoken.get(&place).copied().unwrap_or_default();
-        ensure(term >= spoken, "terms survive a crash", || {
-            format!("n{} spoke in term {spoken} and came back in term {term}", place + 1)
+    /// A node restarts in at least the term of its last message (Raft paper, figure 2: the term is
+    /// persistent).
+    pub fn restarts(&self, place: Place, term: Term) -> Checked {
+        let sent_term = self.sent_term.get(&place).copied().unwrap_or_default();
+        ensure(term >= sent_term, "terms survive a crash", || {
+            format!("n{} spoke in term {sent_term} and came back in term {term}", place + 1)
         })
     }
 
@@ -66,7 +66,7 @@ impl Elections {
     }
 }
 
-/// Messages about a term that nobody has entered yet.
+/// Whether a message names a term that its sender has not entered.
 pub fn is_of_no_term(message: &Message) -> bool {
     matches!(message, Message::PreVoteRequest { .. } | Message::PreVoteReply { granted: true, .. })
 }

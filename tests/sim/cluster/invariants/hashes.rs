@@ -6,15 +6,14 @@ use kvorum_protocol::LogIndex;
 
 use crate::world::{Checked, Place, ensure};
 
-/// The state hash at each index at which some node has stopped applying for a while, and who was
-/// the first to show it.
+/// The state hash at each observed index, and the first node that had it.
 #[derive(Default)]
 pub struct Hashes {
     seen: BTreeMap<LogIndex, (u64, Place)>,
 }
 
 impl Hashes {
-    /// Whoever has applied as much has the same state, in this life or in another.
+    /// All nodes have the same state at the same index, also after a restart.
     pub fn shows(&mut self, place: Place, applied: LogIndex, hash: u64) -> Checked {
         let (known, first) = *self.seen.entry(applied).or_insert((hash, place));
         ensure(known == hash, "equal entries make equal states", || {

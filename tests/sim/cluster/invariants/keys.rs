@@ -11,7 +11,7 @@ use kvorum::watch::Target;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::cluster::commands::{Check, Commands, QUEUE, StreamModel};
-use crate::cluster::frontend::Told;
+use crate::cluster::frontend::Outcome;
 
 /// A key that exists until its deadline.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -35,27 +35,27 @@ impl Item {
 pub struct Written<'a> {
     pub version: LogIndex,
     pub key: &'a str,
-    /// `None`: it is gone.
+    /// `None` for a deletion.
     pub value: Option<&'a str>,
-    /// Who watches may not be told: the key has only got another deadline, and was changed again
-    /// or has ended since.
+    /// Whether a watch may omit it: only the TTL has changed, and the key has since changed again
+    /// or expired.
     pub may_be_skipped: bool,
 }
 
-/// What a command makes of a key.
+/// The effect of a command on a key.
 enum Change {
     Nothing,
     Stored(Item),
     Removed,
 }
 
-/// Where a read begins: in the log, and by the time of the leader.
+/// The commit index and the leader's log time at the start of a read.
 type From = (LogIndex, LogTimeMs);
 
 /// The state at every index.
 #[derive(Default)]
 pub struct Keys {
-    /// What each entry has made of a key, by key.
+    /// The history of each key.
     changes: BTreeMap<String, Vec<(LogIndex, Option<Item>)>>,
     /// The list at [`QUEUE`] after the last entry. No read or watch reports it.
     queue: VecDeque<String>,
@@ -88,12 +88,12 @@ impl Keys {
         self.run(index, &["SET", key, value]);
     }
 
-    /// `DELETE` of all protocols; answers whether the key existed.
+    /// `DELETE` of all protocols. Returns whether the key existed.
     pub fn delete(&mut self, index: LogIndex, key: &str) -> bool {
         self.run(index, &["DEL", key]) == ":1\r\n"
     }
 
-    /// The entry at `index` runs a command, whose name comes first. Answers the reply.
+    /// Runs a command of the entry at `index`, and returns its reply.
     pub fn run(&mut self, index: LogIndex, words: &[&str]) -> String {
         let exists = |key| self.find(key, index, self.time_at(index)).is_some();
         match *words {
@@ -135,37 +135,36 @@ impl Keys {
         found.map_or(0, |item| item.version.0) == check.version
     }
 
-    /// The same for a read, to whom no key is shown whose deadline is over by `from.1`. Of a change
-    /// that came behind the index `from.0`, log time decides: it was on its way when the read
-    /// began.
+    /// Finds a key for a read, which sees no key that has expired by `from.1`. Log time alone
+    /// decides for a change after the index `from.0`, which was concurrent with the read.
     fn find_for_read(&self, key: &str, index: LogIndex, from: From) -> Option<&Item> {
         let item = self.find(key, index, self.time_at(index))?;
         let is_over = item.deadline.is_some_and(|deadline| deadline <= from.1);
         (item.version > from.0 || !is_over).then_some(item)
     }
 
-    /// Whether a read may be told this: the state of one of these indexes says so, where no key is
-    /// left whose deadline was over by `time`.
+    /// Whether the state at one of these indexes gives this reply, without the keys that have
+    /// expired by `time`.
     pub fn explain(
         &self,
         read: &Commands,
-        told: &Told,
+        outcome: &Outcome,
         (first, last): (LogIndex, LogIndex),
         time: LogTimeMs,
     ) -> bool {
         let from = (first, time);
-        (first.0..=last.0).rev().map(LogIndex).any(|index| match told {
-            Told::Value(version, value) => {
+        (first.0..=last.0).rev().map(LogIndex).any(|index| match outcome {
+            Outcome::Value(version, value) => {
                 let item = self.find_for_read(read.key(), index, from);
                 item.is_some_and(|item| (item.version, &item.value) == (*version, value))
             }
-            Told::NotFound => self.find_for_read(read.key(), index, from).is_none(),
-            Told::Reply(_, reply) => *reply == self.look(read, index, from),
+            Outcome::NotFound => self.find_for_read(read.key(), index, from).is_none(),
+            Outcome::Reply(_, reply) => *reply == self.look(read, index, from),
             _ => false,
         })
     }
 
-    /// What commands that only read answer.
+    /// Returns the reply of read-only commands.
     fn look(&self, read: &Commands, index: LogIndex, from: From) -> String {
         let answer = |words: &Vec<String>| {
             let words: Vec<&str> = words.iter().map(String::as_str).collect();
@@ -193,9 +192,9 @@ impl Keys {
         found.map(|(key, item)| (key.clone(), item.value.clone())).collect()
     }
 
-    /// What the entries behind `told` up to `last` did to the keys of a target: by key, and each
-    /// key's in order.
-    pub fn written(&self, target: &Target, told: LogIndex, last: LogIndex) -> Vec<Written<'_>> {
+    /// Returns the changes of a target's keys after `position`, up to `last`, by key and then in
+    /// order.
+    pub fn written(&self, target: &Target, position: LogIndex, last: LogIndex) -> Vec<Written<'_>> {
         let now = self.times.last().map_or(LogTimeMs(0), |(_, time)| *time);
         let mut written = Vec::new();
         for (key, changes) in &self.changes {
@@ -203,7 +202,7 @@ impl Keys {
                 continue;
             }
             let place = |index| changes.partition_point(|(at, _)| *at <= index);
-            for at in place(told)..place(last) {
+            for at in place(position)..place(last) {
                 let value = |at: usize| changes[at].1.as_ref().map(|item| item.value.as_str());
                 let has_same_value = at > 0 && value(at) == value(at - 1);
                 let (version, item) = &changes[at];
@@ -217,7 +216,7 @@ impl Keys {
         written
     }
 
-    /// Whether the deadline of a key was over when the entry at `index` came to it.
+    /// Whether a key had expired before the entry at `index`.
     pub fn has_lapsed(&self, key: &str, index: LogIndex) -> bool {
         let Some(changes) = self.changes.get(key) else { return false };
         let next = changes.partition_point(|(at, _)| *at < index);
@@ -226,7 +225,7 @@ impl Keys {
         deadline.is_some_and(|deadline| deadline <= self.time_at(index))
     }
 
-    /// The first difference between the last state and what a node holds.
+    /// Returns the first difference between the last state and a node's store.
     pub fn differ_from(&self, store: &Store) -> Option<String> {
         let (index, time) = self.times.last().copied().unwrap_or_default();
         let queue = store.item(0, QUEUE.as_bytes()).and_then(|item| item.collection()?.list());
@@ -256,7 +255,7 @@ impl Keys {
     }
 }
 
-/// What a command answers, and what it makes of its key.
+/// Returns the reply of a command, and its effect on its key.
 fn run(words: &[&str], found: Option<&Item>, index: LogIndex, time: LogTimeMs) -> (String, Change) {
     let value = || found.map_or("_\r\n".to_owned(), |item| bulk(&item.value));
     let number = |number: u64| format!(":{number}\r\n");
@@ -320,7 +319,7 @@ fn run(words: &[&str], found: Option<&Item>, index: LogIndex, time: LogTimeMs) -
             Some(_) => (number(1), Change::Removed),
             None => (number(0), Change::Nothing),
         },
-        _ => panic!("no client says {words:?}"),
+        _ => panic!("no client sends {words:?}"),
     }
 }
 

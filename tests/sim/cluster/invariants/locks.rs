@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kvorum::core::state::store::Store;
 use kvorum::core::state::store::leases::etcd_id_of;
-use kvorum_protocol::cluster_version::HARDENED;
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Removal;
 use kvorum_protocol::limits::{LEASE_GRACE_MS, LEASES};
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -15,7 +15,7 @@ use crate::cluster::locks::{DATABASE, GUARDED, LOCK};
 struct Lease {
     ttl_ms: u64,
     deadline: LogTimeMs,
-    /// What outages have added since the deadline was set, without the grace.
+    /// The time that outages have added since the deadline was set, without the grace.
     paused_ms: u64,
     /// The grace that is not part of the deadline yet.
     grace_ms: u64,
@@ -49,7 +49,7 @@ pub struct Locks {
 }
 
 impl Locks {
-    /// Another entry.
+    /// Begins the next entry.
     pub fn advance(&mut self, index: LogIndex, time: LogTimeMs) {
         self.previous = self.now.1;
         self.now = (index, time);
@@ -59,7 +59,7 @@ impl Locks {
         self.leases.values().find(|lease| lease.token > LogIndex(0))
     }
 
-    /// Whether somebody holds the lock with this token.
+    /// Whether the lock is held with this token.
     pub fn has_token(&self, token: LogIndex) -> bool {
         self.holder().is_some_and(|holder| holder.token == token)
     }
@@ -86,7 +86,7 @@ impl Locks {
             return;
         }
         let time = self.now.1;
-        if self.cluster_version < HARDENED {
+        if !Rules::of(self.cluster_version).pauses_leases {
             self.restarted = Some(time);
             return;
         }
@@ -138,7 +138,7 @@ impl Locks {
         self.etcd.remove(&id).is_some()
     }
 
-    /// Behind each entry: if nobody holds the lock, whoever has waited longest gets it.
+    /// After each entry, gives a free lock to the lease that has waited longest.
     pub fn hand_over(&mut self) {
         if self.holder().is_none()
             && let Some(first) = self.leases.values_mut().next()
@@ -147,7 +147,7 @@ impl Locks {
         }
     }
 
-    /// Runs a command, and answers the reply.
+    /// Runs a command, and returns its reply.
     pub fn run(&mut self, words: &[&str]) -> String {
         let (index, time) = self.now;
         let number = |word: &str| word.parse::<u64>().expect("a number");
@@ -190,11 +190,11 @@ impl Locks {
                 self.written = token;
                 "+OK\r\n".to_owned()
             }
-            _ => panic!("no client says {words:?}"),
+            _ => panic!("no client sends {words:?}"),
         }
     }
 
-    /// What a node that has applied all that is decided has otherwise, if anything.
+    /// Returns the first difference from the store of a node that has applied all entries.
     pub fn differ_from(&self, store: &Store) -> Option<String> {
         let item = |key: &str| store.item(DATABASE, key.as_bytes());
         let (holder, known) = (item(LOCK).map(|item| item.created()), self.holder());

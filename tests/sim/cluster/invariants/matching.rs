@@ -14,7 +14,7 @@ pub struct Matching {
 }
 
 impl Matching {
-    /// Somebody writes a batch. Answers whether it was never seen before.
+    /// Records a batch, and returns whether it is new.
     pub fn appends(&mut self, batch: &Batch) -> Checked<bool> {
         let header = batch.header();
         let key = (header.term, header.first_index);

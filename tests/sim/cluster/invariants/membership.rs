@@ -8,7 +8,7 @@ use crate::cluster::nemesis::PROMOTION_LAG_MAX;
 use crate::world::image::{LogImage, list_in};
 use crate::world::{Checked, Place, ensure, place_of};
 
-/// What there is to know about who may become a voter.
+/// The data that decides whether a node may become a voter.
 pub struct Members {
     /// The furthest that each node's log has ever gone.
     furthest: Vec<LogIndex>,
@@ -24,9 +24,8 @@ impl Members {
         self.furthest[place] = self.furthest[place].max(last);
     }
 
-    /// A leader makes a batch, behind what its log holds. If it changes the members, then only one
-    /// voter, when the last change is decided and an entry of its own term is, and to a voter that
-    /// has the log.
+    /// Checks a leader's new batch. A membership change affects at most one voter, follows the
+    /// commit of the previous change and of an entry of this term, and promotes no lagging node.
     pub fn changes(&self, place: Place, batch: &Batch, log: &LogImage, ledger: &Ledger) -> Checked {
         let (Some(list), Some((index, before))) = (list_in(batch), log.list()) else {
             return Ok(());
@@ -37,8 +36,8 @@ impl Members {
         ensure(*index <= ledger.end(), "one change of the members at a time", || {
             format!("n{} makes {header:?} while that of index {index} is open", place + 1)
         })?;
-        ensure(ledger.has_decided_in(header.term), "a change follows an own entry", || {
-            format!("n{} makes {header:?}, and nothing of that term is decided", place + 1)
+        ensure(ledger.has_committed_in(header.term), "a change follows an own entry", || {
+            format!("n{} makes {header:?}, and nothing of that term is committed", place + 1)
         })?;
         let (old, new) = (ids(before), ids(&list));
         let gone = old.iter().filter(|id| !new.contains(id)).count();
@@ -58,9 +57,9 @@ impl Members {
 
 /// The list in force is the last one in the log, committed or not.
 pub fn is_the_last(place: Place, index: LogIndex, list: &MemberList, log: &LogImage) -> Checked {
-    // Before it has one, a node that joins goes by what it was told.
+    // A joining node uses its configured list until its log has one.
     let Some((last_index, last)) = log.list() else { return Ok(()) };
     ensure((*last_index, last) == (index, list), "the last list in the log is in force", || {
-        format!("n{} goes by that of index {index}, its log has one at {last_index}", place + 1)
+        format!("n{} uses the list of index {index}, its log has one at {last_index}", place + 1)
     })
 }

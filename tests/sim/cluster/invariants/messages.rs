@@ -20,7 +20,7 @@ pub fn is_backed_by_the_disk(
     let term = message.term();
     let has_term = is_of_no_term(message) || term <= durable.term;
     ensure(has_term, "no term leaves before it is durable", || {
-        format!("n{} says {message:?}, and its disk has term {}", from + 1, durable.term)
+        format!("n{} sends {message:?}, and its disk has term {}", from + 1, durable.term)
     })?;
     match *message {
         Message::VoteReply { term, granted: true } => {
@@ -34,20 +34,20 @@ pub fn is_backed_by_the_disk(
             let holds = holds_durably(sealed, durable, claimed) && matched <= sealed.end();
             ensure(holds && claimed <= matched, "no acknowledgement before it is durable", || {
                 let ends = (sealed.end(), durable.end());
-                format!("n{} says {message:?}, and its log and disk end at {ends:?}", from + 1)
+                format!("n{} sends {message:?}, and its log and disk end at {ends:?}", from + 1)
             })
         }
         Message::DurableReply { last, last_term, .. } => {
             let found = durable.batch_at(last).map_or(Term(0), |batch| batch.header().term);
             let claimed = EntryId { term: last_term, index: last };
-            // Also when that is regained since: it was put into words before, and claims too much.
+            // The reply may have been created before the node regained its former end.
             let is_former = claimed == durable.former_end;
             ensure(
                 found == last_term || is_former || durable.has_just_ended_with(claimed),
                 "no acknowledgement before it is durable",
                 || {
                     format!(
-                        "n{} says {message:?}, and its disk ends at {}",
+                        "n{} sends {message:?}, and its disk ends at {}",
                         from + 1,
                         durable.end()
                     )
@@ -63,7 +63,7 @@ fn holds_durably(sealed: &LogImage, durable: &LogImage, index: LogIndex) -> bool
         || sealed.batch_at(index).is_some_and(|batch| durable.holds(batch.header()))
 }
 
-/// What a follower says to match the leader's log does.
+/// The entries that a follower acknowledges match the leader's log.
 pub fn acknowledges_the_leaders_entries(
     from: Place,
     matched: LogIndex,

@@ -32,9 +32,9 @@ use crate::world::{Checked, Place, ensure, id_of, place_of};
 pub use commits::Ledger;
 pub use etcd::EtcdModel;
 pub use promises::{Promises, Write};
-pub use watches::{Change, Copy};
+pub use watches::{Change, Mirror};
 
-/// What the voters of a log's last member list hold, of what all hold.
+/// Selects the logs of the voters in a log's last member list.
 fn voters<'a>(log: &LogImage, all: &'a [LogImage]) -> Vec<&'a LogImage> {
     let list = log.list().into_iter();
     list.flat_map(|(_, list)| list.voters()).map(|voter| &all[place_of(voter.id)]).collect()
@@ -42,18 +42,18 @@ fn voters<'a>(log: &LogImage, all: &'a [LogImage]) -> Vec<&'a LogImage> {
 
 /// The observer.
 pub struct Invariants {
-    /// What each node's log holds, with what is on its way to the disk.
+    /// Each node's log, including the records that are not yet durable.
     sealed: Vec<LogImage>,
     /// The part of it that is certain to survive.
     durable: Vec<LogImage>,
-    /// Its log is damaged, and what is bad is given up when it comes back.
-    gives_up: Vec<bool>,
+    /// Whether each log was repaired since its node last started.
+    repairs: Vec<bool>,
     elections: elections::Elections,
     matching: matching::Matching,
     counting: counting::Counting,
     monotonic: Vec<monotonic::Life>,
-    /// Up to here each node's log was compared with what is decided.
-    decided: Vec<LogIndex>,
+    /// The index up to which each log was compared with the ledger.
+    committed: Vec<LogIndex>,
     members: membership::Members,
     ledger: Ledger,
     hashes: hashes::Hashes,
@@ -67,12 +67,12 @@ impl Invariants {
         Invariants {
             sealed: vec![LogImage::default(); nodes],
             durable: vec![LogImage::default(); nodes],
-            gives_up: vec![false; nodes],
+            repairs: vec![false; nodes],
             elections: elections::Elections::default(),
             matching: matching::Matching::default(),
             counting: counting::Counting::default(),
             monotonic: vec![monotonic::Life::default(); nodes],
-            decided: vec![LogIndex(0); nodes],
+            committed: vec![LogIndex(0); nodes],
             members: membership::Members::new(nodes),
             ledger: Ledger::new(sessions),
             hashes: hashes::Hashes::default(),
@@ -81,7 +81,7 @@ impl Invariants {
         }
     }
 
-    // What nodes do
+    // Events
 
     /// A node makes a record.
     pub fn seals(&mut self, place: Place, lsn: Lsn, record: &Record) -> Checked {
@@ -108,17 +108,16 @@ impl Invariants {
         }
     }
 
-    /// A node tells the others that its log is durable up to there, and they will know it when that
-    /// is forgotten.
-    pub fn remembers(&self, place: Place, tail: &LogTail) -> Checked {
+    /// Checks the durable tail that a node reports. Its peers use that to detect data loss.
+    pub fn reports_tail(&self, place: Place, tail: &LogTail) -> Checked {
         let durable = &self.durable[place];
-        ensure(durable.ends_like(tail), "a node tells what is durable of its log", || {
+        ensure(durable.ends_like(tail), "a node reports its durable tail", || {
             let (term, last) = (durable.term, durable.end());
-            format!("n{} tells {tail:?}, durable are term {term}, index {last}", place + 1)
+            format!("n{} reports {tail:?}, durable are term {term}, index {last}", place + 1)
         })
     }
 
-    /// A node has come back, with what its log told.
+    /// Checks the log from which a node restarts.
     pub fn recovers(
         &mut self,
         place: Place,
@@ -130,28 +129,28 @@ impl Invariants {
         if let Some(end) = snapshot {
             image.install(end, self.ledger.batches_up_to(end.index));
         }
-        if std::mem::take(&mut self.gives_up[place]) {
+        if std::mem::take(&mut self.repairs[place]) {
             self.is_repaired(place, &mut image)?;
-            return self.goes_on_with(place, image);
+            return self.restarts_with(place, image);
         }
         let durable = &self.durable[place];
         image.lost.clone_from(&durable.lost);
         let ends = [log_end, image.end()];
         let is_same = image.lsn != durable.lsn || ends.contains(&durable.end());
         let is_overtaken = snapshot.is_some_and(|end| durable.is_overtaken_by(end));
-        ensure(is_same || is_overtaken, "what is durable survives a crash", || {
+        ensure(is_same || is_overtaken, "durable records survive a crash", || {
             format!("the log ended at {}, now it does at {}", durable.end(), image.end())
         })?;
         let is_there = image.lsn >= durable.lsn;
-        ensure(is_there, "what is durable survives a crash", || {
+        ensure(is_there, "durable records survive a crash", || {
             format!("records up to {} were durable, {} came back", durable.lsn, image.lsn)
         })?;
-        self.goes_on_with(place, image)
+        self.restarts_with(place, image)
     }
 
-    /// The log of a node is damaged, and what is bad is given up.
-    pub fn gives_up(&mut self, place: Place) {
-        self.gives_up[place] = true;
+    /// Records that a damaged log was truncated.
+    pub fn repairs(&mut self, place: Place) {
+        self.repairs[place] = true;
     }
 
     /// A repair forgets neither term nor vote, nor where the log ended.
@@ -176,24 +175,24 @@ impl Invariants {
 
     /// Whether a node has lost more to a repair than it has got back.
     pub fn lacks_former_end(&self, place: Place) -> bool {
-        self.gives_up[place] || self.durable[place].lacks_former_end()
+        self.repairs[place] || self.durable[place].lacks_former_end()
     }
 
-    fn goes_on_with(&mut self, place: Place, image: LogImage) -> Checked {
-        self.elections.comes_back(place, image.term)?;
+    fn restarts_with(&mut self, place: Place, image: LogImage) -> Checked {
+        self.elections.restarts(place, image.term)?;
         self.sealed[place] = image.clone();
         self.durable[place] = image;
         self.monotonic[place] = monotonic::Life::default();
-        self.decided[place] = LogIndex(0);
+        self.committed[place] = LogIndex(0);
         Ok(())
     }
 
-    /// A snapshot is what the decided entries up to its end add up to.
+    /// A snapshot has the state of the model at its index.
     pub fn is_state_at(&self, place: Place, head: &SnapshotHead, state: &State) -> Checked {
         let index = head.end.index;
         let last = self.ledger.batch_at(index).map(|batch| LogEnd::of(batch.header()));
-        ensure(last == Some(head.end), "a snapshot ends where a decided batch does", || {
-            format!("n{}: {:?}, decided is {last:?}", place + 1, head.end)
+        ensure(last == Some(head.end), "a snapshot ends where a committed batch does", || {
+            format!("n{}: {:?}, committed is {last:?}", place + 1, head.end)
         })?;
         let effects = self.ledger.effects_up_to(index);
         let differs = effects.differ_from(&state.store);
@@ -208,10 +207,10 @@ impl Invariants {
 
     /// A node has put a leader's snapshot, durably, in the place of its log.
     pub fn installs(&mut self, place: Place, end: &LogEnd) -> Checked {
-        let decided = self.ledger.batches_up_to(end.index);
+        let committed = self.ledger.batches_up_to(end.index);
         self.members.has(place, end.index);
-        self.durable[place].install(end, decided.clone());
-        let voided = self.sealed[place].install(end, decided);
+        self.durable[place].install(end, committed.clone());
+        let voided = self.sealed[place].install(end, committed);
         self.ledger.stays(place, &voided)?;
         self.promises.voided(&voided);
         Ok(())
@@ -219,7 +218,7 @@ impl Invariants {
 
     /// A message leaves.
     pub fn sends(&mut self, from: Place, to: Place, message: &Message) -> Checked {
-        self.elections.speaks(from, to, message)?;
+        self.elections.sends(from, to, message)?;
         let (sealed, on_disk) = (&self.sealed[from], &self.durable[from]);
         messages::is_backed_by_the_disk(from, to, message, sealed, on_disk)?;
         if let Message::Ack { term, matched, durable, .. } = message {
@@ -237,7 +236,7 @@ impl Invariants {
         Ok(())
     }
 
-    /// What a node says of itself after a turn.
+    /// Checks the status of a node.
     pub fn shows(&mut self, place: Place, status: &NodeStatus) -> Checked {
         let before = self.monotonic[place];
         self.monotonic[place].advance(place, status)?;
@@ -247,10 +246,10 @@ impl Invariants {
             self.elections.elects(place, status.term)?;
             self.ledger.is_complete_in(place, status.term, &self.sealed[place])?;
         }
-        // A follower may hear that an entry is decided before it has made the record of it.
+        // A follower may commit an entry before it has created its record.
         let log = &self.sealed[place];
         let to = status.committed.min(log.end());
-        let from = std::mem::replace(&mut self.decided[place], to);
+        let from = std::mem::replace(&mut self.committed[place], to);
         if from < to {
             let durable = voters(log, &self.durable);
             let known = self.ledger.end();
@@ -267,7 +266,7 @@ impl Invariants {
         self.hashes.shows(place, applied, hash)
     }
 
-    /// What a leader counts was said, and is there.
+    /// The entries that a leader counts are acknowledged and durable.
     pub fn counts(&self, place: Place, term: Term, member: &MemberProgress) -> Checked {
         let other = place_of(member.id);
         self.counting.counts(place, term, other, member.durable)?;
@@ -284,12 +283,12 @@ impl Invariants {
         self.promises.acknowledges(write, version, majority, sealed, &durable, &self.ledger)
     }
 
-    /// A node goes by this member list.
-    pub fn goes_by(&self, place: Place, index: LogIndex, list: &MemberList) -> Checked {
+    /// Checks the member list that a node uses.
+    pub fn uses_members(&self, place: Place, index: LogIndex, list: &MemberList) -> Checked {
         membership::is_the_last(place, index, list, &self.sealed[place])
     }
 
-    /// The last list in the log of each of these nodes; also of what a crash may take back.
+    /// Returns the last list and the last durable list of each of these nodes.
     pub fn lists_in<'a>(
         &'a self,
         places: impl Iterator<Item = Place> + 'a,
@@ -298,45 +297,42 @@ impl Invariants {
         logs.filter_map(|log| log.list().map(|(_, list)| list))
     }
 
-    /// Whether a node is a member by what is decided.
+    /// Whether a node is in the committed member list.
     pub fn is_member(&self, place: Place) -> bool {
         self.ledger.members().is_some_and(|list| list.get(id_of(place)).is_some())
     }
 
-    /// A node reads part of its log back: as much of what is wanted as there is room for, without
-    /// gaps, and nothing that was replaced.
+    /// A read of the log returns a nonempty prefix of the requested range, and no replaced entry.
     pub fn reads_back(&self, place: Place, fetch: &Fetch, batches: &[Batch]) -> Checked {
         let log = self.sealed[place].range(fetch.from, fetch.end);
         let is_log = !batches.is_empty() && log.starts_with(batches);
-        ensure(is_log, "what is read back is the log", || {
+        ensure(is_log, "a fetch returns the log", || {
             let found: Vec<_> = batches.iter().map(|batch| *batch.header()).collect();
             format!("n{} wants {fetch:?} and finds {found:?}", place + 1)
         })
     }
 
-    /// A node answers a linearizable read that was asked when everything up to `decided` was
-    /// decided. Stronger than linearizability, which is about one key: a read at a leader that is
-    /// none any more is found though nobody has written that key since.
-    pub fn has_applied(&self, place: Place, decided: LogIndex) -> Checked {
+    /// A linearizable read sees all entries that were committed at its call. This is stronger than
+    /// the linearizability of one key: it detects a deposed leader even if the key is unchanged.
+    pub fn has_applied(&self, place: Place, committed: LogIndex) -> Checked {
         let applied = self.monotonic[place].applied;
-        ensure(applied >= decided, "a read sees what was decided before", || {
-            format!("n{} answers from index {applied}, {decided} was decided", place + 1)
+        ensure(applied >= committed, "a read sees all earlier commits", || {
+            format!("n{} answers from index {applied}, {committed} was committed", place + 1)
         })
     }
 
     /// A node answers a read with a value.
     pub fn reads(&self, place: Place, key: &[u8], version: LogIndex, value: &[u8]) -> Checked {
         let found = self.ledger.command_at(version).map(|command| command.op);
-        let is_decided =
+        let is_committed =
             found == Some(Op::Set { key, value }) && self.ledger.effects().took_effect(version);
-        ensure(is_decided, "only what is decided is read", || {
+        ensure(is_committed, "only committed values are read", || {
             format!("n{} reads version {version}, which is {found:?}", place + 1)
         })
     }
 
-    // What they have done
+    // Queries
 
-    /// What is decided, as far as anybody knows.
     pub fn ledger(&self) -> &Ledger {
         &self.ledger
     }
@@ -346,7 +342,7 @@ impl Invariants {
         self.elections.won()
     }
 
-    /// What a node's log holds.
+    /// Returns a node's log.
     pub fn sealed(&self, place: Place) -> &LogImage {
         &self.sealed[place]
     }

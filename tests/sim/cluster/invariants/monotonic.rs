@@ -5,7 +5,7 @@ use kvorum_protocol::{LogIndex, Term};
 
 use crate::world::{Checked, Place, ensure};
 
-/// What a process has shown last.
+/// The last observed status of a process.
 #[derive(Clone, Copy, Default)]
 pub struct Life {
     pub term: Term,
@@ -15,8 +15,8 @@ pub struct Life {
 }
 
 impl Life {
-    /// Term, commit index and applied index never go back, and are in order: what is applied is
-    /// decided, and what is decided is in the log.
+    /// Term, commit index and applied index never decrease. Applied entries are committed, and
+    /// committed entries are in the log.
     pub fn advance(&mut self, place: Place, status: &NodeStatus) -> Checked {
         let NodeStatus { role, term, committed, applied, last, durable, .. } = *status;
         let rises = term >= self.term && committed >= self.committed && applied >= self.applied;

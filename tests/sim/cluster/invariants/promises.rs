@@ -8,10 +8,10 @@ use super::Ledger;
 use crate::world::image::LogImage;
 use crate::world::{Checked, ensure};
 
-/// A write that a client was told about.
+/// A write that has been answered.
 #[derive(Clone, Debug)]
 pub struct Write {
-    /// Or the bytes of a command.
+    /// The key, or the bytes of a command.
     pub key: Vec<u8>,
     /// `None` deletes the key.
     pub value: Option<Vec<u8>>,
@@ -29,16 +29,16 @@ struct Acknowledged {
 #[derive(Default)]
 pub struct Promises {
     acknowledged: Vec<Acknowledged>,
-    /// Values of writes that are not applied, by promise.
+    /// The values of refused writes.
     refused: HashSet<Vec<u8>>,
-    /// Values that stand, or stood, in some log.
+    /// The values that any log has held.
     logged: HashSet<Vec<u8>>,
-    /// Batches that some node has taken back.
+    /// The batches that any node has truncated.
     voided: HashSet<u32>,
 }
 
 impl Promises {
-    /// A new batch stands in somebody's log.
+    /// Records a new batch.
     pub fn logged(&mut self, batch: &Batch) -> Checked {
         for (index, command) in batch.entries() {
             let Op::Set { value, .. } = command.op else { continue };
@@ -49,28 +49,28 @@ impl Promises {
     }
 
     fn is_not_refused(&self, value: &[u8], index: LogIndex) -> Checked {
-        ensure(!self.refused.contains(value), "what is refused is never applied", || {
+        ensure(!self.refused.contains(value), "a refused write is never applied", || {
             format!("{} stands at index {index}", String::from_utf8_lossy(value))
         })
     }
 
-    /// A client was told that its write is not applied.
+    /// Records a refusal which guarantees that the write is not applied.
     pub fn refuses(&mut self, write: &Write) -> Checked {
         let Some(value) = &write.value else { return Ok(()) };
-        ensure(!self.logged.contains(value), "what is refused is never applied", || {
+        ensure(!self.logged.contains(value), "a refused write is never applied", || {
             format!("{} was in a log before", String::from_utf8_lossy(value))
         })?;
         self.refused.insert(value.clone());
         Ok(())
     }
 
-    /// A node took these back.
+    /// Records truncated batches.
     pub fn voided(&mut self, batches: &[Batch]) {
         self.voided.extend(batches.iter().map(|batch| batch.header().crc));
     }
 
     /// W voters hold an acknowledged write durably, at its version, at this moment; and with W not
-    /// below a majority it is decided.
+    /// below a majority it is committed.
     pub fn acknowledges(
         &mut self,
         write: &Write,
@@ -83,7 +83,7 @@ impl Promises {
         let batch = log.batch_at(version);
         let entry = batch.and_then(|b| b.entries().find(|(index, _)| *index == version));
         let is_there = entry.is_some_and(|(_, command)| write.is(&command));
-        ensure(is_there, "what is acknowledged is in the log", || {
+        ensure(is_there, "an acknowledged write is in the log", || {
             format!("{write:?} at {version}: {entry:?}")
         })?;
         let batch = *batch.expect("the entry came from it").header();
@@ -93,20 +93,20 @@ impl Promises {
         })?;
         let copies_are_majority = write.copies >= majority;
         if copies_are_majority {
-            is_decided(ledger, &batch, version)?;
+            is_committed(ledger, &batch, version)?;
         }
         self.acknowledged.push(Acknowledged { batch, version, copies_are_majority });
         Ok(())
     }
 
-    /// What was acknowledged with W not below a majority is still there at the end.
+    /// Writes that were acknowledged by at least a majority still exist at the end.
     pub fn are_kept(&self, ledger: &Ledger) -> Checked {
         let kept = self.acknowledged.iter().filter(|write| write.copies_are_majority);
-        kept.into_iter().try_for_each(|write| is_decided(ledger, &write.batch, write.version))
+        kept.into_iter().try_for_each(|write| is_committed(ledger, &write.batch, write.version))
     }
 
-    /// Whether an acknowledged write with a W below a majority was lost, or may have been for a
-    /// while: then nobody need have seen it.
+    /// Whether a write with a W below a majority was lost, even temporarily. Reads may then miss
+    /// it.
     pub fn may_be_lost(&self, version: LogIndex, write: &Write, ledger: &Ledger) -> bool {
         let Some(batch) = ledger.batch_at(version) else { return true };
         self.voided.contains(&batch.header().crc)
@@ -126,9 +126,9 @@ impl Write {
     }
 }
 
-fn is_decided(ledger: &Ledger, batch: &BatchHeader, version: LogIndex) -> Checked {
-    let decided = ledger.batch_at(batch.first_index).map(|batch| *batch.header());
-    ensure(decided == Some(*batch), "an acknowledged write is never lost", || {
-        format!("version {version} was acknowledged in {batch:?}, decided is {decided:?}")
+fn is_committed(ledger: &Ledger, batch: &BatchHeader, version: LogIndex) -> Checked {
+    let committed = ledger.batch_at(batch.first_index).map(|batch| *batch.header());
+    ensure(committed == Some(*batch), "an acknowledged write is never lost", || {
+        format!("version {version} was acknowledged in {batch:?}, committed is {committed:?}")
     })
 }

@@ -9,9 +9,9 @@ use kvorum_protocol::{ChangeKind, KeyChange, LogIndex};
 use super::keys::{Keys, Written};
 use crate::world::{Checked, ensure};
 
-const EVERY_CHANGE: &str = "who watches is told every change once";
+const EVERY_CHANGE: &str = "a watcher receives every change once";
 
-/// What has become of a key.
+/// A watch event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     kind: ChangeKind,
@@ -26,28 +26,28 @@ impl From<&KeyChange<'_>> for Change {
     }
 }
 
-/// The keys that somebody knows who lists them once, and then only hears what becomes of them.
-pub struct Copy {
+/// A client's mirror of the keys, which it lists once and then updates from events.
+pub struct Mirror {
     target: Target,
     /// `None`: it has never listed them.
     keys: Option<BTreeMap<String, String>>,
-    /// Everything up to this entry was told.
-    told: LogIndex,
-    /// What was told of the next one so far.
+    /// The last entry whose events were all received.
+    position: LogIndex,
+    /// The received events of the next entry.
     part: Vec<Change>,
 }
 
-impl Copy {
-    pub fn new(target: Target) -> Copy {
-        Copy { target, keys: None, told: LogIndex(0), part: Vec::new() }
+impl Mirror {
+    pub fn new(target: Target) -> Mirror {
+        Mirror { target, keys: None, position: LogIndex(0), part: Vec::new() }
     }
 
     pub fn target(&self) -> &Target {
         &self.target
     }
 
-    pub fn told(&self) -> LogIndex {
-        self.told
+    pub fn position(&self) -> LogIndex {
+        self.position
     }
 
     pub fn has_begun(&self) -> bool {
@@ -57,17 +57,17 @@ impl Copy {
     /// Begins anew with the keys as the entry at `index` has left them.
     pub fn list(&mut self, keys: &Keys, index: LogIndex) {
         self.keys = Some(keys.at(&self.target, index));
-        self.told = index;
+        self.position = index;
         self.part.clear();
     }
 
-    /// The rest of an entry does not come: all of it is told again.
+    /// Drops the events of an incomplete entry, which the next node sends again.
     pub fn forget_part(&mut self) {
         self.part.clear();
     }
 
-    /// Hears one of the things that an entry did.
-    pub fn hear(
+    /// Checks and applies one event.
+    pub fn receive(
         &mut self,
         keys: &Keys,
         version: LogIndex,
@@ -79,75 +79,76 @@ impl Copy {
             return Ok(());
         }
         let part = std::mem::take(&mut self.part);
-        ensure(version > self.told, EVERY_CHANGE, || {
-            format!("{part:?} of {version} is told behind {}", self.told)
+        ensure(version > self.position, EVERY_CHANGE, || {
+            format!("{part:?} of {version} is reported after {}", self.position)
         })?;
-        let written = keys.written(&self.target, self.told, version);
+        let written = keys.written(&self.target, self.position, version);
         let (before, now): (Vec<_>, Vec<_>) =
             written.into_iter().partition(|written| written.version < version);
         are_skipped(&before)?;
         is_all_of(&part, &now, version)?;
         for Change { kind, key, value } in part {
-            let copy = self.keys.as_mut().expect("it has listed them");
+            let mirror = self.keys.as_mut().expect("it has listed them");
             match kind {
-                ChangeKind::Set => drop(copy.insert(key, value)),
-                ChangeKind::Deleted => drop(copy.remove(&key)),
+                ChangeKind::Set => drop(mirror.insert(key, value)),
+                ChangeKind::Deleted => drop(mirror.remove(&key)),
                 ChangeKind::Expired => {
-                    ensure(keys.has_lapsed(&key, version), "only keys end that are due", || {
-                        format!("{key} is told to have ended by {version}")
-                    })?;
-                    copy.remove(&key);
+                    ensure(
+                        keys.has_lapsed(&key, version),
+                        "only expired keys are reported as expired",
+                        || format!("{key} is reported as expired by {version}"),
+                    )?;
+                    mirror.remove(&key);
                 }
                 ChangeKind::Evicted => unreachable!("no node lacks memory"),
             }
         }
-        self.told = version;
+        self.position = version;
         Ok(())
     }
 
-    /// It was told that nothing is missing up to an entry.
+    /// Checks a progress notification.
     pub fn is_whole(&mut self, keys: &Keys, version: LogIndex) -> Checked {
-        ensure(version >= self.told, EVERY_CHANGE, || {
-            format!("{version} is called the last behind {}", self.told)
+        ensure(version >= self.position, EVERY_CHANGE, || {
+            format!("{version} is reported as progress after {}", self.position)
         })?;
         self.lacks_nothing(keys, version)?;
-        let (copy, there) = (self.keys.as_ref(), keys.at(&self.target, version));
-        ensure(copy == Some(&there), "who watches has the keys of the cluster", || {
-            format!("at {version} there are {there:?}, and not {copy:?}")
+        let (mirror, there) = (self.keys.as_ref(), keys.at(&self.target, version));
+        ensure(mirror == Some(&there), "a watcher has the keys of the cluster", || {
+            format!("at {version} there are {there:?}, and not {mirror:?}")
         })?;
-        self.told = version;
+        self.position = version;
         Ok(())
     }
 
-    /// Whether it has heard of all changes up to an entry.
+    /// Checks that all changes up to an entry were received.
     pub fn lacks_nothing(&self, keys: &Keys, version: LogIndex) -> Checked {
-        are_skipped(&keys.written(&self.target, self.told, version))
+        are_skipped(&keys.written(&self.target, self.position, version))
     }
 }
 
-/// None of these was told, and none had to be.
+/// Checks that a watch may omit all of these changes.
 fn are_skipped(written: &[Written<'_>]) -> Checked {
     let missing = written.iter().find(|written| !written.may_be_skipped);
-    ensure(missing.is_none(), EVERY_CHANGE, || format!("{missing:?} is not told"))
+    ensure(missing.is_none(), EVERY_CHANGE, || format!("{missing:?} is not reported"))
 }
 
-/// What is told of an entry is what it has written: nothing else, nothing twice, and of each key
-/// the last value last.
+/// The events of an entry are exactly its changes, and end with the last value of each key.
 fn is_all_of(part: &[Change], written: &[Written<'_>], version: LogIndex) -> Checked {
-    let shown = || format!("{version} is told as {part:?}, and was {written:?}");
-    let told: Vec<&Change> =
+    let shown = || format!("{version} is reported as {part:?}, and was {written:?}");
+    let events: Vec<&Change> =
         part.iter().filter(|change| change.kind != ChangeKind::Expired).collect();
-    let keys = told.iter().map(|change| change.key.as_str());
+    let keys = events.iter().map(|change| change.key.as_str());
     for key in keys.chain(written.iter().map(|written| written.key)) {
-        let told: Vec<_> = told.iter().filter(|change| change.key == key).collect();
+        let events: Vec<_> = events.iter().filter(|change| change.key == key).collect();
         let written: Vec<_> = written.iter().filter(|written| written.key == key).collect();
         let least = written.iter().filter(|written| !written.may_be_skipped).count();
-        let is_all = (least..=written.len()).contains(&told.len());
-        let is_last = match (told.last(), written.last()) {
-            (Some(told), Some(written)) => {
-                written.value == (told.kind == ChangeKind::Set).then_some(told.value.as_str())
+        let is_all = (least..=written.len()).contains(&events.len());
+        let is_last = match (events.last(), written.last()) {
+            (Some(events), Some(written)) => {
+                written.value == (events.kind == ChangeKind::Set).then_some(events.value.as_str())
             }
-            (told, _) => told.is_none(),
+            (events, _) => events.is_none(),
         };
         ensure(is_all && is_last, EVERY_CHANGE, shown)?;
     }
