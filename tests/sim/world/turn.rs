@@ -17,7 +17,10 @@ use super::{
 /// How long it takes to apply a slice of the committed entries.
 const SLICE: Time = 2 * MILLISECOND;
 
-/// The limit of consecutive turns that apply nothing and leave a timer expired.
+/// How long a slice of the store's maintenance takes, such as counting the keys of each slot.
+const MAINTENANCE_SLICE: Time = 100 * MICROSECOND;
+
+/// The limit of consecutive turns that make no progress and leave a timer expired.
 const BUSY_TURNS_MAX: u32 = 4;
 
 impl<T: Test> World<T> {
@@ -156,7 +159,7 @@ impl<T: Test> Host for Turn<'_, T> {
     /// Treats some entries as long, so that the watchdog sends a keepalive while they are applied.
     fn run_commands<R>(&mut self, section: impl FnOnce(&mut Replica) -> R) -> R {
         let Replica { node, out, .. } = self.replica();
-        let committed = node.status().committed;
+        let committed = node.committed_end().index;
         if node.applied() < committed
             && committed.0.is_multiple_of(4)
             && let Some(keepalive) = node.keepalive()
@@ -231,12 +234,18 @@ impl<T: Test> Turn<'_, T> {
         let what = format_args!("{status:?}");
         replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
         let has_progress = has_applied || node.is_midway();
-        let is_busy = !has_progress && replica.has_expired_timer(now);
+        let is_maintaining = node.store().needs_maintenance();
+        let is_busy = !has_progress && !is_maintaining && replica.has_expired_timer(now);
         *busy_turns = if is_busy { *busy_turns + 1 } else { 0 };
         machine.ensure(*busy_turns < BUSY_TURNS_MAX, "a turn handles its expired timers", what)?;
         if let Some(at) = machine.clock.time_of(replica.deadline()) {
-            let is_slicing = has_progress && status.applied < status.committed;
-            let duration = if is_slicing { SLICE } else { MICROSECOND };
+            let duration = if has_progress && status.applied < status.committed {
+                SLICE
+            } else if is_maintaining {
+                MAINTENANCE_SLICE
+            } else {
+                MICROSECOND
+            };
             world.turn_by(self.place, at.max(world.now + duration));
         }
         if replica.snapshots.has_work() {
