@@ -89,8 +89,12 @@ impl World {
     pub fn serve_clients(&mut self, place: Place, node: &mut Node, now: &Now) -> Checked {
         let serve =
             |world: &mut World, node: &mut Node, number| world.serve(place, node, now, number);
-        let mut replies = self.serve_requests(place, node, serve).into_iter();
-        replies.try_for_each(|(number, reply)| self.answer(place, node, number, reply))
+        for (number, reply) in self.serve_requests(place, node, serve) {
+            let is_whole = !node.is_midway() || matches!(reply, Outcome::Refused(_));
+            self.machines[place].ensure(is_whole, "no read sees a partly applied entry", number)?;
+            self.answer(place, node, number, reply)?;
+        }
+        Ok(())
     }
 
     fn serve(

@@ -243,6 +243,9 @@ impl Invariants {
         if let RaftRole::Leader { .. } = status.role
             && !before.leads(status.term)
         {
+            ensure(self.durable[place].term == status.term, "a leader's term is durable", || {
+                format!("n{}: {status:?}", place + 1)
+            })?;
             self.elections.elects(place, status.term)?;
             self.ledger.is_complete_in(place, status.term, &self.sealed[place])?;
         }
