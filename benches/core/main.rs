@@ -121,8 +121,8 @@ fn store(criterion: &mut Criterion) {
     group.bench_function(BenchmarkId::new("get, announced", LOOKAHEAD), |bencher| {
         bencher.iter(|| {
             let keys: [_; LOOKAHEAD] = std::array::from_fn(|_| next());
-            let hashes = keys.map(|key| store.announce(0, &key));
-            store.prefetch(hashes);
+            let hashes = keys.map(|key| store.table.announce(0, &key));
+            store.table.prefetch(hashes);
             for (hash, key) in hashes.into_iter().zip(&keys) {
                 black_box(store.get_hashed(hash, key));
             }

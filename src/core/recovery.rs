@@ -231,7 +231,7 @@ impl Recovery {
                     || Suspect { index: entry.index, command: entry.command, connection: None };
                 if let Some(description) = self.skipped.get_mut(&entry.index) {
                     *description = Some(suspect().to_string());
-                    state.store.advance(entry.index, header.log_time);
+                    state.store.clock.advance(entry.index, header.log_time);
                 } else {
                     crash::applying(&suspect, || apply(state, header.log_time, entry));
                 }
@@ -239,7 +239,7 @@ impl Recovery {
             },
         );
         // A gap has no entry that would do this.
-        self.state.store.advance(header.last_index(), header.log_time);
+        self.state.store.clock.advance(header.last_index(), header.log_time);
         self.log.committed = LogEnd::of(header);
         let decided = self.lists.partition_point(|(index, _)| *index <= header.last_index());
         self.lists.drain(..decided.saturating_sub(1));

@@ -18,7 +18,7 @@ pub enum Place {
 /// Returns where a slot is served.
 #[inline]
 pub fn place(node: &Node, slot: u16) -> Place {
-    match node.store().slot_state(slot) {
+    match node.store().slots.state(slot) {
         SlotState::Served | SlotState::Fenced => Place::Here,
         SlotState::Awaited => Place::Arriving,
         SlotState::Foreign | SlotState::Arriving => Place::Elsewhere,
@@ -28,12 +28,12 @@ pub fn place(node: &Node, slot: u16) -> Place {
 /// Whether the group is about to give slots away, so that writes to them wait.
 #[inline]
 pub fn is_fenced(node: &Node) -> bool {
-    let departure = node.store().record().and_then(|record| record.departure.as_ref());
+    let departure = node.store().slots.record().and_then(|record| record.departure.as_ref());
     departure.is_some_and(|departure| departure.phase() == Phase::Fenced)
 }
 
 /// Returns the slot of the first key that this group does not serve.
 pub(crate) fn foreign_slot<'k>(node: &Node, keys: impl Iterator<Item = &'k [u8]>) -> Option<u16> {
-    node.store().record()?;
+    node.store().slots.record()?;
     keys.map(hash_slot).find(|slot| place(node, *slot) != Place::Here)
 }

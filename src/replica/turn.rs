@@ -92,7 +92,7 @@ impl<H: Host> Turn<'_, H> {
 
     /// Step 4. Passes the turn's writes to the log and the peers, as one batch.
     fn replicate_writes(&mut self) -> Result<(), H::Error> {
-        if !self.node().is_alone() {
+        if !self.node().raft().membership().is_alone() {
             // Send the quorum checks of reads in the turn that admitted them.
             self.drain_output()?;
         }
@@ -127,7 +127,7 @@ impl<H: Host> Turn<'_, H> {
         if !self.host.poll_log()? {
             return Ok(());
         }
-        if self.node().is_alone() {
+        if self.node().raft().membership().is_alone() {
             // The disk writes the next group while this one is applied and answered.
             self.submit()?;
         }
@@ -144,7 +144,10 @@ impl<H: Host> Turn<'_, H> {
         let clock = self.host.clock(&self.now);
         let Replica { node, out, log, group_commit, .. } = self.host.replica();
         let writers = node.writers();
-        if !log.is_busy() && node.records().is_empty() && group_commit.gathers(writers, clock) {
+        if !log.is_busy()
+            && node.raft().records().is_empty()
+            && group_commit.gathers(writers, clock)
+        {
             return Ok(());
         }
         if log.seal(&self.now, node, out) {
@@ -170,7 +173,7 @@ impl<H: Host> Turn<'_, H> {
         let last = group.records.last().filter(|_| prefetches).cloned();
         self.host.write_log(LogJob::Append(group));
         if let Some((_, Record::Batch(batch))) = last {
-            self.node().prefetch(&batch);
+            self.node().machine().prefetch(&batch);
         }
     }
 
@@ -228,5 +231,7 @@ impl<H: Host> Turn<'_, H> {
 /// Whether the core defers requests for a reason other than log space.
 #[inline]
 fn is_full(node: &Node) -> bool {
-    node.is_full_of_reads(LogIndex(0)) || node.is_forwarding_full() || node.is_throttled()
+    node.is_full_of_reads(LogIndex(0))
+        || node.is_forwarding_full()
+        || node.raft().throttle().is_closed()
 }

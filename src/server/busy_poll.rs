@@ -8,9 +8,10 @@
 
 use std::time::Duration;
 
-use crate::clock;
 use kvorum_core::Instant;
 use kvorum_storage::Backoff;
+
+use crate::clock;
 
 /// The default of `--busy-poll-us`.
 const DEFAULT_US: u64 = 500;

@@ -75,7 +75,7 @@ impl LogQueue {
     /// Returns when to seal the batch even if a group is still being written.
     #[must_use]
     pub fn growth_ends(&self, node: &Node) -> Instant {
-        let others_wait = node.has_records() && !node.is_alone();
+        let others_wait = node.raft().has_records() && !node.raft().membership().is_alone();
         if others_wait { self.sealed_at.after(GROWTH_MAX) } else { Instant::NEVER }
     }
 
@@ -83,7 +83,7 @@ impl LogQueue {
     /// caller must deliver `out`.
     pub fn seal(&mut self, now: &Now, node: &mut Node, out: &mut Output) -> bool {
         let is_due = !self.is_writing() || self.growth_ends(node) <= now.monotonic;
-        if !is_due || !node.has_records() {
+        if !is_due || !node.raft().has_records() {
             return false;
         }
         node.seal(now, out);

@@ -4,10 +4,9 @@
 use std::io;
 use std::sync::Arc;
 
-use kvorum_core::SessionBounds;
-use kvorum_core::SnapshotHead;
 use kvorum_core::state::State;
 use kvorum_core::state::store::HashSecret;
+use kvorum_core::{SessionBounds, SnapshotHead};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 

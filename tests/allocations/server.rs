@@ -13,7 +13,7 @@ use kvorum_protocol::binary::{RequestHead, decode_request, encode_request, encod
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, Version, encode};
 use kvorum_protocol::{Command, Limits, LogIndex, Op, Read, Request, SessionSequence};
 
-use crate::support::replica::driver::{Driver, lone_config, start};
+use crate::support::driver::{Driver, lone_config, start};
 
 const KEYS: u32 = 1000;
 const REQUESTS_PER_TURN: u32 = 100;
@@ -277,7 +277,7 @@ fn a_set_in_a_session_allocates_no_more() {
     let work = |_| Work::SetInSession(100, session);
     let counted = allocations_of(&mut leader, Protocol::Binary, KEYS, work);
     assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
-    assert_eq!(leader.node.sessions().in_order()[0].1.outcomes.len(), window as usize);
+    assert_eq!(leader.node.machine().sessions().in_order()[0].1.outcomes.len(), window as usize);
 }
 
 #[test]

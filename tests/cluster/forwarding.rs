@@ -3,10 +3,9 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
-use crate::support::SetOnDrop;
 use crate::support::cluster::Cluster;
 use crate::support::resp::Resp;
-use crate::support::until;
+use crate::support::{SetOnDrop, until};
 
 /// A timeout that even a loaded machine does not reach.
 const PATIENT: &[&str] = &["--quorum-timeout-ms", "60000"];

@@ -8,8 +8,9 @@ use kvorum::core::state::outcome::Applied;
 use kvorum::core::state::sessions::SessionBounds;
 use kvorum_protocol::batch::{BATCH_HEADER_BYTES, MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{COUNTED_LOOPS, HARDENED};
-use kvorum_protocol::command::{Call, Reason, Removal, Removed, Transaction, TransactionBuilder};
-use kvorum_protocol::command::{Check, Expected};
+use kvorum_protocol::command::{
+    Call, Check, Expected, Reason, Removal, Removed, Transaction, TransactionBuilder,
+};
 use kvorum_protocol::{BatchBuilder, Command, LogTimeMs, Op, SessionSequence, Term};
 
 /// A state that applies each entry as a batch with the same limit.
@@ -70,7 +71,11 @@ fn full_memory_refuses_commands_from_version_4_on_but_never_a_plain_set() {
         assert_eq!(replica.has("b"), version < HARDENED);
         assert_eq!(replica.apply(Op::Set { key: b"c", value: b"v" }), Applied::Written);
         assert_eq!(replica.call("FLUSHALL"), Applied::Replied);
-        assert_eq!(replica.state.store.data_bytes(), 0, "flushed keys do not wait for the sweep");
+        assert_eq!(
+            replica.state.store.databases.data_bytes(),
+            0,
+            "flushed keys do not wait for the sweep"
+        );
     }
 }
 
@@ -109,7 +114,7 @@ fn replicas_evict_the_same_keys_when_commands_outgrow_the_leader() {
             replica.call("SETRANGE src 1000 x");
             for number in 0..200 {
                 assert_eq!(replica.call(&format!("COPY src k{number}")), Applied::Replied);
-                assert!(replica.state.store.data_bytes() < 21_100);
+                assert!(replica.state.store.databases.data_bytes() < 21_100);
             }
             assert!(["job", "src", "k199"].iter().all(|key| replica.has(key)));
             assert_eq!(replica.has("permanent"), when_full == WhenFull::EvictVolatile);

@@ -20,7 +20,7 @@ use kvorum::wal::LogState;
 use kvorum_protocol::{Command, KeyList, Limits, LogIndex, Lsn, Op, PairList, Read, Response};
 use proptest::prelude::*;
 
-use crate::support::replica::driver::{Driver, lone_config, start};
+use crate::support::driver::{Driver, lone_config, start};
 
 const CONNECTIONS: usize = 3;
 const KEYS: [&[u8]; 5] = [b"a", b"b", b"c", b"longer key", b""];
@@ -486,7 +486,7 @@ impl Driver for World {
             self.records.push((lsn, record));
         }
         assert!(self.open.is_empty(), "all that is admitted is sealed");
-        assert!(!self.node.has_records());
+        assert!(!self.node.raft().has_records());
     }
 
     fn on_durable(&mut self, lsn: Lsn) {

@@ -15,6 +15,7 @@ pub mod certificates;
 pub mod client;
 pub mod cluster;
 pub mod disk;
+pub mod driver;
 pub mod history;
 pub mod http;
 pub mod linearizable;

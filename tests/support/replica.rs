@@ -1,8 +1,5 @@
 //! A state that applies entries directly, without a node.
 
-#[path = "driver.rs"]
-pub mod driver;
-
 use std::ops::ControlFlow;
 
 use kvorum_core::SessionBounds;

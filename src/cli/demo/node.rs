@@ -8,13 +8,12 @@ use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
+use kvorum_server::config::SettingFlags;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
 use super::NODES;
-use crate::Error;
-use crate::serve;
 use crate::servers::invalid;
-use kvorum_server::config::SettingFlags;
+use crate::{Error, serve};
 
 /// Where the first node serves clients, when that port and the next ones are free: easy to type.
 const CLIENT_PORT: u16 = 6381;

@@ -7,11 +7,12 @@ use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use kvorum_client::{self as client, Client, Options};
+
 use super::Event;
 use super::node::own_program;
 use crate::Error;
 use crate::servers::{ClientError, pause};
-use kvorum_client::{self as client, Client, Options};
 
 /// The keys that are loaded first: profiles with their fields. A hash tag puts the fields of a
 /// profile into one slot, so one request writes them.

@@ -151,7 +151,7 @@ impl Source {
                 kvorum_crash::install(false);
                 let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
                 let remains = Archived::read(sources, point, flags.at.cluster, &members)?.remains;
-                warn_if_partial(remains.state.store.record().map(|record| &record.map));
+                warn_if_partial(remains.state.store.slots.record().map(|record| &record.map));
                 Ok(Source::Point(Box::new(remains)))
             }
             (None, [path]) if path.is_dir() => {
@@ -188,7 +188,7 @@ impl Source {
             }
             Source::Point(remains) => {
                 let (head, store) = (&remains.head, &mut remains.state.store);
-                let map = store.record().map(|record| &record.map);
+                let map = store.slots.record().map(|record| &record.map);
                 let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
                 store.settle();
                 store.begin_walk(head.end.index);

@@ -8,6 +8,11 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use kvorum_client::greeting::Home;
+use kvorum_client::route::{
+    End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Router, Step, Verdict,
+};
+use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
@@ -15,10 +20,6 @@ use kvorum_protocol::{ErrorCode, MembersLine, NodeId, Quorum, Request};
 use super::interrupt::Interrupt;
 use super::table::wait_of;
 use crate::servers::{ClientError, ClientFlags, pause_until};
-use kvorum_client::greeting::Home;
-use kvorum_client::route::{End, EndReason, Heard, Kind, NodeIndex, ReadFrom, RetryState, Step};
-use kvorum_client::route::{Router, Verdict};
-use kvorum_client::{self as client, Connection, ConnectionError, Login, Options, Reason, Reply};
 
 /// The timeout for connecting and for a liveness check.
 const GREETING_TIMEOUT: Duration = Duration::from_secs(1);

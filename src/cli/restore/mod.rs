@@ -343,7 +343,7 @@ fn restore_state(
         let report = |keys| progress.at(keys, Some(head.keys));
         snapshot::write(disk, cluster, head, state, report)?;
         progress.end();
-        Ok(state.store.record().map(|record| record.map.clone()))
+        Ok(state.store.slots.record().map(|record| record.map.clone()))
     })
 }
 

@@ -8,9 +8,10 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use super::RestoreError;
 use kvorum_storage::disk::{Contents, Disk, DiskFile, FileDisk, ReadFile};
 use kvorum_storage::snapshot;
+
+use super::RestoreError;
 
 /// An exclusively locked data directory. If it is dropped before [`keep`](Target::keep), it removes
 /// the files created through its [`disk`](Target::disk), and no others.

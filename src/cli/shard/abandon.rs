@@ -10,6 +10,7 @@ use std::net::{TcpStream, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::time::Duration;
 
+use kvorum_core::shards::{ExtraStep, Reconciliation, is_complete};
 use kvorum_protocol::shards::{Map, ROOT, SlotSet, Totals, Verdict};
 use serde_json::{Map as Object, json};
 
@@ -22,7 +23,6 @@ use super::{Flags, secret};
 use crate::Error;
 use crate::restore::VERSION_MARGIN_DEFAULT;
 use crate::servers::ClientError;
-use kvorum_core::shards::{ExtraStep, Reconciliation, is_complete};
 
 /// A host that accepts no connection in this time counts as down.
 const CONNECT_MAX: Duration = Duration::from_secs(1);

@@ -6,8 +6,10 @@
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Cause, Failure, Login, Options};
 use kvorum_protocol::binary::PrefaceError;
 use kvorum_protocol::shards::{GROUP_USER, Group, Invitation, Map, ROOT, Status, Step};
+use kvorum_server::new_secret;
 use serde_json::json;
 
 use super::rejoin::{self, is_in_place};
@@ -16,8 +18,6 @@ use super::{Flags, secret};
 use crate::Error;
 use crate::address::{UrlSettings, parse_servers};
 use crate::servers::{ClientError, ClientFlags, invalid, pause};
-use kvorum_client::{Cause, Failure, Login, Options};
-use kvorum_server::new_secret;
 
 /// The time that the members of a new cluster get to publish their cluster ports.
 const PUBLICATION_TIMEOUT: Duration = Duration::from_secs(5);

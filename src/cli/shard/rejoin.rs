@@ -7,7 +7,9 @@
 use std::io::{self, Write as _};
 use std::iter::successors;
 
+use kvorum_core::shards::{ExtraStep, absent_groups, is_complete};
 use kvorum_protocol::shards::{Announcement, Group, Invitation, Map, ROOT, Record, Status, Step};
+use kvorum_server::new_secret;
 
 use super::add::wait_until_known;
 use super::repair::{Survey, describe, union};
@@ -16,8 +18,6 @@ use super::store::{Remote, Report, addresses};
 use crate::Error;
 use crate::restore::VERSION_MARGIN_DEFAULT;
 use crate::servers::ClientFlags;
-use kvorum_core::shards::{ExtraStep, absent_groups, is_complete};
-use kvorum_server::new_secret;
 
 /// The most restores between two ids of one store.
 const RESTORES_MAX: usize = 1000;

@@ -2,12 +2,12 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, reconcile};
 use kvorum_protocol::shards::{SlotSet, Status};
 
 use super::format::ranges;
 use super::store::{Remote, Report};
 use crate::Error;
-use kvorum_core::shards::{ExtraStep, Holdings, Reconciliation, reconcile};
 
 /// The groups that have survived, with their reports.
 pub(super) struct Survey<'a> {

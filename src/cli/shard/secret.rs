@@ -3,6 +3,7 @@
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
+use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
 use kvorum_protocol::shards::ROOT;
 use serde_json::json;
 
@@ -10,7 +11,6 @@ use super::Flags;
 use super::store::{Remote, Store, decode};
 use crate::Error;
 use crate::servers::{ClientError, pause};
-use kvorum_core::shards::{ExtraStep, Secret, StatusExtension};
 
 /// The time for which a removal waits for its rotation, which a group that is down cannot finish.
 const ROTATION_WAIT: Duration = Duration::from_millis(1500);

@@ -41,11 +41,6 @@ impl GroupKey {
     pub fn no_consumer(self) -> ConsumerKey {
         ConsumerKey { group: self, serial: self.0 }
     }
-
-    /// The former name of `no_consumer`.
-    pub fn nobody(self) -> ConsumerKey {
-        self.no_consumer()
-    }
 }
 
 /// How far a group has read.

@@ -53,7 +53,7 @@ impl Evictor {
     pub(crate) fn set_eviction(&mut self, machine: &mut Machine, policy: Evict) {
         if std::mem::replace(&mut machine.config.evict, policy) != policy {
             machine.exhausted_until = None;
-            machine.state.store.track_usage(None, false);
+            machine.state.store.usage.track(None, false);
             self.track_usage(machine);
         }
     }
@@ -79,7 +79,7 @@ impl Evictor {
         }
         let Some(max) = self.exceeded_limit(machine) else { return };
         let is_early = machine.exhausted_until.is_some_and(|until| machine.raft.now() < until);
-        if is_early || machine.state.store.is_reclaiming() {
+        if is_early || machine.state.store.eviction().is_reclaiming() {
             return;
         }
         self.searched_at = machine.raft.log().applied();
@@ -108,12 +108,12 @@ impl Evictor {
                 && machine.raft.version_of(*leader).is_some_and(|it| Rules::of(it).shares_key_usage)
         });
         let tracking = machine.config.memory_max.map(|max| (measure, max));
-        machine.state.store.track_usage(tracking, leader.is_some());
-        machine.state.store.set_usage_time(machine.state.read_time);
+        machine.state.store.usage.track(tracking, leader.is_some());
+        machine.state.store.usage.set_time(machine.state.read_time);
         let count_min =
             if machine.raft.now() >= self.report_at { 1 } else { REPORTED_READS_MAX / 2 };
         if let Some(leader) = leader
-            && let Some(hashes) = machine.state.store.take_reads(count_min)
+            && let Some(hashes) = machine.state.store.usage.take_reads(count_min)
         {
             self.report_at = machine.raft.now().after(machine.config.heartbeat);
             machine.raft.send(
@@ -126,7 +126,7 @@ impl Evictor {
 
 /// Returns the idlest evictable items of consecutive samples, starting at a random position.
 fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
-    let mut items = store.some(random).filter(|item| store.is_evictable(item));
+    let mut items = store.table.sample(random).filter(|item| store.eviction().is_evictable(item));
     let mut is_first = true;
     let samples = std::iter::from_fn(move || {
         let mut sample: Vec<&Item> = items.by_ref().take(SAMPLE_KEYS).collect();
@@ -134,7 +134,8 @@ fn idle_items(store: &Store, random: u64) -> impl Iterator<Item = &Item> {
         if !std::mem::take(&mut is_first) && sample.len() < SAMPLE_KEYS {
             return None;
         }
-        sample.sort_by_cached_key(|item| (Reverse(store.idleness(item)), item.version()));
+        sample
+            .sort_by_cached_key(|item| (Reverse(store.eviction().idleness(item)), item.version()));
         sample.truncate(sample.len().div_ceil(SAMPLE_PART));
         Some(sample)
     });
@@ -147,7 +148,9 @@ fn choose_victims<'a>(machine: &mut Machine, max: u64, list: &'a mut Vec<u8>) ->
     let victims_max = if excess > margin(max) / 2 { URGENT_VICTIMS_MAX } else { VICTIMS_MAX };
     let store = &machine.state.store;
     let candidates: Box<dyn Iterator<Item = &Item>> = match machine.config.evict {
-        Evict::Ttl => Box::new(store.ending().filter(|item| store.is_evictable(item))),
+        Evict::Ttl => {
+            Box::new(store.expiry().ending().filter(|item| store.eviction().is_evictable(item)))
+        }
         _ => Box::new(idle_items(store, machine.raft.random())),
     };
     let (mut bytes, mut key_bytes) = (0, 0);

@@ -62,7 +62,12 @@ impl Expiry {
     /// Returns when the leader must next tick for expiry. Key deadlines are ignored while the
     /// previous removal entry is in flight.
     pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        let first = machine.state.store.first_end().filter(|_| machine.may_remove(self.last_entry));
+        let first = machine
+            .state
+            .store
+            .expiry()
+            .first_end()
+            .filter(|_| machine.may_remove(self.last_entry));
         let lease_tick = next_lease_tick(machine, self.ticked_at);
         let Some(first) = first else { return lease_tick };
         let left = Duration::from_millis(first.0.saturating_sub(machine.state.read_time.0));
@@ -80,12 +85,12 @@ impl Expiry {
         let time = machine.state.read_time;
         machine.state.store.skip_frozen(time);
         let leases_until = self.lease_clock.tick(machine);
-        self.is_deferred = leases_until.is_none() && machine.state.store.counts_leases();
-        let first = machine.state.store.first_end().filter(|first| *first <= time);
+        self.is_deferred = leases_until.is_none() && machine.state.store.leases.has_any();
+        let first = machine.state.store.expiry().first_end().filter(|first| *first <= time);
         if first.is_some() && !machine.may_remove(self.last_entry) {
             return;
         }
-        let new_deadlines = machine.state.store.take_new_deadlines();
+        let new_deadlines = machine.state.store.deadlines.take_inserted();
         let Some(first) = first else { return };
         let has_writes = machine.raft.log().next_index() > self.last_entry.next();
         let removed_max = removed_max(has_writes, new_deadlines, time.0.saturating_sub(first.0));
@@ -94,12 +99,12 @@ impl Expiry {
         self.is_deferred |= is_paused;
         let times = [Some(time).filter(|_| !is_paused), leases_until];
         let visited_max =
-            if machine.state.store.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
-        let [keys, leases] = machine.state.store.removable(times, visited_max);
+            if machine.state.store.slots.is_sharded() { 4 * REMOVED_MAX } else { usize::MAX };
+        let [keys, leases] = machine.state.store.expiry().removable(times, visited_max);
         // A lease expires atomically, however many keys it has.
         let leases = leases.take_while(|item| {
             let fits = lease_keys < removed_max;
-            lease_keys += 1 + machine.state.store.keys_ending_with(item);
+            lease_keys += 1 + machine.state.store.leased_keys().ending_with(item);
             fits
         });
         // A removal cannot name the record of an import, which needs an entry of its own.
@@ -120,7 +125,7 @@ impl Expiry {
         let mut removed = removed.peekable();
         // Any entry removes the expired hash fields, even one without keys.
         let is_empty = removed.peek().is_none();
-        if is_empty && !is_record_next && !machine.state.store.has_expired_fields(time) {
+        if is_empty && !is_record_next && !machine.state.store.field_expiry.has_expired(time) {
             return;
         }
         let (mut list, mut call) = (Vec::new(), Vec::new());

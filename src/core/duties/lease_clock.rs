@@ -52,7 +52,7 @@ impl LeaseClock {
         // A renewal, or a new lease, may be queued after long entries.
         let lag_ms = time.0.saturating_sub(machine.state.store.time().0);
         let lags = !machine.is_ready() || machine.is_between_slices() && lag_ms > PAUSE_MS;
-        if !machine.state.store.counts_leases() {
+        if !machine.state.store.leases.has_any() {
             self.served_until = Some(if lags { since } else { time });
             return None;
         }
@@ -92,7 +92,7 @@ impl LeaseClock {
 
 /// Returns when the leader has to tick next for the sake of leases, given its last tick.
 pub(super) fn next_lease_tick(machine: &Machine, ticked_at: Instant) -> Instant {
-    match machine.state.store.counts_leases() {
+    match machine.state.store.leases.has_any() {
         true => ticked_at.after(TICK),
         false => Instant::NEVER,
     }

@@ -32,7 +32,7 @@ impl Machine {
 
     /// Expires keys by this node's clock.
     pub(crate) fn expire_keys_by(&mut self, wall_ms: u64) {
-        self.state.store.advance(self.raft.log().applied(), LogTimeMs(wall_ms));
+        self.state.store.clock.advance(self.raft.log().applied(), LogTimeMs(wall_ms));
     }
 
     /// Makes a follower forget the outcome of a session write.

@@ -106,7 +106,8 @@ impl Machine {
             Evict::Ttl => (WhenFull::EvictVolatile, with_eviction),
             _ => (WhenFull::EvictAny, with_eviction),
         };
-        let limit = self.state.store.data_bytes().saturating_add(bound).saturating_sub(used);
+        let limit =
+            self.state.store.databases.data_bytes().saturating_add(bound).saturating_sub(used);
         MemoryLimit::new(limit, when_full)
     }
 }

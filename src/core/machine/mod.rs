@@ -151,7 +151,7 @@ impl Machine {
     #[inline]
     #[must_use]
     pub fn users_print(&self) -> u64 {
-        self.state.store.print_of(USERS)
+        self.state.store.databases.fingerprint(USERS)
     }
 
     /// Whether the users have changed since the last poll, so that pending reads must wait.
@@ -199,14 +199,14 @@ impl Machine {
     /// Whether the cluster is neither sharded nor holds any data.
     #[must_use]
     pub fn is_blank(&self) -> bool {
-        !self.is_loading() && !self.state.store.is_sharded() && !holds_data(&self.state.store)
+        !self.is_loading() && !self.state.store.slots.is_sharded() && !holds_data(&self.state.store)
     }
 }
 
 /// Returns the fingerprint of the users, and the version before which all secrets have ended.
 #[inline]
 fn credentials_of(store: &Store) -> (u64, u64) {
-    (store.print_of(USERS), store.extension().confirmed_secret_version)
+    (store.databases.fingerprint(USERS), store.slots.extension().confirmed_secret_version)
 }
 
 fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {

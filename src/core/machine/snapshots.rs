@@ -26,7 +26,7 @@ impl Machine {
         }
         let is_behind = self.raft.log().applied() != self.raft.log().committed();
         self.raft.log_mut().set_snapshot_waiting(is_behind);
-        if is_behind || !self.state.store.is_settled() {
+        if is_behind || !self.state.store.table.is_settled() {
             return None;
         }
         let end = self.raft.log().committed_end();

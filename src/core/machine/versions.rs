@@ -180,19 +180,19 @@ mod tests {
         let config = NodeConfig::new(NodeId(1), members);
         let mut node = Node::new(config, Recovery::new(7), 1 << 30);
         let old = |node: &Node, version| -> Vec<(u16, Option<u16>)> {
-            node.oldest_members(version).map(|(id, known)| (id.0, known)).collect()
+            node.machine().oldest_members(version).map(|(id, known)| (id.0, known)).collect()
         };
         assert_eq!(old(&node, 1), [(2, None), (3, None), (4, None)]);
-        node.met(NodeId(2), 2);
-        node.met(NodeId(4), 1);
-        node.met(NodeId(9), 1);
+        node.raft_mut().set_version_of(NodeId(2), 2);
+        node.raft_mut().set_version_of(NodeId(4), 1);
+        node.raft_mut().set_version_of(NodeId(9), 1);
         assert_eq!(old(&node, 1), [(3, None)]);
         assert_eq!(old(&node, 2), [(3, None), (4, Some(1))]);
-        node.met(NodeId(3), 3);
-        node.met(NodeId(4), 2);
+        node.raft_mut().set_version_of(NodeId(3), 3);
+        node.raft_mut().set_version_of(NodeId(4), 2);
         assert_eq!(old(&node, 2), []);
         // A member was downgraded.
-        node.met(NodeId(2), 1);
+        node.raft_mut().set_version_of(NodeId(2), 1);
         assert_eq!(old(&node, 2), [(2, Some(1))]);
     }
 }

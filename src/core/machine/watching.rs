@@ -62,6 +62,6 @@ impl Machine {
     pub fn has_reported_expiry(&self) -> bool {
         let time = self.state.store.time();
         let is_whole = !self.is_loading() && !self.is_midway();
-        is_whole && self.state.store.first_removable_deadline().is_none_or(|first| first > time)
+        is_whole && self.state.store.deadlines.first_unskipped().is_none_or(|first| first > time)
     }
 }

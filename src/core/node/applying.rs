@@ -63,7 +63,7 @@ impl Node {
             let term = batch.header().term;
             self.machine.state.history.follow(&batch, index, offset);
             if batch.is_gap() {
-                self.machine.state.store.advance(batch.header().last_index(), time);
+                self.machine.state.store.clock.advance(batch.header().last_index(), time);
                 self.machine.raft.log_mut().pass_gap(batch.header().last_index());
                 continue;
             }

@@ -36,7 +36,9 @@ impl World {
             let seed = u64::from(id);
             let config = NodeConfig { seed, ..NodeConfig::new(NodeId(id), members.clone()) };
             let mut node = Node::new(config, Recovery::new(7), 1 << 30);
-            (1..=count).for_each(|other| node.met(NodeId(other), cluster_version::NEWEST));
+            (1..=count).for_each(|other| {
+                node.raft_mut().set_version_of(NodeId(other), cluster_version::NEWEST)
+            });
             node
         };
         World {
@@ -105,6 +107,7 @@ impl World {
                 Some(leader) => {
                     let now = self.now(leader);
                     let _ = self.nodes[leader]
+                        .raft_mut()
                         .transfer(&now, NodeId(u16::try_from(at + 1).unwrap()).into());
                 }
                 None => {}
@@ -120,7 +123,7 @@ impl World {
         let now = self.now(leader);
         let to = ReplyTo::new(1, 1);
         let command = kvorum_protocol::Command::new(kvorum_protocol::Op::Delete { key: b"k" });
-        let foretold = self.nodes[leader].log_time_now(&now);
+        let foretold = self.nodes[leader].machine().log_time_now(&now);
         let _ = self.nodes[leader].write(&now, to, &command, &Options::default());
         self.turn();
         let last = self.nodes[leader].raft().log().end().time;
@@ -222,7 +225,9 @@ fn log_time_waits_for_clocks_that_were_all_set_back() {
 fn without_clocks_of_others_log_time_follows_the_leaders() {
     let mut world = World::new(&[DAY_MS, 0, 0]);
     for node in &mut world.nodes {
-        [1, 2, 3].into_iter().for_each(|id| node.met(NodeId(id), cluster_version::OLDEST));
+        [1, 2, 3]
+            .into_iter()
+            .for_each(|id| node.raft_mut().set_version_of(NodeId(id), cluster_version::OLDEST));
     }
     world.elect(0);
     let (_, off) = world.write();

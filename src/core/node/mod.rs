@@ -4,7 +4,6 @@ mod applying;
 #[cfg(test)]
 mod clock_tests;
 mod members;
-mod moved;
 mod peers;
 mod requests;
 mod shards;

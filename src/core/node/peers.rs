@@ -89,7 +89,7 @@ impl Node {
                 self.hashes.on_state_differs(index, hash, is_majority)?;
             }
             Message::KeysRead { hashes, .. } => {
-                self.machine.state.store.note_reported_reads(&hashes)
+                self.machine.state.store.eviction().note_reported_reads(&hashes)
             }
             Message::PublishReply { id, index, .. } => {
                 self.requests.forwards.on_publish_reply(&mut self.requests.replies, id, index)

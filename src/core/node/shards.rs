@@ -2,7 +2,7 @@
 
 use kvorum_protocol::shards::{GroupMember, Map, Status, StepError};
 use kvorum_protocol::{ClusterId, LogIndex};
-use kvorum_state::shards::extension::StatusExtension;
+use kvorum_state::store::extension::StatusExtension;
 
 use crate::node::Node;
 use crate::shards::{Rejection, Trust};

@@ -186,7 +186,7 @@ impl Admission {
         let may_be_retried = command.session.is_some();
         inject_bug!(machine, SessionAnswersBeforeCommit, may_be_retried = false);
         // An entry of an earlier leader may give the write's slot away.
-        let may_be_moved = || machine.state.store.is_sharded() && !machine.is_ready();
+        let may_be_moved = || machine.state.store.slots.is_sharded() && !machine.is_ready();
         let may_be_refused = || may_be_moved() || self.may_be_read_only(machine);
         let waits_for_commit = may_be_retried || command.op.answer_depends_on_state();
         inject_bug!(machine, AnswersAtMajority && voters > majority, quorum = Quorum::Majority);

@@ -15,8 +15,8 @@ fn get_each<'a>(
     state: &'a State,
     keys: &KeyList<'_>,
 ) -> impl Iterator<Item = Option<(LogIndex, &'a [u8])>> {
-    let hashed = keys.iter().map(|key| (key, state.store.hash(key)));
-    state.store.prefetched(hashed).map(|(key, hash)| state.get_hashed(hash, key))
+    let hashed = keys.iter().map(|key| (key, state.store.table.hash(key)));
+    state.store.table.prefetched(hashed).map(|(key, hash)| state.get_hashed(hash, key))
 }
 
 /// Appends the list of the keys' values. Appends nothing on error.
@@ -31,8 +31,9 @@ fn get_many(state: &State, keys: &KeyList<'_>, out: &mut Vec<u8>) -> Result<(), 
 }
 
 fn count_existing(state: &State, keys: &KeyList<'_>) -> u64 {
-    let hashed = keys.iter().map(|key| (key, state.store.hash(key)));
-    state.store.prefetched(hashed).filter_map(|(key, hash)| state.found(hash, key)).count() as u64
+    let hashed = keys.iter().map(|key| (key, state.store.table.hash(key)));
+    state.store.table.prefetched(hashed).filter_map(|(key, hash)| state.found(hash, key)).count()
+        as u64
 }
 
 /// Rejects the item of a collection.
@@ -42,7 +43,7 @@ pub fn as_string(found: Option<&Item>) -> Result<Option<&Item>, Refusal> {
 }
 
 fn length(state: &State, key: &[u8]) -> Result<u64, Refusal> {
-    let found = as_string(state.found(state.store.hash(key), key))?;
+    let found = as_string(state.found(state.store.table.hash(key), key))?;
     Ok(found.map_or(0, |item| item.value().len() as u64))
 }
 
@@ -136,7 +137,7 @@ pub fn look_up_into(
     values: &mut Values,
 ) -> Answer {
     // A move may have been committed while the read was waiting.
-    if state.store.is_sharded()
+    if state.store.slots.is_sharded()
         && let Some(refusal) = Refusal::of_route(state.route_read(read, |_| {}))
     {
         return Answer::Refused(refusal);
@@ -144,7 +145,7 @@ pub fn look_up_into(
     let start = values.bytes.len();
     let answer = match read {
         Read::Get(key) => {
-            let found = state.found(hash.unwrap_or_else(|| state.store.hash(key)), key);
+            let found = state.found(hash.unwrap_or_else(|| state.store.table.hash(key)), key);
             as_string(found).map(|found| found.map_or(Answer::NotFound, |item| values.keep(item)))
         }
         Read::GetMany(keys) => get_many(state, keys, &mut values.bytes)

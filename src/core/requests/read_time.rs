@@ -23,21 +23,21 @@ pub(super) fn time_for(
 ) -> Option<LogIndex> {
     let (store, time) = (&machine.state.store, machine.state.read_time);
     let sees_expired = match read {
-        _ if !store.has_deadlines() => false,
-        _ if store.has_expired_fields(time) => true,
+        _ if !store.expiry().has_deadlines() => false,
+        _ if store.field_expiry.has_expired(time) => true,
         Read::Get(key) | Read::Length(key) => {
-            let hash = hash.unwrap_or_else(|| store.hash(key));
+            let hash = hash.unwrap_or_else(|| store.table.hash(key));
             let deadline = machine.state.item_hashed(hash, key).and_then(Item::deadline);
             deadline.is_some_and(|deadline| deadline <= time)
         }
-        _ => store.ends_by(time),
+        _ => store.expiry().ends_by(time),
     };
     entry_for_time(machine, sees_expired)
 }
 
 /// Like `time_for`, for reads on followers, which may access any key.
 pub(super) fn time_for_any(machine: &mut Machine) -> Option<LogIndex> {
-    entry_for_time(machine, machine.state.store.ends_by(machine.state.read_time))
+    entry_for_time(machine, machine.state.store.expiry().ends_by(machine.state.read_time))
 }
 
 #[inline]

@@ -83,7 +83,7 @@ impl Requests {
             return deferred;
         }
         if let Read::Get(key) = read {
-            let hash = context.hash.unwrap_or_else(|| machine.state.store.hash(key));
+            let hash = context.hash.unwrap_or_else(|| machine.state.store.table.hash(key));
             let found = machine.state.found(hash, key);
             self.read_counts.count(found.is_some());
             let found = as_string(found)?;
@@ -129,7 +129,7 @@ impl Requests {
             Quorum::Majority => {
                 machine.raft.election().is_lone_voter()
                     && machine.is_ready()
-                    && !machine.state.store.has_deadlines()
+                    && !machine.state.store.expiry().has_deadlines()
             }
             Quorum::All | Quorum::Count(_) => false,
         };
@@ -378,6 +378,7 @@ impl Requests {
             if let Some(condition) = waiting.condition
                 && !machine.raft.is_confirmed(condition)
             {
+                assert!(machine.raft.is_leader(), "conditions end with leadership");
                 self.rounds.hold(
                     condition,
                     (waiting.to, &read),

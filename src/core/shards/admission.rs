@@ -6,9 +6,9 @@ use kvorum_crash::inject_bug;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::shards::{Envelope, Message, Step};
 use kvorum_protocol::{Command, Op, Read, Request, SessionSequence};
-use kvorum_state::shards::extension::{ExtraEnvelope, ExtraStep};
 use kvorum_state::shards::{Route, route};
 use kvorum_state::store::VERSION_END;
+use kvorum_state::store::extension::{ExtraEnvelope, ExtraStep};
 
 use super::throttle::Gate;
 use crate::machine::Machine;
@@ -76,7 +76,7 @@ impl Shards {
         inject_bug!(machine, MovedBeforeSession, has_session = false);
         let is_forwarded = command.session.is_some_and(SessionSequence::is_forwarded);
         let is_source =
-            machine.state.store.record().is_some_and(|record| record.departure.is_some());
+            machine.state.store.slots.record().is_some_and(|record| record.departure.is_some());
         match route {
             // A member's forwarded writes are one queue, which has the writes to other slots too.
             Route::Serve if is_held && is_forwarded => Err(Refusal::Busy),
@@ -111,7 +111,7 @@ impl Shards {
         if is_new_work && !self.check_superseded(machine)? {
             return Ok(false);
         }
-        let record = machine.state.store.record();
+        let record = machine.state.store.slots.record();
         let Some(record) =
             record.filter(|it| (envelope.store, envelope.to) == (it.map.store, it.map.own))
         else {
@@ -128,7 +128,7 @@ impl Shards {
         }
         if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, machine.config.memory_max) {
             // The keys of an earlier attempt are deleted first, and the offer is then repeated.
-            let is_clean = record.arrival.is_none() && machine.state.store.leftovers() == 0;
+            let is_clean = record.arrival.is_none() && machine.state.store.slots.leftovers() == 0;
             if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {
                 return Err(Refusal::Sharded(
                     "the slots do not fit into its --memory-max; raise it, or move fewer slots",

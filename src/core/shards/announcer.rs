@@ -44,16 +44,17 @@ impl Description {
 
     /// Whether this is the root, and its users have changed since they were collected.
     pub(super) fn has_other_users(&self, store: &Store) -> bool {
-        self.users.0 != store.print_of(USERS) && store.record().is_some_and(|it| it.map.own == ROOT)
+        self.users.0 != store.databases.fingerprint(USERS)
+            && store.slots.record().is_some_and(|it| it.map.own == ROOT)
     }
 
     /// Collects the users if they have changed, and returns whether they have.
     pub(super) fn follow_users(&mut self, store: &Store) -> bool {
         let has_changed = self.has_other_users(store);
         if has_changed {
-            self.users = (store.print_of(USERS), Vec::new());
+            self.users = (store.databases.fingerprint(USERS), Vec::new());
             self.users_created.clear();
-            store.each(USERS, |item| {
+            store.database(USERS).each(|item| {
                 self.users_created.push(item.created().0);
                 self.users.1.push(User { name: item.key().into(), rules: item.value().into() });
             });
@@ -147,12 +148,12 @@ impl Shards {
 
     /// Returns the groups that have not acknowledged their current announcement, with its stamp.
     fn outdated(&self, machine: &Machine, announcer: &Announcer) -> Vec<(u32, Stamp)> {
-        let Some(record) = machine.state.store.record() else { return Vec::new() };
+        let Some(record) = machine.state.store.slots.record() else { return Vec::new() };
         let (map, description) = (&record.map, &self.description);
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         let roster = (others.clone().count(), map.removed.len());
-        let gains = (record.last_taken, machine.state.store.extension().gains);
-        let is_root_upgraded = machine.state.store.extension().upgraded.contains(&ROOT);
+        let gains = (record.last_taken, machine.state.store.slots.extension().gains);
+        let is_root_upgraded = machine.state.store.slots.extension().upgraded.contains(&ROOT);
         let version = (machine.state.metadata.version, is_root_upgraded);
         let stamps = others.map(|group| group.number).chain([map.own]).map(|to| {
             let is_from_root = map.own == ROOT && to != ROOT;
@@ -164,7 +165,7 @@ impl Shards {
                 order: self
                     .order_for(machine, announcer, record, to)
                     .map(|it| (it.number, it.state())),
-                users: is_from_root.then(|| machine.state.store.print_of(USERS)),
+                users: is_from_root.then(|| machine.state.store.databases.fingerprint(USERS)),
                 roster: is_from_root.then_some(roster),
             };
             (to, stamp)
@@ -184,7 +185,7 @@ impl Shards {
         to: u32,
         stamp: &Stamp,
     ) -> Outgoing {
-        let record = machine.state.store.record().expect("the store is sharded");
+        let record = machine.state.store.slots.record().expect("the store is sharded");
         let (whole, description) = (&record.map, &self.description);
         let known = announcer.acknowledged(to);
         let mut map = Map { store: whole.store, own: whole.own, ..Map::default() };
@@ -218,7 +219,7 @@ impl Shards {
 
     /// Sends the announcements that are due, and ends the root's hold when its time is over.
     pub(super) fn announce(&mut self, machine: &mut Machine, leader: &mut Leader) {
-        let Some(record) = machine.state.store.record() else { return };
+        let Some(record) = machine.state.store.slots.record() else { return };
         let (store, own, schedule) = (record.map.store, record.map.own, &record.schedule);
         let is_waiting = schedule.moves.iter().any(|it| it.state() == MoveState::Waiting);
         if is_waiting && schedule.held_until_ms > 0 {

@@ -108,17 +108,17 @@ impl Copier {
     pub(super) fn has_ended_round(&self, state: &State) -> bool {
         self.transfer.is_none()
             && self.round.is_empty()
-            && state.store.tracker().is_some_and(|tracker| tracker.has_visited_all())
+            && state.store.tracking.tracker().is_some_and(|tracker| tracker.has_visited_all())
     }
 
     /// Returns the number of keys that wait to be sent again.
     pub(super) fn backlog(&self, state: &State) -> usize {
-        self.round.len() + state.store.tracker().map_or(0, |tracker| tracker.changed())
+        self.round.len() + state.store.tracking.tracker().map_or(0, |tracker| tracker.changed())
     }
 
     /// Starts the next round. The last one must have ended.
     pub(super) fn begin_round(&mut self, state: &mut State) {
-        self.round = state.store.take_changed();
+        self.round = state.store.tracking.take_changed();
         (self.is_resending, self.heavy_slots) = (true, BTreeSet::new());
         inject_bug!(state.store, ChangeNotResent, self.round.pop_first());
     }
@@ -154,7 +154,7 @@ impl Copier {
                         self.round.insert(name_of(item.database(), item.key()));
                     }
                 }
-                state.store.mark_visited();
+                state.store.tracking.mark_visited();
                 visited += count;
             }
         }
@@ -198,7 +198,7 @@ impl Copier {
                 self.transfer = Some(Transfer { item, rest, sent_bytes: 0 });
             }
         }
-        base.into_iter().for_each(|base| state.store.discard(base));
+        base.into_iter().for_each(|base| state.store.discarded.push(base));
         Ok(())
     }
 
@@ -253,13 +253,13 @@ impl Copier {
                 None
             }
         };
-        sent.into_iter().chain(base).for_each(|large| state.store.discard(large));
+        sent.into_iter().chain(base).for_each(|large| state.store.discarded.push(large));
     }
 
     /// Ends the attempt, and frees its copies in slices.
     pub(super) fn release(mut self, state: &mut State) {
         self.end_transfer(state);
-        self.bases.into_values().for_each(|base| state.store.discard(base));
-        state.store.end_tracking();
+        self.bases.into_values().for_each(|base| state.store.discarded.push(base));
+        state.store.tracking.end();
     }
 }

@@ -34,9 +34,9 @@ use kvorum_protocol::shards::{
     Departure, Envelope, GroupMember, Phase, Record, Status, Step, StepError, Totals,
 };
 use kvorum_protocol::{ClusterId, Command, LogIndex, Op};
-use kvorum_state::shards::extension::ExtraEnvelope;
 use kvorum_state::shards::holds_data;
-use kvorum_state::shards::published::Published;
+use kvorum_state::store::extension::ExtraEnvelope;
+use kvorum_state::store::published::Published;
 
 use crate::machine::Machine;
 use crate::shards::announcer::{Announcer, Description};
@@ -49,11 +49,11 @@ use crate::time::{Instant, Now};
 
 pub use crate::output::{Lane, StepRequest};
 pub(crate) use admission::envelope_of;
-pub use kvorum_state::shards::extension::{
+pub use kvorum_state::shards::items::encode_backup_item;
+pub use kvorum_state::store::extension::{
     BACKUP_SOURCE, Extension, ExtraStep, HeldCopy, MALFORMED, Secret, StatusExtension,
     absent_groups, encode_extended, is_complete,
 };
-pub use kvorum_state::shards::items::encode_backup_item;
 pub use reconcile::{Holdings, Reconciliation, reconcile};
 pub use suspension::{LOST, RESTORED, Rejection, Trust, without_code};
 pub(crate) use suspension::{OUTDATED, REMOVED};
@@ -150,7 +150,7 @@ impl Leader {
         if self.own_entry.is_some() {
             return false;
         }
-        let own = machine.state.store.record().map_or(0, |record| record.map.own);
+        let own = machine.state.store.slots.record().map_or(0, |record| record.map.own);
         let call = encode_step(machine, own, step, &[]);
         if !machine.raft.is_transferring() {
             self.own_entry = machine.push_own(&Command::new(Op::Call(Call::trusted(&call))));
@@ -214,7 +214,7 @@ impl Shards {
     /// Returns when the leader must next tick for sharding.
     #[inline]
     pub(crate) fn deadline(&self, machine: &Machine) -> Instant {
-        let leader = self.leader.as_ref().filter(|_| machine.state.store.is_sharded());
+        let leader = self.leader.as_ref().filter(|_| machine.state.store.slots.is_sharded());
         leader.map_or(Instant::NEVER, |leader| self.deadline_of(machine, leader))
     }
 
@@ -238,7 +238,7 @@ impl Shards {
     }
 
     fn shard_versions(&self, machine: &Machine) -> (LogIndex, u64) {
-        (machine.state.store.record_version(), self.description.revision)
+        (machine.state.store.slots.record_version(), self.description.revision)
     }
 
     /// Takes the steps that are due.
@@ -247,7 +247,7 @@ impl Shards {
         if self.leader.is_some() && !machine.raft.is_leader() {
             self.end_leadership(machine);
         }
-        if machine.state.store.is_sharded() {
+        if machine.state.store.slots.is_sharded() {
             self.take_due_steps(machine);
         }
     }
@@ -307,7 +307,8 @@ impl Shards {
 
     /// Returns the additions to [`shard_status`](crate::Node::shard_status).
     pub(crate) fn shard_status_extension(&self, machine: &Machine) -> StatusExtension {
-        let (record, extension) = (machine.state.store.record(), machine.state.store.extension());
+        let (record, extension) =
+            (machine.state.store.slots.record(), machine.state.store.slots.extension());
         let leader = self.leader.as_ref().filter(|_| machine.raft.is_leader());
         StatusExtension {
             copies: record.map(|record| extension.all_copies(record)).unwrap_or_default(),
@@ -325,14 +326,18 @@ impl Shards {
     pub(crate) fn shard_status(&self, machine: &Machine) -> Status {
         let store = &machine.state.store;
         let (record, leader) =
-            (store.record(), self.leader.as_ref().filter(|_| machine.raft.is_leader()));
+            (store.slots.record(), self.leader.as_ref().filter(|_| machine.raft.is_leader()));
         let departure = record.and_then(|record| record.departure.clone());
-        let totals = match record.filter(|_| !store.is_counting()) {
-            Some(record) => store.totals(record.map.slots_of(record.map.own).iter()),
+        let totals = match record.filter(|_| !store.slots.is_counting()) {
+            Some(record) => store.slots.totals(record.map.slots_of(record.map.own).iter()),
             None => Totals {
                 keys: store.keys() as u64,
-                bytes: store.key_bytes(),
-                leases: if store.counts_leases() { store.count(LEASES).1 as u64 } else { 0 },
+                bytes: store.databases.key_bytes(),
+                leases: if store.leases.has_any() {
+                    store.database(LEASES).count().1 as u64
+                } else {
+                    0
+                },
             },
         };
         let mover = leader.filter(|_| departure.is_some()).map(|leader| &leader.mover);
@@ -357,7 +362,7 @@ impl Shards {
 /// Returns the call of a step for a group. Only a piece has `items`.
 fn encode_step(machine: &Machine, to: u32, step: impl Into<Outgoing>, items: &[u8]) -> Vec<u8> {
     let Outgoing { mut envelope, mut extra } = step.into();
-    if let Some(Record { map, .. }) = machine.state.store.record() {
+    if let Some(Record { map, .. }) = machine.state.store.slots.record() {
         (envelope.store, envelope.to) = (map.store, to);
         extra.cluster = map.group(to).filter(|_| to != map.own).map_or(0, |it| it.cluster);
     }

@@ -13,7 +13,7 @@ use kvorum_protocol::shards::{
     Departure, Envelope, Move, Offer, Phase, Piece, Progress, Step, StepError, Verdict, hash_slot,
 };
 use kvorum_state::State;
-use kvorum_state::shards::extension::ExtraStep;
+use kvorum_state::store::extension::ExtraStep;
 
 use super::copier::{Copier, Pinned};
 use super::throttle::Gate;
@@ -105,7 +105,7 @@ impl Mover {
     pub(super) fn progress(&self, state: &State) -> Progress {
         let attempt = self.attempt.as_ref();
         Progress {
-            percent: state.store.tracker().map_or(0, |tracker| tracker.percent()),
+            percent: state.store.tracking.tracker().map_or(0, |tracker| tracker.percent()),
             sent_bytes: attempt.map_or(0, |it| it.sent_bytes),
             backlog: attempt.map_or(0, |it| it.copier.backlog(state) as u64),
             is_throttling: attempt.is_some_and(|it| it.gate.is_throttling()),
@@ -137,17 +137,17 @@ impl Mover {
         let (store, number) = (&machine.state.store, self.number);
         if !self.is_confirmed {
             None
-        } else if store.extension().copies.iter().any(|copy| copy.number == number) {
+        } else if store.slots.extension().copies.iter().any(|copy| copy.number == number) {
             Some(ExtraStep::Confirm(number).into())
         } else {
-            (store.leftovers() == 0).then(|| Step::Finish(number).into())
+            (store.slots.leftovers() == 0).then(|| Step::Finish(number).into())
         }
     }
 
     /// Starts an attempt if the table allows it. Otherwise returns when to try again.
     fn open_attempt(&mut self, machine: &mut Machine, order: &Move) -> Instant {
         let store = &mut machine.state.store;
-        if !store.is_settled() || store.is_counting() {
+        if !store.table.is_settled() || store.slots.is_counting() {
             return machine.raft.now().after(RETRY_MAX);
         }
         store.begin_tracking(order.slots.clone());
@@ -169,7 +169,7 @@ impl Mover {
             attempt: id,
             source: order.source,
             slots: order.slots.clone(),
-            memory_bytes: store.totals(order.slots.iter()).bytes,
+            memory_bytes: store.slots.totals(order.slots.iter()).bytes,
             cluster_version: machine.state.metadata.version.into(),
         })));
         machine.raft.now()
@@ -212,13 +212,13 @@ impl Mover {
         let is_last = has_ended && items.len() <= piece_bytes / LAST_PIECE_PART;
         let fence = fence.filter(|_| is_last && copier.backlog(state) == 0);
         if fence.is_some() {
-            let mut awaited = state.store.keys_awaited_by_root_leases().map(hash_slot);
+            let mut awaited = state.store.leases.keys_awaited_by_root_leases().map(hash_slot);
             awaited
                 .find(|slot| order.slots.contains(*slot))
                 .map_or(Ok(()), |it| Err(Pinned(it)))?;
         }
         if fence.is_some() || items.len() >= piece_bytes || has_ended && !items.is_empty() {
-            let totals = fence.map(|_| state.store.totals(order.slots.iter()));
+            let totals = fence.map(|_| state.store.slots.totals(order.slots.iter()));
             let step = Step::Piece(Piece { attempt: *id, sequence: *pieces, totals });
             self.pending = Some(Pending { step, items: std::mem::take(items), fence, began: None });
         }
@@ -229,14 +229,15 @@ impl Mover {
 impl Shards {
     /// Takes the next step of the move, if one is due.
     pub(super) fn drive_move(&mut self, machine: &mut Machine, leader: &mut Leader) {
-        let departure = machine.state.store.record().and_then(|record| record.departure.clone());
+        let departure =
+            machine.state.store.slots.record().and_then(|record| record.departure.clone());
         let number = departure.as_ref().map_or(0, |it| it.order.number);
         if number != leader.mover.number {
             leader.mover.end_attempt(&mut machine.state);
             leader.mover = Mover { number, ..Mover::default() };
         }
         let Some(departure) = departure else { return };
-        let map = machine.state.store.record().map(|record| &record.map);
+        let map = machine.state.store.slots.record().map(|record| &record.map);
         if map.is_some_and(|map| map.removed.contains(&departure.order.target)) {
             // Below cluster version 9 the departure stays. Only `Drop` can be pending, so skip it.
             (leader.mover.pending, leader.mover.is_confirmed) = (None, true);
@@ -294,7 +295,8 @@ impl Shards {
         let Err(error) = outcome else { return self.on_acknowledged(machine, mover, began) };
         mover.backoff.fail(machine.raft.now());
         mover.gate().into_iter().for_each(Gate::open);
-        let departure = machine.state.store.record().and_then(|record| record.departure.as_ref());
+        let departure =
+            machine.state.store.slots.record().and_then(|record| record.departure.as_ref());
         let target = departure.map_or(0, |departure| departure.order.target);
         let cause = format!("group {target}: {}", error.cause());
         match error {
@@ -338,7 +340,7 @@ fn copy(machine: &mut Machine, leader: &mut Leader, departure: &Departure) -> Op
         mover.fence = fence.map(|index| (index, machine.raft.now().after(PAUSE_MAX)));
     }
     mover.gate().into_iter().for_each(|gate| gate.is_closed = false);
-    if mover.attempt.is_some() && machine.state.store.tracker().is_none() {
+    if mover.attempt.is_some() && machine.state.store.tracking.tracker().is_none() {
         mover.restart(&mut machine.state, "the source was flushed, or too many keys have changed");
     }
     if mover.failure.is_some() {

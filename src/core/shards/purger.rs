@@ -5,7 +5,7 @@
 
 use kvorum_protocol::shards::{Purge, Step};
 use kvorum_state::import::is_holding;
-use kvorum_state::store::{SHARDS, name_of};
+use kvorum_state::store::{BUCKETS, name_of};
 
 use super::copier::VISITED_SOFT;
 use super::{Leader, RETRY_MAX};
@@ -33,7 +33,7 @@ impl Shards {
     /// Searches some more of the table, and appends an entry once it has enough leftovers.
     pub(super) fn purge(&self, machine: &mut Machine, leader: &mut Leader) {
         let (store, purger) = (&machine.state.store, &mut leader.purger);
-        if store.leftovers() == 0 {
+        if store.slots.leftovers() == 0 {
             return *purger = Purger::default();
         }
         if leader.own_entry.is_some() {
@@ -43,17 +43,18 @@ impl Shards {
             purger.next_at = self.yield_until(machine, began);
         }
         // The held copy of a hash has a name of its own, which may be in a foreign slot.
-        if !store.is_settled() || is_holding(store, store.time()) {
+        if !store.table.is_settled() || is_holding(store, store.time()) {
             purger.next_at = machine.raft.now().after(RETRY_MAX);
         }
         let (bytes_max, mut visited) = (machine.config.piece_bytes / NAMES_PART, 0);
         let has_enough =
-            |it: &Purger| it.bytes > bytes_max || it.part == SHARDS && !it.names.is_empty();
+            |it: &Purger| it.bytes > bytes_max || it.part == BUCKETS && !it.names.is_empty();
         while purger.next_at <= machine.raft.now() && visited < VISITED_SOFT && !has_enough(purger)
         {
-            let part = purger.part % SHARDS;
+            let part = purger.part % BUCKETS;
             let (items, count) = store.items_in(part).expect("it is a part of the table");
-            let mut leftovers = items.filter(|item| store.is_leftover(item.database(), item.key()));
+            let mut leftovers =
+                items.filter(|item| store.slots.is_leftover(item.database(), item.key()));
             let is_full = leftovers.any(|item| {
                 purger.names.push(name_of(item.database(), item.key()).into());
                 purger.bytes += 1 + item.key().len();

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::shards::{Map, ROOT, SLOTS, SlotSet};
-use kvorum_state::shards::extension::HeldCopy;
+use kvorum_state::store::extension::HeldCopy;
 
 /// The state of one group that has survived.
 #[derive(Clone, Debug)]

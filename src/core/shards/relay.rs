@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use kvorum_protocol::shards::Step;
-use kvorum_state::shards::published::Queue;
+use kvorum_state::store::published::Queue;
 
 use crate::machine::Machine;
 use crate::output::Lane;
@@ -22,7 +22,7 @@ impl Shards {
     /// Queues the new messages for all other groups, and sends those whose lane is free.
     pub(super) fn relay(&mut self, machine: &mut Machine, relay: &mut Relay) {
         let new = machine.state.store.published.take();
-        let map = &machine.state.store.record().expect("the store is sharded").map;
+        let map = &machine.state.store.slots.record().expect("the store is sharded").map;
         let others = map.groups.iter().filter(|it| it.number != map.own && !it.members.is_empty());
         for group in others.take_while(|_| !new.is_empty()) {
             let queue = relay.queues.entry(group.number).or_default();

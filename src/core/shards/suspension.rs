@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use kvorum_crash::inject_bug;
 use kvorum_protocol::shards::{Map, ROOT, Record, SLOTS};
 use kvorum_protocol::{LogIndex, Term};
-use kvorum_state::shards::extension::is_complete;
+use kvorum_state::store::extension::is_complete;
 use kvorum_state::store::{SlotState, Store};
 
 use super::reconcile::owners;
@@ -82,13 +82,15 @@ pub(super) struct Findings {
 
 impl Findings {
     fn suspension(&self, store: &Store) -> Option<&'static str> {
-        let Some(Record { map, .. }) = store.record() else { return self.is_lost.then_some(LOST) };
+        let Some(Record { map, .. }) = store.slots.record() else {
+            return self.is_lost.then_some(LOST);
+        };
         inject_bug!(store, RestoredGroupServes && !is_complete(map), return None);
         if !is_complete(map) {
             return Some(RESTORED);
         }
         let witnessed = Some(&self.witnessed).filter(|it| it.store == map.store);
-        let secret = (map.store, store.extension().secret_version);
+        let secret = (map.store, store.slots.extension().secret_version);
         let is_rejected = |cause| self.rejections.values().any(|it| *it == (cause, secret));
         let is_removed = is_rejected(Rejection::Removed)
             || witnessed.into_iter().chain([map]).any(|it| it.removed.contains(&map.own));
@@ -100,7 +102,7 @@ impl Findings {
             let mut slots = (0..SLOTS).zip(owners(map)).zip(owners(other));
             slots.any(|((slot, (owner, epoch)), (new_owner, new_epoch))| {
                 let is_missing =
-                    new_owner == map.own && store.slot_state(slot) != SlotState::Awaited;
+                    new_owner == map.own && store.slots.state(slot) != SlotState::Awaited;
                 new_epoch > epoch && (owner == map.own || is_missing)
             })
         };
@@ -119,7 +121,7 @@ impl Shards {
         address: &str,
         found: Option<(u64, &Map)>,
     ) -> Trust {
-        let Some(Record { map: own, .. }) = machine.state.store.record() else {
+        let Some(Record { map: own, .. }) = machine.state.store.slots.record() else {
             return Trust::Down;
         };
         let (store, cluster) = (own.store, own.group(group).map(|it| it.cluster));
@@ -143,7 +145,7 @@ impl Shards {
 
     /// Reports the root's index at which a member of another group has received the users.
     pub(crate) fn witness_users(&mut self, machine: &mut Machine, version: LogIndex) {
-        if let Some(record) = machine.state.store.record().filter(|it| it.map.own == ROOT) {
+        if let Some(record) = machine.state.store.slots.record().filter(|it| it.map.own == ROOT) {
             let (store, known) = (record.map.store, &mut self.findings.users_version);
             *known = (store, if known.0 == store { version.max(known.1) } else { version });
             self.note_new_findings(machine);
@@ -155,7 +157,7 @@ impl Shards {
     fn lacks_users(&self, machine: &Machine) -> bool {
         let Findings { users_version: (store, version), short_in, .. } = self.findings;
         (machine.applied() < version || short_in == Some(machine.raft.term()))
-            && machine.state.store.record().is_some_and(|record| record.map.store == store)
+            && machine.state.store.slots.record().is_some_and(|record| record.map.store == store)
     }
 
     /// Reports that the member at an address rejects a store's secret with some version.
@@ -179,7 +181,7 @@ impl Shards {
     /// Whether requests need the admission of a sharded store.
     #[inline]
     pub(crate) fn checks_slots(&self, machine: &Machine) -> bool {
-        machine.state.store.is_sharded() || self.findings.is_lost
+        machine.state.store.slots.is_sharded() || self.findings.is_lost
     }
 
     /// Whether the store has gone on without this node's data.
@@ -230,7 +232,7 @@ impl Shards {
     fn suspension_by_record(&self, machine: &Machine) -> Option<&'static str> {
         let (findings, store) = (&self.findings, &machine.state.store);
         match findings.cached {
-            Some((version, cause)) if version == store.record_version() => cause,
+            Some((version, cause)) if version == store.slots.record_version() => cause,
             _ => findings.suspension(store),
         }
     }
@@ -239,7 +241,7 @@ impl Shards {
     #[inline]
     pub(super) fn update_suspension(&mut self, machine: &Machine) -> Option<&'static str> {
         let (cause, version) =
-            (self.suspension_by_record(machine), machine.state.store.record_version());
+            (self.suspension_by_record(machine), machine.state.store.slots.record_version());
         self.findings.cached = Some((version, cause));
         if self.lacks_users(machine) && machine.is_ready() {
             self.findings.short_in = Some(machine.raft.term());

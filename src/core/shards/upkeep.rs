@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kvorum_protocol::shards::{MoveState, ROOT, Schedule, StepError};
-use kvorum_state::shards::extension::{ExtraStep, MALFORMED, Secret, is_complete};
+use kvorum_state::store::extension::{ExtraStep, MALFORMED, Secret, is_complete};
 
 use super::{Backoff, Leader, Outgoing, outcome_of};
 use crate::machine::Machine;
@@ -88,7 +88,8 @@ impl Upkeep {
 
     /// Returns the groups whose `version` is not that of the secret, during a rotation.
     fn groups_behind(&self, machine: &Machine, version: fn(&Recipient) -> Option<u64>) -> Vec<u32> {
-        let (record, extension) = (machine.state.store.record(), machine.state.store.extension());
+        let (record, extension) =
+            (machine.state.store.slots.record(), machine.state.store.slots.extension());
         let root = record.filter(|it| it.map.own == ROOT && extension.is_rotating());
         let groups = root.iter().flat_map(|it| &it.map.groups).map(|group| group.number);
         let version = |group| self.recipients.get(&group).and_then(version);
@@ -98,7 +99,8 @@ impl Upkeep {
     /// Returns the root's next step in a rotation. It waits for the groups that may refuse secrets,
     /// because a rotation would lock them out, and not for others that are down.
     fn rotation_step(&self, machine: &Machine, lacking: &[u32]) -> Option<ExtraStep> {
-        let (record, extension) = (machine.state.store.record()?, machine.state.store.extension());
+        let (record, extension) =
+            (machine.state.store.slots.record()?, machine.state.store.slots.extension());
         let version = extension.secret_version;
         if !extension.is_rotation_due {
             let is_over =
@@ -126,7 +128,7 @@ impl Shards {
     /// Whether this node is about to rotate the secret, and needs a new one.
     pub(crate) fn wants_secret(&self, machine: &Machine) -> bool {
         let leader = self.leader.as_ref().filter(|it| it.upkeep.proposal.is_none());
-        leader.is_some() && machine.state.store.extension().is_rotation_due
+        leader.is_some() && machine.state.store.slots.extension().is_rotation_due
     }
 
     /// Supplies a random secret for the next rotation.
@@ -139,11 +141,11 @@ impl Shards {
 
     /// Takes the steps that are due.
     pub(super) fn keep_up(&mut self, machine: &mut Machine, leader: &mut Leader) {
-        let Some(record) = machine.state.store.record() else { return };
+        let Some(record) = machine.state.store.slots.record() else { return };
         if !machine.state.metadata.rules().repairs_shards || !is_complete(&record.map) {
             return;
         }
-        let (extension, upkeep) = (machine.state.store.extension(), &mut leader.upkeep);
+        let (extension, upkeep) = (machine.state.store.slots.extension(), &mut leader.upkeep);
         let departures = extension.departures.iter().map(|it| &it.order);
         upkeep.confirmed.retain(|number| departures.clone().any(|it| it.number == *number));
         let (mut blockers, lacking) = (blockers(&record.schedule), upkeep.lacking_secret(machine));
@@ -207,11 +209,11 @@ impl Shards {
             Purpose::Probe => ExtraStep::Probe(()).into(),
             Purpose::Forget(version) => ExtraStep::ForgetSecrets(version).into(),
             Purpose::Secret(version) => {
-                let text = store.record().expect("the store is sharded").secret.clone();
+                let text = store.slots.record().expect("the store is sharded").secret.clone();
                 ExtraStep::SetSecret(Secret { version, text }).into()
             }
             Purpose::Outcome(number) => {
-                let mut departures = store.extension().departures.iter();
+                let mut departures = store.slots.extension().departures.iter();
                 let departure = departures.find(|it| it.order.number == number);
                 let mut step = Outgoing::from(outcome_of(departure.expect("it was just found")));
                 step.envelope.index = machine.applied().0;

@@ -138,7 +138,7 @@ impl<'t> Loader<'t> {
     pub(super) fn record(&mut self, record: Record<'_>, is_aof: bool) -> Result<(), Error> {
         self.begin(is_aof)?;
         self.renew_positions()?;
-        Ok(self.target.record(record)?)
+        self.target.record(record)
     }
 
     /// Queues a command. A transaction of the AOF may span batches: the target is not in use.

@@ -76,8 +76,8 @@ impl<C: Credentials> Waiters<C> {
     pub fn block(&mut self, now: &Now, node: &mut Node, request: BlockRequest<'_, C>) -> Admission {
         let BlockRequest { to, call, session, credentials, options, after, .. } = request;
         let (mut args, is_read) = (Args::new(), is_read(call));
-        let forwards = to.forwards && (is_read || node.forwards_writes());
-        let can_wait = is_read || forwards || node.leads() && node.supports(COLLECTIONS);
+        let forwards = to.forwards && (is_read || node.machine().forwards_writes());
+        let can_wait = is_read || forwards || node.leads() && node.machine().supports(COLLECTIONS);
         let Some(Ok(blocking)) = blocking_of(args.load(call)).filter(|_| can_wait) else {
             return Admission::Write;
         };
@@ -125,7 +125,7 @@ impl<C: Credentials> Waiters<C> {
             read_quorum,
         };
         if self.is_empty() {
-            (self.position, self.leaderless) = (Some(node.here()), None);
+            (self.position, self.leaderless) = (Some(node.machine().here()), None);
         }
         let (deadline, ticket) = (now.monotonic.after(wait), next_ticket(now, node));
         let slot = self.queues.add(blocked, to.connection, ticket, deadline, bytes);
@@ -217,7 +217,12 @@ impl<C: Credentials> Waiters<C> {
 
 /// Returns how long a write of a session may wait.
 fn wait_max(node: &Node, name: SessionSequence) -> Duration {
-    match node.sessions().get(LogIndex(name.session)).filter(|it| it.is_new(name.sequence)) {
+    match node
+        .machine()
+        .sessions()
+        .get(LogIndex(name.session))
+        .filter(|it| it.is_new(name.sequence))
+    {
         Some(session) if session.keeps_pops(node.state().metadata.version) => POP_SESSION_WAIT_MAX,
         Some(_) => SESSION_WAIT_MAX,
         // The reply is the first one or an error, whatever the keys hold.

@@ -289,31 +289,36 @@ impl<C: Credentials> Waiters<C> {
             queues.end_if(&End::NotLeader, |blocked| !blocked.is_read && !blocked.forwards);
         }
         inject_bug!(self, WakeUpLost, return);
-        while !node.is_loading() {
-            node.skip_sets(position, |key| queues.has_key(key));
-            let step = node.read_whole_history(position, |notification| match *notification {
-                Notification::Event(event) | Notification::Collection(event, _) => match event.what
-                {
-                    What::Set { key, .. }
-                    | What::Deleted(key)
-                    | What::Expired(key)
-                    | What::Evicted(key) => queues.note_change(event.database, key),
-                    What::Replaced => queues.note_unknown_changes(),
-                },
-                Notification::Skipped { database, key, .. } => queues.note_change(database, key),
-                Notification::Named { .. }
-                | Notification::Published { .. }
-                | Notification::Handover(_) => {}
-            });
+        while !node.machine().is_loading() {
+            node.machine().skip_sets(position, |key| queues.has_key(key));
+            let step =
+                node.machine().read_whole_history(position, |notification| match *notification {
+                    Notification::Event(event) | Notification::Collection(event, _) => {
+                        match event.what {
+                            What::Set { key, .. }
+                            | What::Deleted(key)
+                            | What::Expired(key)
+                            | What::Evicted(key) => queues.note_change(event.database, key),
+                            What::Replaced => queues.note_unknown_changes(),
+                        }
+                    }
+                    Notification::Skipped { database, key, .. } => {
+                        queues.note_change(database, key)
+                    }
+                    Notification::Named { .. }
+                    | Notification::Published { .. }
+                    | Notification::Handover(_) => {}
+                });
             match step {
                 Step::Entry => {}
                 Step::End => return,
                 // A small history drops a batch even if the position is at its end.
                 Step::Lost => {
-                    *position = node.position(position.told()).unwrap_or_else(|| {
-                        queues.note_unknown_changes();
-                        node.here()
-                    });
+                    *position =
+                        node.machine().position(position.delivered()).unwrap_or_else(|| {
+                            queues.note_unknown_changes();
+                            node.machine().here()
+                        });
                 }
             }
         }
@@ -486,7 +491,7 @@ impl<C: Credentials> Waiters<C> {
             WriteOutcome::Waiting(index) => {
                 blocked.index = index;
                 if blocked.is_timed {
-                    node.time_entry(index);
+                    node.machine_mut().time_entry(index);
                 }
             }
             WriteOutcome::Forwarded => {}
@@ -593,7 +598,8 @@ impl<C: Credentials> Waiters<C> {
         if !self.queues.is_consistent() {
             return Err("a waiter is in the queues of its keys, and in no others");
         }
-        let has_seen_all = !node.is_loading() && !node.is_midway() && !self.have_slots_changed;
+        let has_seen_all =
+            !node.machine().is_loading() && !node.machine().is_midway() && !self.have_slots_changed;
         if has_seen_all && self.queues.has_missed_element(|source| source.supply(node)) {
             return Err("a waiter whose key has an element is woken");
         }
@@ -603,8 +609,8 @@ impl<C: Credentials> Waiters<C> {
 
 /// Whether the core cannot run commands for a short while, during which waiters do not advance.
 fn is_suspended(node: &Node) -> bool {
-    node.is_loading()
-        || node.is_transferring()
+    node.machine().is_loading()
+        || node.raft().is_transferring()
         || node.is_forwarding_full()
         || node.awaits_user_change()
         || is_fenced(node)

@@ -8,11 +8,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::{Node, Now};
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 
 use super::Waiters;
 use super::source::{Source, Target};
-use kvorum_core::{Node, Now};
 
 /// How long an element is left for a client of another node.
 pub(super) const TURN_WAIT_MAX: Duration = Duration::from_millis(200);

@@ -8,16 +8,16 @@
 use std::collections::{BTreeSet, HashMap};
 
 use foldhash::fast::RandomState;
+use kvorum_core::{Instant, Node, Refusal};
 use kvorum_protocol::limits::{WATCH_BYTES_MAX, WATCHES_PER_CONNECTION_MAX};
 use kvorum_protocol::shards::{Handover, Message as _, hash_slot};
 use kvorum_protocol::{Event, KeyChange, LogIndex, Response, What};
+use kvorum_state::history::{Notification, Position, Step};
 use slab::Slab;
 
 use crate::watch::index::{Index, Target};
 use crate::watch::progress::Progress;
 use crate::watch::{Backpressure, Listeners};
-use kvorum_core::{Instant, Node, Refusal};
-use kvorum_state::history::{Notification, Position, Step};
 
 /// Entries that lagging watches read per turn, in total and each. An irrelevant entry takes 20 ns.
 const TURN_ENTRIES: usize = 16_384;
@@ -141,9 +141,9 @@ impl Watchers {
     /// Prepares for a new watch, which sees entries applied from now on. Returns the last index
     /// sent to live watches.
     pub fn open(&mut self, node: &Node) -> LogIndex {
-        let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.here());
+        let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.machine().here());
         self.live = Some(live);
-        live.told()
+        live.delivered()
     }
 
     /// Starts a watch on the entries after `from`: the applied index, unless the client chose a
@@ -299,11 +299,11 @@ impl Watchers {
         let Some(mut live) = self.live.filter(|_| !self.is_empty()) else { return };
         let (mut events, mut gaps) = (Vec::new(), Vec::new());
         loop {
-            node.skip_sets(&mut live, |key| self.index.has(0, key));
+            node.machine().skip_sets(&mut live, |key| self.index.has(0, key));
             let before = live;
             events.clear();
             let mut handover = None;
-            let step = node.read_whole_history(&mut live, |item| match *item {
+            let step = node.machine().read_whole_history(&mut live, |item| match *item {
                 Notification::Handover(encoded) => handover = Some(encoded),
                 Notification::Skipped { version, database, key } => {
                     gaps.push((version, database, key))
@@ -318,17 +318,17 @@ impl Watchers {
                 Step::Entry => self.send_entry(&events, &before, listeners),
                 Step::End => break,
                 Step::Lost => {
-                    self.on_history_lost(before.told(), node.applied());
-                    live = node.here();
+                    self.on_history_lost(before.delivered(), node.applied());
+                    live = node.machine().here();
                 }
             }
             if let Some(encoded) = handover {
-                self.hand_over_live(Marker { version: live.told(), encoded }, node, listeners);
+                self.hand_over_live(Marker { version: live.delivered(), encoded }, node, listeners);
             }
         }
         self.live = Some(live);
-        self.catch_up(node, live.told(), listeners);
-        self.send_progress(now, live.told(), node.has_reported_expiry(), listeners);
+        self.catch_up(node, live.delivered(), listeners);
+        self.send_progress(now, live.delivered(), node.machine().has_reported_expiry(), listeners);
     }
 
     /// Sends one entry's events to the live watches.
@@ -456,7 +456,7 @@ impl Watchers {
         let (connection, tag) = (watch.connection, watch.tag);
         let position = match watch.state {
             State::Lagging { at: ResumeAt::At(position), .. } => Some(position),
-            State::Lagging { at: ResumeAt::Entry(from), .. } => node.position(from),
+            State::Lagging { at: ResumeAt::Entry(from), .. } => node.machine().position(from),
             State::Live { .. } => unreachable!("the watch is in the lagging set"),
         };
         let Some(mut position) = position else { return self.cancel(id, live, listeners) };
@@ -467,7 +467,7 @@ impl Watchers {
             events.clear();
             let (mut is_replaced, mut has_gap, mut handover) = (false, false, None);
             let (watch, target) = (&self.watches[id], &self.watches[id].target);
-            let step = node.read_whole_history(&mut position, |item| {
+            let step = node.machine().read_whole_history(&mut position, |item| {
                 if let Notification::Skipped { database, key, .. } = *item {
                     has_gap |= target.contains(database, key);
                 } else if let Notification::Handover(encoded) = *item {
@@ -483,7 +483,9 @@ impl Watchers {
             match step {
                 Step::Lost => return self.cancel(id, live, listeners),
                 Step::Entry if has_gap => return self.cancel(id, live, listeners),
-                Step::Entry if is_replaced => return self.cancel(id, position.told(), listeners),
+                Step::Entry if is_replaced => {
+                    return self.cancel(id, position.delivered(), listeners);
+                }
                 Step::Entry if events.is_empty() => {}
                 Step::Entry => {
                     let backpressure = listeners.backpressure(connection);
@@ -499,12 +501,12 @@ impl Watchers {
                     }
                 }
                 Step::End => {
-                    assert_eq!(position.told(), live, "both have read to the same end");
+                    assert_eq!(position.delivered(), live, "both have read to the same end");
                     self.progress.schedule(id);
                     return self.set_live(id, live);
                 }
             }
-            let marker = handover.map(|encoded| Marker { version: position.told(), encoded });
+            let marker = handover.map(|encoded| Marker { version: position.delivered(), encoded });
             if marker.is_some_and(|marker| self.hand_over(id, marker, node, listeners)) {
                 return;
             }
@@ -549,7 +551,7 @@ impl Watchers {
     pub fn deadline(&self) -> Instant {
         match &self.live {
             Some(_) if !self.lagging.is_empty() => Instant(0),
-            Some(live) if !self.is_empty() => self.progress.deadline(live.told()),
+            Some(live) if !self.is_empty() => self.progress.deadline(live.delivered()),
             _ => Instant::NEVER,
         }
     }
@@ -631,7 +633,7 @@ impl Marker<'_> {
             if !handover.order.slots.contains(slot) {
                 return false;
             }
-            if node.store().record().is_some_and(|it| it.map.own == handover.order.target) {
+            if node.store().slots.record().is_some_and(|it| it.map.own == handover.order.target) {
                 // A client that has followed `MOVED` has seen all events of the source.
                 let has_gap = delivered.next().0 < handover.index;
                 if has_gap {

@@ -95,20 +95,20 @@ impl Report {
         let (node, server) = (&turn.node, &turn.server);
         let state = node.state();
         let stats = stats_facts(turn, &ProcessUse::default(), &Baseline::default());
-        let relaxed = server.config.relaxed(node.voters().len());
+        let relaxed = server.config.relaxed(node.raft().voters().len());
         let bytes = [
             ("keys", state.store.bytes()),
             ("sessions", state.sessions.bytes() + state.replies.bytes()),
             ("history", state.history.bytes()),
             ("buffers", server.buffers.bytes()),
-            ("log", node.log_memory_bytes()),
+            ("log", node.raft().log().memory_bytes()),
             ("watches", turn.watchers.bytes() + services.watch_bytes),
         ];
         Report {
             id: node.config().id,
             node: node.status(),
             members: members(turn),
-            versions: node.version_facts(),
+            versions: node.machine().version_facts(),
             relaxed: relaxed.iter().map(|relaxed| (relaxed.word(), relaxed.words())).collect(),
             stats,
             latencies: server.latencies.clone(),
@@ -119,10 +119,10 @@ impl Report {
             watches: turn.watchers.len() as u64,
             connections_max: server.admission.connections_max as u64,
             slowed_total: server.counters.rate_limit_pauses,
-            throttled_time: turn.node.throttled_time(),
+            throttled_time: turn.node.raft().throttle().closed_total(),
             services,
             archive: turn.group.archive,
-            shards: state.store.record().map(|_| node.shard_status()),
+            shards: state.store.slots.record().map(|_| node.shard_status()),
             suspension: node.suspension(),
         }
     }
@@ -130,15 +130,15 @@ impl Report {
 
 fn members(turn: &Turn<'_>) -> Vec<MemberReport> {
     let node = &turn.node;
-    let clocks: Vec<(NodeId, i64)> = node.clock_offsets(turn.now).collect();
+    let clocks: Vec<(NodeId, i64)> = node.raft().clocks().clock_offsets(turn.now).collect();
     let members = node.members().members().iter().map(|member| {
-        let progress = node.progress().find(|progress| progress.id == member.id);
+        let progress = node.raft().progress().find(|progress| progress.id == member.id);
         let clock = clocks.iter().find(|(id, _)| *id == member.id);
         MemberReport {
             id: member.id,
             is_voter: member.role == Role::Voter,
             address: client_address(turn.directory(), member.id).unwrap_or_default().to_owned(),
-            is_reachable: node.is_reachable(member.id),
+            is_reachable: node.raft().is_reachable(member.id),
             http_port: turn.peers.and_then(|peers| peers.http_port(member.id)),
             copy: progress.map(|progress| {
                 let silent = progress.heard_at.map(|at| turn.now.monotonic.since(at));

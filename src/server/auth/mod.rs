@@ -268,8 +268,8 @@ impl Users {
     #[inline]
     pub fn are_outdated(&self, node: &Node) -> bool {
         // While loading, the state has no users, which would grant every client full access.
-        !node.is_loading()
-            && (self.seen != Some(node.users_print())
+        !node.machine().is_loading()
+            && (self.seen != Some(node.machine().users_print())
                 || self.awaited > LogIndex(0) && self.is_decided(node))
     }
 
@@ -282,7 +282,7 @@ impl Users {
 
     /// Reloads the users from the state.
     pub fn reload(&mut self, node: &Node) {
-        let (store, users) = (node.store(), node.users_print());
+        let (store, users) = (node.store(), node.machine().users_print());
         self.seen = Some(users);
         self.generation += 1;
         if self.is_decided(node) {
@@ -291,7 +291,7 @@ impl Users {
         let default = Account::implicit(DEFAULT, users);
         let mut accounts = HashMap::from([(default.name.clone(), Rc::new(default))]);
         let mut stored = HashMap::new();
-        store.each(USERS, |item| {
+        store.database(USERS).each(|item| {
             let name: Box<str> = String::from_utf8_lossy(item.key()).into();
             stored.insert(name, (User::parse(item.value()), item.created(), item.version()));
         });

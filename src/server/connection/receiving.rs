@@ -2,12 +2,12 @@
 
 use std::io::{self, ErrorKind, Read};
 
+use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
 use super::{Connection, TlsState};
 use crate::frontends::Protocol as _;
 use crate::request::{Pause, ServerContext};
-use kvorum_tls::Stream;
 
 /// Bytes of one large request that are read per turn, so that other connections are served.
 const LARGE_READ_BYTES: usize = 1 << 20;

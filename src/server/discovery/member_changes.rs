@@ -22,8 +22,11 @@ pub fn request<R>(
     change: &Change,
     submit: impl FnOnce(&mut Recorder<'_>, &Command<'_>) -> R,
 ) -> R {
-    let text =
-        format!("{id} {} {} {change}", recorder.node.status().term, recorder.node.members_index());
+    let text = format!(
+        "{id} {} {} {change}",
+        recorder.node.status().term,
+        recorder.node.raft().membership().index()
+    );
     with_command(recorder, Record::MemberChange, &text, submit)
 }
 

@@ -60,7 +60,7 @@ impl Discovery {
     #[inline]
     pub fn needs_check(&self, now: Instant, node: &Node) -> bool {
         let known = self.last_leader.filter(|_| self.leaderless_since.is_none());
-        !node.is_alone() && (now >= self.next_check || node.leader() != known)
+        !node.raft().membership().is_alone() && (now >= self.next_check || node.leader() != known)
     }
 
     /// Returns the leader at the last check, or else the last one before it.
@@ -78,7 +78,7 @@ impl Discovery {
         let config = node.config();
         let wait = (config.election_timeout * AWAITED_ELECTION_TIMEOUTS).min(config.quorum_timeout);
         node.leader().is_none()
-            && !node.is_alone()
+            && !node.raft().membership().is_alone()
             && self.leaderless_since.is_none_or(|since| now.since(since) < wait)
     }
 }

@@ -47,7 +47,7 @@ impl<'a> Addresses<&'a str> {
             sentinel: sentinel.as_deref(),
             etcd: etcd.as_deref(),
             has_stalled: *has_stalled,
-            is_full: etcd.is_some() && directory.node.is_out_of_memory(),
+            is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
     }
 
@@ -104,7 +104,7 @@ pub(super) fn execute_transfer(recorder: &mut Recorder<'_>) {
     let is_new = version > recorder.discovery.executed_transfer;
     if is_new && recorder.node.leads() && term == recorder.node.status().term.to_string() {
         recorder.discovery.executed_transfer = version;
-        if recorder.node.transfer(recorder.now, None).is_err() {
+        if recorder.node.raft_mut().transfer(recorder.now, None).is_err() {
             log::warn!("cannot execute SENTINEL FAILOVER: no other voter is reachable");
         }
     }
@@ -172,7 +172,7 @@ pub(super) fn write(
     text: &str,
     principal: Option<Principal<'_>>,
 ) -> bool {
-    let has_records = recorder.node.forwards_writes();
+    let has_records = recorder.node.machine().forwards_writes();
     if has_records {
         with_command(recorder, record, text, |recorder, command| {
             recorder.node.write_as(recorder.now, RECORDS, command, &Options::default(), principal)

@@ -51,7 +51,7 @@ pub fn topology(directory: Directory<'_>, mode: Mode) -> Topology {
 
 /// Returns the map without the members that do not respond at their addresses.
 fn trusted_map(node: &Node) -> Option<Map> {
-    let mut map = node.store().record()?.map.clone();
+    let mut map = node.store().slots.record()?.map.clone();
     for Group { number, members, .. } in &mut map.groups {
         members.retain(|member| node.trust(*number, &member.client) == Trust::Member);
     }
@@ -80,7 +80,7 @@ fn member(directory: Directory<'_>, mode: Mode, id: NodeId) -> Option<MemberFact
         id,
         address,
         sentinel_address: sentinel
-            .filter(|_| directory.node.voters().contains(&id))
+            .filter(|_| directory.node.raft().voters().contains(&id))
             .map(str::to_owned),
         is_reachable: id == directory.node.config().id || is_connected,
     })

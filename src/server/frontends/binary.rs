@@ -169,7 +169,7 @@ impl BinaryFrontend {
             Outcome::Password => return Err(Pause::Password),
             Outcome::Later => {
                 let Request::Read(read) = request else { return Err(Pause::Backlog) };
-                if turn.node.has_order_for(read) {
+                if turn.node.machine_mut().has_order_for(read) {
                     return Err(Pause::Backlog);
                 }
                 // Refuse instead of pausing: sorting millions of keys takes seconds, and other
@@ -223,7 +223,7 @@ fn prefetch_frames<'a>(
     ahead: &mut [Option<Ahead<'a>>; LOOKAHEAD],
 ) -> Option<Result<Pause, FrameError>> {
     let end_of_input = decode_frames(turn, limits, input, offset, ahead);
-    turn.node.store().prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
+    turn.node.store().table.prefetch(ahead.iter().flatten().filter_map(|next| next.hash));
     end_of_input
 }
 
@@ -245,7 +245,7 @@ fn decode_frames<'a>(
             Err(error) => return Some(Err(error)),
         };
         let hash = match frame.request {
-            Ok(Request::Read(Read::Get(key))) => Some(turn.node.store().announce(0, key)),
+            Ok(Request::Read(Read::Get(key))) => Some(turn.node.store().table.announce(0, key)),
             _ => None,
         };
         offset += length;

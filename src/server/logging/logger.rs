@@ -7,12 +7,12 @@ use std::{io, thread};
 
 use env_filter::{Builder, Filter};
 use jiff::Timestamp;
+use kvorum_core::ClusterEvent;
 use log::{Level, LevelFilter, Log, Metadata, Record};
 use serde_json::json;
 
 use super::events::{STYLE, Style, event, style};
 use super::standard_error::{self, finish, say};
-use kvorum_core::ClusterEvent;
 
 /// The log target of cluster events.
 const CLUSTER: &str = "kvorum::cluster";

@@ -5,11 +5,11 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
+use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::MEMBERS_MAX;
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer, Failure, Step};
-use kvorum_protocol::peer::wire;
-use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION};
+use kvorum_protocol::peer::{Introduction, Lane, Rejection, VERSION, wire};
 use kvorum_protocol::{LogIndex, NodeId};
 use mio::net::TcpStream;
 use mio::{Interest, Token};
@@ -21,7 +21,6 @@ use super::resolve::Resolver;
 use super::roster::{Changes, list_members};
 use super::route::{DialState, LANES, Route, lane_index};
 use crate::listener::Accepted;
-use kvorum_core::{Instant, Node, Now};
 
 /// The connect timeout. The kernel retransmits a SYN after one second and then backs off, so
 /// redialing recovers sooner.
@@ -221,7 +220,8 @@ impl Peers {
         if std::mem::replace(&mut self.checked_version, version) == version {
             return;
         }
-        let older = node.oldest_members(version).filter_map(|(id, known)| known.and(Some(id)));
+        let older =
+            node.machine().oldest_members(version).filter_map(|(id, known)| known.and(Some(id)));
         for member in older.collect::<Vec<_>>() {
             self.disconnect(member, || End::OldClusterVersion, now, node);
         }
@@ -305,7 +305,7 @@ impl Peers {
         let (members_index, members) = self.roster.committed();
         Introduction {
             version,
-            cluster_version: node.accepted_version(),
+            cluster_version: node.machine().accepted_version(),
             http_port: self.http_port,
             from: self.id,
             to,
@@ -477,7 +477,7 @@ impl Peers {
         link.deadline = Instant::NEVER;
         link.origin = Origin::Accepted(Some(caller));
         self.end_older(&caller, now, node);
-        node.met(member, theirs.cluster_version);
+        node.raft_mut().set_version_of(member, theirs.cluster_version);
         let route = self.routes.get_mut(&member).expect("the route was inserted above");
         route.incoming[lane_index(caller.lane)] = Some(link.id);
         route.http_port = theirs.http_port;
@@ -548,7 +548,7 @@ impl Peers {
             let term = self.durable.term;
             link.outbox.append(|out| wire::encode_durable(term, LogIndex(0), out));
         }
-        node.met(member, theirs.cluster_version);
+        node.raft_mut().set_version_of(member, theirs.cluster_version);
         let Some(route) = self.routes.get_mut(&member) else { return Ok(()) };
         route.sent_durable = LogIndex(0);
         route.http_port = theirs.http_port;
@@ -576,7 +576,7 @@ fn check_cluster_version(theirs: &Introduction, node: &mut Node) -> Result<(), R
     if Rules::of(theirs.cluster_version).includes(node.cluster_version()) {
         return Ok(());
     }
-    node.met(theirs.from, theirs.cluster_version);
+    node.raft_mut().set_version_of(theirs.from, theirs.cluster_version);
     Err(Rejection::cluster_version(theirs, node.cluster_version()))
 }
 

@@ -4,11 +4,11 @@
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
+use kvorum_core::Keepalive;
 use kvorum_protocol::peer::Lane;
 
 use super::link::{Link, Origin, Stage};
 use super::peers::Peers;
-use kvorum_core::Keepalive;
 
 /// The connections while they are lent, and the message to repeat on them.
 #[derive(Debug, Default)]

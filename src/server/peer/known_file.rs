@@ -12,10 +12,10 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
 use kvorum_protocol::peer::Introduction;
+use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 use mio::Waker;
 
 use super::known::Known;
-use kvorum_storage::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, advice};
 
 const NAME: &str = "peers";
 

@@ -5,17 +5,17 @@ use std::io::{self, ErrorKind, Write as _};
 use std::net::Shutdown;
 
 use bytes::Bytes;
+use kvorum_core::{Instant, Violation};
 use kvorum_protocol::peer::frame::{Phase, TLS_MARK_BYTES, speaks_tls};
 use kvorum_protocol::peer::handshake::{Acceptor, Dialer};
 use kvorum_protocol::peer::{Introduction, Lane, Rejection};
 use kvorum_protocol::{DecodeError, NodeId};
+use kvorum_tls::{self as tls, Session, Stream};
 use mio::event::Event;
 use mio::net::TcpStream;
 
 use super::inbox::{Filled, Inbox};
 use super::outbox::Outbox;
-use kvorum_core::{Instant, Violation};
-use kvorum_tls::{self as tls, Session, Stream};
 
 /// Unsent bytes beyond which a connection is dropped because the peer does not read. Lost messages
 /// are resent after it reconnects. On the bulk lane the core stays far below this.

@@ -11,13 +11,13 @@
 //!
 //! So the log never adopts an address that is unreachable or belongs to another cluster.
 
+use kvorum_core::{Node, Now};
 use kvorum_protocol::peer::{Introduction, Reason};
 use kvorum_protocol::{MemberList, NodeId};
 
 use super::link::End;
 use super::peers::Peers;
 use super::route::{Advertised, DialState, LANES};
-use kvorum_core::{Node, Now};
 
 impl Peers {
     /// Returns the address to advertise. It includes the client address while the log has other
@@ -57,7 +57,7 @@ impl Peers {
     /// On the leader, writes changed member addresses to the log.
     pub(super) fn log_moves(&mut self, now: &Now, node: &mut Node) {
         // A single node logs its address before it serves.
-        if !node.leads() || node.is_alone() {
+        if !node.leads() || node.raft().membership().is_alone() {
             return;
         }
         if self.moved.is_none() {

@@ -5,9 +5,13 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::peer::wire::{self, Frame};
 use kvorum_protocol::peer::{Lane, Message, Presence, Reason, Rejection, Secret};
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
+use kvorum_storage::LogTail;
+use kvorum_storage::disk::Disk;
+use kvorum_tls::Handshakes;
 use mio::event::Event;
 use mio::{Registry, Token, Waker};
 
@@ -21,10 +25,6 @@ use super::route::{Route, lane_index};
 use super::security::{Security, refine_end};
 use crate::listener::Listener;
 use crate::logging::{Tone, say_event};
-use kvorum_core::{Instant, Node, Now};
-use kvorum_storage::LogTail;
-use kvorum_storage::disk::Disk;
-use kvorum_tls::Handshakes;
 
 /// The bit that marks a peer token. A client token has its slot in the lower half, which never
 /// reaches this bit.
@@ -415,7 +415,7 @@ impl Peers {
     /// Counts a partly received message as a sign that its sender is alive.
     fn on_partial_frame(&self, link: &Link, now: &Now, node: &mut Node) {
         if let (Stage::Open, Origin::Accepted(Some(caller))) = (&link.stage, &link.origin) {
-            node.heard(now, caller.member);
+            node.raft_mut().note_contact(now, caller.member);
         }
     }
 
@@ -513,7 +513,7 @@ impl Peers {
             _ => end.to_string(),
         };
         if std::mem::take(&mut route.is_joined) {
-            node.member_disconnected(member);
+            node.raft_mut().member_disconnected(member);
             log::warn!("member {member} ({address}): connection lost: {end}; reconnecting");
             // Do not also log the failed redials that follow.
             route.last_error = Some("unreachable".into());

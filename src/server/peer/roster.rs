@@ -16,7 +16,7 @@ pub struct Roster {
     committed_index: LogIndex,
     /// The index of the list that a joining node received; 0 for other nodes.
     join_index: LogIndex,
-    /// [`Node::members_version`] at the last check.
+    /// The membership version at the last check.
     version: u64,
 }
 
@@ -49,12 +49,12 @@ impl Roster {
 
     /// Adopts the core's member list, and returns the changes if its version is new.
     pub fn follow(&mut self, node: &Node) -> Option<Changes> {
-        if node.members_version() == self.version {
+        if node.raft().membership().version() == self.version {
             return None;
         }
-        self.version = node.members_version();
+        self.version = node.raft().membership().version();
         // While the log catches up, it lists members that were removed long ago.
-        if node.members_index() < self.join_index {
+        if node.raft().membership().index() < self.join_index {
             return None;
         }
         let before: Vec<NodeId> = self.others().map(|member| member.id).collect();
@@ -65,7 +65,7 @@ impl Roster {
         let promoted = promoted.filter(|id| !is_voter(&self.list, *id)).collect();
         let list_changed = self.list != list;
         self.list = list;
-        let (committed_index, committed) = node.committed_members();
+        let (committed_index, committed) = node.raft().membership().committed();
         if committed_index >= self.join_index {
             (self.committed_index, self.committed) = (committed_index, committed.clone());
         }

@@ -5,11 +5,12 @@
 //! at once redials in plaintext a member that does not answer in TLS. The fallback lasts for one
 //! connection; the next one tries TLS again.
 
+use kvorum_tls::{FileError, MemberConfigs, ServerFiles};
+
 use super::link::{End, Link, Origin};
 use super::peers::Peers;
 use super::route::lane_index;
 use crate::config::TlsMode;
-use kvorum_tls::{FileError, MemberConfigs, ServerFiles};
 
 /// The TLS settings for peer connections.
 #[derive(Clone, Debug)]

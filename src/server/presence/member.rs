@@ -4,10 +4,10 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::Instant;
 use kvorum_protocol::peer::{NamedClient, NamedClients, Presence as Frame, Row};
 
 use super::{Table, Topic};
-use kvorum_core::Instant;
 
 /// A frame takes no further row beyond this size, so that a large table is sent over many turns.
 const ROW_BYTES_SOFT: usize = 256 << 10;

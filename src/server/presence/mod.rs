@@ -17,12 +17,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kvorum_commands::{SubscriptionKind, matches};
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::NodeId;
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 use kvorum_protocol::peer::NamedClient;
 
 use crate::peer::Peers;
-use kvorum_core::{Instant, Node};
 use member::Member;
 
 /// A member's table is ignored after this many election timeouts without a frame. A node that is
@@ -211,7 +211,7 @@ impl Presence {
     /// Follows the connections to the members, and applies the frames that they have sent.
     pub fn receive(&mut self, now: Instant, node: &Node, mut peers: Option<&mut Peers>) {
         let frames = peers.as_mut().map(|peers| peers.take_presence()).unwrap_or_default();
-        let is_old = |id| node.oldest_members(RELEASE_0_1_3).any(|(old, _)| old == id);
+        let is_old = |id| node.machine().oldest_members(RELEASE_0_1_3).any(|(old, _)| old == id);
         let peers = peers.filter(|_| !is_old(node.config().id));
         let links = |id| peers.as_ref().map_or([None; 2], |peers| peers.presence_links(id));
         for member in node.members().members().iter().filter(|it| links(it.id) != [None; 2]) {

@@ -41,7 +41,7 @@ pub trait Recipients {
 /// Returns the slots of an encoded handover, if this group is its source.
 fn given_slots(handover: &[u8], node: &Node) -> Option<SlotSet> {
     let order = Handover::decode(handover).ok()?.order;
-    (order.source == node.store().record()?.map.own).then_some(order.slots)
+    (order.source == node.store().slots.record()?.map.own).then_some(order.slots)
 }
 
 /// All subscribers and tracking clients.
@@ -65,8 +65,8 @@ impl PubSub {
 
     /// Prepares for a new subscriber or tracking client, which sees entries applied from now on.
     pub fn hold_history(&mut self, node: &mut Node) {
-        let position = self.position.get_or_insert_with(|| node.here());
-        node.hold_history(Some(position));
+        let position = self.position.get_or_insert_with(|| node.machine().here());
+        node.machine_mut().hold_history(Some(position));
     }
 
     /// Notifies subscribers and tracking clients of the entries applied since the last call. They
@@ -79,12 +79,12 @@ impl PubSub {
     ) {
         let is_needed = !self.subscribers.is_empty() || !self.trackers.is_empty();
         let Some(mut position) = self.position.take().filter(|_| is_needed) else {
-            return node.hold_history(None);
+            return node.machine_mut().hold_history(None);
         };
         let PubSub { subscribers, trackers, .. } = self;
-        let notices = node.notices();
+        let notices = node.machine().notices();
         loop {
-            let step = node.read_whole_history(&mut position, |item| {
+            let step = node.machine().read_whole_history(&mut position, |item| {
                 subscribers.on_event(item, notices, sender);
                 if let Notification::Event(event) | Notification::Collection(event, _) = item {
                     trackers.on_event(event, node, sender);
@@ -102,13 +102,13 @@ impl PubSub {
                 Step::Lost => {
                     subscribers.on_gap(sender);
                     trackers.on_gap(sender);
-                    position = node.here();
+                    position = node.machine().here();
                 }
             }
         }
         trackers.send_broadcasts(sender);
         trackers.evict(tracked_keys_max, sender);
-        node.hold_history(Some(&position));
+        node.machine_mut().hold_history(Some(&position));
         self.position = Some(position);
     }
 

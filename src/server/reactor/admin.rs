@@ -37,7 +37,7 @@ impl Admin {
         if let Some(jump) = node.take_clock_jump() {
             log::warn!("{jump}");
         }
-        while let Some(event) = node.take_event() {
+        while let Some(event) = node.raft_mut().take_event() {
             log_cluster_event(&event);
             if event.reason == EventReason::DiskStalled && server.shards.is_sharded() {
                 server.discovery.own.has_stalled = true;

@@ -125,8 +125,10 @@ impl Reactor {
         self.clients.acceptor.delay_until(clock::monotonic().after(ACCEPT_DELAY_MAX));
         loop {
             let node = &self.group.replica.node;
-            if node.is_ready() || !node.is_alone() && node.status().durable > LogIndex(0) {
-                if node.is_blank() {
+            if node.is_ready()
+                || !node.raft().membership().is_alone() && node.status().durable > LogIndex(0)
+            {
+                if node.machine().is_blank() {
                     let opens_at = clock::monotonic().after(super::shards::CLUSTER_PORT_DELAY);
                     self.clients.acceptor.delay_cluster_port(opens_at);
                     self.clients.server.shards.logins.note_blank_start(clock::monotonic());
@@ -155,8 +157,8 @@ impl Reactor {
         if !self.group.replica.node.move_lone(&clock::now(), &own.client, &own.peer) {
             return Ok(());
         }
-        while self.group.replica.node.committed_members().0
-            < self.group.replica.node.members_index()
+        while self.group.replica.node.raft().membership().committed().0
+            < self.group.replica.node.raft().membership().index()
             && !self.is_stopping
         {
             self.turn()?;
@@ -199,7 +201,9 @@ impl Reactor {
         self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
         let is_idle = self.events.is_empty();
         self.dispatch_events(&now);
-        if self.group.replica.has_expired_timer(&now) && !self.group.replica.node.is_alone() {
+        if self.group.replica.has_expired_timer(&now)
+            && !self.group.replica.node.raft().membership().is_alone()
+        {
             // This thread may have been descheduled since the poll. Receive pending peer messages
             // before checking timeouts, so that live peers do not appear silent.
             self.poll_again(&now)?;

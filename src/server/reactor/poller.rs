@@ -4,13 +4,13 @@ use std::io::{self, ErrorKind};
 use std::sync::Arc;
 use std::time::Duration;
 
+use kvorum_core::Instant;
 use mio::{Events, Poll, Registry, Token, Waker};
 use rustix::event::{PollFd, PollFlags, Timespec, poll};
 
 use super::Fatal;
 use crate::busy_poll::BusyPoll;
 use crate::clock;
-use kvorum_core::Instant;
 
 /// The reactor's epoll instance and its busy-polling state.
 pub struct Poller {

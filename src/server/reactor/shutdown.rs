@@ -45,7 +45,7 @@ impl Reactor {
 
         log::info!("stopping: flushing the log");
         let deadline = start.after(FINISH_MAX);
-        while self.group.replica.log.is_busy() || self.group.replica.node.has_records() {
+        while self.group.replica.log.is_busy() || self.group.replica.node.raft().has_records() {
             self.turn()?;
             if clock::monotonic() > deadline && !self.group.activity.is_busy() {
                 return Err(Fatal::LogStuck(FINISH_MAX));
@@ -62,7 +62,9 @@ impl Reactor {
     /// Transfers leadership if possible, so that the cluster need not wait for an election timeout.
     fn transfer_leadership(&mut self, start: Instant) -> Result<(), Fatal> {
         let now = clock::now();
-        if !self.group.is_leader() || self.group.replica.node.transfer(&now, None).is_err() {
+        if !self.group.is_leader()
+            || self.group.replica.node.raft_mut().transfer(&now, None).is_err()
+        {
             return Ok(());
         }
         log::info!("stopping: transferring leadership");
@@ -78,7 +80,8 @@ impl Reactor {
     /// busy. Only a sole voter can still commit; any other node fails its pending requests.
     fn leave_peers(&mut self) {
         let had_peers = self.group.peers.take().is_some();
-        let commits_alone = self.group.is_leader() && self.group.replica.node.voters().len() == 1;
+        let commits_alone =
+            self.group.is_leader() && self.group.replica.node.raft().voters().len() == 1;
         if had_peers && !commits_alone && self.clients.has_pending_output() {
             self.group.replica.node.retire(&clock::now());
         }

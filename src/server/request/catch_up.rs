@@ -4,12 +4,12 @@
 //! lags, or replays its log after a restart, would deliver messages that were acknowledged earlier.
 //! So `SUBSCRIBE` first makes a linearizable read, whose reply the client does not see.
 
+use kvorum_core::Instant;
 use kvorum_protocol::{Quorum, Request, Response};
+use kvorum_replica::barrier_read;
 
 use super::execute::{ClientState, Outcome, RequestOptions};
 use super::turn::Turn;
-use kvorum_core::Instant;
-use kvorum_replica::barrier_read;
 
 /// The state of that read, for one connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -51,7 +51,7 @@ impl CatchUp {
         let now = turn.now.monotonic;
         let deadline = match std::mem::take(self) {
             CatchUp::Done => return Step::Subscribe,
-            CatchUp::Idle if turn.node.is_alone() => return Step::Subscribe,
+            CatchUp::Idle if turn.node.raft().membership().is_alone() => return Step::Subscribe,
             CatchUp::Idle => now.after(turn.node.config().quorum_timeout),
             CatchUp::Refused(_) if accepts_stale => return Step::Subscribe,
             CatchUp::Refused(deadline) if now >= deadline => return Step::Refuse,

@@ -74,7 +74,7 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
     let refuse = |message| Response::Error { code: ErrorCode::BadRequest, message };
     // The same request may succeed soon.
     let busy = |message| Response::Error { code: ErrorCode::Busy, message };
-    match turn.node.transfer(turn.now, to) {
+    match turn.node.raft_mut().transfer(turn.now, to) {
         Ok(()) => Response::Ok,
         Err(TransferError::NotLeader(leader)) => {
             let refusal = leader.map_or(Refusal::NoLeader, |leader| Refusal::NotLeader { leader });
@@ -92,13 +92,13 @@ pub(super) fn transfer<'t>(turn: &'t mut Turn<'_>, to: Option<NodeId>) -> Respon
 #[cold]
 pub(super) fn cluster_version_error<'t>(turn: &'t mut Turn<'_>, version: u16) -> Response<'t> {
     let own = turn.node.config().id;
-    let old = turn.node.oldest_members(version).map(|(id, known)| match known {
+    let old = turn.node.machine().oldest_members(version).map(|(id, known)| match known {
         Some(held) if id == own => format!("node {id} holds cluster version {held}"),
         Some(held) => format!("node {id} runs an older release or holds cluster version {held}"),
         None => format!("node {id} has not reported its release"),
     });
     let old = old.collect::<Vec<_>>().join(", ");
-    let message = match !Rules::of(turn.node.accepted_version()).includes(version) {
+    let message = match !Rules::of(turn.node.machine().accepted_version()).includes(version) {
         true => format!(
             "not applied: this command needs cluster version {version}: {old}; restart the members \
              without --hold-cluster-version"

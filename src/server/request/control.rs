@@ -152,7 +152,7 @@ pub fn apply_effect(
                 requests: server.counters.requests,
                 reads: [status.reads_found, status.reads_missed],
                 traffic_bytes: [server.counters.input_bytes, server.counters.output_bytes],
-                lazy_freed: turn.node.store().lazy_free_counts()[1],
+                lazy_freed: turn.node.store().discarded.counts()[1],
             };
             server.observers.reset(turn.now.monotonic);
         }
@@ -174,13 +174,13 @@ pub fn apply_effect(
             let redirect = clients.filter(|other| Some(other.number) == tracking.redirect);
             let redirect = redirect.map(|other| other.id).next();
             turn.pubsub.trackers.add(client.id, tracking, redirect);
-            turn.node.script_trace().keeps_calls = true;
+            turn.node.machine_mut().script_trace().keeps_calls = true;
         }
         ServerEffect::Track(None) => turn.pubsub.trackers.disable(client.id),
         ServerEffect::Monitor => {
             turn.server.observers.monitors.add(client.id);
             turn.server.observers.reschedule();
-            turn.node.script_trace().keeps_calls = true;
+            turn.node.machine_mut().script_trace().keeps_calls = true;
         }
         ServerEffect::StopPushes => {
             turn.server.observers.remove_monitor(client.id);
@@ -203,7 +203,7 @@ pub fn collect_script_calls(
     server: &mut ServerContext,
     pubsub: &mut PubSub,
 ) {
-    let (trace, observers) = (node.script_trace(), &mut server.observers);
+    let (trace, observers) = (node.machine_mut().script_trace(), &mut server.observers);
     if trace.is_empty() {
         return;
     }
@@ -225,14 +225,14 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
         Setting::ClientOutputMax(bytes) => server.buffers.output_max = bytes,
         Setting::MemoryMax(bytes) => {
             server.config.memory_bytes_max = bytes;
-            turn.node.set_memory_max(bytes);
+            turn.node.machine_mut().set_memory_max(bytes);
         }
-        Setting::Notices(notices) => turn.node.set_notices(notices),
+        Setting::Notices(notices) => turn.node.machine_mut().set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),
         Setting::ConnectionsMax(count) => server.admission.connections_max = count,
         Setting::SlowerThan(threshold_us) => {
             server.control.slow_log.set_threshold(threshold_us);
-            turn.node.set_slow_threshold(server.control.slow_log.threshold());
+            turn.node.machine_mut().set_slow_threshold(server.control.slow_log.threshold());
         }
         Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
         Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,

@@ -227,7 +227,7 @@ impl ClientState {
                 }
                 Ok(ReadOutcome::Later) => {
                     // Building the ordered index may take longer than the quorum timeout.
-                    if !turn.node.has_order_for(read) {
+                    if !turn.node.machine_mut().has_order_for(read) {
                         return Outcome::Later;
                     }
                     match self.await_admission(turn, options.timeout) {
@@ -382,7 +382,7 @@ impl ClientState {
             true => WriteOutcome::Later,
             // The core forwards some commands for any client.
             false if self.access.is_group && !turn.node.leads() => {
-                WriteOutcome::Refused(turn.node.not_leader())
+                WriteOutcome::Refused(turn.node.raft().election().not_leader())
             }
             false => turn.node.write_as(turn.now, to, command, &options, self.access.principal()),
         };
@@ -544,7 +544,9 @@ impl ClientState {
         write: Option<Quorum>,
         read: Option<Quorum>,
     ) -> Response<'t> {
-        if let Err(refusal) = turn.node.check_quorum(write).and(turn.node.check_quorum(read)) {
+        if let Err(refusal) =
+            turn.node.machine().check_quorum(write).and(turn.node.machine().check_quorum(read))
+        {
             return refusal.response(turn.node.members());
         }
         self.write_quorum = write.or(self.write_quorum);

@@ -41,7 +41,7 @@ pub fn with_facts<R>(
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };
     let data_dir = turn.server.config.data.to_string_lossy();
     let forwards = turn.server.config.follower_writes == config::FollowerWrites::Forward
-        && turn.node.forwards_writes();
+        && turn.node.machine().forwards_writes();
     let listen = turn.server.config.listen.as_ref().unwrap_or(&turn.server.address);
     let state = turn.node.state().view(0);
     let databases: Vec<KeyCount> =
@@ -65,7 +65,7 @@ pub fn with_facts<R>(
             is_master: cluster.role == NodeRole::Leader
                 || is_one_server && forwards && turn.server.redis.reports_master,
             cluster: *cluster,
-            versions: &|| turn.node.version_facts(),
+            versions: &|| turn.node.machine().version_facts(),
             mode,
             topology: &|| topology(turn.directory(), mode),
             each_key: &|database, visit| state.of(database).each(visit),
@@ -89,8 +89,8 @@ pub fn with_facts<R>(
             bind: listen.rsplit_once(':').map_or(listen, |(host, _)| host),
             settings: &turn.server.control.settings,
             log_level: log_level(),
-            notices: turn.node.notices(),
-            script_steps_max: turn.node.script_steps_max(),
+            notices: turn.node.machine().notices(),
+            script_steps_max: turn.node.machine().script_steps_max(),
             subscription_room_bytes: turn.pubsub.subscribers.bytes_left(),
         })
     })
@@ -143,7 +143,7 @@ pub fn with_cluster<R>(
         applied: status.applied,
         last: status.last,
         durable: status.durable,
-        voters: turn.node.voters(),
+        voters: turn.node.raft().voters(),
         learners: &learners,
         replicas: &replicas(turn, mode),
         write_quorum: node.write_quorum,
@@ -160,12 +160,12 @@ fn data_address<'t>(turn: &'t Turn<'_>, mode: Mode, id: NodeId) -> Option<&'t st
 
 /// Returns the guarantees that the configuration relaxes.
 fn relaxed(turn: &Turn<'_>) -> Vec<Relaxed> {
-    turn.server.config.relaxed(turn.node.voters().len())
+    turn.server.config.relaxed(turn.node.raft().voters().len())
 }
 
 /// Returns this node's replicas; empty unless it is the leader.
 fn replicas<'t>(turn: &'t Turn<'_>, mode: Mode) -> Vec<ReplicaFacts<'t>> {
-    let replicas = turn.node.progress().filter_map(|member| {
+    let replicas = turn.node.raft().progress().filter_map(|member| {
         let silent = member.heard_at.map(|heard_at| turn.now.monotonic.since(heard_at));
         Some(ReplicaFacts {
             address: data_address(turn, mode, member.id)?,
@@ -222,7 +222,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
         }
         .word(),
         value_bytes_max: config.limits.value_bytes_max,
-        loading: turn.node.is_loading(),
+        loading: turn.node.machine().is_loading(),
     }
 }
 
@@ -230,7 +230,7 @@ fn server_facts<'a>(turn: &'a Turn<'_>, data_dir: &'a str) -> ServerFacts<'a> {
 pub fn stats_facts(turn: &Turn<'_>, process: &ProcessUse, baseline: &Baseline) -> StatsFacts {
     let status = turn.node.status();
     let Baseline { connections, rejected, requests, reads, traffic_bytes, lazy_freed } = *baseline;
-    let [lazy_free_pending, lazy_freed_total] = turn.node.store().lazy_free_counts();
+    let [lazy_free_pending, lazy_freed_total] = turn.node.store().discarded.counts();
     let (server, used_memory) = (&turn.server, status.memory_bytes + turn.server.buffers.bytes());
     let listeners = |kind| turn.pubsub.subscribers.count(kind) as u64;
     StatsFacts {

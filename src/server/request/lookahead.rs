@@ -72,7 +72,7 @@ impl Lookahead {
             // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
             (next.hash, next.element) = match likely_read(next.args.of(rest)) {
-                Some((key, element)) => (Some(store.announce(0, key)), element),
+                Some((key, element)) => (Some(store.table.announce(0, key)), element),
                 None => (None, None),
             };
             next.length = consumed;
@@ -80,7 +80,7 @@ impl Lookahead {
             offset += consumed;
             self.end += 1;
         }
-        store.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
+        store.table.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
         if has_elements {
             self.prefetch_elements(store, input);
         }
@@ -88,7 +88,7 @@ impl Lookahead {
 
     #[inline(never)]
     fn prefetch_elements(&self, store: &Store, mut input: &[u8]) {
-        store.prefetch_elements(self.commands[..self.end].iter().filter_map(|next| {
+        store.table.prefetch_elements(self.commands[..self.end].iter().filter_map(|next| {
             let args = next.args.of(input.split_off(..next.length)?);
             Some((next.hash?, args.get(next.element?)))
         }));

@@ -150,7 +150,7 @@ impl ClientState {
     /// Whether the user may read snapshots, as far as the etcd keyspace in them is concerned.
     #[cold]
     pub fn may_read_snapshots(&self, turn: &mut Turn<'_>) -> bool {
-        !turn.node.has_etcd_data()
+        !turn.node.machine().has_etcd_data()
             || self.authorize_etcd(turn, &self.access, [EtcdNeed::All(EtcdUse::Read)])
     }
 
@@ -196,8 +196,14 @@ impl ClientState {
         };
         match verdict {
             None => {}
-            Some(Verdict::Correct) if turn.node.is_alone() || turn.node.leader().is_none() => {
-                return Some(self.finish_login(turn, name, turn.node.is_alone()));
+            Some(Verdict::Correct)
+                if turn.node.raft().membership().is_alone() || turn.node.leader().is_none() =>
+            {
+                return Some(self.finish_login(
+                    turn,
+                    name,
+                    turn.node.raft().membership().is_alone(),
+                ));
             }
             Some(Verdict::Correct) => users.confirmations.ask(ticket),
             Some(verdict) => {
@@ -342,7 +348,7 @@ impl ClientState {
 
 /// Whether these are the credentials of a group of this node's store.
 pub fn is_group_login(node: &Node, name: &[u8], password: &[u8]) -> bool {
-    let secret = node.store().record().map_or(&b""[..], |record| record.secret.as_bytes());
+    let secret = node.store().slots.record().map_or(&b""[..], |record| record.secret.as_bytes());
     name == GROUP_USER.as_bytes() && !secret.is_empty() && is_same_secret(secret, password)
 }
 

@@ -35,12 +35,12 @@ pub fn members<'t>(turn: &'t mut Turn<'_>) -> Response<'t> {
         id: turn.node.config().id,
         leader: turn.node.status().leader,
         members: MemberList::new(members).expect("the member list and this address are valid"),
-        index: Some(turn.node.members_index()),
+        index: Some(turn.node.raft().membership().index()),
         // The mark after the line includes the cluster id.
         cluster: None,
     };
     let mut line = format!("{line} {}", mark(turn));
-    if let Some(record) = turn.node.store().record() {
+    if let Some(record) = turn.node.store().slots.record() {
         line += &format!(" group={:016x}:{}", record.map.store, record.map.own);
     }
     Response::Members(in_scratch(turn, &line))
@@ -79,7 +79,7 @@ fn line(turn: &Turn<'_>) -> String {
     let status = turn.node.status();
     let limits = turn.server.limits();
     let leader = status.leader.map_or_else(|| "none".to_owned(), |leader| leader.to_string());
-    let peers = turn.node.progress().map(|peer| Progress {
+    let peers = turn.node.raft().progress().map(|peer| Progress {
         id: peer.id,
         matched: peer.matched.0,
         durable: peer.durable.0,
@@ -103,9 +103,9 @@ fn line(turn: &Turn<'_>) -> String {
             status.sessions,
             list(cluster.voters),
             list(cluster.learners),
-            turn.node.members_index(),
+            turn.node.raft().membership().index(),
             turn.group.snapshots.index,
-            turn.node.log_floor().next(),
+            turn.node.raft().log().floor().next(),
             cluster.write_quorum,
             cluster.read_quorum,
             turn.server.config.fsync,
@@ -124,14 +124,14 @@ fn line(turn: &Turn<'_>) -> String {
         line += &format!(" archive={} archived={}", archive.word(), archive.index);
         line += &format!(" archive_gaps={}", archive.progress.gaps);
     }
-    if turn.node.state().store.record().is_some() {
+    if turn.node.state().store.slots.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());
     }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";
     }
     line += concat!(" release=", env!("CARGO_PKG_VERSION"));
-    for (name, value) in turn.node.version_facts().fields() {
+    for (name, value) in turn.node.machine().version_facts().fields() {
         line += &format!(" {name}={value}");
     }
     line

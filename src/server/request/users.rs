@@ -79,7 +79,7 @@ impl ClientState {
     /// Whether a user change goes to the root's leader over a link. A follower of the root uses one
     /// instead of forwarding, because only the leader can wait for the other groups.
     fn relays(&self, node: &Node) -> bool {
-        let Some(map) = node.store().record().map(|record| &record.map) else { return false };
+        let Some(map) = node.store().slots.record().map(|record| &record.map) else { return false };
         match map.own {
             ROOT => self.may_forward() && !node.leads() && map.groups.len() > 1,
             own => !self.access.is_group && !map.removed.contains(&own),
@@ -88,5 +88,5 @@ impl ClientState {
 }
 
 fn is_root(node: &Node) -> bool {
-    node.store().record().is_some_and(|record| record.map.own == ROOT)
+    node.store().slots.record().is_some_and(|record| record.map.own == ROOT)
 }

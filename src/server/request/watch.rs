@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
+use kvorum_core::Refusal;
 use kvorum_protocol::shards::hash_slot;
 use kvorum_protocol::{ErrorCode, Response, Watch};
+use kvorum_replica::slots::{Place, place};
+use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
 use super::execute::ClientState;
 use super::turn::Turn;
-use kvorum_core::Refusal;
-use kvorum_replica::slots::{Place, place};
-use kvorum_replica::watch::{Target, TooMany, WatchRequest};
 
 impl ClientState {
     /// Whether a watch can begin now. It waits while the slot of its key is arriving.

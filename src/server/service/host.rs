@@ -54,9 +54,9 @@ impl<'a> Host<'a> {
         self.turn.server.shards.is_split()
     }
 
-    /// See [`Node::retain_etcd_history`].
+    /// See [`kvorum_core::Machine::retain_etcd_history`].
     pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
-        self.turn.node.retain_etcd_history(revision)
+        self.turn.node.machine_mut().retain_etcd_history(revision)
     }
 
     // Requests
@@ -113,7 +113,7 @@ impl<'a> Host<'a> {
 
     /// Starts a transfer of leadership.
     pub fn transfer(&mut self, to: NodeId) -> Result<(), TransferError> {
-        self.turn.node.transfer(self.turn.now, Some(to)).map(drop)
+        self.turn.node.raft_mut().transfer(self.turn.now, Some(to)).map(drop)
     }
 
     /// Submits the write that passes the membership change with this `id` to the leader.

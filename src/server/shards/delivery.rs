@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Connection, ConnectionError, Identity, Link, Login, Options, Reply, Tls};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{GROUP_USER, Group};
@@ -15,7 +16,6 @@ use kvorum_protocol::{Command, ErrorCode, Op, Password, Request};
 use super::secret::USER_CHANGED;
 use super::verifier::denial_in;
 use crate::config::{Config, TlsMode};
-use kvorum_client::{Connection, ConnectionError, Identity, Link, Login, Options, Reply, Tls};
 
 /// The time for a connection and its authentication, after which the next member is tried.
 pub(super) const CONNECT_MAX: Duration = Duration::from_secs(1);

@@ -57,7 +57,7 @@ fn lasting_address(directory: Directory<'_>, description: &Description) -> Optio
     if !is_wildcard(listen) {
         return Some(listen.clone());
     }
-    let map = &directory.node.store().record()?.map;
+    let map = &directory.node.store().slots.record()?.map;
     let in_map = map.group(map.own).and_then(|group| group.members.first());
     let in_map = in_map.map(|member| &member.client).filter(|client| !is_wildcard(client));
     Some(on_host_of(listen, in_map.or(reached_at.as_ref())?))

@@ -53,15 +53,15 @@ pub(super) fn spread(spreading: &mut Spreading, recorder: &mut Recorder<'_>) {
     let Some(to) = successor(recorder.directory(), recorder.now.wall_ms) else { return };
     spreading.backoff = (2 * spreading.backoff).clamp(BACKOFF_MIN, BACKOFF_MAX);
     spreading.next_check = now.after(spreading.backoff);
-    if recorder.node.transfer(recorder.now, Some(to)).is_ok() {
+    if recorder.node.raft_mut().transfer(recorder.now, Some(to)).is_ok() {
         log::info!("transferring leadership to node {to}, whose host has fewer leaders");
     }
 }
 
 fn successor(directory: Directory<'_>, wall_ms: u64) -> Option<NodeId> {
-    let record = directory.node.store().record()?;
+    let record = directory.node.store().slots.record()?;
     let is_moving = record.departure.is_some() || record.arrival.is_some();
-    if is_moving || directory.node.is_transferring() || wall_ms % ROUND_MS >= ROUND_MS / 2 {
+    if is_moving || directory.node.raft().is_transferring() || wall_ms % ROUND_MS >= ROUND_MS / 2 {
         return None;
     }
     let (group, voters) = pick(&record.map, wall_ms / ROUND_MS)?;

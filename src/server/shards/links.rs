@@ -11,14 +11,14 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::Duration;
 use std::{io, thread};
 
+use kvorum_client::{Reply, Tls};
+use kvorum_core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
 use kvorum_protocol::ErrorCode;
 use kvorum_protocol::shards::{Map, ROOT, StepError};
 use mio::Waker;
 
 use super::delivery::{LatestLeader, LinkClient, LinkRequest, STACK_BYTES, Undelivered};
 use super::secret::Credentials;
-use kvorum_client::{Reply, Tls};
-use kvorum_core::{Instant, Lane, Node, Now, ReplyTo, StepRequest};
 
 /// The time that a write may take, including its wait in the queue. It exceeds the default quorum
 /// timeout, so that the recipient's own error usually arrives first.
@@ -137,7 +137,7 @@ impl Links {
         origin: Origin,
         (call, delegation): Write,
     ) -> Result<(), String> {
-        let record = node.store().record().zip(Credentials::of(node));
+        let record = node.store().slots.record().zip(Credentials::of(node));
         let (record, credentials) = record.ok_or("this node is loading a snapshot")?;
         let group = record.map.group(route.0).ok_or("the map does not have this group")?.clone();
         let link = match self.links.entry(route) {

@@ -99,7 +99,7 @@ impl Shards {
     pub fn refresh(&mut self, now: Instant, node: &Node) -> Changes {
         let (_, generation) = std::mem::replace(&mut self.seen, fingerprint(node));
         let was_split = self.is_split;
-        if let Some(record) = node.store().record() {
+        if let Some(record) = node.store().slots.record() {
             (self.is_sharded, self.is_split) = (true, record.map.is_split());
             self.description.invalidate();
             self.logins.refresh(now, node);
@@ -140,7 +140,7 @@ impl Shards {
 
 #[inline]
 fn fingerprint(node: &Node) -> (u64, u64) {
-    (node.store().print_of(SETTINGS), node.store().slots_generation())
+    (node.store().databases.fingerprint(SETTINGS), node.store().slots.generation())
 }
 
 /// Keeps the group's description current, supplies a new secret, and transfers leadership if its

@@ -48,7 +48,7 @@ impl Routing {
 /// # Errors
 /// The error for the client, if no member of the owner is known to respond.
 pub fn owner_address(node: &Node, slot: u16, routing: Routing) -> Result<&str, &'static str> {
-    let map = node.store().record().map(|record| &record.map).ok_or(SLOT_NOT_SERVED)?;
+    let map = node.store().slots.record().map(|record| &record.map).ok_or(SLOT_NOT_SERVED)?;
     let group = map.group(map.owner(slot)).ok_or(OWNER_ABANDONED)?;
     let members = group.members.iter().filter_map(|member| {
         let address =
@@ -95,7 +95,7 @@ pub fn refusal_response<'a>(
             return unavailable(node.suspension().expect("it is superseded"), routing);
         }
         // The request may have waited for a handover, and TRYAGAIN is reserved for migrating keys.
-        Refusal::Busy if routing == Routing::Cluster && node.store().record().is_some() => {
+        Refusal::Busy if routing == Routing::Cluster && node.store().slots.record().is_some() => {
             TIMED_OUT.to_owned()
         }
         _ => return refusal.response(node.members()),

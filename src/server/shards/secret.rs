@@ -57,7 +57,7 @@ pub(super) struct Credentials {
 
 impl Credentials {
     pub(super) fn of(node: &Node) -> Option<Credentials> {
-        let (record, extension) = (node.store().record()?, node.store().extension());
+        let (record, extension) = (node.store().slots.record()?, node.store().slots.extension());
         let secrets = std::iter::once(&record.secret).chain(&extension.former_secrets);
         let (store, group, version) = (record.map.store, record.map.own, extension.secret_version);
         Some(Credentials { store, group, version, secrets: secrets.cloned().collect() })
@@ -79,7 +79,7 @@ fn answer(
     [store, cluster, group, version]: [u64; 4],
 ) -> Option<&'static str> {
     let (map, extension) =
-        (&directory.node.store().record()?.map, directory.node.store().extension());
+        (&directory.node.store().slots.record()?.map, directory.node.store().slots.extension());
     let group = group.try_into().ok()?;
     if (store, cluster) != (map.store, directory.cluster.0) {
         return None;
@@ -118,11 +118,11 @@ impl std::fmt::Debug for GroupLogins {
 impl GroupLogins {
     /// Reads the secret again.
     pub(super) fn refresh(&mut self, now: Instant, node: &Node) {
-        let Some(secret) = node.store().record().map(|record| &record.secret) else { return };
+        let Some(secret) = node.store().slots.record().map(|record| &record.secret) else { return };
         if let Some(previous) = self.secret.replace(secret.clone()).filter(|it| it != secret) {
             self.previous = Some((previous, now.after(GRACE)));
         }
-        if node.store().extension().former_secrets.is_empty() {
+        if node.store().slots.extension().former_secrets.is_empty() {
             self.previous.iter_mut().for_each(|(_, until)| *until = now);
         }
     }
@@ -164,11 +164,11 @@ pub fn check_login(
     now: Instant,
     password: &[u8],
 ) -> Option<u64> {
-    let Some(record) = node.store().record() else {
-        let token = users.join_token().filter(|_| node.is_blank())?;
+    let Some(record) = node.store().slots.record() else {
+        let token = users.join_token().filter(|_| node.machine().is_blank())?;
         return is_same_secret(token.as_bytes(), password).then_some(0);
     };
-    let version = node.store().extension().secret_version;
+    let version = node.store().slots.extension().secret_version;
     let previous = shards.logins.previous.iter().filter(|it| now < it.1);
     let previous = previous.map(|(secret, _)| (secret, version.saturating_sub(1)));
     let mut secrets = std::iter::once((&record.secret, version)).chain(previous);
@@ -192,7 +192,8 @@ pub fn note_denied(
     let (query, now) = (parse_query(password)?, recorder.now.monotonic);
     let logins = &mut shards.logins;
     let was_blank = logins.lost_until.is_some() || now < logins.blank_until;
-    if recorder.node.is_blank() || was_blank && !recorder.node.store().is_sharded() {
+    if recorder.node.machine().is_blank() || was_blank && !recorder.node.store().slots.is_sharded()
+    {
         if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() {
             log::error!("{}", without_code(LOST));
         }

@@ -12,6 +12,8 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use kvorum_client as client;
+use kvorum_core::{Instant, Node, Output, Reply, ReplyTo};
 use kvorum_protocol::command::Call;
 use kvorum_protocol::{ErrorCode, Response};
 
@@ -19,8 +21,6 @@ use super::Links;
 use super::delivery::Undelivered;
 use super::links::Write;
 use crate::auth::Access;
-use kvorum_client as client;
-use kvorum_core::{Instant, Node, Output, Reply, ReplyTo};
 
 /// The longest time for which the root holds a reply. It is below the clients' default timeout.
 const COPIES_WAIT_MAX: Duration = Duration::from_secs(2);

@@ -10,6 +10,9 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
+use kvorum_core::shards::{Rejection, StatusExtension, Trust};
+use kvorum_core::{self as core, Node};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Map, Message as _, Status};
@@ -18,9 +21,6 @@ use mio::Waker;
 
 use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
 use super::secret::{Credentials, parse_answer};
-use kvorum_client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
-use kvorum_core::shards::{Rejection, StatusExtension, Trust};
-use kvorum_core::{self as core, Node};
 
 /// The interval between two pings. They find a host that has vanished without closing anything.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -92,7 +92,8 @@ impl Verifier {
 
     /// Starts and ends the checks as the record requires.
     pub fn follow(&mut self, now: core::Instant, node: &mut Node) {
-        let Some((credentials, record)) = Credentials::of(node).zip(node.store().record()) else {
+        let Some((credentials, record)) = Credentials::of(node).zip(node.store().slots.record())
+        else {
             return;
         };
         let map = &record.map;

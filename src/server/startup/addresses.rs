@@ -2,13 +2,13 @@
 
 use std::net::SocketAddr;
 
+use kvorum_core::Recovery;
 use kvorum_protocol::{Member, MemberList, Role};
 use mio::net::TcpStream;
 
 use super::error::ServeError;
 use crate::config::{Config, LISTEN_DEFAULT, is_wildcard};
 use crate::request::context::ServerContext;
-use kvorum_core::Recovery;
 
 /// This node's addresses.
 pub struct Addresses {

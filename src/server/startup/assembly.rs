@@ -86,8 +86,8 @@ impl Prepared {
         let awaited = data.recovery.open_change_of_users();
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
-        node.set_notices(config.notices);
-        node.time_writes(clock::monotonic);
+        node.machine_mut().set_notices(config.notices);
+        node.machine_mut().time_writes(clock::monotonic);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
         let archive = ArchiveConfig { identity, retention, sizes: ArchiveSizes::default() };

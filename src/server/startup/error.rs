@@ -6,15 +6,15 @@ use std::time::Duration;
 
 use kvorum_protocol::peer::{Reason, Rejection};
 use kvorum_protocol::{MemberList, NodeId};
+use kvorum_storage::disk::{Disk, DiskError, advice};
+use kvorum_storage::snapshot::SnapshotError;
+use kvorum_storage::wal::WalError;
+use kvorum_tls::FileError;
 
 use super::data::join;
 use crate::config::ConfigError;
 use crate::peer::{KnownError, SecretError, list_members};
 use crate::reactor::Fatal;
-use kvorum_storage::disk::{Disk, DiskError, advice};
-use kvorum_storage::snapshot::SnapshotError;
-use kvorum_storage::wal::WalError;
-use kvorum_tls::FileError;
 
 /// Why the server could not start, or had to stop.
 // The messages include their causes, so `r#source` keeps those out of `Error::source`.

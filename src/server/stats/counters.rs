@@ -1,7 +1,8 @@
 //! Process-wide counts of connections, requests and bytes.
 
-use super::rate::Rate;
 use kvorum_core::Instant;
+
+use super::rate::Rate;
 
 /// Totals since the process started.
 #[derive(Debug, Default)]

@@ -9,10 +9,10 @@
 //! through the next.
 
 use kvorum_commands::AuditClass;
+use kvorum_core::Instant;
 use kvorum_protocol::{Command, ErrorCode, Op, Read, Response};
 
 use crate::stats::histogram::{Histogram, micros};
-use kvorum_core::Instant;
 
 /// A class of requests with its own histogram.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

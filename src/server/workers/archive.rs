@@ -8,12 +8,12 @@ use std::thread;
 use std::time::Duration;
 
 use kvorum_protocol::LogIndex;
-
-use super::archive_location::Location;
 use kvorum_storage::archive::{
     ArchiveConfig, ArchiveError, Archiver, Feed, Located, Order, Progress, directory_name,
 };
 use kvorum_storage::disk::{Disk, FileDisk};
+
+use super::archive_location::Location;
 
 /// The archive counts as lagging when a committed entry has waited this long.
 const LAG_MAX: Duration = Duration::from_secs(60);

@@ -2,6 +2,7 @@
 
 use kvorum_commands::keyspace::{KeyspaceMut as _, Leases as _};
 use kvorum_commands::run;
+use kvorum_crash::injected_bugs::Bug;
 use kvorum_protocol::command::Removed;
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs, Op, SessionSequence};
@@ -12,7 +13,6 @@ use crate::outcome::{Applied, Outcome};
 use crate::sessions::Known;
 use crate::store::Item;
 use crate::store::leases::id_of;
-use kvorum_crash::injected_bugs::Bug;
 
 /// Applies an entry with the injected bug. Returns `None`, leaving the state unchanged, if the bug
 /// does not affect it.

@@ -101,11 +101,6 @@ impl Position {
     pub fn delivered(&self) -> LogIndex {
         self.delivered
     }
-
-    /// The former name of `delivered`.
-    pub fn told(&self) -> LogIndex {
-        self.delivered
-    }
 }
 
 /// An event read from the history.

@@ -3,8 +3,6 @@
 
 pub mod items;
 
-pub use crate::store::{extension, published};
-
 use kvorum_commands::keyspace::ShardGroup;
 use kvorum_commands::reach::{Target, each_target};
 use kvorum_protocol::Request;

@@ -16,7 +16,6 @@ use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use crate::digest::{self, Sum};
 
-pub use BUCKETS as SHARDS;
 pub use databases::Databases;
 pub use deadlines::{Clock, Deadlines, Expiry};
 pub use encoded::EncodedItem;
@@ -46,7 +45,6 @@ mod bucket;
 mod census;
 mod databases;
 mod deadlines;
-mod delegates;
 mod encoded;
 pub mod extension;
 mod field_expiry;

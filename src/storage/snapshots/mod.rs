@@ -354,7 +354,9 @@ impl Snapshots {
             SnapshotDone::Failed { index, error } => {
                 log::debug!("ignoring an error of the aborted snapshot at index {index}: {error}");
             }
-            SnapshotDone::Kept { index, file, offset } => node.snapshot_kept(index, file, offset),
+            SnapshotDone::Kept { index, file, offset } => {
+                node.raft_mut().snapshot_kept(index, file, offset)
+            }
             SnapshotDone::Loaded(index, loaded) => {
                 let surplus =
                     self.loading.take_done(now, index, loaded.map(|loaded| loaded.1), node);
@@ -391,7 +393,8 @@ impl Snapshots {
         self.kept.sort_by_key(|kept| std::cmp::Reverse(kept.index));
         let log_bytes = self.log_bytes_max(node);
         let keeps = |older: &SnapshotInfo| {
-            older.index >= node.log_floor() && older.bytes + log_bytes <= self.sizes.older_bytes_max
+            older.index >= node.raft().log().floor()
+                && older.bytes + log_bytes <= self.sizes.older_bytes_max
         };
         let count = if self.kept.get(1).is_some_and(keeps) { 2 } else { 1 };
         for older in self.kept.drain(count..) {
@@ -422,7 +425,7 @@ impl Snapshots {
             self.succeed(now);
             return;
         }
-        let Some(head) = node.begin_snapshot() else { return };
+        let Some(head) = node.machine_mut().begin_snapshot() else { return };
         let bytes = node.status().memory_bytes as u64;
         let index = head.end.index;
         let secret = node.store().secret();
@@ -448,7 +451,7 @@ impl Snapshots {
     ) {
         let Phase::Walking(walking) = &mut self.phase else { return };
         if self.chunks >= CHUNKS_MAX {
-            if node.stray_bytes() > STRAY_BYTES_MAX {
+            if node.machine().stray_bytes() > STRAY_BYTES_MAX {
                 log::error!(
                     "snapshot failed, so the log cannot be compacted: the disk cannot keep up \
                      with the write rate"
@@ -457,7 +460,7 @@ impl Snapshots {
             }
             return;
         }
-        if node.stray_bytes() >= self.sizes.chunk_bytes {
+        if node.machine().stray_bytes() >= self.sizes.chunk_bytes {
             self.chunks += send_strays(&mut self.jobs, node);
         }
         if !is_idle && now.monotonic < walking.slice_at {
@@ -474,7 +477,7 @@ impl Snapshots {
             self.chunks += send_strays(&mut self.jobs, node);
             let index = walking.index;
             self.jobs.push(SnapshotJob::Finish);
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.end_snapshot())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().end_snapshot())));
             self.phase = Phase::Finishing(index);
         }
     }
@@ -485,7 +488,7 @@ impl Snapshots {
             self.jobs.push(SnapshotJob::Abort);
         }
         if matches!(self.phase, Phase::Walking(_)) {
-            self.jobs.push(SnapshotJob::Drop(Box::new(node.end_snapshot())));
+            self.jobs.push(SnapshotJob::Drop(Box::new(node.machine_mut().end_snapshot())));
         }
         self.phase = Phase::Idle;
     }
@@ -519,7 +522,8 @@ impl Snapshots {
         // Bound the log: a member with a full disk is reachable but makes no progress.
         let has_space =
             self.log_bytes <= self.sizes.older_bytes_max.max(2 * self.log_bytes_max(node));
-        let upto = node.compact(oldest.min(self.archive_limit(node)), has_space);
+        let limit = oldest.min(self.archive_limit(node));
+        let upto = node.raft_mut().compact(limit, has_space);
         if upto <= self.released {
             return None;
         }
@@ -542,8 +546,11 @@ impl Walking {
         let body = &mut self.body;
         match self.part {
             Part::Sessions(before) => {
-                let slice =
-                    node.walk_snapshot_sessions(sizes.slice_sessions, sizes.slice_bytes, body);
+                let slice = node.machine_mut().walk_snapshot_sessions(
+                    sizes.slice_sessions,
+                    sizes.slice_bytes,
+                    body,
+                );
                 let count = before + slice.sessions;
                 if body.len() < sizes.chunk_bytes && !slice.is_last {
                     self.part = Part::Sessions(count);
@@ -553,7 +560,8 @@ impl Walking {
                 Some(SnapshotJob::Sessions(count, std::mem::replace(body, sizes.body())))
             }
             Part::Table(before) => {
-                let slice = node.walk_snapshot(sizes.slice_buckets, sizes.slice_bytes, body);
+                let slice =
+                    node.machine_mut().walk_snapshot(sizes.slice_buckets, sizes.slice_bytes, body);
                 let count = before + slice.items;
                 if body.len() < sizes.chunk_bytes && !slice.is_last {
                     self.part = Part::Table(count);
@@ -577,7 +585,7 @@ impl SnapshotSizes {
 /// Submits the items that changed before the walk reached them. Returns the number of chunks.
 fn send_strays(jobs: &mut Vec<SnapshotJob>, node: &mut Node) -> usize {
     let mut chunks = 0;
-    while let Some((items, strays)) = node.take_strays() {
+    while let Some((items, strays)) = node.machine_mut().take_strays() {
         jobs.push(SnapshotJob::Items(items, strays));
         chunks += 1;
     }
@@ -623,7 +631,7 @@ impl Loading {
             return loaded.ok();
         };
         match loaded {
-            Ok(state) => node.loaded(state),
+            Ok(state) => node.machine_mut().loaded(state),
             Err(error) => {
                 log::error!(
                     "cannot load the snapshot: {error}; retrying, and serving no reads until then"

@@ -48,7 +48,7 @@ fn a_key_is_deleted_when_all_its_calls_are_canceled() {
     replica.compact(revision).unwrap();
     replica.purge();
     let mut records = 0;
-    replica.state.store.each(kvorum_protocol::limits::ETCD, |_| records += 1);
+    replica.state.store.database(kvorum_protocol::limits::ETCD).each(|_| records += 1);
     assert_eq!(records, 2, "only the head and the other key remain");
 }
 

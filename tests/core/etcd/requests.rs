@@ -145,7 +145,13 @@ fn redis_commands_neither_see_nor_change_the_keyspace() {
     assert!(replica.call(&format!("SWAPDB 0 {ETCD_DATABASE}")).starts_with("-ERR"));
     assert_eq!([replica.call("SWAPDB 0 1"), replica.call("FLUSHALL")], ["+OK"; 2]);
     assert_eq!(replica.state.etcd().range(&all_keys()), before);
-    assert!(replica.state.store.some(0).all(|item| !replica.state.store.is_evictable(item)));
+    assert!(
+        replica.state.store.table.sample(0).all(|item| !replica
+            .state
+            .store
+            .eviction()
+            .is_evictable(item))
+    );
 }
 
 #[test]

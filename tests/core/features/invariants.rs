@@ -68,7 +68,7 @@ fn key_of(item: &Item) -> Key {
 pub fn keys_are_those_of_the_model(state: &State, model: &Model) {
     let mut keys = BTreeMap::new();
     for database in 0..DATABASES {
-        state.store.each(state.metadata.db_index(database), |item| {
+        state.store.database(state.metadata.db_index(database)).each(|item| {
             keys.insert((database, text(item.key())), key_of(item));
         });
     }
@@ -77,7 +77,7 @@ pub fn keys_are_those_of_the_model(state: &State, model: &Model) {
 
 pub fn leases_are_those_of_the_model(state: &State, model: &Model) {
     let mut ids = Vec::new();
-    state.store.each(LEASES, |item| ids.extend(id_of(item.key()).map(|id| id.0)));
+    state.store.database(LEASES).each(|item| ids.extend(id_of(item.key()).map(|id| id.0)));
     ids.sort_unstable();
     assert!(ids.iter().eq(model.leases.keys()), "{ids:?} against {:?}", model.leases);
     for (id, expected) in &model.leases {
@@ -103,7 +103,7 @@ pub fn each_lock_has_one_holder(state: &State, model: &Model) {
 /// `loaded` has counted the same items anew, from a snapshot.
 pub fn memory_and_hash_are_counted_right(state: &State, loaded: &State) {
     assert_eq!(state.store.bytes(), state.store.bytes_from_scratch());
-    assert_eq!(state.store.data_bytes(), loaded.store.data_bytes());
+    assert_eq!(state.store.databases.data_bytes(), loaded.store.databases.data_bytes());
     assert_eq!(state.hash(), loaded.hash());
 }
 

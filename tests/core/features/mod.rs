@@ -245,12 +245,12 @@ impl World {
         self.story.push(format!("  {ms} ms pass"));
         self.replica.time_ms += ms;
         let (state, time) = (&self.replica.state, LogTimeMs(self.replica.time_ms));
-        let keys = state.store.due_items(time).filter(|item| {
+        let keys = state.store.expiry().due_items(time).filter(|item| {
             let database = state.metadata.database_at(item.database()).unwrap();
             let name = (database, String::from_utf8_lossy(item.key()).into_owned());
             self.model.is_protected(&name) || self.rng.random_bool(0.3)
         });
-        let due = state.store.due_leases(time).chain(keys);
+        let due = state.store.expiry().due_leases(time).chain(keys);
         let due = due.map(|item| (item.database(), item.version(), item.key().to_vec()));
         let due: Vec<_> = due.collect();
         self.remove(Reason::Ended, &due);

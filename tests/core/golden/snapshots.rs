@@ -2,12 +2,11 @@
 //! The file is a plain list of its contents, because the core is independent of the file format.
 
 use bytes::Bytes;
-use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
 use kvorum::core::state::metadata::StateMetadata;
 use kvorum::core::state::sessions::Session;
 use kvorum::core::state::store::EncodedItem;
-use kvorum::core::{Node, SessionBounds, SnapshotFetch, SnapshotPart};
+use kvorum::core::{Node, SessionBounds, SnapshotFetch, SnapshotHead, SnapshotPart};
 use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{LogIndex, NodeId};
 
@@ -64,7 +63,7 @@ impl Snapshot {
     /// When it is not the one that the head names.
     pub fn load(&self, bounds: SessionBounds) -> State {
         let mut state = State::with_metadata(self.head.metadata, HASH_SEED, bounds);
-        state.store.advance(self.head.end.index, self.head.end.time);
+        state.store.clock.advance(self.head.end.index, self.head.end.time);
         let (_, rest) = section(&self.file);
         let (mut sessions, mut items) = section(rest);
         while !sessions.is_empty() {
@@ -160,8 +159,10 @@ impl Snapshots {
     // Making one
 
     pub fn begin(&mut self, node: &mut Node) -> String {
-        let Some(head) = node.begin_snapshot() else { return "no snapshot now\n".to_owned() };
-        let (index, count) = (head.end.index, node.sessions().len());
+        let Some(head) = node.machine_mut().begin_snapshot() else {
+            return "no snapshot now\n".to_owned();
+        };
+        let (index, count) = (head.end.index, node.machine().sessions().len());
         self.making = Some(Making { head, sessions: None, items: Vec::new() });
         format!("snapshot of {index} begins: sessions={count}\n")
     }
@@ -172,12 +173,13 @@ impl Snapshots {
         let making = self.making.as_mut().expect("the script has begun one");
         making.sessions.get_or_insert_with(|| {
             let mut sessions = Vec::new();
-            while !node.walk_snapshot_sessions(1, usize::MAX, &mut sessions).is_last {}
+            while !node.machine_mut().walk_snapshot_sessions(1, usize::MAX, &mut sessions).is_last {
+            }
             sessions
         });
-        let slice = node.walk_snapshot(buckets, usize::MAX, &mut making.items);
+        let slice = node.machine_mut().walk_snapshot(buckets, usize::MAX, &mut making.items);
         let mut copied_aside = 0;
-        while let Some((items, strays)) = node.take_strays() {
+        while let Some((items, strays)) = node.machine_mut().take_strays() {
             copied_aside += items;
             making.items.extend_from_slice(&strays);
         }
@@ -185,7 +187,7 @@ impl Snapshots {
         if !slice.is_last {
             return said;
         }
-        node.end_snapshot();
+        node.machine_mut().end_snapshot();
         let snapshot = self.making.take().expect("it was there").finish();
         let words = snapshot.words();
         self.add(snapshot);
@@ -195,7 +197,7 @@ impl Snapshots {
     /// Another state takes the place of the one that is being walked.
     pub fn give_up(&mut self, node: &mut Node) {
         if self.making.take().is_some() {
-            node.end_snapshot();
+            node.machine_mut().end_snapshot();
         }
     }
 

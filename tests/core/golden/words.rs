@@ -65,7 +65,10 @@ pub fn members(node: &Node) -> String {
     let ids = |ids: Vec<String>| if ids.is_empty() { "none".to_owned() } else { ids.join(",") };
     let voters = ids(list.voters().map(|member| member.id.to_string()).collect());
     let learners = ids(list.learners().map(|member| member.id.to_string()).collect());
-    format!("members index={} voters={voters} learners={learners}", node.members_index())
+    format!(
+        "members index={} voters={voters} learners={learners}",
+        node.raft().membership().index()
+    )
 }
 
 pub fn command(command: &Command<'_>) -> String {

@@ -11,7 +11,7 @@ const WRAP: u64 = (1 << 39) - (1 << 34);
 
 /// Grants a lease in the entry at `index`.
 fn grant_at(replica: &mut Replica, index: u64) -> u64 {
-    replica.state.store.advance(LogIndex(index - 1), LogTimeMs(replica.time_ms));
+    replica.state.store.clock.advance(LogIndex(index - 1), LogTimeMs(replica.time_ms));
     replica.call("LEASE GRANTFOR k 60000")[1..].parse().unwrap()
 }
 

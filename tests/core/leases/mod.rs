@@ -13,7 +13,7 @@ use kvorum::core::{
 use kvorum_protocol::command::{Call, Check, Transaction, TransactionBuilder};
 use kvorum_protocol::{Command, LogIndex, Lsn, Op};
 
-use crate::support::replica::driver::{Driver, lone_config, start};
+use crate::support::driver::{Driver, lone_config, start};
 
 /// A lone node with a disk that keeps everything.
 pub struct World {
@@ -275,7 +275,7 @@ fn a_hundred_waiters_get_the_lock_in_order() {
         assert_eq!(world.call(&format!("LEASE REVOKE {lease}")), ":1");
     }
     assert!(!world.has("k"));
-    assert_eq!(world.node.state().store.first_end(), None, "nothing is left");
+    assert_eq!(world.node.state().store.expiry().first_end(), None, "nothing is left");
 }
 
 #[test]

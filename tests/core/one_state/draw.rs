@@ -269,11 +269,11 @@ impl Draw {
     fn removal(&mut self, state: &State, time: LogTimeMs, out: &mut Vec<u8>) {
         let reason = if self.rng.random_bool(0.7) { Reason::Ended } else { Reason::Evicted };
         let chance = self.rng.random();
-        let leases = state.store.due_leases(time).take(3);
-        let due = leases.chain(state.store.due_items(time).take(5));
+        let leases = state.store.expiry().due_leases(time).take(3);
+        let due = leases.chain(state.store.expiry().due_items(time).take(5));
         let items: Vec<_> = match reason {
             Reason::Ended => due.collect(),
-            Reason::Evicted => state.store.any(0, chance).into_iter().collect(),
+            Reason::Evicted => state.store.database(0).any(chance).into_iter().collect(),
         };
         let removed = items.into_iter().map(|item| Removed {
             database: item.database(),
@@ -308,7 +308,10 @@ pub fn log(seed: u64) -> (Vec<Batch>, Vec<(Seen, Vec<u8>)>) {
     for number in 0..BATCHES {
         time.0 += draw.rng.random_range(0..150);
         draw.leases.clear();
-        state.store.each(LEASES, |item| draw.leases.extend(id_of(item.key()).map(|id| id.0)));
+        state
+            .store
+            .database(LEASES)
+            .each(|item| draw.leases.extend(id_of(item.key()).map(|id| id.0)));
         draw.leases.sort_unstable();
         let first = LogIndex(seen.len() as u64 + 1);
         let mut builder = BatchBuilder::new(first);

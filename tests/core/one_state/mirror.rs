@@ -26,7 +26,7 @@ pub struct Mirror {
 /// Returns the strings of a database. Its history for watchers has no collections.
 fn keys_of(state: &State, database: u8) -> Keys {
     let mut keys = Keys::new();
-    state.store.each(state.metadata.db_index(database), |item| {
+    state.store.database(state.metadata.db_index(database)).each(|item| {
         if item.is_string() {
             keys.insert(item.key().to_vec(), (item.version(), item.value().to_vec()));
         }
@@ -49,7 +49,7 @@ impl Mirror {
         let (mut replaced, mut count) = (Vec::new(), 0);
         let Mirror { databases, position } = self;
         loop {
-            let delivered = position.told();
+            let delivered = position.delivered();
             let step = state.read_history(position, applied, |event| {
                 assert!(event.version > delivered, "no event is delivered twice");
                 count += 1;
@@ -86,7 +86,7 @@ impl Mirror {
         for (number, keys) in (0..).zip(&self.databases) {
             let mut there = keys.clone();
             // These keys have expired, but no event has reported that yet.
-            for item in state.store.due_items(state.store.time()) {
+            for item in state.store.expiry().due_items(state.store.time()) {
                 if item.database() == state.metadata.db_index(number) {
                     there.remove(item.key());
                 }
@@ -156,7 +156,7 @@ fn a_reader_that_lags_beyond_the_history_is_lost() {
         .find(|delivered| state.history.position(LogIndex(*delivered), applied).is_some());
     let mut position = state.history.position(LogIndex(oldest.unwrap()), applied).unwrap();
     assert_eq!(state.read_history(&mut position, applied, |_| {}), Step::Entry);
-    assert_eq!(position.told(), LogIndex(oldest.unwrap() + 1));
+    assert_eq!(position.delivered(), LogIndex(oldest.unwrap() + 1));
     // The state is replaced.
     let mut end = state.history.position(applied, applied).unwrap();
     state.history = state.history.restarted();

@@ -8,12 +8,11 @@ pub mod mirror;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
 use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum::core::state::outcome::{Applied, Outcome};
 use kvorum::core::state::store::{Fields, HashSecret};
-use kvorum::core::{LogEnd, SessionBounds};
+use kvorum::core::{LogEnd, SessionBounds, SnapshotHead};
 use kvorum::snapshot::{self, SnapshotWriter};
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::command::Call;
@@ -57,7 +56,7 @@ struct Seen {
 fn keys_of(state: &State) -> Vec<Key> {
     let mut keys = Vec::new();
     for place in (0..DB_SLOTS).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
-        state.store.each(place, |item| {
+        state.store.database(place).each(|item| {
             let (key, value) = (item.key().to_vec(), contents(item));
             keys.push((place, key, item.version(), item.fields(), value));
         });
@@ -65,7 +64,7 @@ fn keys_of(state: &State) -> Vec<Key> {
     keys.sort_unstable_by(|one, other| (one.0, &one.1).cmp(&(other.0, &other.1)));
     let mut listed = keys.iter();
     for place in 0..DB_SLOTS {
-        state.store.range(place, b"", None, |item| {
+        state.store.database(place).range(b"", None, |item| {
             let next = listed.next().map(|(place, key, ..)| (*place, &key[..]));
             assert_eq!(Some((place, item.key())), next, "the index is as the table");
             ControlFlow::Continue(())
@@ -91,7 +90,7 @@ fn execute(state: &mut State, batch: &Batch, mut each: impl FnMut(Seen, &[u8])) 
                 outcome = apply(state, time, entry);
             }
             let (index, hash, keys) = (entry.index, state.hash(), keys_of(state));
-            let data_bytes = state.store.data_bytes();
+            let data_bytes = state.store.databases.data_bytes();
             let etcd = (state.etcd().revision(), state.etcd().stats());
             each(Seen { index, outcome, hash, data_bytes, keys, etcd }, &state.reply);
             ControlFlow::Continue(())
@@ -177,7 +176,7 @@ fn replay(log: &[Batch], expected: &[(Seen, Vec<u8>)], seed: u64) {
             assert_eq!(reply, expected_reply, "log {seed}, reply of {}", seen.index);
         });
         match &mut walk {
-            None if state.store.is_settled() && rng.random_bool(0.2) => {
+            None if state.store.table.is_settled() && rng.random_bool(0.2) => {
                 walk = Some(Walk::begin(&mut state, batch, number + 1, &disk));
             }
             None => {}

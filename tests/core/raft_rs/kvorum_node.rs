@@ -84,7 +84,7 @@ impl KvorumNode {
 
     pub fn transfer(&mut self) {
         // It may have lost its office by now.
-        let _ = self.node.transfer(&self.now, None);
+        let _ = self.node.raft_mut().transfer(&self.now, None);
         self.turn();
     }
 
@@ -183,7 +183,7 @@ fn start(
     let config = NodeConfig { seed, resend_timeout, ..NodeConfig::new(id, members.clone()) };
     let mut node = Node::new(config, recovery, LOG_ROOM_BYTES);
     if let Some(bug) = bug {
-        node.seed_bug(bug);
+        node.machine_mut().seed_bug(bug);
     }
     node
 }

@@ -43,7 +43,7 @@ fn the_oldest_evaluated_script_is_evicted() {
     let (loaded, first) = (load(&mut node, "return 'loaded'"), "return 'first'");
     node.call(&["EVAL", first, "0"]);
     (0..499).for_each(|number| drop(node.call(&["EVAL", &format!("return {number}"), "0"])));
-    let count = |node: &Node| node.state.store.count(kvorum_protocol::limits::LIBRARY).0;
+    let count = |node: &Node| node.state.store.database(kvorum_protocol::limits::LIBRARY).count().0;
     let full = count(&node);
     node.call(&["EVAL", "return 'one more'", "0"]);
     assert_eq!(count(&node), full, "one has gone");

@@ -10,8 +10,9 @@ use kvorum_etcd::messages::*;
 use kvorum_migrate::etcd::{Client, Endpoints, ImportError, Options, Running, Summary};
 
 use crate::etcdctl::etcdctl;
-use crate::harness::{Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch, output, put};
-use crate::harness::{txn, watch_from};
+use crate::harness::{
+    Etcd, Kvorum, Unary as _, delete, get, get_from, open_watch, output, put, txn, watch_from,
+};
 use crate::support::certificates::Certificates;
 use crate::support::ports::free_address;
 use crate::support::process::Run as _;

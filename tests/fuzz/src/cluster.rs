@@ -133,7 +133,7 @@ impl Cluster {
     /// Removes expired leases and keys, as a leader does.
     pub fn expire(&mut self) {
         let (store, mut bytes) = (&self.replicas[0].store, Vec::new());
-        let items: Vec<_> = store.due_leases(self.time).chain(store.due_items(self.time)).collect();
+        let items: Vec<_> = store.expiry().due_leases(self.time).chain(store.expiry().due_items(self.time)).collect();
         let removed = items.iter().map(|item| Removed {
             database: item.database(),
             version: item.version(),
@@ -188,7 +188,7 @@ impl Cluster {
             assert_eq!(state.hash(), state.hash_from_scratch());
             let mut keys = Vec::new();
             for place in (0..DATABASES).chain([LIBRARY, FUNCTIONS, LEASES, USERS, SETTINGS, ETCD]) {
-                state.store.each(place, |item| {
+                state.store.database(place).each(|item| {
                     let mut value = Vec::new();
                     match item.large() {
                         Some(large) => _ = large.pieces().next(usize::MAX, &mut value),

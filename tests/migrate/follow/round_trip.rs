@@ -7,9 +7,8 @@ use std::thread;
 use rustix::process::Signal;
 
 use super::{Importer, Source, assert_equal, cli};
-use crate::support::SetOnDrop;
 use crate::support::cluster::Cluster;
-use crate::support::until;
+use crate::support::{SetOnDrop, until};
 
 /// Places the order with the next number, and returns the last number before it. A retry thus
 /// changes nothing, but a write that a migration repeats or drops does.

@@ -68,7 +68,7 @@ pub struct Op {
     pub committed: LogIndex,
     /// How many writes of its key were acknowledged when it was called.
     acknowledged: usize,
-    /// The [`kvorum::core::Node::members_version`] of its node at its admission.
+    /// The membership version of its node at its admission.
     pub members_version: u64,
     /// The voters when it was answered; none if they have changed while a read waited.
     pub voters: Vec<NodeId>,

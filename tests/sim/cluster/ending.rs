@@ -98,7 +98,10 @@ impl World {
             if node.is_ready() && status.leader == Some(machine.id) {
                 leaders.push((place, status.term));
             }
-            if status.durable != status.last || status.applied != status.last || node.is_loading() {
+            if status.durable != status.last
+                || status.applied != status.last
+                || node.machine().is_loading()
+            {
                 return None;
             }
             states.push((status.term, status.leader, status.last));
@@ -124,7 +127,7 @@ impl World {
             ensure(state.hash() == state.hash_from_scratch(), "the state hash is kept", || {
                 format!("n{}: {:016x}", machine.id, state.hash())
             })?;
-            let sessions = node.sessions();
+            let sessions = node.machine().sessions();
             ensure(effects.are_sessions(sessions), "equal logs make equal sessions", || {
                 format!("n{}: {:?}", machine.id, sessions.in_order())
             })?;

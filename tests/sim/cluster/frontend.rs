@@ -90,7 +90,7 @@ impl World {
         let serve =
             |world: &mut World, node: &mut Node, number| world.serve(place, node, now, number);
         for (number, reply) in self.serve_requests(place, node, serve) {
-            let is_whole = !node.is_midway() || matches!(reply, Outcome::Refused(_));
+            let is_whole = !node.machine().is_midway() || matches!(reply, Outcome::Refused(_));
             self.machines[place].ensure(is_whole, "no read sees a partly applied entry", number)?;
             self.answer(place, node, number, reply)?;
         }
@@ -104,7 +104,7 @@ impl World {
         now: &Now,
         number: OpNumber,
     ) -> Served<Outcome> {
-        self.test.clients.op_mut(number).members_version = node.members_version();
+        self.test.clients.op_mut(number).members_version = node.raft().membership().version();
         let op = self.test.clients.op(number);
         let to = ReplyTo { forwards: self.forwards(op), ..ReplyTo::new(op.connection, number) };
         let options = Options { quorum: op.quorum, timeout: None };
@@ -150,7 +150,7 @@ impl World {
         let voters: Vec<NodeId> = core.members().voters().map(|voter| voter.id).collect();
         let op = self.test.clients.op_mut(number);
         let is_read = op.is_read() && !matches!(outcome, Outcome::Refused(_));
-        if !is_read || op.members_version == core.members_version() {
+        if !is_read || op.members_version == core.raft().membership().version() {
             op.voters.clone_from(&voters);
         }
         let op = self.test.clients.op(number);

@@ -178,7 +178,7 @@ impl Test for Cluster {
             Observation::Clock(node, now) => {
                 checks.clocks.is_read(place, world.now, world.machines[place].clock.wall_offset_ms);
                 if node.leads() {
-                    leader_times.note(world.now, node.log_time_now(now));
+                    leader_times.note(world.now, node.machine().log_time_now(now));
                 }
             }
             Observation::Sent(to, message) => checks.sends(place, to, message)?,
@@ -272,7 +272,7 @@ impl World {
 
     /// Checks a node's status and its new records, including those that it has not yet emitted.
     fn check_node(&mut self, place: Place, node: &Node, emitted: &[(Lsn, Record)]) -> Checked {
-        for (lsn, record) in emitted.iter().chain(node.records()) {
+        for (lsn, record) in emitted.iter().chain(node.raft().records()) {
             if *lsn > self.test.checks.sealed(place).lsn {
                 self.note_node(place, || format!("appends {lsn}: {}", words_of_record(record)));
                 self.test.checks.seals(place, *lsn, record)?;
@@ -282,12 +282,15 @@ impl World {
             (&mut self.test.checks, node.status(), node.cluster_version());
         let is_held = self.options.held_version(0).is_none_or(|held| version <= held);
         self.machines[place].ensure(is_held, "a held cluster version does not rise", version)?;
-        checks.uses_members(place, node.members_index(), node.members())?;
+        checks.uses_members(place, node.raft().membership().index(), node.members())?;
         checks.shows(place, &status)?;
         // The nodes must detect this bug themselves.
-        if self.bug != Some(Bug::DeleteSkipped) && !node.is_loading() && !node.is_midway() {
+        if self.bug != Some(Bug::DeleteSkipped)
+            && !node.machine().is_loading()
+            && !node.machine().is_midway()
+        {
             checks.hashes(place, status.applied, node.state().hash())?;
         }
-        node.progress().try_for_each(|member| checks.counts(place, status.term, &member))
+        node.raft().progress().try_for_each(|member| checks.counts(place, status.term, &member))
     }
 }

@@ -28,7 +28,7 @@ pub fn slot_of(item: &Item) -> Option<u16> {
 
 /// Returns the keys and the leases of a tag.
 fn items(store: &Store, tag: usize) -> impl Iterator<Item = &Item> {
-    let items = store.some(0).filter(move |item| slot_of(item) == Some(TAGS[tag].slot));
+    let items = store.table.sample(0).filter(move |item| slot_of(item) == Some(TAGS[tag].slot));
     items.filter(|item| store.item(item.database(), item.key()).is_some())
 }
 

@@ -29,7 +29,7 @@ fn marker(tag: usize) -> String {
 }
 
 fn identity(node: &Node) -> Option<(u64, u32)> {
-    node.store().record().map(|record| (record.map.store, record.map.own))
+    node.store().slots.record().map(|record| (record.map.store, record.map.own))
 }
 
 impl World {
@@ -117,7 +117,8 @@ impl World {
             self.chance.one_of(&[Phase::Copying, Phase::Fenced, Phase::Given, Phase::Given]);
         let group = self.chance.one_of(&[2, 3]);
         for _ in 0..4000 {
-            let departures = self.nodes().filter_map(|it| it.store().record()?.departure.as_ref());
+            let departures =
+                self.nodes().filter_map(|it| it.store().slots.record()?.departure.as_ref());
             if departures.into_iter().any(|it| it.order.involves(group) && it.phase() == phase) {
                 break;
             }
@@ -238,8 +239,8 @@ impl World {
     fn servers(&self, tag: usize) -> Vec<(u32, &Node)> {
         let leaders = self.groups().filter_map(|group| Some((group, self.ready_leader(group)?)));
         let serves = |node: &Node| {
-            node.store().is_sharded()
-                && node.store().shows(TAGS[tag].prefix.as_bytes())
+            node.store().slots.is_sharded()
+                && node.store().slots.shows(TAGS[tag].prefix.as_bytes())
                 && node.suspension().is_none()
                 && !node.is_asking()
         };
@@ -260,7 +261,7 @@ impl World {
             self.check_servers()?;
         }
         let root = self.ready_leader(ROOT).expect("the root has no fault");
-        let members = root.store().record().and_then(|it| it.map.group(group));
+        let members = root.store().slots.record().and_then(|it| it.map.group(group));
         for (place, member) in self.places(group).zip(members.iter().flat_map(|it| &it.members)) {
             let is_named = root.trust(group, &member.client) == Trust::Member;
             let found = self.node(place).and_then(identity);

@@ -18,7 +18,8 @@ const SPREAD_MAX: Time = 100 * MILLISECOND;
 /// Runs until one node's map has a change, and then until all have it. Prints the time between,
 /// and the steps since the last measurement.
 fn measure(world: &mut World, name: &str, has_change: impl Fn(&Map) -> bool) -> Checked {
-    let has = |node: &Node| node.store().record().is_some_and(|record| has_change(&record.map));
+    let has =
+        |node: &Node| node.store().slots.record().is_some_and(|record| has_change(&record.map));
     world.run_until("the change happens", |world| world.nodes().any(has))?;
     let start = world.now;
     world.run_until("all maps have the change", |world| world.nodes().all(has))?;

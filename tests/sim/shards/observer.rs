@@ -137,7 +137,7 @@ impl Observer {
     }
 
     pub fn map(&self, group: u32) -> &Map {
-        &self.state(group).store.record().expect("the group has joined").map
+        &self.state(group).store.slots.record().expect("the group has joined").map
     }
 
     /// Returns the tags that a group owns.
@@ -226,7 +226,7 @@ impl Observer {
 
     /// Applies the entries that a node is the first to commit, and checks the node's state.
     pub fn check_node(&mut self, number: u32, node: &Node, note: &mut Note<'_>) -> Checked {
-        let (group, end) = (&self.groups[number as usize - 1], node.committed_end());
+        let (group, end) = (&self.groups[number as usize - 1], node.raft().log().committed_end());
         let (mut name, mut batches) = ((end.index, end.crc), Vec::new());
         let known = group.log.last().map(|last| LogEnd::of(last.header())).unwrap_or_default();
         while name.0 > known.index {
@@ -239,7 +239,7 @@ impl Observer {
         for batch in batches.iter().rev() {
             self.apply_batch(number, batch, note)?;
         }
-        if node.is_loading() || node.is_midway() {
+        if node.machine().is_loading() || node.machine().is_midway() {
             return Ok(());
         }
         self.check_hash(number, node.applied(), node.state())
@@ -259,7 +259,7 @@ impl Observer {
         group.log.push(batch.clone());
         if batch.is_gap() {
             note(&|| format!("skips to {}", header.last_index()));
-            group.state.store.advance(header.last_index(), header.log_time);
+            group.state.store.clock.advance(header.last_index(), header.log_time);
             group.hashes.insert(header.last_index(), group.state.hash());
             return Ok(());
         }
@@ -297,16 +297,17 @@ impl Observer {
             }
         }
         group.state.reply.clear();
-        let superseded = group.state.store.record().filter(|record| {
+        let superseded = group.state.store.slots.record().filter(|record| {
             matches!(&step, Some(Step::Piece(piece)) if piece.attempt < record.last_attempt)
         });
         let superseded = superseded.cloned();
         let outcome = execute(&mut group.state);
         // The search for the keys of a slot does not cover a table that is being rehashed.
-        while !group.state.store.is_settled() {
+        while !group.state.store.table.is_settled() {
             group.state.store.do_maintenance();
         }
-        let is_ignored = superseded.is_none() || superseded.as_ref() == group.state.store.record();
+        let is_ignored =
+            superseded.is_none() || superseded.as_ref() == group.state.store.slots.record();
         ensure(is_ignored, "a piece of an old attempt has no effect", || format!("{step:?}"))?;
         group.hashes.insert(index, group.state.hash());
         let reply = group.state.reply.clone();
@@ -371,8 +372,8 @@ impl Observer {
     fn update_owners(&mut self, number: u32, time: LogTimeMs) -> Checked {
         for tag in 0..TAGS.len() {
             let (store, owner) = (&self.state(number).store, self.slots[tag].owner);
-            let has_joined = number == ROOT || store.record().is_some();
-            let shows = has_joined && store.shows(TAGS[tag].prefix.as_bytes());
+            let has_joined = number == ROOT || store.slots.record().is_some();
+            let shows = has_joined && store.slots.shows(TAGS[tag].prefix.as_bytes());
             if !shows && owner == Some(number) {
                 self.slots[tag].owner = None;
             } else if shows && owner != Some(number) {
@@ -450,7 +451,7 @@ impl Observer {
         let store = &self.groups[number as usize - 1].state.store;
         let key = format!("{}lock", TAGS[tag].prefix);
         let Some(item) = store.item(LEASE_DATABASE, key.as_bytes()) else {
-            let waiter = store.next_waiting(LEASE_DATABASE, key.as_bytes());
+            let waiter = store.leases.next_waiting(LEASE_DATABASE, key.as_bytes());
             return ensure(waiter.is_none(), "a free lock has no waiter", || key.clone());
         };
         let lease = item.lease().and_then(|id| store.lease(id));

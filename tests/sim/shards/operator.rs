@@ -91,7 +91,7 @@ impl World {
 
     /// Returns the root's record, as its leader has it.
     pub fn root(&self) -> Option<&Record> {
-        self.node(self.leader(ROOT)?).filter(|node| node.is_ready())?.store().record()
+        self.node(self.leader(ROOT)?).filter(|node| node.is_ready())?.store().slots.record()
     }
 
     fn has_open_moves(&self) -> bool {
@@ -190,7 +190,7 @@ impl World {
     pub fn do_maps_agree(&self) -> bool {
         let Some(Record { map: root, .. }) = self.root() else { return false };
         let agrees = |place| {
-            let record = self.node(place).and_then(|node| node.store().record());
+            let record = self.node(place).and_then(|node| node.store().slots.record());
             record.is_some_and(|it| it.map.claims == root.claims && it.map.groups == root.groups)
         };
         let is_current = |group| {
@@ -209,20 +209,21 @@ impl World {
         self.run_until("an idle store sends no steps", |world| world.test.requests.is_idle())?;
         // Without clients, all leases expire.
         self.wait_for_nodes("no lease or key is left over", |node| {
-            let map = &node.store().record().expect("the maps agree").map;
-            node.has_reported_expiry()
-                && node.store().some(0).all(|item| {
+            let map = &node.store().slots.record().expect("the maps agree").map;
+            node.machine().has_reported_expiry()
+                && node.store().table.sample(0).all(|item| {
                     let is_own = |slot| map.owner(slot) == map.own && item.database() != LEASES;
                     slot_of(item).is_none_or(is_own)
                 })
         })?;
-        let has_rotated = |node: &Node| !node.store().extension().is_rotation_due;
+        let has_rotated = |node: &Node| !node.store().slots.extension().is_rotation_due;
         self.wait_for_nodes("a rotation begins", has_rotated)?;
         let secret = self.root().expect("it has a leader").secret.clone();
         self.wait_for_nodes("no copy, outcome or secret is left over", |node| {
-            let Extension { departures, copies, former_secrets, .. } = node.store().extension();
+            let Extension { departures, copies, former_secrets, .. } =
+                node.store().slots.extension();
             departures.len() + copies.len() + former_secrets.len() == 0
-                && node.store().record().is_some_and(|record| record.secret == secret)
+                && node.store().slots.record().is_some_and(|record| record.secret == secret)
                 && node.suspension().is_none()
         })?;
         let expected = users(self.node(self.leader(ROOT).expect("it has one")).expect("it runs"));
@@ -240,16 +241,20 @@ impl World {
         let failing = self.nodes().find(|node| !holds(node));
         ensure(failing.is_none(), rule, || {
             let store = failing.expect("a node fails").store();
-            let names =
-                store.some(0).map(|it| (it.database(), it.key().escape_ascii().to_string()));
-            format!("{:?} has {:?}", store.record(), names.collect::<Vec<_>>())
+            let names = store
+                .table
+                .sample(0)
+                .map(|it| (it.database(), it.key().escape_ascii().to_string()));
+            format!("{:?} has {:?}", store.slots.record(), names.collect::<Vec<_>>())
         })
     }
 }
 
 fn users(node: &Node) -> Vec<(Vec<u8>, Vec<u8>)> {
     let mut users = Vec::new();
-    node.store().each(USERS, |item| users.push((item.key().to_vec(), item.value().to_vec())));
+    node.store()
+        .database(USERS)
+        .each(|item| users.push((item.key().to_vec(), item.value().to_vec())));
     users.sort_unstable();
     users
 }

@@ -117,7 +117,7 @@ impl Test for Store {
                 return format!("group {group} has no leader\n");
             };
             let (status, progress) = (node.status(), node.shard_status().progress);
-            format!("group {group}: {status:?}, {progress:?}, {:?}\n", node.store().record())
+            format!("group {group}: {status:?}, {progress:?}, {:?}\n", node.store().slots.record())
         });
         let clients = world.test.clients.iter().map(|client| format!("{client:.200}\n"));
         groups.chain(clients).collect()
@@ -214,7 +214,7 @@ impl World {
         for group in self.groups().filter(|group| *group != own) {
             let Group { cluster, members, .. } = self.description(group);
             for (place, member) in self.places(group).zip(members) {
-                let record = |node: &Node| node.store().record().cloned();
+                let record = |node: &Node| node.store().slots.record().cloned();
                 answers.push((group, cluster, member.client, self.node(place).map(record)));
             }
         }
@@ -238,7 +238,7 @@ impl World {
     fn check_node(&mut self, place: Place, node: &Node, records: &[(Lsn, Record)]) -> Checked {
         let Some(observer) = &mut self.test.observer else { return Ok(()) };
         let (group, before) = (self.machines[place].group, observer.steps);
-        observer.add_batches(group, records.iter().chain(node.records()));
+        observer.add_batches(group, records.iter().chain(node.raft().records()));
         let name = format_args!("g{group}");
         observer.check_node(group, node, &mut |what| self.trace.line(self.now, name, what))?;
         let steps = observer.steps;

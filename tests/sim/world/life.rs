@@ -58,7 +58,7 @@ impl<T: Test> World<T> {
         let (disk, now) = (self.machines[place].disk.handle(), self.clock(place));
         let log = LogThread::new(writer, self.epoch);
         let mut node = Node::new(self.config(place), recovery, log.status().room_bytes);
-        self.bug.into_iter().for_each(|bug| node.seed_bug(bug));
+        self.bug.into_iter().for_each(|bug| node.machine_mut().seed_bug(bug));
         T::on_start(self, place, &mut node);
         let (trigger, sizes) = (self.setup.snapshots.trigger, self.setup.snapshots.sizes);
         let snapshots = Snapshots::new(SnapshotsConfig { trigger, sizes, kept, log_bytes }, &now);
@@ -208,17 +208,17 @@ impl<T: Test> World<T> {
     /// Whether a node has committed the removal of a peer.
     pub(super) fn has_removed(&self, place: Place, peer: Place) -> bool {
         let id = self.machines[peer].id;
-        self.node(place).is_some_and(|node| node.committed_members().1.is_retired(id))
+        self.node(place).is_some_and(|node| node.raft().membership().committed().1.is_retired(id))
     }
 
     /// Stops a node that was removed, or closes its connections to removed peers.
     pub(super) fn follow_removals(&mut self, place: Place) {
         let Process { replica: Replica { node, .. }, members_version, .. } = self.process(place);
-        let (version, leader) = (node.members_version(), node.leader());
+        let (version, leader) = (node.raft().membership().version(), node.leader());
         if version == *members_version {
             return;
         }
-        if node.is_removed() && !node.leads() {
+        if node.raft().membership().is_removed() && !node.leads() {
             return self.retire(place);
         }
         for peer in self.peers(place) {

@@ -213,7 +213,7 @@ impl<T: Test> World<T> {
     pub(super) fn read_log(&mut self, place: Place, fetch: &Fetch) -> Checked {
         let Process { replica, fetcher, .. } = self.process(place);
         let read = fetcher.fetch(fetch);
-        let is_compacted = fetch.from <= replica.node.log_floor();
+        let is_compacted = fetch.from <= replica.node.raft().log().floor();
         self.note_node(place, || format!("reads {fetch:?}: {:?}", read.as_ref().map(Vec::len)));
         let machine = &self.machines[place];
         let may_fail = machine.is_doomed || machine.is_damaged || is_compacted;

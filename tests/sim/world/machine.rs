@@ -55,7 +55,7 @@ pub struct Process {
     pub(super) snapshots: SnapshotThread,
     /// The input since the last turn.
     pub(super) inbox: Vec<Input>,
-    /// The [`Node::members_version`] that the peer connections reflect.
+    /// The membership version that the peer connections reflect.
     pub(super) members_version: u64,
     /// The number of consecutive turns that have ended with an expired timer.
     pub(super) busy_turns: u32,

@@ -40,7 +40,7 @@ impl<T: Test> World<T> {
         let mut turn = Turn { world: self, place, process, group: None };
         turn.observe_clock(&now)?;
         Replica::turn(&mut turn, now, is_idle)?;
-        turn.check_and_sleep(&now, turn.process.replica.node.applied() > applied)?;
+        turn.check_and_schedule(&now, turn.process.replica.node.applied() > applied)?;
         let Turn { process, group, .. } = turn;
         self.machines[place].process = Some(process);
         group.map_or(Ok(()), |group| self.write_log(place, group))?;
@@ -159,10 +159,10 @@ impl<T: Test> Host for Turn<'_, T> {
     /// Treats some entries as long, so that the watchdog sends a keepalive while they are applied.
     fn run_commands<R>(&mut self, section: impl FnOnce(&mut Replica) -> R) -> R {
         let Replica { node, out, .. } = self.replica();
-        let committed = node.committed_end().index;
+        let committed = node.raft().log().committed_end().index;
         if node.applied() < committed
             && committed.0.is_multiple_of(4)
-            && let Some(keepalive) = node.keepalive()
+            && let Some(keepalive) = node.raft().keepalive()
         {
             let is_recipient = |id: &NodeId| *id != node.config().id && keepalive.is_for(*id);
             let recipients = node.members().members().iter().map(|it| it.id).filter(is_recipient);
@@ -192,19 +192,23 @@ impl<T: Test> Turn<'_, T> {
             Input::Connected(peer) => {
                 let (id, held) = (world.machines[peer].id, world.machines[peer].held_version);
                 world.note_node(place, || format!("is connected to n{id}"));
-                node.met(id, held.unwrap_or(cluster_version::NEWEST));
+                node.raft_mut().set_version_of(id, held.unwrap_or(cluster_version::NEWEST));
                 node.member_connected(now, id);
             }
             Input::Lost(member) => {
                 world.note_node(place, || format!("finds that n{member} is down"));
                 node.member_lost(now, member);
             }
-            Input::Fetched(member, from, batches) => node.fetched(now, member, from, batches),
-            Input::SnapshotFetched(member, part) => node.snapshot_fetched(now, member, part),
+            Input::Fetched(member, from, batches) => {
+                node.raft_mut().fetched(now, member, from, batches)
+            }
+            Input::SnapshotFetched(member, part) => {
+                node.raft_mut().snapshot_fetched(now, member, part)
+            }
             Input::Snapshot(done) => self.take_snapshot_result(now, done)?,
             Input::StepReply(id, result) => node.step_replied(now, id, result),
             Input::Transfer(to) => {
-                let begun = node.transfer(now, to);
+                let begun = node.raft_mut().transfer(now, to);
                 world.note_node(place, || format!("transfers leadership to {to:?}: {begun:?}"));
             }
         }
@@ -227,13 +231,13 @@ impl<T: Test> Turn<'_, T> {
     }
 
     /// Checks the invariants that hold between turns, and schedules the next turn.
-    fn check_and_sleep(&mut self, now: &Now, has_applied: bool) -> Checked {
+    fn check_and_schedule(&mut self, now: &Now, has_applied: bool) -> Checked {
         let Process { replica, busy_turns, .. } = &mut *self.process;
         let (world, node) = (&mut *self.world, &replica.node);
         let (machine, status) = (&world.machines[self.place], node.status());
         let what = format_args!("{status:?}");
         replica.check_invariants().or_else(|rule| machine.ensure(false, rule, what))?;
-        let has_progress = has_applied || node.is_midway();
+        let has_progress = has_applied || node.machine().is_midway();
         let is_maintaining = node.store().needs_maintenance();
         let is_busy = !has_progress && !is_maintaining && replica.has_expired_timer(now);
         *busy_turns = if is_busy { *busy_turns + 1 } else { 0 };

@@ -83,7 +83,7 @@ pub(super) fn xnack<'a>(
     if count > 0 {
         update(keys, args.get(1), |stream| {
             for (id, deliveries) in released {
-                let consumer = group.nobody();
+                let consumer = group.no_consumer();
                 stream.put_pending(Pending { id, consumer, delivered_at: 0, deliveries });
             }
         });

@@ -132,7 +132,7 @@ impl<'a> Decoder<'_, 'a> {
             if !Rules::of(self.reader.cluster_version).has_xnack {
                 return Err(Error::Unsupported(RELEASED));
             }
-            own(self, group.nobody())?;
+            own(self, group.no_consumer())?;
         }
         ensure(owned == pending.len())
     }

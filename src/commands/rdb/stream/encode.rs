@@ -20,7 +20,7 @@ const ALL: std::ops::RangeInclusive<StreamId> = StreamId::MIN..=StreamId::MAX;
 const NO_PRODUCERS: [u64; 5] = [100, 100, 0, 0, 0];
 
 pub(in crate::rdb) fn write(writer: &mut Writer, stream: &Stream) -> Result {
-    let has_released = |group: Group<'_>| stream.pending_of(group.key.nobody(), ALL).len() > 0;
+    let has_released = |group: Group<'_>| stream.pending_of(group.key.no_consumer(), ALL).len() > 0;
     let is_8_8 = writer.dialect >= Dialect::Redis8_8 && stream.groups().any(has_released);
     writer.require(if is_8_8 { Version::REDIS_8_8 } else { Version::REDIS_7_0 });
     writer.raw(&[if is_8_8 { types::STREAM_WITH_RELEASED } else { types::STREAM }])?;
@@ -57,9 +57,9 @@ fn write_group(writer: &mut Writer, stream: &Stream, group: Group<'_>, is_8_8: b
         writer.length(entry.deliveries);
     }
     let ids_of = |consumer| stream.pending_of(consumer, ALL).map(|entry| entry.id);
-    let mut released: Vec<_> = ids_of(group.key.nobody()).collect();
+    let mut released: Vec<_> = ids_of(group.key.no_consumer()).collect();
     let needs_owner = !is_8_8 && !released.is_empty() && stream.consumer(group.key, b"").is_none();
-    let owner = Consumer { key: group.key.nobody(), name: b"", activity: Activity::default() };
+    let owner = Consumer { key: group.key.no_consumer(), name: b"", activity: Activity::default() };
     let consumers = stream.consumers(group.key);
     writer.count(usize::from(needs_owner) + consumers.len());
     for Consumer { key, name, activity } in

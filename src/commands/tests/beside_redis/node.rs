@@ -6,8 +6,9 @@ use kvorum_commands::{
     run_transaction,
 };
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, WRONG_TYPE, encode};
-use kvorum_protocol::{Command, Limits, LogTimeMs, Read, Request, Response, ValueListBuilder};
-use kvorum_protocol::{ErrorCode, command::Op};
+use kvorum_protocol::{
+    Command, ErrorCode, Limits, LogTimeMs, Read, Request, Response, ValueListBuilder, command::Op,
+};
 
 use crate::model::Model;
 use crate::resp_support::facts;

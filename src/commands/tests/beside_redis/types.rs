@@ -10,8 +10,9 @@ use crate::draw::Command;
 use crate::hashes::filled;
 use crate::model::Model;
 use crate::node::Node;
-use crate::{BITFIELDS, BITS, COUNTERS, EXPIRY, Hooks, KEYS, STRINGS, SUBSEQUENCES};
-use crate::{compare_with, words};
+use crate::{
+    BITFIELDS, BITS, COUNTERS, EXPIRY, Hooks, KEYS, STRINGS, SUBSEQUENCES, compare_with, words,
+};
 
 /// Each type, small and large, in the forms whose encoding has the same name in Redis 7.0. `#` is
 /// an element that is too long to be packed.

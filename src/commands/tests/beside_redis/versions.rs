@@ -1,8 +1,9 @@
 //! Under an older cluster version, entries are applied as the release of that version applies them.
 
 use kvorum_commands::acl::User;
-use kvorum_commands::cluster_version_of;
-use kvorum_commands::{ScriptKeys, Writes, run, run_for_script, run_transaction};
+use kvorum_commands::{
+    ScriptKeys, Writes, cluster_version_of, run, run_for_script, run_transaction,
+};
 use kvorum_protocol::cluster_version::{
     COLLECTIONS, COMMANDS, COUNTED_LOOPS, ETCD, HARDENED, NEWEST, SHARDS, STREAMS,
 };

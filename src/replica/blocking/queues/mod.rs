@@ -9,11 +9,11 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::rc::Rc;
 
 use kvorum_collections::Kind;
+use kvorum_core::{Instant, Refusal};
 use slab::Slab;
 
 use super::source::{Source, Target};
 use super::turns::TURN_WAIT_MAX;
-use kvorum_core::{Instant, Refusal};
 
 /// A [`Source`] that its queue and its waiters share.
 type Name = Rc<Source>;

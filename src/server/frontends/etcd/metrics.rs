@@ -93,7 +93,7 @@ fn print_server(host: &Host<'_>, shared: &Shared, out: &mut String) {
     for (name, help, value) in [
         ("etcd_server_has_leader", "Whether there is a leader.", node.leader().is_some()),
         ("etcd_server_is_leader", "Whether this member is the leader.", node.leads()),
-        ("etcd_server_is_learner", "Whether it has no vote.", !node.voters().contains(&id)),
+        ("etcd_server_is_learner", "Whether it has no vote.", !node.raft().voters().contains(&id)),
     ] {
         gauge(out, name, help).one(u8::from(value));
     }

@@ -197,7 +197,7 @@ impl Service for Etcd {
         self.shared.queue.submit(host);
         self.deliver();
         self.follow_leader(now, host.node());
-        if host.node().is_out_of_memory() && now >= self.next_warning {
+        if host.node().machine().is_out_of_memory() && now >= self.next_warning {
             self.next_warning = now.after(WARNING_INTERVAL);
             log::warn!(
                 "alarm NOSPACE: the node is at its memory limit; delete keys, compact the etcd \

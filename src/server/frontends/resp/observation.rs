@@ -103,7 +103,7 @@ impl RespFrontend {
     #[inline]
     pub(super) fn note_write(&self, id: u64, turn: &mut Turn<'_>, index: LogIndex, is_timed: bool) {
         if is_timed {
-            turn.node.time_entry(index);
+            turn.node.machine_mut().time_entry(index);
         }
         if self.state.tracking().is_some_and(|tracking| tracking.skips_own) {
             turn.pubsub.trackers.note_own_write(id, index, turn.node.status().term);

@@ -1,7 +1,9 @@
 //! Answers [blocked commands](kvorum_replica::blocking).
 
 use kvorum_commands::{Mode, each_read_key};
+use kvorum_core::{Answer, Node, Output, Refusal, Reply};
 use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
+use kvorum_replica::blocking::{Blocked, End, Waiters};
 
 use super::Clients;
 use crate::auth::Access;
@@ -11,8 +13,6 @@ use crate::request::ServerContext;
 use crate::request::blocking::{REDIS_PY, is_outage};
 use crate::shards::refusal_response;
 use crate::stats::latencies::reason_of;
-use kvorum_core::{Answer, Node, Output, Refusal, Reply};
-use kvorum_replica::blocking::{Blocked, End, Waiters};
 
 /// Completes the request of a connection that is closed instead.
 const NO_REPLY: Response<'_> = Response::Reply { version: LogIndex(0), reply: b"" };

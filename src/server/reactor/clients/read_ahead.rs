@@ -52,7 +52,7 @@ impl ReadAhead {
         let Some(input) = self.inputs.pop_front() else { return &[] };
         assert_eq!(input.connection, connection, "connections are served as they were read");
         if let Some(hash) = self.inputs.front().and_then(|next| next.hash) {
-            store.prefetch_value(hash);
+            store.table.prefetch_value(hash);
         }
         &self.buffer[input.range]
     }
@@ -88,8 +88,8 @@ impl ReadAhead {
         for Input { connection, range, hash } in inputs.iter_mut() {
             let connection = connections.get_mut(*connection);
             let key = connection.and_then(|it| it.key_of_get(&buffer[range.clone()], server));
-            *hash = key.map(|key| store.hash(key));
+            *hash = key.map(|key| store.table.hash(key));
         }
-        store.prefetch_all(inputs.iter().filter_map(|input| input.hash));
+        store.table.prefetch_all(inputs.iter().filter_map(|input| input.hash));
     }
 }

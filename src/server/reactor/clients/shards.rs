@@ -53,7 +53,7 @@ impl Clients {
         let Replica { node, waiters, .. } = replica;
         self.verifier.follow(now.monotonic, node);
         let changes = self.server.shards.refresh(now.monotonic, node);
-        node.store().record().into_iter().for_each(|record| self.links.note_map(&record.map));
+        node.store().slots.record().into_iter().for_each(|record| self.links.note_map(&record.map));
         if changes.has_split {
             self.connections.enqueue_if(|connection| {
                 connection.check_requests();
@@ -70,7 +70,8 @@ impl Clients {
     #[cold]
     fn close_outdated_groups(&mut self, replica: &mut Replica) {
         let Replica { node, out, waiters, .. } = replica;
-        let (secret_version, mut closed) = (node.store().extension().secret_version, Vec::new());
+        let (secret_version, mut closed) =
+            (node.store().slots.extension().secret_version, Vec::new());
         self.connections.enqueue_if(|connection| {
             let access = &connection.client().access;
             let is_outdated = access.is_group && access.secret_version != secret_version;

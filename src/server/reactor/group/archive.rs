@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::clock;
-use crate::workers::archive::{ArchiveStatus, ArchiveThread};
 use kvorum_core::{Instant, Node, Now};
 use kvorum_storage::archive::{ArchiveConfig, Order, Progress};
 use kvorum_storage::disk::Disk;
+
+use crate::clock;
+use crate::workers::archive::{ArchiveStatus, ArchiveThread};
 
 /// The time between orders. Each order with new entries costs two syncs of the archive disk.
 const ORDER_INTERVAL: Duration = Duration::from_millis(500);
@@ -92,10 +93,10 @@ impl ArchiveDriver {
 
 fn order(now: &Now, node: &Node) -> Order {
     Order {
-        floor: node.log_floor(),
-        committed: node.committed_end(),
+        floor: node.raft().log().floor(),
+        committed: node.raft().log().committed_end(),
         durable: node.status().durable,
-        terms: node.committed_terms(),
+        terms: node.raft().log().committed_terms(),
         now_ms: now.wall_ms,
     }
 }

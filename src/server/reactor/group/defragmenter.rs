@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::LogIndex;
 
 use crate::stats::process::resident_bytes;
-use kvorum_core::{Instant, Node};
 
 /// The time from an entry to the next check.
 const CHECK_DELAY: Duration = Duration::from_secs(4);
@@ -54,10 +54,10 @@ impl Defragmenter {
             return;
         }
         let data_bytes = node.state().bytes() as u64;
-        let caches = node.log_memory_bytes().max(node.state().history.bytes()) as u64;
+        let caches = node.raft().log().memory_bytes().max(node.state().history.bytes()) as u64;
         let overhead_bytes = resident_bytes().unwrap_or(0).saturating_sub(data_bytes + caches);
         if self.is_worth_a_pass(data_bytes, overhead_bytes) {
-            node.defragment();
+            node.machine_mut().defragment();
         } else if entries == 0 {
             self.check_at = Instant::NEVER;
         }

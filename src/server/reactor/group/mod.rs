@@ -170,7 +170,7 @@ impl RaftGroup {
         });
         if let Some((tail, peers)) = durable.zip(self.peers.as_mut()) {
             peers.set_durable(LogTail {
-                last: tail.last.max(self.replica.node.lost_until()),
+                last: tail.last.max(self.replica.node.raft().log().lost_until()),
                 ..tail
             });
         }
@@ -183,10 +183,10 @@ impl RaftGroup {
         for fetched in self.reader.iter_mut().flat_map(LogReader::take_results) {
             match fetched {
                 Fetched::Log { member, from, batches } => {
-                    self.replica.node.fetched(now, member, from, batches);
+                    self.replica.node.raft_mut().fetched(now, member, from, batches);
                 }
                 Fetched::Snapshot { member, part } => {
-                    self.replica.node.snapshot_fetched(now, member, part);
+                    self.replica.node.raft_mut().snapshot_fetched(now, member, part);
                 }
             }
         }
@@ -333,7 +333,7 @@ impl RaftGroup {
     #[inline]
     pub fn run_commands<R>(&mut self, section: impl FnOnce(&mut RaftGroup) -> R) -> R {
         if let Some(peers) = &mut self.peers {
-            peers.lend_links(self.replica.node.keepalive());
+            peers.lend_links(self.replica.node.raft().keepalive());
         }
         self.activity.set_in_commands(true);
         let result = section(self);
@@ -369,7 +369,7 @@ impl RaftGroup {
 /// Whether and when the cluster has removed this node.
 #[derive(Default)]
 pub struct Removal {
-    /// [`Node::members_version`] at the last check.
+    /// The membership version at the last check.
     members_version: u64,
     removed_at: Option<Instant>,
 }
@@ -378,12 +378,12 @@ impl Removal {
     /// Whether the member list has changed, and no longer has this node. A leader continues until
     /// it has a successor.
     fn is_in_log(&mut self, node: &Node) -> bool {
-        let version = node.members_version();
+        let version = node.raft().membership().version();
         if version == self.members_version || node.leads() {
             return false;
         }
         self.members_version = version;
-        node.is_removed()
+        node.raft().membership().is_removed()
     }
 
     /// Starts the redirect period, unless it has already started.
@@ -429,7 +429,7 @@ impl Isolation {
     /// Returns true if clients must be notified now. The election timer wakes the loop meanwhile.
     #[inline]
     pub fn check(&mut self, now: &Now, node: &Node) -> bool {
-        if node.leader().is_some() || node.is_alone() {
+        if node.leader().is_some() || node.raft().membership().is_alone() {
             self.deadline = None;
             return false;
         }

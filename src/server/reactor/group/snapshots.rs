@@ -4,7 +4,10 @@
 use std::io;
 use std::sync::Arc;
 
+use kvorum_core::{Now, SessionBounds};
 use kvorum_protocol::ClusterId;
+use kvorum_storage::SnapshotWork;
+use kvorum_storage::disk::Disk;
 use mio::Waker;
 
 use super::Replica;
@@ -12,9 +15,6 @@ use crate::allocator::release_free_memory;
 use crate::reactor::clients::Clients;
 use crate::request::GroupContext;
 use crate::workers::snapshots::{SnapshotReads, SnapshotRequest, SnapshotThread, Streams};
-use kvorum_core::{Now, SessionBounds};
-use kvorum_storage::SnapshotWork;
-use kvorum_storage::disk::Disk;
 
 /// The threads that write and read snapshots.
 pub struct SnapshotDriver {
@@ -43,7 +43,7 @@ impl SnapshotDriver {
         for done in self.thread.take_results() {
             replica.on_snapshot_done(now, done);
         }
-        if replica.node.is_loading() {
+        if replica.node.machine().is_loading() {
             // This thread allocated the old state, which another thread drops.
             release_free_memory();
         }

@@ -6,21 +6,20 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_core::{Recovery, ReplayError, SessionBounds, SnapshotHead};
 use kvorum_protocol::limits::BATCH_BYTES_SOFT;
 use kvorum_protocol::{ClusterId, LogIndex, Lsn};
-
-use super::repair::repair;
-use crate::config::Config;
-use crate::service_manager::ServiceManager;
-use crate::startup::error::ServeError;
-use kvorum_core::SnapshotHead;
-use kvorum_core::{Recovery, ReplayError, SessionBounds};
 use kvorum_state::State;
 use kvorum_state::store::HashSecret;
 use kvorum_storage::disk::Disk;
 use kvorum_storage::hash_secret;
 use kvorum_storage::snapshot::{self, SnapshotError, SnapshotInfo};
 use kvorum_storage::wal::{self, Identity, RecordView, RecoverySink, WalConfig, WalError, Writer};
+
+use super::repair::repair;
+use crate::config::Config;
+use crate::service_manager::ServiceManager;
+use crate::startup::error::ServeError;
 
 /// The interval between progress messages during a long recovery.
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);

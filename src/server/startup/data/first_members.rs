@@ -1,6 +1,7 @@
 //! Determines the members at startup: from the log, from the cluster being joined, or on first boot
 //! from the flags.
 
+use kvorum_core::Recovery;
 use kvorum_protocol::{ClusterId, LogIndex, Member, MemberList, NodeId};
 
 use super::join::Invitation;
@@ -8,7 +9,6 @@ use crate::config::Config;
 use crate::peer::list_members;
 use crate::startup::addresses::{advertised, lone};
 use crate::startup::error::ServeError;
-use kvorum_core::Recovery;
 
 /// The membership that a node uses until its log has a newer one.
 #[derive(Debug)]

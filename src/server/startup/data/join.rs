@@ -5,9 +5,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::{ClusterId, LogIndex, MemberList, MembersLine, NodeId};
+use kvorum_storage::disk::Disk;
 
 use crate::service_manager::ServiceManager;
-use kvorum_storage::disk::Disk;
 
 /// The file that records the servers to join, in case the process is killed before it has a log and
 /// restarts without the flag.

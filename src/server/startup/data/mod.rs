@@ -14,6 +14,8 @@ pub mod repair;
 use std::sync::Arc;
 
 use kvorum_protocol::MemberList;
+use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::wal;
 
 use super::error::ServeError;
 use crate::config::Config;
@@ -21,8 +23,6 @@ use crate::service_manager::ServiceManager;
 use directory::Data;
 use first_members::Start;
 use join::{AskMembers, Invitation};
-use kvorum_storage::disk::{Disk, FileDisk};
-use kvorum_storage::wal;
 
 /// Whether log writes bypass the page cache. See `wal/FORMAT.md`.
 const DIRECT_IO: bool = true;

@@ -5,13 +5,13 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use kvorum_protocol::{LogIndex, MemberList, NodeId};
-
-use crate::startup::error::ServeError;
 use kvorum_core::EntryId;
+use kvorum_protocol::{LogIndex, MemberList, NodeId};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::{self, Reader, SnapshotInfo, snapshot_name};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
+
+use crate::startup::error::ServeError;
 
 /// The result of a repair.
 #[derive(Debug)]

@@ -10,14 +10,14 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
+use kvorum_core::{ReplyTo, SnapshotPart};
 use kvorum_protocol::limits::SNAPSHOT_CHUNK_BYTES_MAX;
 use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{PartReader, SnapshotError};
 use mio::Waker;
 
 use super::Format;
-use kvorum_core::{ReplyTo, SnapshotPart};
-use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{PartReader, SnapshotError};
 
 /// The most reads in flight.
 const READS_MAX: usize = 4;

@@ -10,16 +10,16 @@ use std::sync::mpsc::{Receiver, Sender, channel};
 use std::thread;
 
 use kvorum_commands::ExportOptions;
+use kvorum_core::{Instant, ReplyTo};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::limits::{EXPORT_IDLE_MAX, EXPORTS_MAX, SNAPSHOT_CHUNK_BYTES_MAX};
 use kvorum_protocol::resp::encode_bulk;
 use kvorum_protocol::{ErrorCode, LogIndex, Response, SnapshotRead};
+use kvorum_storage::disk::Disk;
+use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 use mio::Waker;
 
 use super::reads::lower_priority;
-use kvorum_core::{Instant, ReplyTo};
-use kvorum_storage::disk::Disk;
-use kvorum_storage::snapshot::{Downgrade, Export, SnapshotError, snapshot_name};
 
 /// The output format of a stream.
 #[derive(Clone, Copy, Debug)]

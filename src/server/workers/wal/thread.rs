@@ -9,14 +9,14 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::LogIndex;
+use kvorum_storage::wal::{WalError, Writer};
+use kvorum_storage::{Group, GroupWriter, LogStatus};
 use mio::Waker;
 
 use super::times::SyncTimes;
 use crate::busy_poll::{BusyPoll, Window};
 use crate::clock;
 use crate::config::Fsync;
-use kvorum_storage::wal::{WalError, Writer};
-use kvorum_storage::{Group, GroupWriter, LogStatus};
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]

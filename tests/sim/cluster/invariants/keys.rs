@@ -250,7 +250,7 @@ impl Keys {
                 return Some(format!("{key} is {fields:?} and not {known:?} at {time:?}"));
             }
         }
-        let (stored, _) = store.count(0);
+        let (stored, _) = store.database(0).count();
         (stored != keys).then(|| format!("{stored} keys instead of {keys}"))
     }
 }

@@ -18,9 +18,8 @@ mod monotonic;
 mod promises;
 mod watches;
 
-use kvorum::core::SnapshotHead;
 use kvorum::core::state::State;
-use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record};
+use kvorum::core::{Fetch, LogEnd, MemberProgress, NodeStatus, RaftRole, Record, SnapshotHead};
 use kvorum::storage::LogTail;
 use kvorum_protocol::peer::Message;
 use kvorum_protocol::{Batch, LogIndex, Lsn, MemberList, Op, Term};

@@ -19,7 +19,8 @@ pub fn member_list(context: &mut Context<'_, '_>, request: &MemberListRequest) -
 fn respond_with_members(context: &mut Context<'_, '_>) -> Advanced {
     let node = context.host.node();
     let members = node.members().members().iter();
-    let members = members.filter(|member| member.id != node.config().id || !node.is_retired());
+    let members = members
+        .filter(|member| member.id != node.config().id || !node.raft().election().is_retired());
     let members = members.map(|member| Member {
         id: member.id.0.into(),
         // etcdctl shows a member without a name as unstarted.
@@ -101,10 +102,13 @@ impl Changing {
     }
 
     fn is_committed(&self, node: &Node) -> bool {
-        let role = node.committed_members().1.get(self.member).map(|member| member.role);
+        let role =
+            node.raft().membership().committed().1.get(self.member).map(|member| member.role);
         match self.change {
             // The leader does not send a member the entry that removes it.
-            Change::Remove(id) => role.is_none() || id == node.config().id && node.is_retired(),
+            Change::Remove(id) => {
+                role.is_none() || id == node.config().id && node.raft().election().is_retired()
+            }
             _ => role == Some(Role::Voter),
         }
     }

@@ -41,7 +41,7 @@ pub fn status(context: &mut Context<'_, '_>) -> Advanced {
         raft_term: status.term.0,
         raft_applied_index: node.applied().0,
         errors,
-        is_learner: !node.voters().contains(&node.config().id),
+        is_learner: !node.raft().voters().contains(&node.config().id),
         storage_version: VERSION.into(),
     })
 }

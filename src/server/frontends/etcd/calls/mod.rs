@@ -54,7 +54,7 @@ pub fn begin(
 /// Whether a member is known to run a release without the etcd keyspace.
 fn has_old_members(node: &Node) -> bool {
     !node.state().metadata.rules().has_etcd
-        && node.oldest_members(ETCD).any(|(_, known)| known.is_some())
+        && node.machine().oldest_members(ETCD).any(|(_, known)| known.is_some())
 }
 
 fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
@@ -62,7 +62,8 @@ fn authenticate(context: &mut Context<'_, '_>, method: Method) -> Advanced {
         return Err(Status::OLD_MEMBERS);
     }
     let is_probe = matches!(method, Method::HealthCheck | Method::HealthWatch);
-    if !is_probe && context.host.node().store().record().is_some_and(|it| it.map.own != ROOT) {
+    if !is_probe && context.host.node().store().slots.record().is_some_and(|it| it.map.own != ROOT)
+    {
         return Err(Status::NOT_ROOT);
     }
     // The credentials may be those of a user that this node does not have yet.

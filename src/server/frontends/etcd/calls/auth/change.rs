@@ -39,7 +39,7 @@ struct Changing<P> {
 
 impl<P: Fn(&Host<'_>) -> Result<Words, Status>> Task for Changing<P> {
     fn advance(&mut self, context: &mut Context<'_, '_>) -> Advanced {
-        let users = context.host.node().users_print();
+        let users = context.host.node().machine().users_print();
         if let Some(planned_for) = self.planned_for {
             match context.take_reply() {
                 Ok(Some(Reply::Applied(reply))) => return respond(context, &reply),

@@ -79,7 +79,7 @@ pub fn status(context: &mut Context<'_, '_>) -> Advanced {
     context.after_barrier(task(|context| {
         let enabled = !context.host.users().allows_anonymous();
         // Clients store it as a signed number.
-        let auth_revision = context.host.node().users_print() >> 1;
+        let auth_revision = context.host.node().machine().users_print() >> 1;
         context.respond(AuthStatusResponse { header: None, enabled, auth_revision })
     }))
 }
