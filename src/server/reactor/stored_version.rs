@@ -57,10 +57,10 @@ impl StoredVersion {
         let spawned = thread::Builder::new().name("kvorum-guard".into()).spawn(guard);
         self.writer = spawned.inspect_err(|error| warn(error)).ok();
     }
-}
 
-impl Drop for StoredVersion {
-    fn drop(&mut self) {
+    /// Waits for the guard file. This is no destructor, because the time limit of the shutdown has
+    /// ended by the time that those run.
+    pub fn finish(&mut self) {
         _ = self.writer.take().map(JoinHandle::join);
     }
 }

@@ -93,9 +93,20 @@ fn sigterm_stops_a_node_that_waits_to_join() {
     assert_eq!((exit.code(), exit.signal()), (Some(0), None));
 }
 
-/// strace delays the first sync indefinitely.
 #[test]
 fn sigterm_stops_a_node_that_starts_on_a_hung_disk() {
+    assert_eq!(stop_during_hung_sync(None), 0);
+}
+
+#[test]
+fn sigterm_stops_a_node_whose_disk_hangs_on_the_guard_file() {
+    let guard = format!("segment-DO-NOT-REMOVE-needs-kvorum-{}", env!("CARGO_PKG_VERSION"));
+    assert_eq!(stop_during_hung_sync(Some(&guard)), 1);
+}
+
+/// Sends SIGTERM while strace delays the first sync, or the sync of a file that the node writes
+/// while it serves. Returns the exit code.
+fn stop_during_hung_sync(file: Option<&str>) -> i32 {
     let temp = tempfile::tempdir().unwrap();
     let binary = kvorum();
     let inject = format!("inject={DISK_SYNCS}:delay_enter=600000000");
@@ -104,10 +115,16 @@ fn sigterm_stops_a_node_that_starts_on_a_hung_disk() {
             .args(["-f", "-o"])
             .arg(temp.path().join("calls"))
             .args(["-e", &format!("trace={DISK_SYNCS}"), "-e", &inject])
+            .args(file.map(|file| format!("--trace-path={}/data/{file}", temp.path().display())))
             .arg(binary.get_program())
             .args(["serve", "--listen", "127.0.0.1:0", "--data"])
             .arg(temp.path().join("data")),
     );
+    if file.is_some() {
+        let ready = strace.stdout.next().unwrap();
+        let mut client = Text::connect(ready.trim().rsplit('=').next().unwrap());
+        assert_eq!(client.ask("SET k v"), "OK");
+    }
     let node = until("it waits for the disk", || {
         let calls = std::fs::read_to_string(temp.path().join("calls")).ok()?;
         calls.contains("sync").then_some(())?;
@@ -115,9 +132,9 @@ fn sigterm_stops_a_node_that_starts_on_a_hung_disk() {
         std::fs::read_to_string(children).unwrap().split(' ').next()?.parse().ok()
     });
     kill_process(Pid::from_raw(node).unwrap(), Signal::TERM).unwrap();
-    let code = until("it has ended, but for what strace holds", || exit_code_of(node));
+    let code = until("the main thread exits", || exit_code_of(node));
     strace.kill();
-    assert_eq!(code, 0);
+    code
 }
 
 /// The exit code of a process whose first thread is gone; others may be held in a system call.
@@ -140,7 +157,7 @@ fn a_node_with_a_dead_disk_exits_with_an_error() {
     assert_eq!(node.text().ask("PING"), "PONG", "it has read the other line, too");
     let pid = i32::try_from(node.pid()).unwrap();
     kill_process(Pid::from_raw(pid).unwrap(), Signal::TERM).unwrap();
-    until("it has ended, but for what strace holds", || exit_code_of(pid));
+    until("the main thread exits", || exit_code_of(pid));
     delay.kill();
     let exit = node.wait();
     assert_eq!(exit.code, Some(1), "{exit:?}");
