@@ -127,7 +127,8 @@ fn a_cluster_that_an_entry_has_crashed_is_restored_without_the_entry() {
         *crate::support::until("a follower crashes", || followers.iter().find(has_crashed));
     assert_reported(&old.wait_for_end(crashed), "SIGSEGV", &entry);
 
-    let (temp, source) = (tempfile::tempdir().unwrap(), old.data(leader));
+    // The former leader may lack the entry: two followers commit it without the leader's disk.
+    let (temp, source) = (tempfile::tempdir().unwrap(), old.data(crashed));
     fails(&["restore", text(&source), "--data", text(&temp.path().join("new1"))], &entry);
     let (new, output) = restore_cluster(&source, temp.path(), &["--skip-entry", &index]);
     assert!(output.contains(&format!(": skipped: {entry}\n")), "{output}");
