@@ -2,11 +2,9 @@
 
 use kvorum_protocol::error::{DecodeError, ErrorCode};
 use kvorum_protocol::limits::{REPLY_BYTES_MAX, RESP_NAME_BYTES_MAX};
-use kvorum_protocol::resp::{Arguments, Reply, WRONG_TYPE};
+use kvorum_protocol::resp::{Arguments, OUT_OF_MEMORY, Reply, WRONG_TYPE};
 
-use crate::acl::Refusal;
-use crate::admin::replication::host_and_port;
-use crate::connection::NameError;
+use crate::denials::Refusal;
 
 /// The most bytes of an unknown command and its arguments that Redis quotes.
 const QUOTED_BYTES_MAX: usize = 128;
@@ -303,4 +301,26 @@ fn unknown_command(args: Arguments<'_>) -> Vec<u8> {
         shown += arg.len() + 3;
     }
     text
+}
+
+pub(crate) const OOM: CommandError<'static> = CommandError::Words(OUT_OF_MEMORY);
+
+/// The result of a step that can fail for a reason other than an argument's text.
+pub(crate) type Checked<T = ()> = Result<T, CommandError<'static>>;
+
+/// Why a name is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NameError {
+    /// Only printable ASCII without spaces, so that `CLIENT LIST` stays one line a connection.
+    SpecialCharacters,
+    /// Over [`RESP_NAME_BYTES_MAX`].
+    TooLong,
+}
+
+/// Splits `host:port`, and strips the brackets of an IPv6 address.
+#[must_use]
+pub fn host_and_port(address: &str) -> (&str, u16) {
+    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
+    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
+    (host, port.parse().unwrap_or(0))
 }

@@ -1,8 +1,10 @@
-//! The side effects of commands on the node.
+//! The actions that commands request from the node, and their side effects on it.
 
 use std::fmt;
 
 use kvorum_protocol::notices::{Class, Notices};
+use kvorum_protocol::request::Request;
+use kvorum_protocol::resp::Shape;
 
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::Tracking;
@@ -189,4 +191,66 @@ impl LogLevel {
     pub(crate) fn read(word: &[u8]) -> Option<LogLevel> {
         LogLevel::ALL.into_iter().find(|level| word.eq_ignore_ascii_case(level.word().as_bytes()))
     }
+}
+
+/// The action to take for one command.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Action<'a> {
+    /// Execute `request`, and [`encode`](kvorum_protocol::resp::encode()) its response in request
+    /// order.
+    Request {
+        /// The request, within all limits.
+        request: Request<'a>,
+        /// The reply format.
+        shape: Shape,
+    },
+    /// Reply with the replica count of the connection's last write, once it is high enough.
+    Wait {
+        /// For how many to wait, and how long.
+        wait: Wait,
+        /// The reply format.
+        shape: Shape,
+    },
+    /// The whole reply was appended to `out`; it needs nothing from the node.
+    Reply,
+    /// Stop reading from this connection, and dispatch the command again when all earlier ones are
+    /// answered.
+    Later,
+    /// Read no further on this connection, and call [`execute`] with the same arguments once all
+    /// commands before this one are answered.
+    Barrier,
+}
+
+/// The condition of WAIT and WAITAOF.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Wait {
+    /// This node has to hold the write durably.
+    pub here: bool,
+    /// The number of other nodes that must hold it durably.
+    pub others: usize,
+    /// Reply with the current count after this many milliseconds. `None` waits indefinitely.
+    pub timeout_ms: Option<u64>,
+}
+
+/// The follow-up to a barrier command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[must_use]
+pub enum After {
+    /// Keep the connection open.
+    Continue,
+    /// Start a snapshot in the background, and keep the connection open.
+    Snapshot,
+    /// Transfer leadership to the voter with this client address, or to any. The result replaces
+    /// the reply.
+    Transfer(Option<String>),
+    /// Ask the leader, which is another node, to transfer leadership. A failure replaces the reply.
+    RequestTransfer,
+    /// Append the reply of `SHARD STATUS`.
+    ShardStatus,
+    /// Let the connection use the keys of one group as if they were all.
+    ShardAware,
+    /// Apply this effect to the node, and keep the connection open.
+    Effect(ServerEffect),
+    /// Close it when all its replies are sent.
+    Close,
 }

@@ -5,7 +5,7 @@
 //! arguments, and random numbers that are seeded from the log.
 
 use std::borrow::Cow;
-use std::ops::ControlFlow;
+use std::ops::{Bound, ControlFlow};
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::notices::Class;
@@ -13,12 +13,23 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::shards::{Map, SlotUsage, StepError};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
-use crate::acl::User;
-use crate::changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 use crate::command_error::CommandError;
-use crate::reach::Target;
+use crate::denials::Denial;
 
-pub use crate::data::leases::directory::LeaseDirectory;
+/// The permissions of the user for whom a script or a lease command runs.
+pub trait Permissions: std::fmt::Debug {
+    /// Checks a command under a cluster version. An unknown command passes.
+    ///
+    /// # Errors
+    /// The permission that the user lacks.
+    fn permits_in(&self, args: Arguments<'_>, cluster_version: u16) -> Result<(), Denial>;
+
+    /// Whether the user may administer the cluster.
+    fn is_administrator(&self) -> bool;
+
+    /// Whether the user may read a key.
+    fn may_read(&self, key: &[u8]) -> bool;
+}
 
 /// A script invocation.
 #[derive(Clone, Copy, Debug)]
@@ -34,7 +45,7 @@ pub struct Script<'a> {
     /// The source is a library, and `name` one of its functions.
     pub is_function: bool,
     /// The user whose permissions apply. `None` allows every command that scripts may call.
-    pub user: Option<&'a User>,
+    pub user: Option<&'a dyn Permissions>,
 }
 
 /// The metadata of a function library.
@@ -514,3 +525,89 @@ pub trait Leases {
 
 /// The reply of a state without an interpreter, as in command tests.
 const NO_SCRIPTS: &[u8] = b"-ERR scripts do not run here\r\n";
+
+/// One part that a request touches.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Target {
+    /// A key, a lease or a shard channel in this slot.
+    Slot(u16),
+    /// All keys or leases of the group, which the request lists or counts.
+    AllKeys,
+    /// All keys of the group, which the request deletes.
+    Flush,
+    /// The numbers of the databases.
+    Databases,
+    /// Keys whose names depend on the data.
+    UnnamedKeys,
+    /// A lease without a slot.
+    RootLease,
+    /// The users.
+    Users,
+    /// The position of an import.
+    Import,
+}
+
+/// The arguments of `CHANGES READ`.
+#[derive(Clone, Copy, Debug)]
+pub struct ChangesRequest {
+    /// The number that the reader has chosen for its session.
+    pub session: u64,
+    /// The number of earlier reads in the session.
+    pub sequence: u64,
+    /// A new round starts with the changes after this index.
+    pub after: LogIndex,
+    /// A new round also has the keys of this database at this cursor of `SCAN`.
+    pub scan: Option<(u8, u64)>,
+}
+
+/// The end of a round.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RoundEnd {
+    /// The round has returned all changes up to this index.
+    pub through: LogIndex,
+    /// No later entry had been applied when the round started.
+    pub is_current: bool,
+    /// The next cursor, if the round has scanned a database.
+    pub cursor: Option<u64>,
+}
+
+/// Why a node cannot return the changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ChangesRefusal {
+    /// Its journal does not reach back to the index.
+    Lost,
+    /// It has not served the previous read of the session.
+    Reset,
+}
+
+impl ChangesRefusal {
+    /// Returns the error reply.
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            ChangesRefusal::Lost => "ERR the changes after this index are not kept",
+            ChangesRefusal::Reset => "ERR this node has not served the session's previous read",
+        }
+    }
+}
+
+/// A node's indexes of leases and locks. Locks are those of the selected database.
+pub trait LeaseDirectory {
+    /// Returns the lease that a key is attached to.
+    fn lease_of(&self, key: &[u8]) -> Option<LogIndex>;
+
+    /// Returns the lowest lease id above `after`.
+    fn next_lease(&self, after: LogIndex) -> Option<LogIndex>;
+
+    /// Returns up to `count` arbitrary keys of a lease, each with its database.
+    fn some_keys(&self, id: LogIndex, count: usize) -> Vec<(u8, &[u8])>;
+
+    /// Returns the first key from `from` on that a lease holds or waits for.
+    fn next_lock(&self, from: Bound<&[u8]>) -> Option<&[u8]>;
+
+    /// Returns the lease that holds a lock.
+    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
+
+    /// Returns the length of a lock's queue, and its first `count` leases with their values.
+    fn waiters(&self, key: &[u8], count: usize) -> (usize, Vec<(LogIndex, &[u8])>);
+}

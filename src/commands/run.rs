@@ -3,17 +3,18 @@
 //! Replies are *neutral*: RESP3, but with a null array as RESP2's `*-1`, so that every protocol can
 //! convert them ([`encode`](crate::resp::encode()) does so for RESP).
 
-use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Check, Expected, Transaction};
 use kvorum_protocol::limits::{DATABASES, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
 use kvorum_protocol::types::LogIndex;
 
+use crate::admin::config::sets_valid_settings;
 use crate::command_error::CommandError;
 use crate::data::import::Advance;
+use crate::data::transactions::watch_stamp;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::{Handler, StateHandler};
-use crate::table::traits::Role;
+use crate::spec::traits::Role;
+use crate::spec::{Handler, StateHandler};
 use crate::table::{resolve, resolve_in, role_of};
 
 /// Whether a call publishes a message, and does nothing else.
@@ -27,7 +28,11 @@ pub fn is_message(call: Call<'_>) -> bool {
 /// The follower can give the reply to both without running them.
 #[must_use]
 pub fn is_forwardable(call: Call<'_>) -> bool {
-    is_message(call) || crate::admin::config::sets_valid_settings(Args::new().load(call))
+    let replicates = |args: Arguments<'_>| {
+        resolve(args).is_ok_and(|row| row.about.role == Role::ReplicatesSettings)
+            && sets_valid_settings(args)
+    };
+    is_message(call) || replicates(Args::new().load(call))
 }
 
 /// Runs a call that only reads, and appends its neutral reply. No other member repeats it, so it
@@ -241,16 +246,6 @@ fn begin<'a>(
     let end = out.len() + REPLY_BYTES_MAX;
     Reply::neutral(out, end).array(calls.len());
     Some((calls, end))
-}
-
-/// Returns what `WATCH` remembers of a key with this version. One entry can write the same key in
-/// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
-/// the 48 bits of a version.
-pub(crate) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
-    if !Rules::of(keys.cluster_version()).watch_detects_swaps {
-        return version;
-    }
-    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)
 }
 
 fn holds(keys: &dyn Keyspace, check: &Check<'_>) -> bool {

@@ -90,6 +90,10 @@ pub(crate) fn deadline(
     deadline.map(LogTimeMs).ok_or(CommandError::ExpireTime(command))
 }
 
+pub(crate) fn number(word: &[u8]) -> Option<u64> {
+    std::str::from_utf8(word).ok()?.parse().ok()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

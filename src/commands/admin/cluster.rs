@@ -8,18 +8,16 @@ use kvorum_protocol::limits::REPLY_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
 use kvorum_protocol::shards::{ROOT, SLOTS, hash_slot};
 
-use super::command::help;
 use super::lifecycle::ADMIN;
-use super::replication::host_and_port;
-use crate::command_error::CommandError;
-use crate::connection::routing::Mode;
+use crate::command_error::{CommandError, host_and_port};
+use crate::connection::Mode;
+use crate::spec::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
+use crate::spec::traits::Role;
+use crate::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, row,
+};
 use crate::stats::cluster_view::{ClusterNode, ClusterView};
 use crate::stats::topology::redis_id_in;
-use crate::table::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
-use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, row,
-};
-use crate::table::traits::Role;
 use crate::words::integer;
 
 /// Builds a handler that fails in the other modes, as Redis does without cluster support.
@@ -127,8 +125,8 @@ fn refuse<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {
     ))
 }
 
-fn list_subcommands<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
-    help(args, &mut context.reply)
+fn list_subcommands<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+    help(SUBCOMMANDS, &mut context.reply)
 }
 
 fn asking<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {

@@ -8,26 +8,25 @@ use kvorum_protocol::limits::{DATABASES, SCRIPT_STEPS_RANGE, SETTINGS};
 use kvorum_protocol::notices::Notices;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::command::help;
 use super::parameters::{self, count, memory, number};
 use super::records::CONFIG_RECORD;
-use super::replication::host_and_port;
 use super::server::SERVER;
 use super::unsupported::CONFIG_REWRITE;
-use crate::command_error::CommandError;
-use crate::connection::routing::Mode;
-use crate::dispatch::After;
+use crate::command_error::{CommandError, host_and_port};
+use crate::connection::Mode;
 use crate::effects::{
-    EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
+    After, EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect,
+    Setting,
 };
 use crate::glob;
 use crate::keyspace::{KeyspaceMut, within};
-use crate::stats::facts::{Facts, Fsync};
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many, row,
+use crate::spec::flag::Flag;
+use crate::spec::traits::{Role, Targets};
+use crate::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
+    row,
 };
-use crate::table::traits::{Role, Targets};
+use crate::stats::facts::{Facts, Fsync};
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("config", -2, Handler::Subcommand, SERVER)
@@ -73,7 +72,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .since("2.0.0"),
     CONFIG_RECORD,
     CONFIG_REWRITE,
-    row("config|help", 2, Handler::Answer(help), ADMIN)
+    row("config|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), ADMIN)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .categories(&["@slow"])
@@ -188,10 +187,9 @@ fn parse_replicate(
     args.pairs_from(2).map(parse).collect()
 }
 
-/// Whether a command is a `CONFIG REPLICATE` that succeeds under any cluster version.
+/// Whether a `CONFIG REPLICATE` succeeds under any cluster version.
 pub(crate) fn sets_valid_settings(args: Arguments<'_>) -> bool {
-    crate::table::resolve(args).is_ok_and(|row| row.about.role == Role::ReplicatesSettings)
-        && parse_replicate(args, HARDENED).is_ok()
+    parse_replicate(args, HARDENED).is_ok()
 }
 
 /// Encodes the `CONFIG REPLICATE` for these settings into `scratch`, which must be empty.

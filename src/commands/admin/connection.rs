@@ -3,23 +3,18 @@
 use kvorum_protocol::request::Password;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
-use crate::acl::DEFAULT;
 use crate::command_error::CommandError;
-use crate::connection::routing::Mode;
-use crate::connection::{ConnectionState, Name, check_name};
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::stats::facts::Facts;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::connection::{ConnectionState, Mode, Name, check_name};
+use crate::denials::DEFAULT;
+use crate::effects::{After, ServerEffect};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
+use crate::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, Secrets, StateHandler,
     argument, optional, row, token,
 };
-use crate::table::traits::Role;
+use crate::stats::facts::{Facts, REDIS_VERSION};
 use crate::words::{database, is};
-
-/// The Redis version that kvorum reports. Clients choose their commands by it.
-pub const REDIS_VERSION: &str = "7.4.0";
 
 pub(crate) const CONNECTION: About = About {
     flags: &[Flag::NoScript, Flag::Loading, Flag::Stale, Flag::Fast],

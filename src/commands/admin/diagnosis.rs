@@ -3,18 +3,16 @@
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::command::help;
 use super::latency;
 use super::unsupported::MALLOC_STATS;
 use crate::command_error::CommandError;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
+use crate::effects::{After, ServerEffect};
 use crate::keyspace::{Found, Keyspace};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, optional,
-    row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
+    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help,
+    optional, row, token,
 };
 use crate::words::{integer, is};
 
@@ -56,7 +54,7 @@ const SLOWLOG: &[CommandSpec] = &[
     row("slowlog|reset", 2, Handler::Barrier(slowlog_reset), ADMIN)
         .summary("Clears the slow log.")
         .since("2.2.12"),
-    row("slowlog|help", 2, Handler::Answer(help), HELP)
+    row("slowlog|help", 2, Handler::Answer(|_, reply| help(SLOWLOG, reply)), HELP)
         .summary("Lists the subcommands.")
         .since("6.2.0"),
 ];
@@ -79,7 +77,7 @@ const MEMORY: &[CommandSpec] = &[
         .summary("Does nothing: free memory is released within 30 seconds.")
         .since("4.0.0"),
     MALLOC_STATS,
-    row("memory|help", 2, Handler::Answer(help), HELP)
+    row("memory|help", 2, Handler::Answer(|_, reply| help(MEMORY, reply)), HELP)
         .summary("Lists the subcommands.")
         .since("4.0.0"),
 ];

@@ -4,16 +4,14 @@ use std::fmt::Write as _;
 
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::command::help;
 use super::diagnosis::{ADMIN, HELP};
 use crate::command_error::CommandError;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::stats::latency::Spike;
-use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+use crate::effects::{After, ServerEffect};
+use crate::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
     optional, row,
 };
+use crate::stats::latency::Spike;
 use crate::words::is;
 
 /// The only latency event. Redis's others concern forks, expiry and writes to its files, none of
@@ -46,7 +44,7 @@ pub(super) const SUBCOMMANDS: &[CommandSpec] = &[
         .arguments(&[optional(many(argument("command", Kind::String)))]),
     row("latency|doctor", 2, Handler::Report(doctor, former_advice), LATENCY)
         .summary("Returns advice on finding the cause of latency."),
-    row("latency|help", 2, Handler::Answer(help), HELP)
+    row("latency|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), HELP)
         .summary("Lists the subcommands.")
         .since("2.8.13"),
 ];

@@ -5,21 +5,17 @@ use kvorum_protocol::limits::Limits;
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Arguments, Shape};
 
-use super::connection::REDIS_VERSION;
-use super::replication::host_and_port;
-use crate::command_error::CommandError;
-use crate::connection::routing::Mode;
-use crate::data::string::options::word;
-use crate::dispatch::{Action, After};
-use crate::effects::ServerEffect;
-use crate::stats::facts::NodeRole;
-use crate::table::flag::Flag::{
+use crate::command_error::{CommandError, host_and_port};
+use crate::connection::Mode;
+use crate::effects::{Action, After, ServerEffect};
+use crate::spec::flag::Flag::{
     Admin, AllowBusy, Fast, Loading, NoAsyncLoading, NoMulti, NoScript, ReadOnly, Stale,
 };
-use crate::table::spec::{
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
-    optional, row, token,
+    optional, row, token, word,
 };
+use crate::stats::facts::{NodeRole, REDIS_VERSION};
 use crate::words::{integer, is};
 
 /// These commands never become log entries, so a node serves them under any cluster version. The

@@ -2,7 +2,6 @@
 
 pub(crate) mod client;
 pub(crate) mod cluster;
-pub(crate) mod command;
 pub(crate) mod config;
 pub(crate) mod connection;
 pub(crate) mod diagnosis;
@@ -13,6 +12,6 @@ pub(crate) mod parameters;
 pub(crate) mod publish;
 pub(crate) mod records;
 pub(crate) mod replication;
-pub mod sentinel;
+pub(crate) mod sentinel;
 pub(crate) mod server;
 pub(crate) mod unsupported;

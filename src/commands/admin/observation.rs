@@ -5,10 +5,9 @@ use std::time::Duration;
 use kvorum_protocol::resp::Arguments;
 
 use crate::command_error::CommandError;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::effects::{After, ServerEffect};
+use crate::spec::flag::Flag;
+use crate::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
 };
 use crate::words::integer;

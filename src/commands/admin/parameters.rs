@@ -1,27 +1,10 @@
 //! Redis's tuning parameters, which have no counterpart in kvorum. Libraries and deployment tools
 //! set them, so a node validates and remembers their values. None of them has an effect.
 
-use std::collections::BTreeMap;
-
 use kvorum_protocol::size;
 
+use crate::stats::facts::LocalSettings;
 use crate::words::{integer, is};
-
-/// The settings of a node that only `CONFIG SET` changes.
-#[derive(Debug)]
-pub struct LocalSettings {
-    /// `tracking-table-max-keys`. 0 means no limit.
-    pub tracked_keys_max: usize,
-    /// The tuning parameters that have been set, by their first name.
-    pub tuning: BTreeMap<&'static str, String>,
-}
-
-impl Default for LocalSettings {
-    /// Redis's defaults.
-    fn default() -> LocalSettings {
-        LocalSettings { tracked_keys_max: 1_000_000, tuning: BTreeMap::new() }
-    }
-}
 
 #[derive(Clone, Copy)]
 enum Type {

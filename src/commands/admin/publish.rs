@@ -7,20 +7,18 @@ use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{CHANNEL_PATTERN_BYTES_MAX, KEY_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::command::help;
 use crate::command_error::CommandError;
 use crate::connection::subscriptions::SubscriptionKind;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
+use crate::effects::{After, ServerEffect};
 use crate::glob;
 use crate::keyspace::KeyspaceMut;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional, row,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Role;
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help,
+    many, optional, row,
 };
-use crate::table::traits::Role;
 
 const PUBLISH: About = About {
     flags: &[Flag::PubSub, Flag::Loading, Flag::Stale, Flag::Fast, Flag::OneChannel],
@@ -192,7 +190,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     .summary("Returns the number of each shard channel's subscribers.")
     .since("7.0.0")
     .arguments(&[optional(many(SHARD_CHANNEL))]),
-    row("pubsub|help", 2, Handler::Answer(help), REPORT)
+    row("pubsub|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), REPORT)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .categories(&["@slow"])

@@ -12,8 +12,8 @@ use kvorum_protocol::types::NodeId;
 use super::lifecycle::ADMIN;
 use crate::command_error::CommandError;
 use crate::keyspace::{KeyspaceMut, within};
-use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::table::spec::{Answered, CommandSpec, Handler, Kind, Secrets, argument, row};
+use crate::spec::flag::Flag::{Admin, Loading, NoScript, Stale};
+use crate::spec::{Answered, CommandSpec, Handler, Kind, Secrets, argument, row};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;

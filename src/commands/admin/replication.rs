@@ -3,14 +3,14 @@
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Shape};
 
-use crate::command_error::CommandError;
-use crate::connection::routing::Mode;
-use crate::data::requests::number;
-use crate::dispatch::{Action, Wait};
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::command_error::{CommandError, host_and_port};
+use crate::connection::Mode;
+use crate::effects::{Action, Wait};
+use crate::spec::flag::Flag;
+use crate::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, row,
 };
+use crate::words::number;
 
 const WAIT: About = About { categories: &["@slow", "@connection"], group: "generic", ..ABOUT };
 
@@ -127,12 +127,4 @@ fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
     reply.bulk(if connected { b"connected" } else { b"connect" });
     reply.unsigned(cluster.commit.0);
     Ok(())
-}
-
-/// Splits `host:port`, and strips the brackets of an IPv6 address.
-#[must_use]
-pub fn host_and_port(address: &str) -> (&str, u16) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, ""));
-    let host = host.strip_prefix('[').and_then(|host| host.strip_suffix(']')).unwrap_or(host);
-    (host, port.parse().unwrap_or(0))
 }

@@ -3,30 +3,16 @@
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::cluster::my_id;
-use super::command::help;
 use super::lifecycle::ADMIN;
-use super::replication::host_and_port;
-use crate::command_error::CommandError;
-use crate::dispatch::After;
-use crate::stats::facts::{Facts, NodeRole};
-use crate::stats::topology::{MemberFacts, Topology, redis_id};
-use crate::table::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::table::spec::{
-    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, row,
+use crate::command_error::{CommandError, host_and_port};
+use crate::effects::After;
+use crate::spec::flag::Flag::{Admin, Loading, NoScript, Stale};
+use crate::spec::traits::Role;
+use crate::spec::{
+    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, help, row,
 };
-use crate::table::traits::Role;
-
-/// The channel that announces a new master.
-pub const SWITCH_MASTER: &str = "+switch-master";
-
-/// The channel that announces a replica of the new master.
-pub const NEW_REPLICA: &str = "+slave";
-
-/// The channel that announces an unreachable replica.
-pub const REPLICA_DOWN: &str = "+sdown";
-
-/// The channel that announces a replica that is reachable again.
-pub const REPLICA_UP: &str = "-sdown";
+use crate::stats::facts::{Facts, NodeRole, other_sentinels};
+use crate::stats::topology::{MemberFacts, Topology, redis_id};
 
 const SENTINEL: About =
     About { flags: &[Admin, NoScript, Loading, Stale], since: "2.8.4", group: "sentinel", ..ADMIN };
@@ -72,31 +58,17 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row(
         "sentinel|help",
         2,
-        Handler::Barrier(|args, context| help(args, &mut context.reply)),
+        Handler::Barrier(|_, context| help(SUBCOMMANDS, &mut context.reply)),
         SENTINEL,
     )
     .summary("Lists the subcommands.")
     .since("6.2.0"),
 ];
 
-/// Whether a channel is one of Sentinel's events.
-pub(crate) fn is_event(channel: &[u8]) -> bool {
-    [SWITCH_MASTER, NEW_REPLICA, REPLICA_DOWN, REPLICA_UP].map(str::as_bytes).contains(&channel)
-}
-
 /// Returns the topology if the command names its master.
 fn named(args: Arguments<'_>, facts: &Facts<'_>) -> Result<Topology, CommandError<'static>> {
     let topology = Some((facts.topology)()).filter(|it| it.name.as_bytes() == args.get(2));
     topology.ok_or(CommandError::Words("ERR No such master with that name"))
-}
-
-/// Returns the Sentinels except this node, with their addresses.
-pub(crate) fn other_sentinels<'t>(
-    facts: &Facts<'_>,
-    topology: &'t Topology,
-) -> Vec<(&'t MemberFacts, &'t str)> {
-    let others = topology.members().filter(|member| member.id != facts.cluster.node_id);
-    others.filter_map(|member| Some((member, member.sentinel_address.as_deref()?))).collect()
 }
 
 /// A server or a Sentinel in a reply.

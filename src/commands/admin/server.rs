@@ -3,14 +3,14 @@
 use kvorum_protocol::resp::Arguments;
 
 use crate::command_error::CommandError;
-use crate::dispatch::After;
-use crate::stats::info;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::effects::After;
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
+use crate::spec::{
     ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
     row, token,
 };
-use crate::table::traits::Role;
+use crate::stats::info;
 
 pub(crate) const SERVER: About = About {
     flags: &[Flag::Loading, Flag::Stale, Flag::Fast],

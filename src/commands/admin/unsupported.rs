@@ -3,15 +3,14 @@
 
 use kvorum_protocol::resp::Arguments;
 
-use super::command::help;
 use super::lifecycle::{ADMIN, HOST, PORT};
 use crate::command_error::CommandError;
-use crate::table::flag::Flag::{
+use crate::spec::flag::Flag::{
     Admin, AllowBusy, Asking, DenyOom, Loading, MovableKeys, NoAsyncLoading, NoMulti, NoScript,
     Stale, Write,
 };
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets, row};
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets, help, row};
 use crate::words::is;
 
 /// Builds the handler that replies with this error.
@@ -135,11 +134,16 @@ const MODULE_SUBCOMMANDS: &[CommandSpec] = &[
     unsupported("module|load", -3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
     unsupported("module|loadex", -3, NO_MODULES, About { since: "7.0.0", ..ADMIN }),
     unsupported("module|unload", 3, NO_MODULES, About { since: "4.0.0", ..ADMIN }),
-    row("module|help", 2, Handler::Barrier(|args, context| help(args, &mut context.reply)), ADMIN)
-        .summary("Lists the subcommands.")
-        .flags(&[Loading, Stale])
-        .categories(&["@slow"])
-        .since("5.0.0"),
+    row(
+        "module|help",
+        2,
+        Handler::Barrier(|_, context| help(MODULE_SUBCOMMANDS, &mut context.reply)),
+        ADMIN,
+    )
+    .summary("Lists the subcommands.")
+    .flags(&[Loading, Stale])
+    .categories(&["@slow"])
+    .since("5.0.0"),
 ];
 
 pub(super) const CONFIG_REWRITE: CommandSpec = unsupported(

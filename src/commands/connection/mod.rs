@@ -1,11 +1,7 @@
 //! The per-connection state of RESP.
 
-pub(crate) mod blocking;
-pub(crate) mod keyless;
-pub(crate) mod pause;
 pub(crate) mod push;
 pub(crate) mod queue;
-pub(crate) mod routing;
 pub(crate) mod subscriptions;
 pub(crate) mod tracking;
 
@@ -13,16 +9,11 @@ use kvorum_protocol::limits::{CHECKS_MAX, Limits, RESP_NAME_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Version};
 use kvorum_protocol::response::Response;
 
-use crate::command_error::CommandError;
+use crate::command_error::{CommandError, NameError};
 use crate::connection::queue::{Exec, LocalCommand, Queue, TransactionLimits};
-use crate::connection::routing::Mode;
 use crate::connection::subscriptions::{SubscriptionKind, Subscriptions};
 use crate::connection::tracking::{Caching, Tracking};
-use crate::stats::observed::CommandNumber;
-use crate::table::flag::Flag;
-use crate::table::spec::CommandSpec;
-use crate::table::traits::Role;
-use crate::words::database;
+use queue::Queued;
 
 /// The `CLIENT REPLY` mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -73,15 +64,6 @@ pub(crate) enum Name {
     Connection,
     Library,
     LibraryVersion,
-}
-
-/// Why a name is refused.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum NameError {
-    /// Only printable ASCII without spaces, so that `CLIENT LIST` stays one line a connection.
-    SpecialCharacters,
-    /// Over [`RESP_NAME_BYTES_MAX`].
-    TooLong,
 }
 
 impl ConnectionState {
@@ -192,12 +174,6 @@ impl ConnectionState {
         self.subscriptions.is_some()
     }
 
-    /// Returns whether a command is forbidden because a RESP2 connection is subscribed.
-    #[inline]
-    pub(crate) fn refuses(&self, row: &CommandSpec) -> bool {
-        self.is_subscribed() && self.version == Version::Resp2 && !row.has(Flag::ForSubscribers)
-    }
-
     /// Returns whether the subscription is new.
     pub(crate) fn subscribe(&mut self, kind: SubscriptionKind, name: &[u8]) -> bool {
         self.subscriptions.get_or_insert_default().add(kind, name)
@@ -264,6 +240,7 @@ impl ConnectionState {
     // Transactions
 
     /// Returns whether the connection is between `MULTI` and `EXEC` or `DISCARD`.
+    #[inline]
     #[must_use]
     pub fn is_in_transaction(&self) -> bool {
         self.queue.as_ref().is_some_and(|queue| queue.is_open())
@@ -287,12 +264,6 @@ impl ConnectionState {
         self.queue.as_ref().map_or(&[], |queue| queue.local_commands())
     }
 
-    /// Whether a command is to be queued.
-    #[inline]
-    pub(crate) fn queues(&self, row: &CommandSpec) -> bool {
-        self.queue.as_ref().is_some_and(|queue| queue.takes(row))
-    }
-
     pub(crate) fn begin_transaction(&mut self) -> Result<(), CommandError<'static>> {
         self.queue.get_or_insert_default().begin(self.database)
     }
@@ -304,15 +275,13 @@ impl ConnectionState {
 
     pub(crate) fn queue<'a>(
         &mut self,
-        row: &CommandSpec,
+        kind: Queued,
         args: Arguments<'a>,
+        selected: Option<u8>,
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {
-        // An invalid database number fails when the command executes.
-        let selected =
-            if row.about.role == Role::SelectsDatabase { database(args.get(1)).ok() } else { None };
         let queue = self.queue.as_mut().expect("it takes the command");
-        queue.push(row, args, selected, limits)
+        queue.push(kind, args, selected, limits)
     }
 
     /// The command in `args` was refused.
@@ -463,5 +432,39 @@ pub(crate) fn check_name(name: &[u8]) -> Result<&str, NameError> {
     match std::str::from_utf8(name) {
         Ok(name) if name.bytes().all(|byte| byte.is_ascii_graphic()) => Ok(name),
         _ => Err(NameError::SpecialCharacters),
+    }
+}
+
+/// The kind of Redis server that a port presents.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Mode {
+    /// A server without sharding, which also answers `SENTINEL`.
+    #[default]
+    Standalone,
+    /// A node of Redis Cluster.
+    Cluster,
+    /// A Sentinel, which serves no data.
+    Sentinel,
+}
+
+impl Mode {
+    /// Returns the name in `INFO` and `HELLO`.
+    pub(crate) fn word(self) -> &'static str {
+        match self {
+            Mode::Standalone => "standalone",
+            Mode::Cluster => "cluster",
+            Mode::Sentinel => "sentinel",
+        }
+    }
+}
+
+/// A command's number in the table; 0 for an unknown command.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct CommandNumber(pub(crate) u16);
+
+impl CommandNumber {
+    #[inline]
+    pub(crate) fn index(self) -> usize {
+        usize::from(self.0)
     }
 }

@@ -2,10 +2,8 @@
 
 use kvorum_protocol::resp::{Reply, Version};
 
-use super::ConnectionState;
-use super::routing::Mode;
 use super::subscriptions::SubscriptionKind;
-use crate::admin::sentinel::is_event;
+use super::{ConnectionState, Mode};
 
 /// The channel on which RESP2 clients receive invalidations.
 const INVALIDATE: &[u8] = b"__redis__:invalidate";
@@ -106,4 +104,21 @@ impl ConnectionState {
 fn put(reply: &mut Reply<'_>, words: &[&[u8]]) {
     reply.push(words.len());
     words.iter().for_each(|word| reply.bulk(word));
+}
+
+/// The channel that announces a new master.
+pub const SWITCH_MASTER: &str = "+switch-master";
+
+/// The channel that announces a replica of the new master.
+pub const NEW_REPLICA: &str = "+slave";
+
+/// The channel that announces an unreachable replica.
+pub const REPLICA_DOWN: &str = "+sdown";
+
+/// The channel that announces a replica that is reachable again.
+pub const REPLICA_UP: &str = "-sdown";
+
+/// Whether a channel is one of Sentinel's events.
+pub(crate) fn is_event(channel: &[u8]) -> bool {
+    [SWITCH_MASTER, NEW_REPLICA, REPLICA_DOWN, REPLICA_UP].map(str::as_bytes).contains(&channel)
 }

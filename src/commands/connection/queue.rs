@@ -12,10 +12,7 @@ use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::response::Response;
 use kvorum_protocol::types::LogIndex;
 
-use crate::admin::config::sets_replicated;
 use crate::command_error::CommandError;
-use crate::table::flag::Flag;
-use crate::table::spec::{CommandSpec, StateHandler};
 
 /// The most node-local commands in one transaction. Each can take as long as `CLIENT LIST`.
 const LOCAL_COMMANDS_MAX: usize = 256;
@@ -85,6 +82,15 @@ impl LocalCommand {
     }
 }
 
+/// How a queued command executes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Queued {
+    Read,
+    Write,
+    /// As a [`LocalCommand`].
+    Local,
+}
+
 /// A key whose version `WATCH` has asked for.
 #[derive(Debug)]
 struct Watched {
@@ -146,11 +152,6 @@ impl Queue {
         self.chosen
     }
 
-    /// Whether a command is to be queued.
-    pub(crate) fn takes(&self, row: &CommandSpec) -> bool {
-        self.commands.is_some() && !row.has(Flag::NotQueued)
-    }
-
     pub(crate) fn is_open(&self) -> bool {
         self.commands.is_some()
     }
@@ -204,22 +205,18 @@ impl Queue {
     /// Queues a command. For `SELECT`, `selected` is the new database.
     pub(crate) fn push<'a>(
         &mut self,
-        row: &CommandSpec,
+        kind: Queued,
         args: Arguments<'a>,
         selected: Option<u8>,
         limits: &Limits,
     ) -> Result<(), CommandError<'a>> {
-        let commands = self.commands.as_mut().expect("a command is queued behind MULTI");
-        let state = row.run.state().filter(|_| row.run.barrier().is_none());
-        if state.is_none() && !may_run_locally(row, args) {
-            return Err(CommandError::NotInTransaction);
-        }
+        let commands = self.commands.as_mut().expect("a command is queued after MULTI");
         if commands.is_broken {
             return Ok(());
         }
         let transaction = &mut commands.transaction;
         let bytes = args.from(0).map(|argument| argument.len() + 4).sum::<usize>();
-        if state.is_none() && commands.local.len() >= LOCAL_COMMANDS_MAX {
+        if kind == Queued::Local && commands.local.len() >= LOCAL_COMMANDS_MAX {
             let (limit, unit) = (LOCAL_COMMANDS_MAX, "node-local commands");
             return Err(CommandError::TransactionTooLarge { limit, unit, remedy: "split it" });
         }
@@ -231,8 +228,8 @@ impl Queue {
             check_call(Call::trusted(&call), limits).map_err(CommandError::OverLimit)?;
         }
         commands.database = selected.unwrap_or(commands.database);
-        if let Some(state) = state {
-            commands.writes |= matches!(state, StateHandler::Write(_));
+        if kind != Queued::Local {
+            commands.writes |= kind == Queued::Write;
             transaction.call(commands.database, args.from(0));
         } else {
             let mut call = Vec::new();
@@ -313,12 +310,6 @@ impl Queue {
         }
         true
     }
-}
-
-/// Whether a command can be a [`LocalCommand`].
-fn may_run_locally(row: &CommandSpec, args: Arguments<'_>) -> bool {
-    let is_excluded = row.has(Flag::NoMulti) || row.has(Flag::ChangesMode) || sets_replicated(args);
-    row.run.barrier().is_some() && !is_excluded
 }
 
 /// The numbers of an array.

@@ -2,13 +2,6 @@
 
 use std::collections::BTreeSet;
 
-use kvorum_protocol::command::{Call, Op};
-use kvorum_protocol::request::{Read, Request};
-use kvorum_protocol::resp::Args;
-
-use crate::table::flag::Flag;
-use crate::table::resolve;
-
 /// Selects the keys for which a client receives invalidations.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum TrackingMode {
@@ -62,35 +55,5 @@ impl Tracking {
             TrackingMode::OptOut => caching != Caching::Now,
             TrackingMode::Broadcast => false,
         }
-    }
-}
-
-/// Calls `each` for the keys whose values a request's reply may depend on. The reads of a script
-/// are not known in advance, and come from its [trace](crate::ScriptTrace).
-pub fn each_read_key(request: &Request<'_>, each: &mut dyn FnMut(&[u8])) {
-    match request {
-        Request::Read(Read::Get(key) | Read::Length(key)) => each(key),
-        Request::Read(Read::GetMany(keys) | Read::Exists(keys)) => keys.iter().for_each(each),
-        Request::Read(Read::Call(call)) => keys_of_call(*call, each),
-        Request::Read(Read::Transaction(transaction)) => {
-            transaction.calls(true).for_each(|call| keys_of_call(call, each));
-        }
-        Request::Write(command) => match command.op {
-            Op::Call(call) => keys_of_call(call, each),
-            Op::Transaction(transaction) => {
-                transaction.calls(true).for_each(|call| keys_of_call(call, each));
-            }
-            _ => {}
-        },
-        _ => {}
-    }
-}
-
-fn keys_of_call(call: Call<'_>, each: &mut dyn FnMut(&[u8])) {
-    let mut args = Args::new();
-    let args = args.load(call);
-    let Ok(row) = resolve(args) else { return };
-    if row.reads() && !row.has(Flag::RunsScript) {
-        row.keys(args).for_each(|(at, _)| each(args.get(at)));
     }
 }

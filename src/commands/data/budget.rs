@@ -5,8 +5,8 @@ use kvorum_protocol::DecodeError;
 use kvorum_protocol::limits::{COMBINED_BYTES_MAX, COMBINED_ELEMENTS_MAX};
 use kvorum_protocol::resp::Reply;
 
-use crate::command_error::CommandError;
-use crate::data::collection::{Checked, charge};
+use crate::command_error::{Checked, CommandError};
+use crate::data::collection::charge;
 
 /// The cost of looking up, inserting or sorting one element, in sequential visits.
 pub(super) const SEARCH_VISITS: usize = 16;

@@ -15,15 +15,13 @@ use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
-use crate::admin::command::help;
 use crate::command_error::CommandError::{self, Syntax, Words};
-use crate::keyspace::{Keyspace, KeyspaceMut, within};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, optional, row,
+use crate::keyspace::{ChangesRequest, Keyspace, KeyspaceMut, RoundEnd, Target, within};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Reach;
+use crate::spec::{
+    ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, help, optional, row,
 };
-use crate::table::traits::Reach;
 use crate::words::{database, integer};
 
 /// The key of the position in the [`SETTINGS`] database. The item starts with its expiry time,
@@ -82,55 +80,11 @@ const SUBCOMMANDS: &[CommandSpec] = &[
                 ]),
             )),
         ]),
-    row("changes|help", 2, Handler::Answer(help), FAMILY)
+    row("changes|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .categories(&["@slow"]),
 ];
-
-/// The arguments of `CHANGES READ`.
-#[derive(Clone, Copy, Debug)]
-pub struct ChangesRequest {
-    /// The number that the reader has chosen for its session.
-    pub session: u64,
-    /// The number of earlier reads in the session.
-    pub sequence: u64,
-    /// A new round starts with the changes after this index.
-    pub after: LogIndex,
-    /// A new round also has the keys of this database at this cursor of `SCAN`.
-    pub scan: Option<(u8, u64)>,
-}
-
-/// The end of a round.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RoundEnd {
-    /// The round has returned all changes up to this index.
-    pub through: LogIndex,
-    /// No later entry had been applied when the round started.
-    pub is_current: bool,
-    /// The next cursor, if the round has scanned a database.
-    pub cursor: Option<u64>,
-}
-
-/// Why a node cannot return the changes.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum ChangesRefusal {
-    /// Its journal does not reach back to the index.
-    Lost,
-    /// It has not served the previous read of the session.
-    Reset,
-}
-
-impl ChangesRefusal {
-    /// Returns the error reply.
-    #[must_use]
-    pub const fn text(self) -> &'static str {
-        match self {
-            ChangesRefusal::Lost => "ERR the changes after this index are not kept",
-            ChangesRefusal::Reset => "ERR this node has not served the session's previous read",
-        }
-    }
-}
 
 /// The meaning of a [`Change`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,11 +7,8 @@ use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
 
 use super::keys::delete_one;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, Value};
-
-/// The result of a step that can fail for a reason other than an argument's text.
-pub(crate) type Checked<T = ()> = Result<T, CommandError<'static>>;
 
 /// The work of visiting one element, in bytes that could be copied in the same time.
 const ELEMENT_WORK: usize = 64;

@@ -6,17 +6,16 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use super::keys::{READ, copied};
-use super::string::options::word;
 use crate::command_error::CommandError;
 use crate::glob;
-use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::keyspace::{Keyspace, KeyspaceMut, Target};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::{Reach, Role, ScriptWork};
+use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
+    word,
 };
-use crate::table::traits::{Reach, Role, ScriptWork};
 use crate::words::{database, integer, is, short_integer};
 
 pub(crate) const READ_SLOW: About = About {

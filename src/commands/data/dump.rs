@@ -7,16 +7,15 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::budget::SEARCH_VISITS;
-use super::collection::{Checked, charge, put_element};
+use super::collection::{charge, put_element};
 use super::keys::{READ, delete_one};
-use super::string::options::word;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue, Value};
 use crate::rdb::{self, Budget};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
+    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token, word,
 };
 use crate::words::{Unit, integer, is};
 

@@ -7,9 +7,9 @@ use kvorum_protocol::types::LogTimeMs;
 use super::keys::delete_one;
 use crate::command_error::CommandError;
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row,
     token,
 };

@@ -8,13 +8,11 @@ use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Arguments, Shape};
 
 use crate::command_error::CommandError;
-use crate::dispatch::Action;
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    ABOUT, About, CommandSpec, Handler, Kind, argument, optional, row, token,
-};
-use crate::table::traits::{Reach, Role};
+use crate::effects::Action;
+use crate::keyspace::Target;
+use crate::spec::flag::Flag;
+use crate::spec::traits::{Reach, Role};
+use crate::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, optional, row, token};
 use crate::words::is;
 
 const FAMILY: About = About {

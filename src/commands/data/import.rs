@@ -19,17 +19,15 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::{SLOTS, hash_slot};
 use kvorum_protocol::types::LogTimeMs;
 
-use super::collection::Checked;
 use super::keys::delete_one;
-use crate::admin::command::help;
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{Syntax, Words};
-use crate::keyspace::{Found, Keyspace, KeyspaceMut, within};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, row,
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, Target, within};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Reach;
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, help, many, row,
 };
-use crate::table::traits::Reach;
 use crate::words::{integer, is};
 
 /// The key of the positions in the [`SETTINGS`] database.
@@ -103,7 +101,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .cluster_version(RELEASE_0_1_3),
     row("import|positions", 2, Handler::Read(positions), READS)
         .summary("Returns the position of each import that can be resumed."),
-    row("import|help", 2, Handler::Answer(help), FAMILY)
+    row("import|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .categories(&["@slow"])

@@ -9,11 +9,11 @@ use kvorum_protocol::types::LogTimeMs;
 
 use super::requests::{key, keys, logged_keys, read, write};
 use crate::command_error::CommandError;
-use crate::dispatch::Action;
+use crate::effects::Action;
 use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler, argument,
     many, optional, row, token,
 };

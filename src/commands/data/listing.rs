@@ -10,9 +10,10 @@ use kvorum_collections::{CollectionRef, Element, Large};
 use kvorum_protocol::limits::{LONG_REPLY_BYTES_MIN, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::{LongReply, Reply, Version};
 
-use super::collection::{Checked, put_element};
+use super::collection::put_element;
 use super::list::ranks::End;
-use super::sorted_set::score;
+use crate::command_error::Checked;
+use crate::score;
 
 /// The form of a listing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,12 +4,11 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::keys::READ;
-use crate::admin::command::help;
 use crate::command_error::CommandError;
 use crate::keyspace::{KeyUsage, Keyspace, Value};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, row};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{About, Answered, CommandSpec, Handler, KEY, help, row};
 use crate::words::integer;
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("object", -2, Handler::Subcommand, READ)
@@ -40,7 +39,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .summary("Returns the seconds since a key was used, if this node evicts by LRU."),
     row("object|refcount", 3, Handler::Read(refcount), ABOUT_KEY)
         .summary("Returns 1: values are not shared."),
-    row("object|help", 2, Handler::Answer(help), ABOUT_KEY)
+    row("object|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), ABOUT_KEY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .categories(&["@keyspace", "@slow"])

@@ -4,25 +4,25 @@
 //! Redis does in a transaction. The server does the waiting, guided by [`blocking_of`].
 
 use kvorum_collections::Kind;
-use kvorum_protocol::command::Call;
-use kvorum_protocol::resp::{Args, Arguments, Reply};
+use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::collection::{Checked, find, put_element};
+use super::collection::{find, put_element};
 use super::list::ranks::End::{Back, Front};
 use super::list::ranks::{self, End};
 use super::list::{self, DESTINATION, FROM, MOVE, SOURCE, TO, ends_of_move, move_element};
-use super::sorted_set::{self, Layout, score};
-use super::string::options::word;
-use crate::command_error::CommandError;
+use super::sorted_set;
+use super::sorted_set::Layout;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::resolve;
-use crate::table::spec::{
-    self, About, Answered, Argument, CommandSpec, Handler, KEY, WriteFn, argument, many, optional,
-    row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::{Blocking, Keys};
+use crate::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional, row, token,
+    word,
 };
 use crate::words::is;
+use crate::{score, spec};
 
 const TIMEOUT: Argument = argument("timeout", spec::Kind::Double);
 const NUMKEYS: Argument = argument("numkeys", spec::Kind::Integer);
@@ -154,114 +154,6 @@ pub(crate) const ROWS: &[CommandSpec] = &[
     .arguments(&[SOURCE, DESTINATION, TIMEOUT])
     .blocking(wait_for_source),
 ];
-
-/// What a blocking command waits for.
-#[derive(Clone, Copy, Debug)]
-pub struct Blocking<'a> {
-    /// The longest wait, in milliseconds. `None` waits indefinitely.
-    pub timeout_ms: Option<u64>,
-    /// The kind of collection that the command waits on.
-    pub kind: Kind,
-    /// The group and the consumer of `XREADGROUP`.
-    pub consumer: Option<(&'a [u8], &'a [u8])>,
-    /// No keys if the arguments do not make the command wait.
-    pub(crate) keys: Keys<'a>,
-}
-
-impl<'a> Blocking<'a> {
-    /// Returns the keys to wait on, in the order in which the command tries them. They can repeat.
-    pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
-        self.keys.iter()
-    }
-}
-
-/// Returns what a command waits for, or `None` if it does not block. `args` has at least a name.
-///
-/// # Errors
-/// The error reply, if the timeout or another argument of a blocking command is invalid.
-#[must_use]
-pub fn blocking_of(args: Arguments<'_>) -> Option<Result<Blocking<'_>, Vec<u8>>> {
-    let blocking = resolve(args).ok()?.about.blocking?(args);
-    if blocking.as_ref().is_ok_and(|blocking| blocking.keys.count == 0) {
-        return None;
-    }
-    Some(blocking.map_err(|error| {
-        let mut out = Vec::new();
-        error.write(&mut Reply::neutral(&mut out, usize::MAX));
-        out
-    }))
-}
-
-/// A call that removes elements and returns them, so that they are lost if its reply is.
-#[derive(Clone, Copy, Debug)]
-pub struct Pop<'a> {
-    call: Call<'a>,
-    run: WriteFn,
-}
-
-impl<'a> Pop<'a> {
-    /// Each of these builds its reply before it changes a key, and the reply is the same on all
-    /// nodes. Sessions store these replies, so a change of the list needs a new cluster version.
-    const NAMES: [&'static str; 17] = [
-        "lpop",
-        "rpop",
-        "lmove",
-        "rpoplpush",
-        "lmpop",
-        "spop",
-        "zpopmin",
-        "zpopmax",
-        "zmpop",
-        "blpop",
-        "brpop",
-        "blmove",
-        "brpoplpush",
-        "blmpop",
-        "bzpopmin",
-        "bzpopmax",
-        "bzmpop",
-    ];
-
-    /// Returns `None` for a call of another command, or with a wrong number of arguments.
-    #[must_use]
-    pub fn of(call: Call<'a>, args: &mut Args) -> Option<Pop<'a>> {
-        let row = resolve(args.load(call)).ok().filter(|row| Pop::NAMES.contains(&row.name))?;
-        let Handler::Write(run) = row.run else { return None };
-        Some(Pop { call, run })
-    }
-
-    /// Executes the call, and stores its neutral reply in `out`. Returns false, and changes no key,
-    /// if the elements take more than `capacity` bytes of the reply.
-    pub fn run(
-        self,
-        keys: &mut dyn KeyspaceMut,
-        capacity: usize,
-        args: &mut Args,
-        out: &mut Vec<u8>,
-    ) -> bool {
-        keys.select(self.call.database());
-        out.clear();
-        let mut reply = Reply::neutral(out, capacity);
-        reply.cluster_version = keys.cluster_version();
-        let Err(error) = (self.run)(args.load(self.call), keys, &mut reply) else { return true };
-        out.clear();
-        error.write(&mut Reply::neutral(out, capacity));
-        !matches!(error, CommandError::ReplyTooLarge)
-    }
-}
-
-/// The first `count` of `args`.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Keys<'a> {
-    pub(crate) args: Arguments<'a>,
-    pub(crate) count: usize,
-}
-
-impl<'a> Keys<'a> {
-    fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
-        self.args.from(0).take(self.count)
-    }
-}
 
 /// Parses a timeout in seconds, and rounds it up to milliseconds.
 fn timeout(word: &[u8]) -> Checked<Option<u64>> {

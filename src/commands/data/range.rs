@@ -10,11 +10,10 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 use super::databases::READ_SLOW;
 use crate::admin::diagnosis::memory_usage;
 use crate::command_error::CommandError;
-use crate::keyspace::Keyspace;
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::spec::{Answered, CommandSpec, Handler, Kind, argument, optional, row, token};
-use crate::table::traits::Reach;
+use crate::keyspace::{Keyspace, Target};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Reach;
+use crate::spec::{Answered, CommandSpec, Handler, Kind, argument, optional, row, token};
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("list", -2, Handler::Read(list), READ_SLOW)

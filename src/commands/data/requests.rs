@@ -7,7 +7,7 @@ use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Arguments, Shape};
 
 use crate::command_error::CommandError;
-use crate::dispatch::Action;
+use crate::effects::Action;
 
 #[inline]
 pub(crate) fn read<'a>(read: Read<'a>, shape: Shape) -> Result<Action<'a>, CommandError<'a>> {
@@ -67,8 +67,4 @@ fn check_request(list: &[u8], limits: &Limits) -> Result<(), CommandError<'stati
         return Ok(());
     }
     Err(CommandError::OverLimit(DecodeError::TooLarge { what: "request", limit }))
-}
-
-pub(crate) fn number(word: &[u8]) -> Option<u64> {
-    std::str::from_utf8(word).ok()?.parse().ok()
 }

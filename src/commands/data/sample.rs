@@ -7,16 +7,15 @@ use kvorum_protocol::DecodeError;
 use kvorum_protocol::limits::REPEATED_PICKS_MAX;
 use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
 
-use super::collection::{Checked, charge, hash, put_element, set, sorted_set};
+use super::collection::{charge, hash, put_element, set, sorted_set};
 use super::databases::{
     COUNT, CURSOR, MATCH, SCAN_COMPLEXITY, ScanOptions, Scanned, cursor, is_matched,
 };
-use super::sorted_set::score;
-use super::string::options::word;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::Keyspace;
-use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row,
+use crate::score;
+use crate::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, word,
 };
 use crate::words::{integer, is};
 

@@ -17,28 +17,23 @@ use kvorum_protocol::limits::{EVALUATED_SCRIPTS_MAX, LIBRARY, SCRIPT_BYTES_MAX_W
 use kvorum_protocol::resp::{Arguments, Reply};
 use sha1::{Digest, Sha1};
 
-use super::functions::{self, fcall_as, fcall_ro_as};
-use super::string::options::word;
-use crate::acl::User;
-use crate::admin::command::help;
+use super::functions::{self};
 use crate::admin::unsupported::SCRIPT_DEBUG;
-use crate::command_error::CommandError;
-use crate::keyspace::{Keyspace, KeyspaceMut, Script, within};
-use crate::memory::OOM;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::resolve;
-use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    row,
+use crate::command_error::{CommandError, OOM};
+use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, within};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::Role;
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many,
+    optional, row, word,
 };
-use crate::table::traits::Role;
 use crate::words::{hexadecimal, integer, is};
 
 const FAMILY: About =
     About { categories: &["@slow", "@scripting"], since: "2.6.0", group: "scripting", ..ABOUT };
 
-/// A script may need memory. [`MemoryNeed`](crate::memory::MemoryNeed) says when it is refused.
+/// A script may need memory. [`MemoryNeed`](crate::classify::MemoryNeed) says when it is refused.
 pub(crate) const EVAL: About = About {
     flags: &[
         Flag::DenyOom,
@@ -120,7 +115,7 @@ const SCRIPT: &[CommandSpec] = &[
         .summary("Always an error: a script cannot be killed, and ends at the step limit.")
         .flags(&[Flag::NoScript, Flag::AllowBusy]),
     SCRIPT_DEBUG,
-    row("script|help", 2, Handler::Answer(help), FAMILY)
+    row("script|help", 2, Handler::Answer(|_, reply| help(SCRIPT, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .since("5.0.0"),
@@ -245,7 +240,7 @@ impl<'a> Called<'a> {
         Ok(Called { name, source: source.into(), keys: count })
     }
 
-    fn script<'s>(&'s self, user: Option<&'s User>, args: Arguments<'s>) -> Script<'s> {
+    fn script<'s>(&'s self, user: Option<&'s dyn Permissions>, args: Arguments<'s>) -> Script<'s> {
         let Called { name, source, keys } = self;
         Script { name, source, arguments: args.rest(3), keys: *keys, is_function: false, user }
     }
@@ -259,8 +254,8 @@ fn eval<'a>(
     eval_as(None, args, keys, reply)
 }
 
-fn eval_as<'a>(
-    user: Option<&User>,
+pub(crate) fn eval_as<'a>(
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
@@ -299,8 +294,8 @@ fn eval_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
     eval_ro_as(None, args, keys, reply)
 }
 
-fn eval_ro_as<'a>(
-    user: Option<&User>,
+pub(crate) fn eval_ro_as<'a>(
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
@@ -317,8 +312,8 @@ fn evalsha<'a>(
     evalsha_as(None, args, keys, reply)
 }
 
-fn evalsha_as<'a>(
-    user: Option<&User>,
+pub(crate) fn evalsha_as<'a>(
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
@@ -331,44 +326,14 @@ fn evalsha_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_
     evalsha_ro_as(None, args, keys, reply)
 }
 
-fn evalsha_ro_as<'a>(
-    user: Option<&User>,
+pub(crate) fn evalsha_ro_as<'a>(
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     keys.evaluate(&Called::kept(args, keys)?.script(user, args), reply.out);
     Ok(())
-}
-
-/// Runs the script or function in `args` with a user's permissions.
-pub(crate) fn run_as<'a>(
-    user: &User,
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
-    match resolve(args)?.name {
-        "eval" => eval_as(Some(user), args, keys, reply),
-        "evalsha" => evalsha_as(Some(user), args, keys, reply),
-        "fcall" => fcall_as(Some(user), args, keys, reply),
-        _ => read_as(user, args, keys, reply),
-    }
-}
-
-/// Like `run_as`, for read-only scripts and functions.
-pub(crate) fn read_as<'a>(
-    user: &User,
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
-    match resolve(args)?.name {
-        "eval_ro" => eval_ro_as(Some(user), args, keys, reply),
-        "evalsha_ro" => evalsha_ro_as(Some(user), args, keys, reply),
-        "fcall_ro" => fcall_ro_as(Some(user), args, keys, reply),
-        _ => Err(CommandError::NotHere(args.get(0))),
-    }
 }
 
 fn load<'a>(

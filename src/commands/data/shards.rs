@@ -6,16 +6,15 @@ use kvorum_protocol::limits::{FUNCTIONS, LIBRARY};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::Message;
 
-use crate::admin::command::help;
 use crate::command_error::CommandError::Words;
-use crate::dispatch::After;
+use crate::effects::After;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::traits::Targets;
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
-    argument, row,
+    argument, help, row,
 };
-use crate::table::traits::Targets;
 
 const FAMILY: About = About {
     flags: &[Flag::NoScript],
@@ -66,7 +65,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .flags(&[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
         .complexity("O(N) where N is the number of items")
         .arguments(&[ENVELOPE, argument("items", Kind::String)]),
-    row("shard|help", 2, Handler::Answer(help), FAMILY)
+    row("shard|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
         .complexity("O(1)"),

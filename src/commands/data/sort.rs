@@ -11,18 +11,17 @@ use kvorum_protocol::limits::{KEY_BYTES_MAX, Limits};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::budget::Budget;
-use super::collection::{Checked, check_elements, find, put_element, store};
+use super::collection::{check_elements, find, put_element, store};
 use super::list::ranks::End;
 use super::sorted_set::range::{LIMIT, parse_limit};
-use super::sorted_set::score;
-use super::string::options::word;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, Value};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::score;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    row, token,
+    row, token, word,
 };
 use crate::words::is;
 

@@ -1,20 +1,21 @@
 //! Transaction commands: `MULTI`, `EXEC`, `DISCARD`, `WATCH` and `UNWATCH`.
 
+use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::limits::{CHECKS_MAX, Limits};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
+use kvorum_protocol::types::LogIndex;
 
 use crate::admin::connection::CONNECTION;
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
 use crate::connection::queue::Exec;
-use crate::dispatch::Action;
+use crate::effects::Action;
 use crate::keyspace::Keyspace;
-use crate::run::watch_stamp;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many, row};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many, row};
 
 const TRANSACTION: About = About {
     flags: &[
@@ -140,4 +141,14 @@ fn versions<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
         reply.unsigned(keys.find(key).map_or(0, |found| watch_stamp(keys, found.version).0));
     }
     Ok(())
+}
+
+/// Returns what `WATCH` remembers of a key with this version. One entry can write the same key in
+/// two databases, so the version alone does not reveal a `SWAPDB`. The stamp adds the key set above
+/// the 48 bits of a version.
+pub(crate) fn watch_stamp(keys: &dyn Keyspace, version: LogIndex) -> LogIndex {
+    if !Rules::of(keys.cluster_version()).watch_detects_swaps {
+        return version;
+    }
+    LogIndex((u64::from(keys.key_set()) + 1) << 48 | version.0)
 }

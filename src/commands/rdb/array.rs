@@ -10,7 +10,7 @@ use super::payload::Version;
 use super::reader::{Reader, digits};
 use super::writer::Writer;
 use super::{Error, Result, ensure, types};
-use crate::data::sorted_set::score;
+use crate::score;
 
 const STRING: u64 = 0;
 const INTEGER: u64 = 1;

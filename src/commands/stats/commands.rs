@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::observed::CommandNumber;
-use crate::table::{NUMBERS, by_number};
+use crate::connection::CommandNumber;
 
 /// The most error codes that are counted separately. Scripts can invent any number of them.
 const ERROR_CODES_MAX: usize = 128;
@@ -28,7 +27,7 @@ pub enum Work {
 pub struct ErrorReply {
     command: CommandNumber,
     /// The first word. `None` if another reply repeats the error, and is counted instead.
-    pub(super) code: Option<Box<str>>,
+    pub(crate) code: Option<Box<str>>,
     is_rejection: bool,
 }
 
@@ -75,8 +74,9 @@ pub fn is_rejection(reply: &[u8]) -> bool {
 /// Counts of calls and errors, and execution times estimated by sampling.
 #[derive(Clone, Debug)]
 pub struct CommandStats {
+    names: Vec<&'static str>,
     /// Includes rejected calls.
-    calls: [u64; NUMBERS],
+    calls: Vec<u64>,
     details: Vec<Details>,
     errors: BTreeMap<Box<str>, u64>,
     errors_total: u64,
@@ -132,14 +132,14 @@ pub struct CommandUse {
     pub histogram: Vec<(u64, u64)>,
 }
 
-impl Default for CommandStats {
-    fn default() -> CommandStats {
-        let details = vec![Details::default(); NUMBERS];
-        CommandStats { calls: [0; NUMBERS], details, errors: BTreeMap::new(), errors_total: 0 }
-    }
-}
-
 impl CommandStats {
+    /// Creates the counters of these commands, which are numbered from 1.
+    pub(crate) fn new(names: Vec<&'static str>) -> CommandStats {
+        let (calls, details) =
+            (vec![0; names.len() + 1], vec![Details::default(); names.len() + 1]);
+        CommandStats { names, calls, details, errors: BTreeMap::new(), errors_total: 0 }
+    }
+
     /// Counts a call, whether executed, in progress or rejected.
     #[inline]
     pub fn count(&mut self, command: CommandNumber) {
@@ -147,7 +147,7 @@ impl CommandStats {
     }
 
     #[inline]
-    pub(super) fn count_many(&mut self, command: CommandNumber, calls: u64) {
+    pub(crate) fn count_many(&mut self, command: CommandNumber, calls: u64) {
         self.calls[command.index()] += calls;
     }
 
@@ -186,13 +186,13 @@ impl CommandStats {
 
     /// Returns the statistics of the commands that have been called.
     pub fn used(&self) -> impl Iterator<Item = CommandUse> {
-        let sent = by_number().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
-        sent.map(|(row, index)| {
+        let sent = self.names.iter().zip(1..).filter(|(_, index)| self.calls[*index] > 0);
+        sent.map(|(name, index)| {
             let Details { refused, failed, timed: [serve, apply] } = self.details[index];
             let calls = self.executed(index);
             let took = Duration::from_nanos(serve.nanos) + Duration::from_nanos(apply.nanos);
             let histogram = if apply.calls > 0 { apply } else { serve }.histogram(calls);
-            CommandUse { name: row.name, calls, refused, failed, took, histogram }
+            CommandUse { name, calls, refused, failed, took, histogram }
         })
     }
 
@@ -209,6 +209,7 @@ impl CommandStats {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::table::{NUMBERS, by_number};
 
     fn error(command: &str, line: &str) -> ErrorReply {
         ErrorReply::of(CommandNumber::of(command), format!("{line}\r\n").as_bytes(), false).unwrap()

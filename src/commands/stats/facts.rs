@@ -1,6 +1,8 @@
 //! The node state that commands can report: [its status](kvorum_protocol::facts) and its RESP
 //! connections.
 
+use std::collections::BTreeMap;
+
 use kvorum_protocol::notices::Notices;
 use kvorum_protocol::peer::NamedClient;
 use kvorum_protocol::{NodeId, cluster_version};
@@ -8,12 +10,10 @@ use kvorum_protocol::{NodeId, cluster_version};
 use super::commands::CommandStats;
 use super::hot_keys::HotKeys;
 use super::slow_log::SlowLog;
-use super::topology::Topology;
-use crate::acl::Denials;
-use crate::admin::parameters::LocalSettings;
-use crate::connection::ConnectionState;
-use crate::connection::routing::Mode;
+use super::topology::{MemberFacts, Topology};
 use crate::connection::subscriptions::SubscriptionKind;
+use crate::connection::{ConnectionState, Mode};
+use crate::denials::Denials;
 use crate::effects::LogLevel;
 use crate::keyspace::KeyCount;
 
@@ -173,4 +173,32 @@ pub struct SocketFacts {
     pub output_bytes: usize,
     /// The memory of all buffers.
     pub memory_bytes: usize,
+}
+
+/// The Redis version that kvorum reports. Clients choose their commands by it.
+pub const REDIS_VERSION: &str = "7.4.0";
+
+/// The settings of a node that only `CONFIG SET` changes.
+#[derive(Debug)]
+pub struct LocalSettings {
+    /// `tracking-table-max-keys`. 0 means no limit.
+    pub tracked_keys_max: usize,
+    /// The tuning parameters that have been set, by their first name.
+    pub tuning: BTreeMap<&'static str, String>,
+}
+
+impl Default for LocalSettings {
+    /// Redis's defaults.
+    fn default() -> LocalSettings {
+        LocalSettings { tracked_keys_max: 1_000_000, tuning: BTreeMap::new() }
+    }
+}
+
+/// Returns the Sentinels except this node, with their addresses.
+pub(crate) fn other_sentinels<'t>(
+    facts: &Facts<'_>,
+    topology: &'t Topology,
+) -> Vec<(&'t MemberFacts, &'t str)> {
+    let others = topology.members().filter(|member| member.id != facts.cluster.node_id);
+    others.filter_map(|member| Some((member, member.sentinel_address.as_deref()?))).collect()
 }

@@ -7,11 +7,9 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
 use super::commands::CommandUse;
-use super::facts::{Facts, Fsync};
-use crate::admin::connection::REDIS_VERSION;
-use crate::admin::replication::host_and_port;
-use crate::admin::sentinel::other_sentinels;
-use crate::connection::routing::Mode;
+use super::facts::{Facts, Fsync, REDIS_VERSION, other_sentinels};
+use crate::command_error::host_and_port;
+use crate::connection::Mode;
 use crate::keyspace::KeyCount;
 
 type Print = fn(&mut String, &Facts<'_>) -> fmt::Result;

@@ -3,19 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use kvorum_protocol::request::Request;
-use kvorum_protocol::resp::{Args, Arguments};
-
 use super::latency::LatencyMonitor;
-use super::observed::{CommandNumber, Observed};
-use super::spelled::Spelled;
-use crate::table::flag::Flag;
-use crate::table::spec::Handler;
-use crate::table::{NUMBERED, NUMBERS};
-
-/// The most arguments, and bytes per argument, that an entry keeps, as in Redis.
-const ARGUMENTS_MAX: usize = 32;
-const ARGUMENT_BYTES_MAX: usize = 128;
 
 /// The hard limit on entries, regardless of `slowlog-max-len`.
 pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
@@ -25,44 +13,9 @@ pub const SLOW_LOG_LENGTH_MAX: usize = 4096;
 const UNTIMED_ARGUMENTS_MAX: usize = 64;
 const LOW_THRESHOLD_US: u64 = 1000;
 
-/// Whether the command with each number takes constant time for each argument.
-static IS_FAST: [bool; NUMBERS] = {
-    let (rows, mut is_fast, mut number) = (NUMBERED, [false; NUMBERS], 0);
-    while number < NUMBERS {
-        if let Some(row) = rows[number] {
-            is_fast[number] = matches!(row.run, Handler::FastPath(..));
-            let mut at = 0;
-            while at < row.about.flags.len() {
-                is_fast[number] |= matches!(row.about.flags[at], Flag::Fast);
-                at += 1;
-            }
-        }
-        number += 1;
-    }
-    is_fast
-};
-
 /// The arguments of a slow log entry: redacted, and shortened as in Redis.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct SlowCommand(Vec<Vec<u8>>);
-
-impl SlowCommand {
-    /// Describes a command.
-    #[must_use]
-    pub fn of(args: Arguments<'_>) -> SlowCommand {
-        SlowCommand(shortened(args))
-    }
-
-    /// Describes a request. A transaction is timed as a whole, and appears as `EXEC`.
-    #[must_use]
-    pub fn of_request(request: &Request<'_>) -> Option<SlowCommand> {
-        match Spelled::of(request, &mut Args::new()) {
-            Spelled::Command(args, _) => Some(SlowCommand::of(args)),
-            Spelled::Transaction(_) => Some(SlowCommand(vec![b"EXEC".into()])),
-            Spelled::Nothing => None,
-        }
-    }
-}
+pub struct SlowCommand(pub(crate) Vec<Vec<u8>>);
 
 /// One slow log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -84,7 +37,7 @@ pub struct SlowLog {
     /// The threshold in microseconds. `None` disables the slow log.
     pub(crate) threshold_us: Option<u64>,
     /// A fast command with at most this many arguments is not timed.
-    untimed_arguments_max: usize,
+    pub(crate) untimed_arguments_max: usize,
     /// The history of slow commands for `LATENCY`, which has its own threshold.
     pub latency: LatencyMonitor,
     /// The maximum number of entries.
@@ -117,13 +70,6 @@ impl SlowLog {
     #[must_use]
     pub fn threshold(&self) -> Option<Duration> {
         self.threshold_us.map(Duration::from_micros)
-    }
-
-    /// Whether to time a command with this number of arguments.
-    #[inline]
-    #[must_use]
-    pub fn times(&self, command: CommandNumber, arguments: usize) -> bool {
-        arguments > self.untimed_arguments_max || !IS_FAST[command.index()]
     }
 
     /// Records a command if it reached a threshold.
@@ -163,29 +109,10 @@ impl SlowLog {
     }
 }
 
-fn shortened(args: Arguments<'_>) -> Vec<Vec<u8>> {
-    let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
-    let shown = Observed::new(args);
-    let mut arguments: Vec<Vec<u8>> = shown.arguments().take(kept).map(shortened_one).collect();
-    if kept < args.len() {
-        arguments.push(format!("... ({} more arguments)", args.len() - kept).into());
-    }
-    arguments
-}
-
-fn shortened_one(argument: &[u8]) -> Vec<u8> {
-    let Some((kept, rest)) = argument.split_at_checked(ARGUMENT_BYTES_MAX) else {
-        return argument.to_vec();
-    };
-    match rest.len() {
-        0 => kept.to_vec(),
-        more => [kept, format!("... ({more} more bytes)").as_bytes()].concat(),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use kvorum_protocol::command::Call;
+    use kvorum_protocol::resp::Args;
 
     use super::*;
 

@@ -3,7 +3,7 @@
 use kvorum_protocol::shards::{Group, GroupMember, Map, ROOT};
 use kvorum_protocol::types::{ClusterId, NodeId};
 
-use crate::admin::replication::host_and_port;
+use crate::command_error::host_and_port;
 
 /// The members that a client can reach in its connection's mode.
 #[derive(Clone, Debug)]

@@ -9,9 +9,9 @@
 
 use kvorum_protocol::cluster_version::Rules;
 
-use super::key_spec::KeySpec;
-use super::key_spec::KeyUse::{Inspect, Read, ReadUpdate, Update};
-use super::spec::{ABOUT, About, CommandSpec, Handler};
+use crate::spec::key_spec::KeySpec;
+use crate::spec::key_spec::KeyUse::{Inspect, Read, ReadUpdate, Update};
+use crate::spec::{ABOUT, About, CommandSpec, Handler};
 
 /// Returns the commands and subcommands that rules may name under a cluster version, in addition to
 /// those of the command table. The rows describe the commands and cannot run them.

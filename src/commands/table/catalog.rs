@@ -3,9 +3,9 @@
 use std::fmt::Write as _;
 use std::fs;
 
-use super::key_spec::KeySpec;
 use super::rows;
-use super::spec::{CommandSpec, Handler, StateHandler};
+use crate::spec::key_spec::KeySpec;
+use crate::spec::{CommandSpec, Handler, StateHandler};
 
 const PATH: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../protocol/src/catalog/entries.rs");
 

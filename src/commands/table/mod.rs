@@ -4,24 +4,23 @@
 //!
 //! To add a command, add its `CommandSpec` and its function. To add a family, add its file and list
 //! it in `FAMILIES`. An unreleased command must name the next cluster version in
-//! `About::cluster_version`. `spec` defines the table's types, and `requests` builds requests from
-//! arguments.
+//! `About::cluster_version`.
 
 pub(crate) mod absent;
-pub(crate) mod flag;
-pub(crate) mod key_spec;
-mod legacy;
-pub(crate) mod spec;
-pub(crate) mod traits;
+pub mod acl;
+pub(crate) mod command;
+pub(crate) mod legacy;
+pub(crate) mod spelled;
 
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3};
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::command_error::CommandError;
-use crate::stats::observed::CommandNumber;
-use crate::table::spec::{CommandSpec, Handler, StateHandler};
-use crate::{acl, admin, data};
+use crate::connection::CommandNumber;
+use crate::spec::{CommandSpec, Handler, StateHandler};
+use crate::stats::commands::CommandStats;
+use crate::{admin, data};
 
 const FAMILIES: &[&[CommandSpec]] = &[
     data::string::ROWS,
@@ -49,7 +48,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::config::ROWS,
     admin::diagnosis::ROWS,
     admin::observation::ROWS,
-    admin::command::ROWS,
+    command::ROWS,
     data::export::ROWS,
     data::hash::ROWS,
     data::hash::expiry::ROWS,
@@ -216,7 +215,7 @@ pub(crate) fn by_number() -> impl Iterator<Item = &'static CommandSpec> {
 }
 
 /// The number of the command with this name, which has no `|`.
-pub(crate) const fn number_of(name: &str) -> CommandNumber {
+const fn number_of(name: &str) -> CommandNumber {
     let name = name.as_bytes();
     let mut slot = slot(head(name));
     while let Some((_, number, row)) = INDEX[slot] {
@@ -236,7 +235,7 @@ pub(crate) const fn number_of(name: &str) -> CommandNumber {
 }
 
 /// Returns the number of a call's command, without checking its arguments.
-pub(crate) fn number_of_call(call: Call<'_>) -> CommandNumber {
+fn number_of_call(call: Call<'_>) -> CommandNumber {
     let mut words = call.iter();
     let Some((number, row)) = words.next().and_then(numbered) else {
         return CommandNumber::default();
@@ -274,8 +273,8 @@ pub fn is_command(name: &[u8]) -> bool {
 
 /// Returns the role of the command with this name, without regard to its subcommands.
 #[must_use]
-pub fn role_of(name: &[u8]) -> traits::Role {
-    command(name).map_or(traits::Role::Plain, |row| row.about.role)
+pub fn role_of(name: &[u8]) -> crate::spec::traits::Role {
+    command(name).map_or(crate::spec::traits::Role::Plain, |row| row.about.role)
 }
 
 /// Returns the first key of a command, if the command exists and has one.
@@ -306,7 +305,7 @@ pub fn likely_element(call: Call<'_>) -> Option<&[u8]> {
 /// Whether a command's reply names the leader.
 #[must_use]
 pub fn reports_leader(args: Arguments<'_>) -> bool {
-    resolve(args).is_ok_and(|row| row.about.role == traits::Role::ReportsLeader)
+    resolve(args).is_ok_and(|row| row.about.role == crate::spec::traits::Role::ReportsLeader)
 }
 
 /// The command of this name.
@@ -404,5 +403,54 @@ pub(crate) fn number_of_arguments(args: Arguments<'_>) -> CommandNumber {
 
 #[cfg(test)]
 mod catalog;
+impl CommandNumber {
+    /// Returns the number of the top-level command with this name.
+    ///
+    /// # Panics
+    /// If there is no such command.
+    #[must_use]
+    pub const fn of(name: &str) -> CommandNumber {
+        number_of(name)
+    }
+
+    /// Returns the number of the subcommand with this full name, such as `client|id`.
+    ///
+    /// # Panics
+    /// If there is no such subcommand.
+    #[must_use]
+    pub const fn of_subcommand(name: &str) -> CommandNumber {
+        let (rows, mut number) = (&NUMBERED, 0);
+        loop {
+            match rows[number as usize] {
+                Some(row) if row.name.eq_ignore_ascii_case(name) => return CommandNumber(number),
+                _ => number += 1,
+            }
+        }
+    }
+
+    /// Returns the number of a call's command, without checking its arguments.
+    #[must_use]
+    pub fn of_call(call: Call<'_>) -> CommandNumber {
+        number_of_call(call)
+    }
+
+    /// Returns the name of a known command.
+    pub(crate) fn name(self) -> Option<&'static str> {
+        self.row().map(|row| row.name)
+    }
+
+    /// Returns the row of a known command.
+    pub(crate) fn row(self) -> Option<&'static CommandSpec> {
+        static ROWS: [Option<&CommandSpec>; NUMBERS] = NUMBERED;
+        ROWS[self.index()]
+    }
+}
+
+impl Default for CommandStats {
+    fn default() -> CommandStats {
+        CommandStats::new(by_number().map(|row| row.name).collect())
+    }
+}
+
 #[cfg(test)]
 mod tests;

@@ -4,8 +4,8 @@ use kvorum_protocol::cluster_version::{COMMANDS, SHARDS};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Decoded, Decoder};
 
-use super::flag::Flag;
 use super::*;
+use crate::spec::flag::Flag;
 
 fn with_subcommands() -> impl Iterator<Item = &'static CommandSpec> {
     rows().flat_map(|row| std::iter::once(row).chain(row.about.subcommands))

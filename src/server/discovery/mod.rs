@@ -11,8 +11,7 @@ mod topology;
 
 use std::time::Duration;
 
-use kvorum_commands::sentinel::{NEW_REPLICA, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
-use kvorum_commands::{Mode, host_and_port};
+use kvorum_commands::{Mode, NEW_REPLICA, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER, host_and_port};
 use kvorum_core::{Instant, Node, Now};
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 

@@ -4,10 +4,9 @@ use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
 
-use kvorum_commands::changes::{ChangesRefusal, ChangesRequest, RoundEnd};
 use kvorum_commands::keyspace::{
-    Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory, LeaseOwner, Script, ShardGroup,
-    Value,
+    ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory,
+    LeaseOwner, RoundEnd, Script, ShardGroup, Value,
 };
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, LogTimeMs};

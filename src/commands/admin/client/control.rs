@@ -6,15 +6,13 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::{CLIENT, TYPES};
 use crate::command_error::CommandError;
 use crate::connection::{ConnectionState, ReplyMode};
-use crate::data::string::options::word;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::stats::facts::ClientFacts;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::effects::{After, ServerEffect};
+use crate::spec::flag::Flag;
+use crate::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
-    optional, row, token,
+    optional, row, token, word,
 };
+use crate::stats::facts::ClientFacts;
 use crate::words::{integer, is};
 
 const ADMIN: About = About {

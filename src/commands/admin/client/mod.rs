@@ -11,19 +11,18 @@ use super::client::control::{
     KILL, NO_EVICT, NO_TOUCH, PAUSE, REPLY, UNBLOCK, UNPAUSE, is_of_other_nodes,
 };
 use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
-use super::command::help;
 use super::connection::{CONNECTION, connection_name};
 use crate::command_error::CommandError;
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::TrackingMode;
 use crate::connection::{ConnectionState, Name, check_name};
-use crate::stats::facts::{ClientFacts, SocketFacts};
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, many,
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
+use crate::spec::{
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
     optional, row, token,
 };
-use crate::table::traits::Role;
+use crate::stats::facts::{ClientFacts, SocketFacts};
 
 pub(crate) const CLIENT: About = About {
     role: Role::Client,
@@ -90,7 +89,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     GETREDIR,
     TRACKINGINFO,
     UNBLOCK,
-    row("client|help", 2, Handler::Answer(help), CLIENT)
+    row("client|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), CLIENT)
         .summary("Lists the subcommands.")
         .since("5.0.0"),
 ];

@@ -9,15 +9,13 @@ use super::control::SWITCH;
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
 use crate::connection::tracking::{Tracking, TrackingMode};
-use crate::data::string::options::word;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::stats::facts::ClientFacts;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::effects::{After, ServerEffect};
+use crate::spec::flag::Flag;
+use crate::spec::{
     About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, row,
-    token,
+    token, word,
 };
+use crate::stats::facts::ClientFacts;
 use crate::words::{integer, is};
 
 const MODE: About =

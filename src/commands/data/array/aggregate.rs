@@ -3,12 +3,13 @@
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 
 use super::bounds;
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{Words, WrongArity};
 use crate::data::budget::Budget;
-use crate::data::collection::{Checked, array, charge};
+use crate::data::collection::{array, charge};
 use crate::data::string::extended::{Extended, WORD_BYTES_MAX};
 use crate::keyspace::Keyspace;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 
 /// The work of parsing a float, and of each of its digits.
 const FLOAT_WORK: usize = 256;

@@ -8,12 +8,13 @@ use regex_syntax::hir::{Class, Hir, HirKind};
 
 use super::read::{limit, put_pair};
 use super::{between, index, put_index};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{ReplyTooLarge, Syntax, Words};
 use crate::data::budget::Budget;
-use crate::data::collection::{Checked, array, charge};
+use crate::data::collection::{array, charge};
 use crate::glob;
 use crate::keyspace::Keyspace;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 
 /// The limits of Redis.
 const PREDICATES_MAX: usize = 250;

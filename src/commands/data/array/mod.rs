@@ -12,11 +12,12 @@ use kvorum_protocol::resp::{Arguments, Reply, Version, parse_integer};
 
 pub(crate) use self::rows::ROWS;
 use super::budget::SEARCH_VISITS;
-use super::collection::{Checked, array, charge, check_elements, update};
+use super::collection::{array, charge, check_elements, update};
 use super::list::ranks::End;
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{Words, WrongArity};
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 
 const INVALID_INDEX: &str = "ERR invalid array index";
 

@@ -6,12 +6,13 @@ use kvorum_collections::{ARRAY_INDEX_MAX, Array};
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 
 use super::{bounds, index, put_index};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{ReplyTooLarge, Syntax, Words, WrongArity};
-use crate::data::collection::{Checked, array, charge, put_element};
+use crate::data::collection::{array, charge, put_element};
 use crate::data::list::ranks::End;
-use crate::data::sorted_set::score;
 use crate::keyspace::Keyspace;
-use crate::table::spec::Answered;
+use crate::score;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The most indexes in a range of `ARGETRANGE`, as in Redis.

@@ -3,11 +3,11 @@
 use kvorum_protocol::cluster_version::RELEASE_0_1_3;
 
 use super::{aggregate, grep, read};
-use crate::data::string::options::word;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+    word,
 };
 
 const INDEX: Argument = argument("index", Kind::Integer);

@@ -17,20 +17,17 @@ use std::collections::BTreeSet;
 
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::FUNCTIONS;
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::resp::{Arguments, Reply, Token, Tokenizer};
 
 use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_internal_database, kill};
-use super::string::options::word;
-use crate::acl::User;
-use crate::admin::command::help;
-use crate::command_error::CommandError;
-use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Script, within};
-use crate::memory::OOM;
-use crate::table::flag::Flag;
-use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, optional, row, token,
+use crate::command_error::{CommandError, OOM};
+use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Permissions, Script, within};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, help, optional, row,
+    token, word,
 };
-use crate::table::traits::Role;
 use crate::words::{integer, is};
 use crate::{glob, rdb};
 use moves::noting_deletions;
@@ -109,7 +106,7 @@ const FUNCTION: &[CommandSpec] = &[
     row("function|kill", 2, Handler::Answer(kill), READ)
         .summary("Always an error: a function cannot be killed, and ends at the step limit.")
         .flags(&[Flag::NoScript, Flag::AllowBusy]),
-    row("function|help", 2, Handler::Answer(help), FAMILY)
+    row("function|help", 2, Handler::Answer(|_, reply| help(FUNCTION, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale]),
 ];
@@ -160,7 +157,11 @@ pub(crate) fn is_read_only(keys: &dyn Keyspace, name: &[u8]) -> bool {
     kept(keys, &key(b'f', name)).is_some_and(|found| found[0] == b'r')
 }
 
-fn script<'a>(user: Option<&'a User>, args: Arguments<'a>, called: &'a Called) -> Script<'a> {
+fn script<'a>(
+    user: Option<&'a dyn Permissions>,
+    args: Arguments<'a>,
+    called: &'a Called,
+) -> Script<'a> {
     let name = str::from_utf8(args.get(1)).expect("functions have names of letters and digits");
     let (source, arguments) = (&called.code[..], args.rest(3));
     Script { name, source, arguments, keys: called.keys, is_function: true, user }
@@ -175,7 +176,7 @@ fn fcall<'a>(
 }
 
 pub(crate) fn fcall_as<'a>(
-    user: Option<&User>,
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
@@ -196,7 +197,7 @@ fn fcall_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
 }
 
 pub(crate) fn fcall_ro_as<'a>(
-    user: Option<&User>,
+    user: Option<&dyn Permissions>,
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
@@ -279,20 +280,14 @@ fn described(functions: &[Function]) -> Vec<u8> {
 fn allows_oom(keys: &dyn Keyspace, function: &[u8]) -> bool {
     let library = kept(keys, &key(b'f', function)).unwrap_or_default();
     let described = kept(keys, &key(b'd', library.get(1..).unwrap_or_default()));
-    let (mut rest, mut bulks) = (described.as_deref().unwrap_or_default(), Vec::new());
-    while let Some(end) = rest.iter().position(|byte| *byte == b'\r') {
-        let line = &rest[..end];
-        rest = &rest[end + 2..];
-        match line {
-            [b'%', ..] => bulks.clear(),
-            [b'$', digits @ ..] => {
-                let length = integer(digits).ok().and_then(|length| length.try_into().ok());
-                let (bulk, after) = rest.split_at(length.expect("it was written here"));
-                bulks.push(bulk);
-                rest = &after[2..];
-            }
+    let (mut tokens, mut bulks) =
+        (Tokenizer::new(described.as_deref().unwrap_or_default()), Vec::new());
+    while let Some(token) = tokens.token() {
+        match token {
+            Token::Map(_) => bulks.clear(),
+            Token::Bulk(length) => bulks.extend(tokens.string(length)),
             // The name is the second bulk string of each map.
-            b"+allow-oom" if bulks.get(1) == Some(&function) => return true,
+            Token::Simple(b"allow-oom") if bulks.get(1) == Some(&function) => return true,
             _ => {}
         }
     }

@@ -8,9 +8,8 @@ use std::f64::consts::PI;
 use libm::cos;
 
 use super::position::{Cell, EARTH_RADIUS_M, Position, SCORE_PRECISION};
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
-use crate::data::sorted_set::score;
+use crate::command_error::{Checked, CommandError};
+use crate::score;
 use crate::words::is;
 
 /// Half the width of the Mercator projection.

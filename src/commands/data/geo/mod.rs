@@ -9,11 +9,11 @@ mod search;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::budget::SEARCH_VISITS;
-use super::collection::{Checked, charge, check_elements, put_element, sorted_set};
+use super::collection::{charge, check_elements, put_element, sorted_set};
 use super::sorted_set::{AddOptions, add_members};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::is;
 use position::Position;
 pub(crate) use rows::{FORMER_SEARCH, FORMER_SEARCH_STORE, ROWS};

@@ -8,8 +8,8 @@ use libm::{atan2, cos, sin};
 
 use super::area::cover;
 use super::position::{Cell, Position};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::Words;
-use crate::data::collection::Checked;
 use crate::words::short_integer;
 
 /// At least three vertices.

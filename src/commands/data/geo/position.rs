@@ -8,10 +8,9 @@ use std::ops::Range;
 
 use libm::{asin, cos, sin};
 
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
-use crate::data::sorted_set::score;
+use crate::command_error::{Checked, CommandError};
 use crate::data::string::numbers::NOT_A_FLOAT;
+use crate::score;
 
 /// The radius of the sphere that Redis takes the Earth for.
 pub(super) const EARTH_RADIUS_M: f64 = 6_372_797.560_856;

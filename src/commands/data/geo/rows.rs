@@ -6,12 +6,13 @@ use super::search::Form::{Radius, RadiusByMember, Search, SearchStore};
 use super::search::{read, write};
 use super::{geoadd, geodist, geohash, geopos};
 use crate::data::sorted_set::MEMBER;
-use crate::data::string::options::{NX_OR_XX, word};
-use crate::table::flag::Flag;
-use crate::table::key_spec::KeySpec;
-use crate::table::key_spec::KeyUse::{Overwrite, Read, Update};
-use crate::table::spec::{
+use crate::data::string::options::NX_OR_XX;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::KeySpec;
+use crate::spec::key_spec::KeyUse::{Overwrite, Read, Update};
+use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+    word,
 };
 use crate::words::is;
 

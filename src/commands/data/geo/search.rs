@@ -10,13 +10,13 @@ use super::area::{Area, Shape};
 use super::polygon::Polygon;
 use super::position::Position;
 use super::{put_distance, put_position};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::{Budget, SEARCH_VISITS};
-use crate::data::collection::{Checked, charge, put_element, sorted_set, store};
+use crate::data::collection::{charge, put_element, sorted_set, store};
 use crate::data::list::ranks::End;
 use crate::data::sorted_set::collect;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The syntax of a search command.

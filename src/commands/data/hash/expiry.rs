@@ -12,15 +12,15 @@ use kvorum_protocol::types::LogTimeMs;
 
 use super::options::{HGETEX, HSETEX, Options, condition_and_fields, deadline, only_fields};
 use super::{FIELD, FIELDS_AND_VALUES, PER_FIELD, READ, SET, put_value};
-use crate::command_error::CommandError;
-use crate::data::collection::{Checked, charge, check_elements, hash, update};
-use crate::data::string::options::{EX, EXAT, KEEPTTL, NX_OR_XX, PX, PXAT, lifetime, word};
+use crate::command_error::{Checked, CommandError};
+use crate::data::collection::{charge, check_elements, hash, update};
+use crate::data::string::options::{EX, EXAT, KEEPTTL, NX_OR_XX, PX, PXAT, lifetime};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
-    token,
+    token, word,
 };
 use crate::words::{Unit, is};
 

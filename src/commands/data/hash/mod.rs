@@ -7,16 +7,16 @@ use kvorum_collections::{Field, Kind as CollectionKind};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::collection::{Checked, charge, check_elements, hash, put_element, update};
+use super::collection::{charge, check_elements, hash, put_element, update};
 use super::listing::{Form, put_all};
 use super::string::VALUE;
 use super::string::extended::Extended;
 use super::string::numbers::{NOT_A_FLOAT, NOT_FINITE, OVERFLOW};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row,
 };
 use crate::words::integer;

@@ -9,8 +9,7 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::types::LogTimeMs;
 
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::Keyspace;
 use crate::words::{Unit, integer, is};
 

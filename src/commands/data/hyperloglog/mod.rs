@@ -9,11 +9,12 @@ use kvorum_protocol::cluster_version::STREAMS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::budget::Budget;
-use super::collection::{Checked, charge};
+use super::collection::charge;
+use crate::command_error::Checked;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
 };
 use registers::{REGISTERS, Registers};

@@ -14,8 +14,7 @@ use std::borrow::Cow;
 
 use super::registers::{REGISTERS, Registers};
 use super::sparse::{self, Place};
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
+use crate::command_error::{Checked, CommandError};
 
 const MAGIC: &[u8] = b"HYLL";
 const ENCODING_AT: usize = 4;

@@ -11,16 +11,14 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 use kvorum_protocol::types::LogIndex;
 
 use super::{FAMILY, id};
-use crate::acl::User;
 use crate::command_error::CommandError;
-use crate::keyspace::{Keyspace, Lease, LeaseOwner};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::keyspace::{Keyspace, Lease, LeaseDirectory, LeaseOwner, Permissions, Target};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::{Reach, Role};
+use crate::spec::{
     About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
 };
-use crate::table::traits::{Reach, Role};
 use crate::words::is;
 
 /// The most leases or locks that one call examines.
@@ -28,27 +26,6 @@ const PAGE_MAX: usize = 128;
 
 /// The most keys reported for a lease, and the most waiters for a lock.
 const SAMPLE_MAX: usize = 8;
-
-/// A node's indexes of leases and locks. Locks are those of the selected database.
-pub trait LeaseDirectory {
-    /// Returns the lease that a key is attached to.
-    fn lease_of(&self, key: &[u8]) -> Option<LogIndex>;
-
-    /// Returns the lowest lease id above `after`.
-    fn next_lease(&self, after: LogIndex) -> Option<LogIndex>;
-
-    /// Returns up to `count` arbitrary keys of a lease, each with its database.
-    fn some_keys(&self, id: LogIndex, count: usize) -> Vec<(u8, &[u8])>;
-
-    /// Returns the first key from `from` on that a lease holds or waits for.
-    fn next_lock(&self, from: Bound<&[u8]>) -> Option<&[u8]>;
-
-    /// Returns the lease that holds a lock.
-    fn holder(&self, key: &[u8]) -> Option<LogIndex>;
-
-    /// Returns the length of a lock's queue, and its first `count` leases with their values.
-    fn waiters(&self, key: &[u8], count: usize) -> (usize, Vec<(LogIndex, &[u8])>);
-}
 
 const READ: About = About {
     flags: &[Flag::ReadOnly, Flag::NoScript],
@@ -106,15 +83,15 @@ fn lease_of<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
 
 /// Replies with the id after which the next page starts (0 at the end), and the leases. `sender` is
 /// the user's name and permissions, or `None` for an unrestricted `default` user.
-pub(super) fn list<'a>(
-    sender: Option<(&[u8], &User)>,
+pub(crate) fn list<'a>(
+    sender: Option<(&[u8], &dyn Permissions)>,
     args: Arguments<'a>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
     let directory = directory(keys)?;
     let mut last = after(args)?.map(id).transpose()?.unwrap_or_default();
-    let only_owner = sender.filter(|(_, user)| user.permits_administration().is_err());
+    let only_owner = sender.filter(|(_, user)| !user.is_administrator());
     let only_owner = only_owner.map(|(name, _)| LeaseOwner::User(name));
     let (mut page, mut count) = (Vec::new(), 0);
     for _ in 0..PAGE_MAX {

@@ -1,7 +1,6 @@
 //! Leases and fair locks, which Redis does not have.
 
 pub(crate) mod directory;
-pub(crate) mod owners;
 
 use kvorum_protocol::cluster_version::SHARDS;
 use kvorum_protocol::limits::{
@@ -13,16 +12,14 @@ use kvorum_protocol::shards::{CROSS_SLOT, hash_slot, slot_of_lease};
 use kvorum_protocol::types::LogIndex;
 
 use super::string::store;
-use crate::admin::command::help;
 use crate::command_error::CommandError;
-use crate::keyspace::{Keyspace, KeyspaceMut, Leases};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row,
+use crate::keyspace::{Keyspace, KeyspaceMut, Leases, Target};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::{Reach, Role};
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, row,
 };
-use crate::table::traits::{Reach, Role};
 use crate::words::integer;
 
 const FAMILY: About = About {
@@ -95,7 +92,7 @@ const LEASE: &[CommandSpec] = &[
         .arguments(&[KEY, TTL])
         .since("8.4.0")
         .cluster_version(SHARDS),
-    row("lease|help", 2, Handler::Answer(help), FAMILY)
+    row("lease|help", 2, Handler::Answer(|_, reply| help(LEASE, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale]),
 ];
@@ -108,7 +105,7 @@ pub(crate) fn id(word: &[u8]) -> Result<LogIndex, CommandError<'static>> {
     Ok(LogIndex(id))
 }
 
-fn leases(keys: &mut dyn KeyspaceMut) -> Result<&mut dyn Leases, CommandError<'static>> {
+pub(crate) fn leases(keys: &mut dyn KeyspaceMut) -> Result<&mut dyn Leases, CommandError<'static>> {
     keys.leases().ok_or(CommandError::Words("ERR there are no leases here"))
 }
 

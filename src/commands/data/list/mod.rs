@@ -9,11 +9,11 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use self::ranks::{End, limit};
 pub(crate) use self::rows::{DESTINATION, FROM, MOVE, POP, ROWS, SIDES, SOURCE, TO};
-use super::collection::{Checked, charge, check_elements, list, put_element, update};
+use super::collection::{charge, check_elements, list, put_element, update};
 use super::listing::{Form, Listing};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The options that name the ends of a list.

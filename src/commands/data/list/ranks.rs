@@ -2,8 +2,7 @@
 
 use std::ops::Range;
 
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
+use crate::command_error::{Checked, CommandError};
 use crate::words::{integer, is};
 
 /// One end of a list or a sorted set.

@@ -7,11 +7,11 @@ use super::{
     ends_of_move, lindex, linsert, llen, lpos, lrange, lrem, lset, ltrim, move_element, pop, push,
     push_existing,
 };
-use crate::data::string::options::word;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+    word,
 };
 
 const ELEMENT: Argument = argument("element", Kind::String);

@@ -7,11 +7,11 @@ use kvorum_collections::{Collection, Kind, Set};
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 
 use super::{natural, put_members};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::Budget;
-use crate::data::collection::{Checked, set, store};
+use crate::data::collection::{set, store};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::is;
 
 /// The largest set of integers that Redis returns in numeric order.

@@ -8,15 +8,15 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use self::algebra::{sdiff, sdiffstore, sinter, sintercard, sinterstore, sunion, sunionstore};
-use super::collection::{Checked, check_elements, put_element, set, update};
+use super::collection::{check_elements, put_element, set, update};
 use super::keys::delete_one;
 use super::listing::{Form, put_all};
 use super::sample::distinct_ranks;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
     row, token,
 };

@@ -7,18 +7,19 @@ use kvorum_collections::{Set, SortedSet};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::range::RANGE;
-use super::{Layout, WITHSCORES, collect, put_members, score, stored};
-use crate::command_error::CommandError;
+use super::{Layout, WITHSCORES, collect, put_members, stored};
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::Budget;
-use crate::data::collection::{self, Checked, find};
+use crate::data::collection;
+use crate::data::collection::find;
 use crate::data::list::{DESTINATION, ranks};
-use crate::data::string::options::word;
 use crate::keyspace::{Keyspace, KeyspaceMut, Value};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::score;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
-    token,
+    token, word,
 };
 use crate::words::{integer, is};
 

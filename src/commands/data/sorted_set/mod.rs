@@ -2,23 +2,23 @@
 
 pub(crate) mod algebra;
 pub(crate) mod range;
-pub(crate) mod score;
 
 use kvorum_collections::{Collection, Kind};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::collection::{Checked, check_elements, put_element, sorted_set, update};
+use super::collection::{check_elements, put_element, sorted_set, update};
 use super::list::ranks::End::{Back, Front};
 use super::list::ranks::{self, End};
-use super::string::options::{NX_OR_XX, word};
-use crate::command_error::CommandError;
+use super::string::options::NX_OR_XX;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    self, ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional,
-    row,
+use crate::spec;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
+    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional, row,
+    word,
 };
 use crate::words::is;
 
@@ -136,7 +136,7 @@ fn put_members<'m>(
         }
         put_element(reply, member)?;
         if layout != Layout::Members {
-            score::put(reply, score);
+            crate::score::put(reply, score);
         }
     }
     Ok(())
@@ -222,7 +222,7 @@ fn add<'a>(
 ) -> Answered<'a> {
     let (key, (options, first)) = (args.get(1), AddOptions::parse(args, incr)?);
     // Parsing further scores again costs less than allocating space for them.
-    let parse = |(score, member)| Some((member, stored(score::parse(score)?)));
+    let parse = |(score, member)| Some((member, stored(crate::score::parse(score)?)));
     let others = || args.pairs_from(first + 2).map(parse);
     let (member, amount) = parse((args.get(first), args.get(first + 1)))
         .filter(|_| others().all(|pair| pair.is_some()))
@@ -291,7 +291,7 @@ fn zrem<'a>(
 
 fn put_score(reply: &mut Reply<'_>, score: Option<f64>) {
     match score {
-        Some(score) => score::put(reply, score),
+        Some(score) => crate::score::put(reply, score),
         None => reply.null(),
     }
 }

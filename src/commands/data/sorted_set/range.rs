@@ -5,19 +5,20 @@ use std::ops::Range;
 use kvorum_collections::SortedSet;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{READ, WITHSCORES, collect, score};
-use crate::command_error::CommandError;
+use super::{READ, WITHSCORES, collect};
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::SEARCH_VISITS;
-use crate::data::collection::{Checked, charge, sorted_set, store, update};
+use crate::data::collection::{charge, sorted_set, store, update};
 use crate::data::list::ranks::End::{Back, Front};
 use crate::data::list::ranks::{self, End};
 use crate::data::listing::{Form, Listing};
-use crate::data::string::options::word;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::score;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
     About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
+    word,
 };
 use crate::words::{integer, is};
 

@@ -5,8 +5,8 @@ use kvorum_collections::stream::{Stream, StreamId};
 use kvorum_protocol::resp::Arguments;
 
 use super::read::{Read, Start};
-use crate::data::collection::Checked;
-use crate::data::pop::{Blocking, Keys};
+use crate::command_error::Checked;
+use crate::spec::traits::{Blocking, Keys};
 use crate::words::is;
 
 /// Parses either command. It waits only with `BLOCK`, and not if it reads a consumer's history.

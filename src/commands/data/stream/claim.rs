@@ -7,11 +7,11 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::groups::{Attempt, update_for_consumer};
 use super::{expect_group, id, put_entries, put_id};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::Budget;
-use crate::data::collection::Checked;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// `XAUTOCLAIM` examines this many pending entries for each one that it may claim.

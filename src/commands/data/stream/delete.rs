@@ -6,11 +6,12 @@ use kvorum_collections::stream::{GroupKey, Stream, StreamId};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{find, id, notify, update};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::{Budget, SEARCH_VISITS};
-use crate::data::collection::{Checked, charge};
+use crate::data::collection::charge;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The work of finding an entry and rewriting its block, in bytes.

@@ -7,10 +7,10 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use super::id::{self, NewId};
 use super::trim::Options;
 use super::{NO_SUCH_KEY, collect, find, notify, put_entries, put_id, update};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
-use crate::data::collection::Checked;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 pub(super) fn xadd<'a>(

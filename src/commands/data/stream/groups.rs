@@ -6,11 +6,12 @@ use kvorum_collections::stream::{
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{ALL, check_name, find, id, notify, update};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::SEARCH_VISITS;
-use crate::data::collection::{Checked, charge};
+use crate::data::collection::charge;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// An attempt that changes nothing else refreshes a consumer's seen time only after this long.

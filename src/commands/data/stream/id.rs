@@ -4,8 +4,7 @@ use std::ops::RangeInclusive;
 
 use kvorum_collections::stream::StreamId;
 
-use crate::command_error::CommandError;
-use crate::data::collection::Checked;
+use crate::command_error::{Checked, CommandError};
 
 const INVALID: CommandError<'static> =
     CommandError::Words("ERR Invalid stream ID specified as stream command argument");

@@ -7,11 +7,11 @@ use super::lag::Counts;
 use super::{
     ALL, NO_SUCH_KEY, collect, count_or_all, find, put_entries, put_entry, put_id, put_number,
 };
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::SEARCH_VISITS;
-use crate::data::collection::{Checked, charge, put_element};
+use crate::data::collection::{charge, put_element};
 use crate::keyspace::Keyspace;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The number of entries, and of pending entries, that `FULL` lists without `COUNT`.

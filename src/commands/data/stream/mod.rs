@@ -23,8 +23,9 @@ use kvorum_protocol::resp::Reply;
 use kvorum_protocol::{Class, DecodeError};
 pub(crate) use rows::ROWS;
 
-use super::collection::{self, Checked, put_element};
-use crate::command_error::CommandError;
+use super::collection;
+use super::collection::put_element;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 
 const NO_SUCH_KEY: CommandError<'static> = CommandError::Words("ERR no such key");

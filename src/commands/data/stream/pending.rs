@@ -4,11 +4,11 @@ use kvorum_collections::stream::{GroupKey, Stream};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{ALL, collect, expect_group, find_group, id, put_id, put_number, update};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::budget::SEARCH_VISITS;
-use crate::data::collection::{Checked, charge, put_element};
+use crate::data::collection::{charge, put_element};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 pub(super) fn xack<'a>(

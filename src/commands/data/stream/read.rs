@@ -12,11 +12,12 @@ use super::{
     check_fit, check_name, collect, count_or_all, find, find_group, id, put_entries, put_entry,
     put_id,
 };
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::SEARCH_VISITS;
-use crate::data::collection::{Checked, charge, put_element};
+use crate::data::collection::{charge, put_element};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The parsed arguments of `XREAD` or `XREADGROUP`. The ids are parsed later, because Redis checks

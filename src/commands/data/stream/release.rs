@@ -9,7 +9,7 @@ use super::{expect_group, id, update};
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::Budget;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 struct Options {

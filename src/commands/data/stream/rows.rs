@@ -3,12 +3,11 @@
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, STREAMS};
 
 use super::{claim, delete, entries, groups, info, pending, read, release, trim};
-use crate::admin::command::help;
-use crate::data::string::options::word;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, optional, row,
+    token, word,
 };
 
 const READ: About = About {
@@ -292,7 +291,8 @@ const XGROUP: &[CommandSpec] = &[
     row("xgroup|delconsumer", 5, Handler::Write(groups::delete_consumer), DESTROY)
         .summary("Removes a consumer with its pending entries.")
         .arguments(&[KEY, GROUP, CONSUMER]),
-    row("xgroup|help", 2, Handler::Answer(help), HELP).summary("Lists the subcommands."),
+    row("xgroup|help", 2, Handler::Answer(|_, reply| help(XGROUP, reply)), HELP)
+        .summary("Lists the subcommands."),
 ];
 
 const XINFO: &[CommandSpec] = &[
@@ -307,5 +307,6 @@ const XINFO: &[CommandSpec] = &[
     row("xinfo|consumers", 4, Handler::Read(info::consumers), INFO)
         .summary("Describes the consumers of a group.")
         .arguments(&[KEY, GROUP]),
-    row("xinfo|help", 2, Handler::Answer(help), HELP).summary("Lists the subcommands."),
+    row("xinfo|help", 2, Handler::Answer(|_, reply| help(XINFO, reply)), HELP)
+        .summary("Lists the subcommands."),
 ];

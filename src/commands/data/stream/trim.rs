@@ -9,11 +9,12 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::delete::{References, is_needed, remove_references};
 use super::{count_or_all, find, id, notify, update};
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::Budget;
-use crate::data::collection::{Checked, charge};
+use crate::data::collection::charge;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::Answered;
+use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The most entries that approximate trimming removes without `LIMIT`.

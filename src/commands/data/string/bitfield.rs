@@ -6,13 +6,12 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::bits::{offset, readable_bits};
-use super::options::word;
 use super::{READ, WRITE, value};
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row, token,
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{
+    Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row, token, word,
 };
 use crate::words::{integer, is};
 

@@ -5,16 +5,16 @@ use kvorum_protocol::limits::{COMBINED_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{READ, WRITE, options::word, store, value};
+use super::{READ, WRITE, store, value};
 use crate::command_error::CommandError;
 use crate::data::keys::delete_one;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::ScriptWork;
+use crate::spec::{
+    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, word,
 };
-use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
 
 const READ_BITS: About = About {

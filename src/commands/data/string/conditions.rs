@@ -11,12 +11,12 @@ use super::store;
 use crate::command_error::CommandError;
 use crate::data::keys::delete_one;
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::ScriptWork;
+use crate::spec::{
     ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row,
 };
-use crate::table::traits::ScriptWork;
 use crate::words::integer;
 
 const READ: About = About {

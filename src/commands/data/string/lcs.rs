@@ -4,15 +4,14 @@ use kvorum_protocol::limits::VALUE_BYTES_MAX;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::READ;
-use super::options::word;
 use crate::command_error::CommandError;
 use crate::keyspace::{Keyspace, find_string};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
-    Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::ScriptWork;
+use crate::spec::{
+    Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token, word,
 };
-use crate::table::traits::ScriptWork;
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("lcs", -3, Handler::Read(lcs), READ)

@@ -19,18 +19,18 @@ use kvorum_protocol::types::LogTimeMs;
 use super::keys::delete_one;
 use super::requests::{key, keys, logged_pairs, read, write};
 use super::string::options::{
-    EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime, word,
+    EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime,
 };
 use crate::command_error::CommandError;
-use crate::dispatch::Action;
+use crate::effects::Action;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::traits::ScriptWork;
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler,
-    argument, many, optional, row,
+    argument, many, optional, row, word,
 };
-use crate::table::traits::ScriptWork;
 use crate::words::{Unit, deadline, integer, is};
 
 pub(crate) const READ: About = About {

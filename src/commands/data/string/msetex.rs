@@ -12,9 +12,9 @@ use super::options::{
 use super::{MSET, PAIRS, store};
 use crate::command_error::CommandError;
 use crate::keyspace::KeyspaceMut;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{KeySpec, KeyUse};
-use crate::table::spec::{Answered, CommandSpec, Handler, Kind, argument, row};
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
+use crate::spec::{Answered, CommandSpec, Handler, Kind, argument, row};
 use crate::words::short_integer;
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("msetex", -4, Handler::Write(msetex), MSET)

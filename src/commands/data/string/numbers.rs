@@ -7,8 +7,8 @@ use super::COUNTER;
 use super::extended::Extended;
 use crate::command_error::CommandError;
 use crate::keyspace::KeyspaceMut;
-use crate::table::spec::{Answered, CommandSpec, Handler, KEY, Kind, argument, row};
-use crate::table::traits::ScriptWork;
+use crate::spec::traits::ScriptWork;
+use crate::spec::{Answered, CommandSpec, Handler, KEY, Kind, argument, row};
 use crate::words::integer;
 
 pub(crate) const ROWS: &[CommandSpec] = &[

@@ -5,13 +5,8 @@ use kvorum_protocol::types::LogTimeMs;
 
 use crate::command_error::CommandError;
 use crate::keyspace::Found;
-use crate::table::spec::{Argument, Kind, argument, optional, token};
+use crate::spec::{Argument, Kind, argument, optional, token, word};
 use crate::words::{Unit, deadline, is};
-
-/// Describes an option without a value, for COMMAND DOCS.
-pub(crate) const fn word(name: &'static str, token_word: &'static str) -> Argument {
-    token(token_word, name, Kind::PureToken)
-}
 
 /// Describes a choice of expiry options, for COMMAND DOCS.
 pub(crate) const fn lifetime(alternatives: &'static [Argument]) -> Argument {

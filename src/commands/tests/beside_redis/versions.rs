@@ -48,7 +48,13 @@ fn in_transaction(cluster_version: u16, call: &str) -> String {
 fn in_script(cluster_version: u16, user: Option<&User>, call: &str) -> String {
     let (mut model, bytes, mut out) = (model(cluster_version), encoded(call), Vec::new());
     let (mut keys, mut args) = (ScriptKeys::Write(&mut model, Writes::All), Args::new());
-    run_for_script(user, &mut keys, args.load(Call::written(&bytes)), usize::MAX, &mut out);
+    run_for_script(
+        user.map(|user| user as _),
+        &mut keys,
+        args.load(Call::written(&bytes)),
+        usize::MAX,
+        &mut out,
+    );
     String::from_utf8(out).unwrap()
 }
 

@@ -6,9 +6,8 @@ mod session;
 use std::cell::RefCell;
 use std::collections::BTreeSet;
 
-use kvorum_commands::changes::{
-    ChangesRefusal, ChangesRequest, EXPORT_RECORD, RoundEnd, parse_export_record,
-};
+use kvorum_commands::changes::{EXPORT_RECORD, parse_export_record};
+use kvorum_commands::keyspace::{ChangesRefusal, ChangesRequest, RoundEnd};
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, SETTINGS};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 

@@ -3,7 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use kvorum_collections::{Changes, CollectionRef, Large};
-use kvorum_commands::changes::{Change, ChangesRequest, Content, RoundEnd};
+use kvorum_commands::changes::{Change, Content};
+use kvorum_commands::keyspace::{ChangesRequest, RoundEnd};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
 use super::Noted;

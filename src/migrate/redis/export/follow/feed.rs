@@ -4,7 +4,8 @@ use std::fmt;
 use std::time::{Duration, Instant};
 
 use kvorum_client::{CallOptions, Client, ReadFrom, Value};
-use kvorum_commands::changes::{ChangesRefusal, EXPORT_HOLD_MS, RoundEnd};
+use kvorum_commands::changes::EXPORT_HOLD_MS;
+use kvorum_commands::keyspace::{ChangesRefusal, RoundEnd};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::{DATABASES, FUNCTIONS, KEY_BYTES_MAX};

@@ -254,7 +254,7 @@ mod tests {
     use kvorum_protocol::cluster_version::ETCD;
 
     use super::EtcdUse::{Read, Write};
-    use crate::acl::{ModifierError, User};
+    use crate::table::acl::{ModifierError, User};
 
     #[test]
     fn a_range_must_lie_inside_the_grants() {

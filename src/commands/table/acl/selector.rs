@@ -3,16 +3,17 @@
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;
 
+use super::CATEGORIES;
 use super::access::{each_channel, prefix};
 use super::user::ModifierError;
-use super::{CATEGORIES, Reason};
+use crate::denials::Reason;
 use crate::glob;
+use crate::spec::CommandSpec;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::KeyUse;
+use crate::spec::traits::Role;
 use crate::table::absent::absent_rows;
 use crate::table::find;
-use crate::table::flag::Flag;
-use crate::table::key_spec::KeyUse;
-use crate::table::spec::CommandSpec;
-use crate::table::traits::Role;
 
 /// Stands for the cluster version of stored rules. Their names were checked when they were set.
 pub(super) const STORED: u16 = u16::MAX;

@@ -10,13 +10,13 @@ use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments, Reply};
 use kvorum_protocol::types::LogIndex;
 
-use super::{directory, id, leases};
-use crate::acl::User;
+use super::User;
 use crate::command_error::CommandError;
+use crate::data::leases::{directory, id, leases};
 use crate::keyspace::{Keyspace, KeyspaceMut, LeaseOwner};
+use crate::spec::traits::Role;
+use crate::spec::{Answered, CommandSpec, Handler};
 use crate::table::resolve_in;
-use crate::table::spec::{Answered, CommandSpec, Handler};
-use crate::table::traits::Role;
 use crate::words::is;
 
 const NOT_OWNER: CommandError<'static> = CommandError::Words(

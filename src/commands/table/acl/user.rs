@@ -6,11 +6,12 @@ use kvorum_protocol::cluster_version::{COMMANDS, ETCD, NEWEST, Rules};
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
+use super::EtcdGrants;
 use super::etcd::ROOT_ROLE;
 use super::selector::{STORED, Selector};
-use super::{Denial, EtcdGrants, Reason};
+use crate::denials::{Denial, Reason};
+use crate::spec::CommandSpec;
 use crate::table::resolve;
-use crate::table::spec::CommandSpec;
 
 /// The prefix of an argon2id hash. Its parameters follow.
 const ARGON2: &str = "$argon2id$";

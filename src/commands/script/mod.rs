@@ -1,5 +1,7 @@
 //! Executes the commands that a script calls, and enforces the restrictions on them.
 
+pub(crate) mod trace;
+
 use kvorum_collections::Kind;
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::error::DecodeError;
@@ -7,15 +9,14 @@ use kvorum_protocol::limits::{DATABASES, KEY_BYTES_MAX, REPLY_BYTES_MAX, VALUE_B
 use kvorum_protocol::resp::{Arguments, IMPORTING, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
-use crate::acl::User;
+use crate::classify::reach;
+use crate::classify::read_only::changes_data;
 use crate::command_error::CommandError;
 use crate::data::string::extended::Extended;
-use crate::keyspace::{Found, Keyspace, KeyspaceMut};
-use crate::reach;
-use crate::read_only::changes_data;
+use crate::keyspace::{Found, Keyspace, KeyspaceMut, Permissions};
+use crate::spec::traits::{Role, ScriptWork};
+use crate::spec::{CommandSpec, StateHandler};
 use crate::table::resolve_in;
-use crate::table::spec::{CommandSpec, StateHandler};
-use crate::table::traits::{Role, ScriptWork};
 use crate::words::{database, integer, is};
 
 /// A script's access to the keyspace.
@@ -70,7 +71,7 @@ impl ScriptKeys<'_> {
 /// Returns the work beyond reading the arguments and writing the reply, in units of the time to
 /// copy one byte. A command that needs `work_max` or more is aborted and has no valid reply.
 pub fn run_for_script(
-    user: Option<&User>,
+    user: Option<&dyn Permissions>,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'_>,
     work_max: usize,
@@ -178,7 +179,7 @@ fn further_work_of(row: &CommandSpec, keys: &ScriptKeys<'_>, args: Arguments<'_>
 }
 
 fn run<'a>(
-    user: Option<&User>,
+    user: Option<&dyn Permissions>,
     keys: &mut ScriptKeys<'_>,
     args: Arguments<'a>,
     work_max: usize,
@@ -196,7 +197,7 @@ fn run<'a>(
     if let Some(user) =
         user.filter(|_| row.is_for_scripts() || row.about.role == Role::SelectsDatabase)
     {
-        let permitted = user.permits_row(row, args, reply.cluster_version);
+        let permitted = user.permits_in(args, reply.cluster_version);
         permitted.map_err(|denial| CommandError::Words(denial.to_script()))?;
     }
     check_slots(row, keys, args)?;
@@ -253,7 +254,7 @@ fn run_on_state<'a>(
         (StateHandler::Write(run), ScriptKeys::Write(keys, Writes::All)) => run(args, *keys, reply),
         (StateHandler::Write(run), ScriptKeys::Write(keys, writes @ Writes::WithoutMemory)) => {
             if row.grows_data() {
-                return Err(crate::memory::OOM);
+                return Err(crate::command_error::OOM);
             }
             if row.is_in("@write") {
                 *writes = Writes::All;

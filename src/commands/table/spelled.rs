@@ -5,7 +5,7 @@ use kvorum_protocol::command::{Command, Op, Transaction};
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 
-use super::observed::CommandNumber;
+use crate::connection::CommandNumber;
 
 /// A command that other protocols have a request of their own for.
 #[derive(Clone, Copy)]

@@ -7,12 +7,11 @@ use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::resp::{Args, Arguments, Reply};
 use kvorum_protocol::shards::{CROSS_SLOT, hash_slot};
 
-use super::ConnectionState;
-use super::queue::Exec;
 use crate::command_error::CommandError;
-use crate::stats::observed::CommandNumber;
-use crate::table::key_spec::KeyUse;
-use crate::table::spec::{CommandSpec, StateHandler};
+use crate::connection::queue::Exec;
+use crate::connection::{CommandNumber, ConnectionState, Mode};
+use crate::spec::key_spec::KeyUse;
+use crate::spec::{CommandSpec, StateHandler};
 use crate::table::{resolve, resolve_numbered};
 use crate::words::is;
 
@@ -24,29 +23,6 @@ const SENTINEL_COMMANDS: &str = "auth client command hello info ping psubscribe 
 pub const SLOT_NOT_SERVED: &str = "CLUSTERDOWN Hash slot not served";
 
 const EXEC: CommandNumber = CommandNumber::of("exec");
-
-/// The kind of Redis server that a port presents.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Mode {
-    /// A server without sharding, which also answers `SENTINEL`.
-    #[default]
-    Standalone,
-    /// A node of Redis Cluster.
-    Cluster,
-    /// A Sentinel, which serves no data.
-    Sentinel,
-}
-
-impl Mode {
-    /// Returns the name in `INFO` and `HELLO`.
-    pub(crate) fn word(self) -> &'static str {
-        match self {
-            Mode::Standalone => "standalone",
-            Mode::Cluster => "cluster",
-            Mode::Sentinel => "sentinel",
-        }
-    }
-}
 
 /// The node that serves a request of a cluster client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,7 +53,7 @@ pub fn reject_by_mode<'m>(
     };
     let (number, error) = match resolve_numbered(args, NEWEST) {
         _ if is_unknown => (CommandNumber::default(), CommandError::UnknownCommand(args)),
-        Ok((number, row)) if !session.refuses(row) => {
+        Ok((number, row)) if !super::is_forbidden(session, row) => {
             let keys = if number == EXEC { Keys::of_exec(session) } else { Keys::of(row, args) };
             let Some(error) = keys.error(session.is_read_only(), destination) else { return false };
             (number, error)

@@ -5,13 +5,14 @@ use kvorum_protocol::command::{Call, Command, Op, Transaction, TransactionBuilde
 use kvorum_protocol::request::{Read, Request};
 use kvorum_protocol::resp::{Args, Arguments};
 
-use super::{Denial, Reason, User};
-use crate::data::leases::owners::needs_owner;
-use crate::stats::spelled::Spelled;
-use crate::table::flag::Flag;
+use super::User;
+use super::leases::needs_owner;
+use crate::denials::{Denial, Reason};
+use crate::spec::Handler;
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
 use crate::table::resolve;
-use crate::table::spec::Handler;
-use crate::table::traits::Role;
+use crate::table::spelled::Spelled;
 
 impl User {
     /// Checks the permission to change users. It lets a user grant itself any other, so

@@ -1,7 +1,10 @@
 //! Typed properties of a command beyond its flags. Code that treats some commands specially reads
 //! these, and never a command's name.
 
-use crate::reach::Target;
+use kvorum_collections::Kind;
+use kvorum_protocol::resp::Arguments;
+
+use crate::keyspace::Target;
 
 /// A command whose purpose matters outside its handler.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,4 +88,37 @@ pub(crate) enum Targets {
     PairNames,
     /// Nothing, because its arguments are encoded messages.
     None,
+}
+
+/// What a blocking command waits for.
+#[derive(Clone, Copy, Debug)]
+pub struct Blocking<'a> {
+    /// The longest wait, in milliseconds. `None` waits indefinitely.
+    pub timeout_ms: Option<u64>,
+    /// The kind of collection that the command waits on.
+    pub kind: Kind,
+    /// The group and the consumer of `XREADGROUP`.
+    pub consumer: Option<(&'a [u8], &'a [u8])>,
+    /// No keys if the arguments do not make the command wait.
+    pub(crate) keys: Keys<'a>,
+}
+
+impl<'a> Blocking<'a> {
+    /// Returns the keys to wait on, in the order in which the command tries them. They can repeat.
+    pub fn keys(&self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        self.keys.iter()
+    }
+}
+
+/// The first `count` of `args`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Keys<'a> {
+    pub(crate) args: Arguments<'a>,
+    pub(crate) count: usize,
+}
+
+impl<'a> Keys<'a> {
+    pub(crate) fn iter(self) -> impl ExactSizeIterator<Item = &'a [u8]> + use<'a> {
+        self.args.from(0).take(self.count)
+    }
 }

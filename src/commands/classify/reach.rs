@@ -6,30 +6,10 @@ use kvorum_protocol::resp::{Args, Arguments};
 use kvorum_protocol::shards::{hash_slot, slot_of_lease};
 
 use crate::data::leases;
+pub use crate::keyspace::Target;
+use crate::spec::CommandSpec;
+use crate::spec::traits::{Reach, Role};
 use crate::table::resolve_in;
-use crate::table::spec::CommandSpec;
-use crate::table::traits::{Reach, Role};
-
-/// One part that a request touches.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Target {
-    /// A key, a lease or a shard channel in this slot.
-    Slot(u16),
-    /// All keys or leases of the group, which the request lists or counts.
-    AllKeys,
-    /// All keys of the group, which the request deletes.
-    Flush,
-    /// The numbers of the databases.
-    Databases,
-    /// Keys whose names depend on the data.
-    UnnamedKeys,
-    /// A lease without a slot.
-    RootLease,
-    /// The users.
-    Users,
-    /// The position of an import.
-    Import,
-}
 
 /// Calls `each` for the parts that a request touches under a cluster version. A script may touch
 /// further parts, which are checked while it runs. `args` is a scratch buffer.

@@ -1,20 +1,23 @@
 //! The types of the command table: a command's handler and metadata.
 
+pub(crate) mod flag;
+pub(crate) mod key_spec;
+pub(crate) mod legacy;
+pub(crate) mod traits;
+
 use kvorum_protocol::catalog::arity_allows;
 use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::flag::Flag;
-use super::key_spec::{KeySpec, KeyUse};
-use super::traits::{Reach, Role, ScriptWork, Targets};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
-use crate::data::collection::Checked;
-use crate::data::pop::Blocking;
-use crate::dispatch::{Action, After};
+use crate::effects::{Action, After};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::stats::facts::Facts;
+use flag::Flag;
+use key_spec::{KeySpec, KeyUse};
+use traits::{Blocking, Reach, Role, ScriptWork, Targets};
 
 /// One command or subcommand. `about` holds the fields that have defaults.
 #[derive(Clone, Copy, Debug)]
@@ -404,4 +407,23 @@ pub(crate) const fn optional(argument: Argument) -> Argument {
 /// Makes an argument repeatable.
 pub(crate) const fn many(argument: Argument) -> Argument {
     Argument { multiple: true, ..argument }
+}
+
+/// Describes an option without a value, for COMMAND DOCS.
+pub(crate) const fn word(name: &'static str, token_word: &'static str) -> Argument {
+    token(token_word, name, Kind::PureToken)
+}
+
+/// `COMMAND HELP`, `CLIENT HELP` and the like, for the command in `args`.
+pub(crate) fn help(subcommands: &[CommandSpec], reply: &mut Reply<'_>) -> Checked {
+    let name = subcommands[0].parent_name().unwrap_or_default().to_ascii_uppercase();
+    let subcommands: Vec<_> =
+        subcommands.iter().filter(|sub| sub.exists_in(reply.cluster_version)).collect();
+    reply.array(1 + 2 * subcommands.len());
+    reply.simple(&format!("{name} <subcommand> [<arg> ...]. Subcommands are:"));
+    for sub in subcommands {
+        reply.simple(&sub.last_word().to_ascii_uppercase());
+        reply.simple(&format!("    {}", sub.reported_summary(reply.cluster_version)));
+    }
+    Ok(())
 }

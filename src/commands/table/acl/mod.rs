@@ -10,36 +10,32 @@
 
 mod access;
 pub(crate) mod commands;
-mod denials;
 mod etcd;
+pub(crate) mod leases;
 mod requests;
 mod selector;
 mod sentinel;
 mod user;
 
-pub use crate::data::leases::owners::uses_leases;
-pub use denials::{Context, Denials};
+pub use crate::denials::{Context, DEFAULT, Denial, Denials, Reason, Refusal};
 pub use etcd::{EtcdGrants, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE};
+pub use leases::uses_leases;
 pub use requests::in_name_of;
 pub use sentinel::is_sentinel_query;
-pub(super) use user::modifier_version;
+pub(crate) use user::modifier_version;
 pub use user::{ModifierError, User};
 
-use std::fmt;
-
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
-use kvorum_protocol::resp::{Arguments, Reply};
+use kvorum_protocol::resp::Arguments;
 
+use crate::keyspace::Permissions;
+use crate::spec::CommandSpec;
 use crate::table::absent::absent_rows;
-use crate::table::spec::CommandSpec;
 use crate::table::{named, resolve};
 use crate::words::is;
 
-/// The user of a connection that has not authenticated.
-pub const DEFAULT: &str = "default";
-
 /// The categories of Redis 7.0, in its order.
-pub(super) const CATEGORIES: [&str; 21] = [
+pub(crate) const CATEGORIES: [&str; 21] = [
     "keyspace",
     "read",
     "write",
@@ -69,83 +65,6 @@ fn categories_in(cluster_version: u16) -> Vec<&'static str> {
     CATEGORIES.into_iter().chain(has_arrays.then_some("array")).collect()
 }
 
-/// The kind of permission that a user lacks.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Reason {
-    /// The command.
-    Command,
-    /// One of its keys.
-    Key,
-    /// One of its channels.
-    Channel,
-}
-
-/// Why a command is refused before anything is done.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
-    /// The client must authenticate first.
-    LoginRequired,
-    /// The user lacks permission.
-    Denied(Denial),
-}
-
-/// A permission denial.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Denial {
-    /// The kind of `object`.
-    pub reason: Reason,
-    /// The denied command (`get`, `client|id`), key or channel.
-    pub object: Box<[u8]>,
-}
-
-impl fmt::Display for Denial {
-    /// Uses Redis's text, which omits the key or channel because third parties may see the error.
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self.reason {
-            Reason::Command => {
-                let name = String::from_utf8_lossy(&self.object);
-                write!(f, "this user has no permissions to run the '{name}' command")
-            }
-            Reason::Key => f.write_str(
-                "this user has no permissions to access one of the keys used as arguments",
-            ),
-            Reason::Channel => f.write_str(
-                "this user has no permissions to access one of the channels used as arguments",
-            ),
-        }
-    }
-}
-
-impl Denial {
-    /// Appends the reply of `ACL DRYRUN`.
-    pub(super) fn explain(&self, reply: &mut Reply<'_>) {
-        let (before, after): (&str, &str) = match self.reason {
-            Reason::Command => ("run the '", "' command"),
-            Reason::Key => ("access the '", "' key"),
-            Reason::Channel => ("access the '", "' channel"),
-        };
-        let words = "This user has no permissions to ";
-        reply.bulk(&[words.as_bytes(), before.as_bytes(), &self.object, after.as_bytes()].concat());
-    }
-
-    /// Returns the error that a script receives.
-    pub(super) fn to_script(&self) -> &'static str {
-        match self.reason {
-            Reason::Command => {
-                "ERR The user executing the script can't run this command or subcommand"
-            }
-            Reason::Key => {
-                "ERR The user executing the script can't access at least one of the keys \
-                 mentioned in the command arguments"
-            }
-            Reason::Channel => {
-                "ERR The user executing the script can't publish to the channel mentioned in the \
-                 command"
-            }
-        }
-    }
-}
-
 /// Authorizes a RESP command, and returns the refusal, if any. `user` is `None` if the connection
 /// must still authenticate. Unknown commands pass here and fail in dispatch.
 #[must_use]
@@ -162,7 +81,7 @@ pub fn authorize(user: Option<&User>, args: Arguments<'_>) -> Option<Refusal> {
 /// command is unknown. A script without a user may run everything.
 #[must_use]
 pub fn check_command(
-    user: Option<&User>,
+    user: Option<&dyn Permissions>,
     args: Arguments<'_>,
     cluster_version: u16,
 ) -> Option<bool> {
@@ -171,7 +90,7 @@ pub fn check_command(
         Err(_) => absent_row(args, cluster_version)?,
     };
     let Some(user) = user else { return Some(true) };
-    let is_permitted = user.permits_row(&row, args, cluster_version).is_ok();
+    let is_permitted = user.permits_in(args, cluster_version).is_ok();
     Some(match Rules::of(cluster_version).has_redis_acl {
         true => is_permitted || row.is_for_all(),
         false => is_permitted && row.takes(args.len()),
@@ -190,4 +109,22 @@ fn absent_row(args: Arguments<'_>, cluster_version: u16) -> Option<CommandSpec> 
         name = [&name, args.get(1)].join(&b'|');
     }
     rows().find(|row| is(&name, row.name))
+}
+
+impl Permissions for User {
+    fn permits_in(&self, args: Arguments<'_>, cluster_version: u16) -> Result<(), Denial> {
+        let check = |row: &CommandSpec| self.permits_row(row, args, cluster_version);
+        match named(args, cluster_version) {
+            Ok((_, row)) => check(row),
+            Err(_) => absent_row(args, cluster_version).as_ref().map_or(Ok(()), check),
+        }
+    }
+
+    fn is_administrator(&self) -> bool {
+        self.permits_administration().is_ok()
+    }
+
+    fn may_read(&self, key: &[u8]) -> bool {
+        User::may_read(self, key)
+    }
 }

@@ -1,4 +1,4 @@
-//! The `ACL` commands. [`crate::acl`] defines the rules.
+//! The `ACL` commands. [`crate::table::acl`] defines the rules.
 //!
 //! Users are stored in an internal database ([`USERS`]): the key is the name, and the value is the
 //! rules as `ACL LIST` shows them. Changes are thus replicated and durable. Unauthenticated
@@ -8,23 +8,21 @@ use kvorum_protocol::cluster_version::{COMMANDS, Rules};
 use kvorum_protocol::limits::{USER_BYTES_MAX, USERS, USERS_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::{DEFAULT, ROLE_PREFIX, User, categories_in, modifier_version};
-use crate::admin::command::help;
+use super::leases::Owned;
+use super::{ROLE_PREFIX, User, categories_in, modifier_version};
 use crate::command_error::CommandError;
-use crate::data::leases::owners::Owned;
-use crate::data::scripts::{read_as, run_as};
-use crate::data::string::options::word;
-use crate::dispatch::After;
-use crate::effects::ServerEffect;
-use crate::keyspace::{Keyspace, KeyspaceMut, within};
-use crate::reach::Target;
-use crate::table::flag::Flag;
-use crate::table::spec::{
+use crate::data::functions::{fcall_as, fcall_ro_as};
+use crate::data::scripts::{eval_as, eval_ro_as, evalsha_as, evalsha_ro_as};
+use crate::denials::DEFAULT;
+use crate::effects::{After, ServerEffect};
+use crate::keyspace::{Keyspace, KeyspaceMut, Target, within};
+use crate::spec::flag::Flag;
+use crate::spec::traits::{Reach, Role, Targets};
+use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
-    argument, many, optional, row,
+    argument, help, many, optional, row, word,
 };
-use crate::table::traits::{Reach, Role, Targets};
-use crate::table::{all_in, resolve_in};
+use crate::table::{all_in, resolve, resolve_in};
 use crate::words::{hexadecimal, integer, is};
 
 const ADMIN: About = About {
@@ -105,7 +103,7 @@ const ACL: &[CommandSpec] = &[
         .summary("Returns an error: users are replicated, and not stored in a file."),
     row("acl|save", 2, Handler::Answer(no_file), ADMIN)
         .summary("Returns an error: users are saved with the data."),
-    row("acl|help", 2, Handler::Answer(help), REPORT)
+    row("acl|help", 2, Handler::Answer(|_, reply| help(ACL, reply)), REPORT)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale]),
 ];
@@ -439,4 +437,34 @@ fn log<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
 
 fn no_file<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
     Err(NO_FILE)
+}
+
+/// Runs the script or function in `args` with a user's permissions.
+pub(crate) fn run_as<'a>(
+    user: &User,
+    args: Arguments<'a>,
+    keys: &mut dyn KeyspaceMut,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match resolve(args)?.name {
+        "eval" => eval_as(Some(user), args, keys, reply),
+        "evalsha" => evalsha_as(Some(user), args, keys, reply),
+        "fcall" => fcall_as(Some(user), args, keys, reply),
+        _ => read_as(user, args, keys, reply),
+    }
+}
+
+/// Like `run_as`, for read-only scripts and functions.
+pub(crate) fn read_as<'a>(
+    user: &User,
+    args: Arguments<'a>,
+    keys: &dyn Keyspace,
+    reply: &mut Reply<'_>,
+) -> Answered<'a> {
+    match resolve(args)?.name {
+        "eval_ro" => eval_ro_as(Some(user), args, keys, reply),
+        "evalsha_ro" => evalsha_ro_as(Some(user), args, keys, reply),
+        "fcall_ro" => fcall_ro_as(Some(user), args, keys, reply),
+        _ => Err(CommandError::NotHere(args.get(0))),
+    }
 }

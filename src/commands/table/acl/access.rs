@@ -2,8 +2,8 @@
 
 use kvorum_protocol::resp::Arguments;
 
-use crate::table::flag::Flag;
-use crate::table::spec::CommandSpec;
+use crate::spec::CommandSpec;
+use crate::spec::flag::Flag;
 
 /// Calls `each` with a command's channels and whether they are patterns, until it fails.
 pub(super) fn each_channel<'a, E>(

@@ -1,87 +1,31 @@
 //! Maps a command to an action, and executes the commands about the node itself.
 
+pub(crate) mod routing;
+
 use kvorum_protocol::catalog::check_call;
 use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::command::{Call, Command, Op};
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::request::{Read, Request};
-use kvorum_protocol::resp::{Args, Arguments, Reply, Shape};
+use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version};
 
-use crate::acl::Refusal;
+use crate::admin::config::sets_replicated;
 use crate::admin::publish::check_channel;
 use crate::command_error::CommandError;
 use crate::connection::ConnectionState;
-use crate::effects::ServerEffect;
+use crate::connection::queue::Queued;
+use crate::denials::Refusal;
+use crate::effects::{Action, After};
+use crate::spec::flag::Flag;
+use crate::spec::traits::Role;
+use crate::spec::{CommandContext, CommandSpec, Handler, StateHandler};
 use crate::stats::facts::Facts;
-use crate::table::spec::{CommandContext, CommandSpec, Handler, StateHandler};
-use crate::table::traits::Role;
 use crate::table::{number_of_arguments, resolve, resolve_numbered};
-
-/// The action to take for one command.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Action<'a> {
-    /// Execute `request`, and [`encode`](kvorum_protocol::resp::encode()) its response in request
-    /// order.
-    Request {
-        /// The request, within all limits.
-        request: Request<'a>,
-        /// The reply format.
-        shape: Shape,
-    },
-    /// Reply with the replica count of the connection's last write, once it is high enough.
-    Wait {
-        /// For how many to wait, and how long.
-        wait: Wait,
-        /// The reply format.
-        shape: Shape,
-    },
-    /// The whole reply was appended to `out`; it needs nothing from the node.
-    Reply,
-    /// Stop reading from this connection, and dispatch the command again when all earlier ones are
-    /// answered.
-    Later,
-    /// Read no further on this connection, and call [`execute`] with the same arguments once all
-    /// commands before this one are answered.
-    Barrier,
-}
-
-/// The condition of WAIT and WAITAOF.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Wait {
-    /// This node has to hold the write durably.
-    pub here: bool,
-    /// The number of other nodes that must hold it durably.
-    pub others: usize,
-    /// Reply with the current count after this many milliseconds. `None` waits indefinitely.
-    pub timeout_ms: Option<u64>,
-}
-
-/// The follow-up to a barrier command.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[must_use]
-pub enum After {
-    /// Keep the connection open.
-    Continue,
-    /// Start a snapshot in the background, and keep the connection open.
-    Snapshot,
-    /// Transfer leadership to the voter with this client address, or to any. The result replaces
-    /// the reply.
-    Transfer(Option<String>),
-    /// Ask the leader, which is another node, to transfer leadership. A failure replaces the reply.
-    RequestTransfer,
-    /// Append the reply of `SHARD STATUS`.
-    ShardStatus,
-    /// Let the connection use the keys of one group as if they were all.
-    ShardAware,
-    /// Apply this effect to the node, and keep the connection open.
-    Effect(ServerEffect),
-    /// Close it when all its replies are sent.
-    Close,
-}
+use crate::words::database;
 
 /// Maps a decoded command, which has at least a name, to an action.
 ///
-/// `refusal` is the result of the [permission check](crate::acl::authorize), and rejects the
+/// `refusal` is the result of the [permission check](crate::table::acl::authorize), and rejects the
 /// command. Key lists are encoded into `scratch`. An immediate reply is appended to `out`, which is
 /// otherwise unchanged.
 #[inline]
@@ -99,8 +43,10 @@ pub fn dispatch<'a>(
             match refusal {
                 Some(refusal) => Err(CommandError::Refused(refusal)),
                 None if session.is_selecting() => Ok(Action::Later),
-                None if session.refuses(row) => Err(CommandError::Subscribed(row.name)),
-                None if session.queues(row) => queue(session, row, args, limits, out),
+                None if is_forbidden(session, row) => Err(CommandError::Subscribed(row.name)),
+                None if session.is_in_transaction() && !row.has(Flag::NotQueued) => {
+                    queue(session, row, args, limits, out)
+                }
                 None => begin(session, row, args, limits, scratch, out),
             }
         }
@@ -183,7 +129,16 @@ fn queue<'a>(
     limits: &Limits,
     out: &mut Vec<u8>,
 ) -> Result<Action<'a>, CommandError<'a>> {
-    session.queue(row, args, limits)?;
+    let kind = match row.run.state().filter(|_| row.run.barrier().is_none()) {
+        Some(StateHandler::Write(_)) => Queued::Write,
+        Some(_) => Queued::Read,
+        None if may_run_locally(row, args) => Queued::Local,
+        None => return Err(CommandError::NotInTransaction),
+    };
+    // An invalid database number fails when the command executes.
+    let selected =
+        if row.about.role == Role::SelectsDatabase { database(args.get(1)).ok() } else { None };
+    session.queue(kind, args, selected, limits)?;
     Reply::new(out, session.version()).simple("QUEUED");
     Ok(Action::Reply)
 }
@@ -232,4 +187,16 @@ pub fn execute(
         session.defer_caching();
     }
     after
+}
+
+/// Whether a command is forbidden because a RESP2 connection is subscribed.
+#[inline]
+fn is_forbidden(session: &ConnectionState, row: &CommandSpec) -> bool {
+    session.is_subscribed() && session.version() == Version::Resp2 && !row.has(Flag::ForSubscribers)
+}
+
+/// Whether a command can be a [`LocalCommand`](crate::LocalCommand).
+fn may_run_locally(row: &CommandSpec, args: Arguments<'_>) -> bool {
+    let is_excluded = row.has(Flag::NoMulti) || row.has(Flag::ChangesMode) || sets_replicated(args);
+    row.run.barrier().is_some() && !is_excluded
 }

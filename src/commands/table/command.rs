@@ -2,13 +2,14 @@
 
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::server::SERVER;
+use crate::admin::server::SERVER;
 use crate::command_error::CommandError;
 use crate::glob;
-use crate::table::flag::Flag;
-use crate::table::key_spec::{Find, KeySpec, KeyUse};
-use crate::table::spec::{
-    About, Answered, Argument, CommandSpec, Handler, Kind, argument, many, optional, row, token,
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{Find, KeySpec, KeyUse};
+use crate::spec::{
+    About, Answered, Argument, CommandSpec, Handler, Kind, argument, help, many, optional, row,
+    token,
 };
 use crate::table::{all_in, find, resolve_in, rows};
 use crate::words::is;
@@ -67,7 +68,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
     row("command|getkeysandflags", -3, Handler::Answer(get_keys_and_flags), ABOUT_CALL)
         .summary("Returns the keys among a command's arguments, with their access flags.")
         .since("7.0.0"),
-    row("command|help", 2, Handler::Answer(help), COMMAND)
+    row("command|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), COMMAND)
         .summary("Lists the subcommands.")
         .since("5.0.0"),
 ];
@@ -196,20 +197,6 @@ fn names<'a>(
 ) -> Result<impl ExactSizeIterator<Item = &'a [u8]>, CommandError<'a>> {
     let names = args.from(2);
     if names.len() > NAMES_MAX { Err(CommandError::WrongArity(command)) } else { Ok(names) }
-}
-
-/// `COMMAND HELP`, `CLIENT HELP` and the like, for the command in `args`.
-pub(crate) fn help<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
-    let row = find(args.get(0), reply.cluster_version).ok_or(CommandError::UnknownCommand(args))?;
-    let subcommands = row.subcommands(reply.cluster_version);
-    reply.array(1 + 2 * subcommands.len());
-    let name = row.name.to_ascii_uppercase();
-    reply.simple(&format!("{name} <subcommand> [<arg> ...]. Subcommands are:"));
-    for sub in subcommands {
-        reply.simple(&sub.last_word().to_ascii_uppercase());
-        reply.simple(&format!("    {}", sub.reported_summary(reply.cluster_version)));
-    }
-    Ok(())
 }
 
 /// Name, arity, flags, first key, last key, step, categories, tips, key specifications,

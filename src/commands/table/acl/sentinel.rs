@@ -5,8 +5,8 @@ use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::Arguments;
 
 use super::User;
+use crate::spec::CommandSpec;
 use crate::table::resolve;
-use crate::table::spec::CommandSpec;
 
 /// The channels and patterns to which Sentinel libraries subscribe.
 const EVENTS: [&str; 12] = [

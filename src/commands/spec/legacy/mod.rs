@@ -3,12 +3,9 @@
 
 use kvorum_protocol::cluster_version::{COLLECTIONS, HARDENED, RELEASE_0_1_3, Rules, STREAMS};
 
-use super::flag::Flag;
-use super::key_spec::{KeySpec, KeyUse};
-use super::spec::{Argument, CommandSpec};
-use crate::data::geo::{FORMER_SEARCH, FORMER_SEARCH_STORE};
-use crate::data::hash::expiry::FORMER_HSETEX;
-use crate::data::string::bits::FORMER_BITOP;
+use crate::spec::CommandSpec;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::{KeySpec, KeyUse};
 
 impl CommandSpec {
     /// Returns the key specifications that `COMMAND` reports under a cluster version.
@@ -27,23 +24,6 @@ impl CommandSpec {
             "move" => const { &[KeySpec::one(1, KeyUse::ReadDelete)] },
             _ if self.has(Flag::MovableKeys) => &[],
             _ => self.about.keys,
-        }
-    }
-
-    /// Returns the arguments that `COMMAND DOCS` reports under a cluster version.
-    pub(crate) fn reported_arguments(&self, cluster_version: u16) -> &'static [Argument] {
-        match (self.name, self.about.arguments) {
-            ("list", [earlier @ .., _types, _sizes]) if !Rules::of(cluster_version).lists_types => {
-                earlier
-            }
-            ("list", [earlier @ .., _sizes]) if !Rules::of(cluster_version).lists_sizes => earlier,
-            ("bitop", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_BITOP,
-            ("geosearch", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_SEARCH,
-            ("geosearchstore", _) if !Rules::of(cluster_version).has_redis_8_options => {
-                FORMER_SEARCH_STORE
-            }
-            ("hsetex", _) if !Rules::of(cluster_version).has_redis_8_options => FORMER_HSETEX,
-            (_, arguments) => arguments,
         }
     }
 

@@ -1,10 +1,9 @@
-//! `ACL LOG`: this node's recent permission denials and failed authentications.
+//! Permission denials, and `ACL LOG`, which lists the recent ones and failed authentications.
 
 use std::collections::VecDeque;
+use std::fmt;
 
 use kvorum_protocol::resp::Reply;
-
-use super::{Denial, Reason};
 
 /// The number of denials to keep, as in Redis.
 const KEPT: usize = 128;
@@ -123,3 +122,83 @@ impl Denials {
         }
     }
 }
+
+/// The kind of permission that a user lacks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Reason {
+    /// The command.
+    Command,
+    /// One of its keys.
+    Key,
+    /// One of its channels.
+    Channel,
+}
+
+/// Why a command is refused before anything is done.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Refusal {
+    /// The client must authenticate first.
+    LoginRequired,
+    /// The user lacks permission.
+    Denied(Denial),
+}
+
+/// A permission denial.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denial {
+    /// The kind of `object`.
+    pub reason: Reason,
+    /// The denied command (`get`, `client|id`), key or channel.
+    pub object: Box<[u8]>,
+}
+
+impl fmt::Display for Denial {
+    /// Uses Redis's text, which omits the key or channel because third parties may see the error.
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.reason {
+            Reason::Command => {
+                let name = String::from_utf8_lossy(&self.object);
+                write!(f, "this user has no permissions to run the '{name}' command")
+            }
+            Reason::Key => f.write_str(
+                "this user has no permissions to access one of the keys used as arguments",
+            ),
+            Reason::Channel => f.write_str(
+                "this user has no permissions to access one of the channels used as arguments",
+            ),
+        }
+    }
+}
+
+impl Denial {
+    /// Appends the reply of `ACL DRYRUN`.
+    pub(crate) fn explain(&self, reply: &mut Reply<'_>) {
+        let (before, after): (&str, &str) = match self.reason {
+            Reason::Command => ("run the '", "' command"),
+            Reason::Key => ("access the '", "' key"),
+            Reason::Channel => ("access the '", "' channel"),
+        };
+        let words = "This user has no permissions to ";
+        reply.bulk(&[words.as_bytes(), before.as_bytes(), &self.object, after.as_bytes()].concat());
+    }
+
+    /// Returns the error that a script receives.
+    pub(crate) fn to_script(&self) -> &'static str {
+        match self.reason {
+            Reason::Command => {
+                "ERR The user executing the script can't run this command or subcommand"
+            }
+            Reason::Key => {
+                "ERR The user executing the script can't access at least one of the keys \
+                 mentioned in the command arguments"
+            }
+            Reason::Channel => {
+                "ERR The user executing the script can't publish to the channel mentioned in the \
+                 command"
+            }
+        }
+    }
+}
+
+/// The user of a connection that has not authenticated.
+pub const DEFAULT: &str = "default";

@@ -4,11 +4,11 @@
 use kvorum_protocol::command::{Call, Op};
 use kvorum_protocol::resp::Args;
 
-use crate::reach::Target;
-use crate::table::flag::Flag;
+use crate::keyspace::Target;
+use crate::spec::CommandSpec;
+use crate::spec::flag::Flag;
+use crate::spec::traits::{Reach, Role};
 use crate::table::resolve_in;
-use crate::table::spec::CommandSpec;
-use crate::table::traits::{Reach, Role};
 use crate::words::is;
 
 /// Starts the name of each import position of a followed Redis.

@@ -1,67 +1,19 @@
 //! The view of a command for the slow log, `MONITOR` and the audit log. Passwords are always
 //! redacted.
 
-use kvorum_protocol::command::Call;
-use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::request::Request;
+use kvorum_protocol::resp::{Args, Arguments};
 
-use crate::table::spec::{CommandSpec, Secrets, StateHandler};
-use crate::table::traits::{Role, Targets};
+use crate::connection::CommandNumber;
+use crate::spec::flag::Flag;
+use crate::spec::traits::{Role, Targets};
+use crate::spec::{CommandSpec, Handler, Secrets, StateHandler};
+use crate::stats::slow_log::{SlowCommand, SlowLog};
+use crate::table::spelled::Spelled;
 use crate::table::{NUMBERED, NUMBERS, resolve};
 
 /// The placeholder for a password, as in Redis.
 const REDACTED: &[u8] = b"(redacted)";
-
-/// A command's number in the table; 0 for an unknown command.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct CommandNumber(pub(crate) u16);
-
-impl CommandNumber {
-    /// Returns the number of the top-level command with this name.
-    ///
-    /// # Panics
-    /// If there is no such command.
-    #[must_use]
-    pub const fn of(name: &str) -> CommandNumber {
-        crate::table::number_of(name)
-    }
-
-    /// Returns the number of the subcommand with this full name, such as `client|id`.
-    ///
-    /// # Panics
-    /// If there is no such subcommand.
-    #[must_use]
-    pub const fn of_subcommand(name: &str) -> CommandNumber {
-        let (rows, mut number) = (&NUMBERED, 0);
-        loop {
-            match rows[number as usize] {
-                Some(row) if row.name.eq_ignore_ascii_case(name) => return CommandNumber(number),
-                _ => number += 1,
-            }
-        }
-    }
-
-    /// Returns the number of a call's command, without checking its arguments.
-    #[must_use]
-    pub fn of_call(call: Call<'_>) -> CommandNumber {
-        crate::table::number_of_call(call)
-    }
-
-    /// Returns the name of a known command.
-    pub(crate) fn name(self) -> Option<&'static str> {
-        self.row().map(|row| row.name)
-    }
-
-    /// Returns the row of a known command.
-    pub(crate) fn row(self) -> Option<&'static CommandSpec> {
-        static ROWS: [Option<&CommandSpec>; NUMBERS] = NUMBERED;
-        ROWS[self.index()]
-    }
-
-    #[inline]
-    pub(super) fn index(self) -> usize {
-        usize::from(self.0)
-    }
-}
 
 /// A command's category for auditing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -238,6 +190,75 @@ fn quote(byte: u8, out: &mut Vec<u8>) {
         _ => return out.extend(format!("\\x{byte:02x}").bytes()),
     };
     out.extend([b'\\', escaped]);
+}
+
+impl SlowCommand {
+    /// Describes a command.
+    #[must_use]
+    pub fn of(args: Arguments<'_>) -> SlowCommand {
+        SlowCommand(shortened(args))
+    }
+
+    /// Describes a request. A transaction is timed as a whole, and appears as `EXEC`.
+    #[must_use]
+    pub fn of_request(request: &Request<'_>) -> Option<SlowCommand> {
+        match Spelled::of(request, &mut Args::new()) {
+            Spelled::Command(args, _) => Some(SlowCommand::of(args)),
+            Spelled::Transaction(_) => Some(SlowCommand(vec![b"EXEC".into()])),
+            Spelled::Nothing => None,
+        }
+    }
+}
+
+/// The most arguments, and bytes per argument, that an entry keeps, as in Redis.
+const ARGUMENTS_MAX: usize = 32;
+
+const ARGUMENT_BYTES_MAX: usize = 128;
+
+fn shortened(args: Arguments<'_>) -> Vec<Vec<u8>> {
+    let kept = if args.len() > ARGUMENTS_MAX { ARGUMENTS_MAX - 1 } else { args.len() };
+    let shown = Observed::new(args);
+    let mut arguments: Vec<Vec<u8>> = shown.arguments().take(kept).map(shortened_one).collect();
+    if kept < args.len() {
+        arguments.push(format!("... ({} more arguments)", args.len() - kept).into());
+    }
+    arguments
+}
+
+fn shortened_one(argument: &[u8]) -> Vec<u8> {
+    let Some((kept, rest)) = argument.split_at_checked(ARGUMENT_BYTES_MAX) else {
+        return argument.to_vec();
+    };
+    match rest.len() {
+        0 => kept.to_vec(),
+        more => [kept, format!("... ({more} more bytes)").as_bytes()].concat(),
+    }
+}
+
+/// Whether the command with each number takes constant time for each argument.
+static IS_FAST: [bool; NUMBERS] = {
+    let (rows, mut is_fast, mut number) = (NUMBERED, [false; NUMBERS], 0);
+    while number < NUMBERS {
+        if let Some(row) = rows[number] {
+            is_fast[number] = matches!(row.run, Handler::FastPath(..));
+            let mut at = 0;
+            while at < row.about.flags.len() {
+                is_fast[number] |= matches!(row.about.flags[at], Flag::Fast);
+                at += 1;
+            }
+        }
+        number += 1;
+    }
+    is_fast
+};
+
+impl SlowLog {
+    /// Whether to time a command with this number of arguments.
+    #[inline]
+    #[must_use]
+    pub fn times(&self, command: CommandNumber, arguments: usize) -> bool {
+        arguments > self.untimed_arguments_max || !IS_FAST[command.index()]
+    }
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Arguments;
 
-use super::commands::{CommandStats, ErrorReply, is_rejection};
-use super::observed::CommandNumber;
+use crate::connection::CommandNumber;
+use crate::stats::commands::{CommandStats, ErrorReply, is_rejection};
 use crate::table::number_of_arguments;
 
 /// The limit on the calls that are kept for one request.

@@ -1,0 +1,149 @@
+//! The properties of requests that the server and the core look up in the command table.
+
+pub(crate) mod blocking;
+pub(crate) mod observed;
+pub mod reach;
+pub(crate) mod read_only;
+
+use kvorum_protocol::command::{Call, Command, Op};
+use kvorum_protocol::request::{Read, Request};
+use kvorum_protocol::resp::{Args, Arguments};
+
+use crate::connection::CommandNumber;
+use crate::data::scripts::changes_no_keys;
+use crate::keyspace::{Keyspace, Target};
+use crate::spec::StateHandler;
+use crate::spec::flag::Flag;
+use crate::spec::key_spec::KeyUse;
+use crate::spec::traits::{Reach, Role};
+use crate::table::spelled::Spelled;
+use crate::table::{resolve, resolve_in};
+
+/// How a write depends on free memory, in ascending order.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum MemoryNeed {
+    /// The write does not grow the data.
+    None,
+    /// The write loads or runs a script, which applies its own rules when the memory is full.
+    Script,
+    /// The write is rejected while the memory is full.
+    Always,
+}
+
+impl MemoryNeed {
+    /// Returns the need of a write. For a transaction it is the highest one in either branch. A
+    /// command that the cluster version lacks fails, and so needs nothing.
+    #[must_use]
+    pub fn of(op: &Op<'_>, cluster_version: u16) -> MemoryNeed {
+        let of_call =
+            |call: Call<'_>| MemoryNeed::of_arguments(Args::new().load(call), cluster_version);
+        match *op {
+            Op::Call(call) => of_call(call),
+            Op::Transaction(transaction) => {
+                let calls = transaction.calls(true).chain(transaction.calls(false));
+                calls.map(of_call).max().unwrap_or(MemoryNeed::None)
+            }
+            _ if op.grows_data() => MemoryNeed::Always,
+            _ => MemoryNeed::None,
+        }
+    }
+
+    fn of_arguments(mut args: Arguments<'_>, cluster_version: u16) -> MemoryNeed {
+        // `ACL RUN user COMMAND ...` needs what COMMAND needs.
+        if resolve_in(args, cluster_version).is_ok_and(|row| row.about.role == Role::RunsAsUser) {
+            args = args.rest(3);
+        }
+        match resolve_in(args, cluster_version) {
+            Ok(row) if row.about.role == Role::WritingScript => MemoryNeed::Script,
+            Ok(row) if row.grows_data() => MemoryNeed::Always,
+            _ => MemoryNeed::None,
+        }
+    }
+}
+
+/// Whether `CLIENT PAUSE WRITE` delays a request. As in Redis, that excludes a script with the flag
+/// `no-writes`, and includes a read whose result Redis caches in the value.
+#[must_use]
+pub fn counts_as_write(request: &Request<'_>, keys: &dyn Keyspace) -> bool {
+    match Spelled::of(request, &mut Args::new()) {
+        Spelled::Command(args, _) => may_write(args, keys),
+        Spelled::Transaction(transaction) => {
+            transaction.calls(true).any(|call| may_write(Args::new().load(call), keys))
+        }
+        Spelled::Nothing => matches!(request, Request::Write(_)),
+    }
+}
+
+fn may_write(args: Arguments<'_>, keys: &dyn Keyspace) -> bool {
+    let Ok(row) = resolve(args) else { return false };
+    match row.run.state_alone() {
+        Some(StateHandler::Write(_)) => !changes_no_keys(row, args, keys),
+        _ => row.about.keys.iter().any(|spec| spec.usage == KeyUse::ReadCached),
+    }
+}
+
+fn any_call(request: &Request<'_>, mut test: impl FnMut(Call<'_>) -> bool) -> bool {
+    match *request {
+        Request::Read(Read::Call(call)) | Request::Write(Command { op: Op::Call(call), .. }) => {
+            test(call)
+        }
+        Request::Read(Read::Transaction(all))
+        | Request::Write(Command { op: Op::Transaction(all), .. }) => {
+            all.calls(true).chain(all.calls(false)).any(test)
+        }
+        _ => false,
+    }
+}
+
+/// Whether a request has a script, or a command on the whole keyspace. Reads only the names. One
+/// group of a sharded store would answer such a request only in part.
+#[must_use]
+pub fn may_need_all_keys(request: &Request<'_>) -> bool {
+    any_call(request, |call| {
+        CommandNumber::of_call(call).row().is_some_and(|row| {
+            matches!(row.about.reach, Reach::Also(Target::AllKeys | Target::Flush))
+                || row.has(Flag::RunsScript)
+        })
+    })
+}
+
+/// Whether a request runs a script or a function that declares no key.
+#[must_use]
+pub fn runs_keyless_script(request: &Request<'_>) -> bool {
+    may_need_all_keys(request)
+        && any_call(request, |call| {
+            let mut args = Args::new();
+            let args = args.load(call);
+            resolve(args).is_ok_and(|row| row.has(Flag::RunsScript) && row.keys(args).count() == 0)
+        })
+}
+
+/// Calls `each` for the keys whose values a request's reply may depend on. The reads of a script
+/// are not known in advance, and come from its [trace](crate::ScriptTrace).
+pub fn each_read_key(request: &Request<'_>, each: &mut dyn FnMut(&[u8])) {
+    match request {
+        Request::Read(Read::Get(key) | Read::Length(key)) => each(key),
+        Request::Read(Read::GetMany(keys) | Read::Exists(keys)) => keys.iter().for_each(each),
+        Request::Read(Read::Call(call)) => keys_of_call(*call, each),
+        Request::Read(Read::Transaction(transaction)) => {
+            transaction.calls(true).for_each(|call| keys_of_call(call, each));
+        }
+        Request::Write(command) => match command.op {
+            Op::Call(call) => keys_of_call(call, each),
+            Op::Transaction(transaction) => {
+                transaction.calls(true).for_each(|call| keys_of_call(call, each));
+            }
+            _ => {}
+        },
+        _ => {}
+    }
+}
+
+fn keys_of_call(call: Call<'_>, each: &mut dyn FnMut(&[u8])) {
+    let mut args = Args::new();
+    let args = args.load(call);
+    let Ok(row) = resolve(args) else { return };
+    if row.reads() && !row.has(Flag::RunsScript) {
+        row.keys(args).for_each(|(at, _)| each(args.get(at)));
+    }
+}
