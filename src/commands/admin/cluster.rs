@@ -9,7 +9,7 @@ use kvorum_protocol::resp::{Arguments, Reply, encode_bulk};
 use kvorum_protocol::shards::{ROOT, SLOTS, hash_slot};
 
 use super::lifecycle::ADMIN;
-use crate::command_error::{CommandError, host_and_port};
+use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
 use crate::spec::flag::Flag::{Admin, Fast, Loading, NoAsyncLoading, NoScript, Stale};
 use crate::spec::traits::Role;
@@ -118,23 +118,23 @@ const fn unsupported(name: &'static str, arity: i8, about: About) -> CommandSpec
     row(name, arity, in_cluster_mode!(refuse), about).summary(summary)
 }
 
-fn refuse<'a>(_: Arguments<'a>, _: &mut CommandContext<'_>) -> Answered<'a> {
+fn refuse(_: Arguments<'_>, _: &mut CommandContext<'_>) -> Checked {
     Err(CommandError::Words(
         "ERR this CLUSTER subcommand is not supported: use `kvorum shard` to move slots, and \
          `kvorum member`, `kvorum transfer` or `kvorum status` for the nodes of a group",
     ))
 }
 
-fn list_subcommands<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn list_subcommands(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     help(SUBCOMMANDS, &mut context.reply)
 }
 
-fn asking<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn asking(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.simple("OK");
     Ok(())
 }
 
-fn slots<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn slots(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (view, reply) = (ClusterView::new(context.facts), &mut context.reply);
     reply.array(view.ranges.len());
     for (range, shard) in &view.ranges {
@@ -155,7 +155,7 @@ fn slots<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a>
     Ok(())
 }
 
-fn shards<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn shards(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (view, reply) = (ClusterView::new(context.facts), &mut context.reply);
     reply.array(view.shards.len());
     for (position, shard) in view.shards.iter().enumerate() {
@@ -210,7 +210,7 @@ fn node_lines(view: &ClusterView, position: usize) -> impl Iterator<Item = Strin
     })
 }
 
-fn nodes<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn nodes(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let view = ClusterView::new(context.facts);
     let lines = (0..view.shards.len()).flat_map(|position| node_lines(&view, position));
     context.reply.verbatim(&lines.map(|line| line + "\n").collect::<String>());
@@ -233,7 +233,7 @@ fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 }
 
 /// The state is `ok` even without a leader, because ioredis would otherwise not connect at all.
-fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn info(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (view, slots) = (ClusterView::new(context.facts), u64::from(SLOTS));
     let owners: BTreeSet<usize> = view.ranges.iter().map(|(_, shard)| *shard).collect();
     let (state, failed) = if view.is_suspended { ("fail", slots) } else { ("ok", 0) };
@@ -254,19 +254,19 @@ fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> 
     Ok(())
 }
 
-pub(super) fn my_id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+pub(super) fn my_id(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.bulk(ClusterView::new(context.facts).my_id.as_bytes());
     Ok(())
 }
 
 /// The id is that of the group's member 0, which never exists.
-fn my_shard_id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn my_shard_id(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let group = (context.facts.topology)().map.map_or(ROOT, |map| map.own);
     context.reply.bulk(redis_id_in(group, context.facts.cluster.cluster_id.0, 0).as_bytes());
     Ok(())
 }
 
-fn key_slot<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn key_slot(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.unsigned(hash_slot(args.get(2)).into());
     Ok(())
 }
@@ -285,7 +285,7 @@ fn each_key(context: &CommandContext<'_>, slot: u16, mut visit: impl FnMut(&[u8]
 }
 
 /// `CLUSTER COUNTKEYSINSLOT slot`.
-fn count_keys<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn count_keys(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let slot = valid_slot(integer(args.get(2))?).ok_or(CommandError::Words("ERR Invalid slot"))?;
     let mut count = 0;
     each_key(context, slot, |_| count += 1);
@@ -294,7 +294,7 @@ fn count_keys<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answ
 }
 
 /// `CLUSTER GETKEYSINSLOT slot count`.
-fn get_keys<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn get_keys(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (slot, count) = (integer(args.get(2))?, integer(args.get(3))?);
     let invalid = CommandError::Words("ERR Invalid slot or number of keys");
     let (slot, count_max) = valid_slot(slot).zip(usize::try_from(count).ok()).ok_or(invalid)?;

@@ -12,7 +12,7 @@ use super::parameters::{self, count, memory, number};
 use super::records::CONFIG_RECORD;
 use super::server::SERVER;
 use super::unsupported::CONFIG_REWRITE;
-use crate::command_error::{CommandError, host_and_port};
+use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
 use crate::effects::{
     After, EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect,
@@ -83,7 +83,7 @@ const USE_ACL: &str = "use `ACL SETUSER default resetpass >PASSWORD`; if the nod
                        --password-file, change that on every node instead, and send SIGHUP";
 
 /// `CONFIG GET pattern [pattern ...]`: the settings that match any of the patterns, once each.
-fn get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let mut settings = settings(context.facts);
     settings.retain(|(name, _)| {
         args.from(2).any(|pattern| glob::matches_ignore_case(pattern, name.as_bytes()))
@@ -252,7 +252,7 @@ fn change(name: &str, value: &[u8], facts: &Facts<'_>) -> Result<Option<Setting>
     }))
 }
 
-fn reset_statistics<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn reset_statistics(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::Effect(ServerEffect::ResetStatistics);
     context.reply.simple("OK");
     Ok(())

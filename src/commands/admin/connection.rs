@@ -3,7 +3,7 @@
 use kvorum_protocol::request::Password;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::{ConnectionState, Mode, Name, check_name};
 use crate::denials::DEFAULT;
 use crate::effects::{After, ServerEffect};
@@ -105,11 +105,11 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 ];
 
 /// A RESP2 subscriber receives the reply in the format of a pub/sub message.
-fn ping_subscriber<'a>(
-    args: Arguments<'a>,
+fn ping_subscriber(
+    args: Arguments<'_>,
     session: &mut ConnectionState,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     if args.len() > 2 || !session.is_subscribed() || session.version() == Version::Resp3 {
         return ping(args, reply);
     }
@@ -119,7 +119,7 @@ fn ping_subscriber<'a>(
     Ok(())
 }
 
-fn ping<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn ping(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     match args.len() {
         1 => reply.simple("PONG"),
         2 => reply.bulk(args.get(1)),
@@ -128,22 +128,18 @@ fn ping<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn echo<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn echo(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.bulk(args.get(1));
     Ok(())
 }
 
-fn select<'a>(
-    args: Arguments<'a>,
-    session: &mut ConnectionState,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn select(args: Arguments<'_>, session: &mut ConnectionState, reply: &mut Reply<'_>) -> Checked {
     session.select(database(args.get(1))?);
     selected(args, reply)
 }
 
 /// In a transaction, the database was already selected when the command was queued.
-fn selected<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn selected(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     database(args.get(1))?;
     reply.simple("OK");
     Ok(())
@@ -165,7 +161,7 @@ pub fn credentials<'a>(args: Arguments<'a>) -> Option<(&'a [u8], Password<'a>)> 
     Some((user, Password(password)))
 }
 
-fn auth<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn auth(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let users = &context.facts.users;
     match users.login {
         None => return Err(CommandError::Syntax),
@@ -255,13 +251,13 @@ pub(crate) fn connection_name(name: &[u8]) -> Result<&str, CommandError<'_>> {
     check_name(name).map_err(|error| CommandError::Name { what: "Client names", error })
 }
 
-fn quit<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn quit(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.simple("OK");
     context.after = After::Close;
     Ok(())
 }
 
-fn reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn reset(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let session = &context.session;
     if session.is_subscribed() || session.tracking().is_some() || session.is_monitor() {
         context.after = After::Effect(ServerEffect::StopPushes);

@@ -5,14 +5,14 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::latency;
 use super::unsupported::MALLOC_STATS;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::{After, ServerEffect};
 use crate::keyspace::{Found, Keyspace};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help,
-    optional, row, token,
+    ABOUT, About, CommandContext, CommandSpec, Handler, KEY, Kind, argument, help, optional, row,
+    token,
 };
 use crate::words::{integer, is};
 
@@ -83,7 +83,7 @@ const MEMORY: &[CommandSpec] = &[
 ];
 
 /// `SLOWLOG GET [count]`.
-fn slowlog_get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn slowlog_get(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let entries = context.facts.slow_log.entries();
     let count = match args.len() {
         2 => 10,
@@ -112,18 +112,18 @@ fn slowlog_get<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Ans
     Ok(())
 }
 
-fn slowlog_len<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn slowlog_len(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.unsigned(context.facts.slow_log.entries().len() as u64);
     Ok(())
 }
 
-fn slowlog_reset<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn slowlog_reset(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::Effect(ServerEffect::ForgetSlow);
     context.reply.simple("OK");
     Ok(())
 }
 
-fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn done(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.simple("OK");
     Ok(())
 }
@@ -136,7 +136,7 @@ const KEY_OVERHEAD_BYTES: usize = 32;
 const DEADLINE_BYTES: usize = 32;
 
 /// `MEMORY USAGE key [SAMPLES count]`. There is nothing to sample in a string.
-fn usage<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn usage(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     match args.len() {
         3 => {}
         5 if is(args.get(3), "SAMPLES") => {
@@ -162,7 +162,7 @@ pub(crate) fn memory_usage(key: &[u8], found: &Found<'_>) -> u64 {
 }
 
 /// Reports the subset of Redis's fields that applies to kvorum.
-fn memory_stats<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn memory_stats(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let stats = &context.facts.stats;
     let a_key = stats.used_memory.checked_div(stats.keys).unwrap_or(0);
     let figures = [
@@ -179,7 +179,7 @@ fn memory_stats<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answe
     Ok(())
 }
 
-fn memory_doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn memory_doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (used, most) = (context.facts.stats.used_memory, context.facts.server.memory_max);
     context.reply.verbatim(&match most {
         None => format!("{used} bytes are used; there is no limit (--memory-max).\n"),
@@ -192,7 +192,7 @@ fn memory_doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answ
     Ok(())
 }
 
-fn debug<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn debug(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     Err(CommandError::Words(if !Rules::of(reply.cluster_version).has_reworded_errors {
         "ERR DEBUG command not allowed: it would stop a node, or change it and not the others"
     } else {

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::diagnosis::{ADMIN, HELP};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::{After, ServerEffect};
 use crate::spec::{
     About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
@@ -55,7 +55,7 @@ fn spikes(event: &[u8], context: &CommandContext<'_>) -> Vec<Spike> {
     spikes.filter(|_| event == EVENT.as_bytes()).copied().collect()
 }
 
-fn latest<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn latest(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (monitor, reply) = (&context.facts.slow_log.latency, &mut context.reply);
     reply.array(monitor.spikes.len().min(1));
     if let Some(spike) = monitor.spikes.back() {
@@ -66,7 +66,7 @@ fn latest<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     Ok(())
 }
 
-fn history<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn history(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let spikes = spikes(args.get(2), context);
     context.reply.array(spikes.len());
     for spike in spikes {
@@ -78,7 +78,7 @@ fn history<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answere
 }
 
 /// Replies with the number of events whose spikes are cleared.
-fn reset<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn reset(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let is_named = args.len() == 2 || args.from(2).any(|event| event == EVENT.as_bytes());
     let clears = is_named && !context.facts.slow_log.latency.spikes.is_empty();
     if clears {
@@ -105,7 +105,7 @@ fn graph<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<
 }
 
 /// `LATENCY HISTOGRAM [command ...]`. A command's name includes its subcommands.
-fn histogram<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn histogram(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let is_asked = |name: &str| {
         let parent = name.split_once('|').map_or(name, |(parent, _)| parent);
         args.len() == 2 || args.from(2).any(|word| is(word, name) || is(word, parent))
@@ -129,7 +129,7 @@ fn histogram<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answe
     Ok(())
 }
 
-fn doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn doctor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let monitor = &context.facts.slow_log.latency;
     let finding = match (monitor.threshold_ms, monitor.spikes.len()) {
         (0, _) => "Latency monitoring is off: set latency-monitor-threshold.".to_owned(),
@@ -143,23 +143,23 @@ fn doctor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     Ok(())
 }
 
-fn empty_array<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn empty_array(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.array(0);
     Ok(())
 }
 
-fn empty_map<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn empty_map(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.map(0);
     Ok(())
 }
 
-fn zero<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn zero(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(0);
     Ok(())
 }
 
 /// Scripts of released cluster versions can read this text, so it must not change.
-fn former_advice<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn former_advice(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.verbatim(
         "kvorum keeps no history of delays. SLOWLOG GET has the commands that took long, and the \
          metrics of --http-listen how long the disk and the other members take.\n",

@@ -5,15 +5,15 @@ use kvorum_protocol::limits::Limits;
 use kvorum_protocol::request::Request;
 use kvorum_protocol::resp::{Arguments, Shape};
 
-use crate::command_error::{CommandError, host_and_port};
+use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
 use crate::effects::{Action, After, ServerEffect};
 use crate::spec::flag::Flag::{
     Admin, AllowBusy, Fast, Loading, NoAsyncLoading, NoMulti, NoScript, ReadOnly, Stale,
 };
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument,
-    optional, row, token, word,
+    ABOUT, About, Argument, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
+    token, word,
 };
 use crate::stats::facts::{NodeRole, REDIS_VERSION};
 use crate::words::{integer, is};
@@ -79,7 +79,7 @@ fn save<'a>(
     Ok(Action::Request { request: Request::Snapshot, shape: Shape::Done })
 }
 
-fn rewrite_log<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn rewrite_log(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.simple(match context.facts.stats.snapshots.in_progress {
         true => "Background append only file rewriting scheduled",
         false => "Background append only file rewriting started",
@@ -90,7 +90,7 @@ fn rewrite_log<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 
 /// `SHUTDOWN [NOSAVE|SAVE] [NOW] [FORCE] [ABORT]`, which has no reply. The options have no effect,
 /// because the log already holds every write.
-fn shutdown<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn shutdown(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let count = |option: &str| args.from(1).filter(|word| is(word, option)).count();
     let [nosave, save, now, force, abort] = ["NOSAVE", "SAVE", "NOW", "FORCE", "ABORT"].map(count);
     let others = nosave + save + now + force;
@@ -106,7 +106,7 @@ fn shutdown<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 
 /// `FAILOVER [TO host port [FORCE]] [ABORT] [TIMEOUT milliseconds]`. `TIMEOUT` has no effect,
 /// because a transfer ends within one election timeout.
-fn failover<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn failover(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let refuse = |text| Err(CommandError::Words(text));
     if context.session.mode() == Mode::Cluster {
         return refuse("ERR FAILOVER not allowed in cluster mode.");
@@ -161,7 +161,7 @@ fn failover<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 }
 
 /// `LOLWUT [VERSION version]`: the version line with which Redis ends its reply.
-fn lolwut<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn lolwut(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     if args.len() > 2 && is(args.get(1), "VERSION") {
         integer(args.get(2))?;
     }

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use kvorum_protocol::resp::Arguments;
 
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::{After, ServerEffect};
 use crate::spec::flag::Flag;
 use crate::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
+    ABOUT, About, CommandContext, CommandSpec, Handler, Kind, argument, optional, row,
 };
 use crate::words::integer;
 
@@ -28,7 +28,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[optional(argument("count", Kind::Integer))]),
 ];
 
-fn monitor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn monitor(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.session.begin_to_monitor();
     context.after = After::Effect(ServerEffect::Monitor);
     context.reply.simple("OK");
@@ -39,7 +39,7 @@ fn monitor<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
 const HOT_KEYS_DEFAULT: usize = 10;
 
 /// `HOTKEYS [count]`: replies with each key, its database and its estimated requests per second.
-fn hot_keys<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn hot_keys(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let count = match args.len() {
         1 => HOT_KEYS_DEFAULT,
         2 => usize::try_from(integer(args.get(1))?).map_err(|_| CommandError::Syntax)?,

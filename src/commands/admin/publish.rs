@@ -7,7 +7,7 @@ use kvorum_protocol::error::DecodeError;
 use kvorum_protocol::limits::{CHANNEL_PATTERN_BYTES_MAX, KEY_BYTES_MAX};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::effects::{After, ServerEffect};
 use crate::glob;
@@ -198,30 +198,22 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .arguments(&[]),
 ];
 
-fn publish<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn publish(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     send(false, args, keys, reply)
 }
 
-fn spublish<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn spublish(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     send(true, args, keys, reply)
 }
 
 /// Subscribers are not replicated, and an entry's reply must be deterministic. The client's node
 /// replaces the 0 with the count, except in a script.
-fn send<'a>(
+fn send(
     is_sharded: bool,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     check_channel(args.get(1))?;
     keys.publish(args.get(1), args.get(2), is_sharded);
     reply.unsigned(0);
@@ -242,11 +234,11 @@ fn check_length(
     if name.len() <= limit { Ok(()) } else { Err(CommandError::OverLimit(error)) }
 }
 
-fn listen<'a>(
+fn listen(
     kind: SubscriptionKind,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     context: &mut CommandContext<'_>,
-) -> Answered<'a> {
+) -> Checked {
     args.from(1).try_for_each(|name| match kind {
         SubscriptionKind::Pattern => check_length(name, "pattern", CHANNEL_PATTERN_BYTES_MAX),
         SubscriptionKind::Channel | SubscriptionKind::ShardChannel => check_channel(name),
@@ -274,11 +266,7 @@ fn listen<'a>(
     Ok(())
 }
 
-fn stop<'a>(
-    kind: SubscriptionKind,
-    args: Arguments<'a>,
-    context: &mut CommandContext<'_>,
-) -> Answered<'a> {
+fn stop(kind: SubscriptionKind, args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let word = match kind {
         SubscriptionKind::Channel => "unsubscribe",
         SubscriptionKind::Pattern => "punsubscribe",
@@ -344,11 +332,11 @@ fn channels<'a>(
 }
 
 /// `PUBSUB NUMSUB [channel ...]`.
-fn numsub<'a>(
+fn numsub(
     kind: SubscriptionKind,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     context: &mut CommandContext<'_>,
-) -> Answered<'a> {
+) -> Checked {
     context.reply.array(2 * (args.len() - 2));
     for name in args.from(2) {
         context.reply.bulk(name);
@@ -357,7 +345,7 @@ fn numsub<'a>(
     Ok(())
 }
 
-fn numpat<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn numpat(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let patterns = subscribed(SubscriptionKind::Pattern, context, |_| true).len();
     context.reply.unsigned(patterns as u64);
     Ok(())

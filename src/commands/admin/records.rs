@@ -10,10 +10,10 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::NodeId;
 
 use super::lifecycle::ADMIN;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{KeyspaceMut, within};
 use crate::spec::flag::Flag::{Admin, Loading, NoScript, Stale};
-use crate::spec::{Answered, CommandSpec, Handler, Kind, Secrets, argument, row};
+use crate::spec::{CommandSpec, Handler, Kind, Secrets, argument, row};
 
 /// The longest value of a record.
 const VALUE_BYTES_MAX: usize = 1024;
@@ -83,11 +83,7 @@ impl fmt::Display for Record {
 }
 
 /// `CONFIG RECORD name value`.
-fn store<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn store(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let record = Record::parse(args.get(2))
         .filter(|it| Rules::of(keys.cluster_version()).includes(it.version()));
     let record = record.ok_or(CommandError::Syntax)?;

@@ -3,13 +3,11 @@
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Shape};
 
-use crate::command_error::{CommandError, host_and_port};
+use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::connection::Mode;
 use crate::effects::{Action, Wait};
 use crate::spec::flag::Flag;
-use crate::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, row,
-};
+use crate::spec::{ABOUT, About, CommandContext, CommandSpec, Handler, Kind, argument, row};
 use crate::words::number;
 
 const WAIT: About = About { categories: &["@slow", "@connection"], group: "generic", ..ABOUT };
@@ -81,13 +79,13 @@ fn wait_for<'a>(
     Ok(Action::Wait { wait: Wait { here, others, timeout_ms }, shape })
 }
 
-fn readonly<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn readonly(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.session.set_read_only(true);
     context.reply.simple("OK");
     Ok(())
 }
 
-fn readwrite<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn readwrite(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.session.set_read_only(false);
     context.reply.simple("OK");
     Ok(())
@@ -95,7 +93,7 @@ fn readwrite<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered
 
 /// `master`, offset, replicas; or `slave`, the leader's host and port, the state, the offset.
 /// The offset is the commit index. A Sentinel port replies with `sentinel` and the master name.
-fn role<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn role(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (cluster, reply) = (&context.facts.cluster, &mut context.reply);
     if context.facts.mode == Mode::Sentinel {
         reply.array(2);

@@ -4,13 +4,11 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::cluster::my_id;
 use super::lifecycle::ADMIN;
-use crate::command_error::{CommandError, host_and_port};
+use crate::command_error::{Checked, CommandError, host_and_port};
 use crate::effects::After;
 use crate::spec::flag::Flag::{Admin, Loading, NoScript, Stale};
 use crate::spec::traits::Role;
-use crate::spec::{
-    About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, help, row,
-};
+use crate::spec::{About, CommandContext, CommandSpec, Handler, Kind, argument, help, row};
 use crate::stats::facts::{Facts, NodeRole, other_sentinels};
 use crate::stats::topology::{MemberFacts, Topology, redis_id};
 
@@ -127,7 +125,7 @@ fn print_master(facts: &Facts<'_>, topology: &Topology, reply: &mut Reply<'_>) {
 }
 
 /// Replies with a null without a leader, so that the client asks its next Sentinel.
-fn master_address<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn master_address(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (facts, reply) = (context.facts, &mut context.reply);
     match named(args, facts) {
         Ok(topology) if facts.cluster.leader.is_some() => {
@@ -141,18 +139,18 @@ fn master_address<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> 
     Ok(())
 }
 
-fn master<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn master(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     print_master(context.facts, &named(args, context.facts)?, &mut context.reply);
     Ok(())
 }
 
-fn masters<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn masters(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.array(1);
     print_master(context.facts, &(context.facts.topology)(), &mut context.reply);
     Ok(())
 }
 
-fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn replicas(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (facts, topology) = (context.facts, named(args, context.facts)?);
     let (host, port) = topology.master.host_and_port();
     context.reply.array(topology.replicas.len());
@@ -172,7 +170,7 @@ fn replicas<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
     Ok(())
 }
 
-fn sentinels<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn sentinels(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let topology = named(args, context.facts)?;
     let others = other_sentinels(context.facts, &topology);
     context.reply.array(others.len());
@@ -187,7 +185,7 @@ fn reachable_voters(facts: &Facts<'_>, topology: &Topology) -> usize {
     voters.filter(|voter| voter.is_reachable).count()
 }
 
-fn check_quorum<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn check_quorum(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let usable = reachable_voters(context.facts, &named(args, context.facts)?);
     if usable >= majority(context.facts) {
         context.reply.simple(&format!(
@@ -204,7 +202,7 @@ fn check_quorum<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> An
 }
 
 /// Replies before the transfer ends, as Sentinel does.
-fn failover<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn failover(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let (facts, topology) = (context.facts, named(args, context.facts)?);
     if facts.cluster.leader.is_none() {
         return Err(CommandError::Words("INPROG Failover already in progress"));

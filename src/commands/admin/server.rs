@@ -2,13 +2,12 @@
 
 use kvorum_protocol::resp::Arguments;
 
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::After;
 use crate::spec::flag::Flag;
 use crate::spec::traits::Role;
 use crate::spec::{
-    ABOUT, About, Answered, CommandContext, CommandSpec, Handler, Kind, argument, many, optional,
-    row, token,
+    ABOUT, About, CommandContext, CommandSpec, Handler, Kind, argument, many, optional, row, token,
 };
 use crate::stats::info;
 
@@ -39,13 +38,13 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("2.6.0"),
 ];
 
-fn info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn info(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     info::print(args, context.facts, &mut context.reply);
     Ok(())
 }
 
 /// `BGSAVE [SCHEDULE]`. `SCHEDULE` has no effect, because no other job delays a snapshot.
-fn bgsave<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn bgsave(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     if args.len() > 2 || args.from(1).any(|word| !word.eq_ignore_ascii_case(b"SCHEDULE")) {
         return Err(CommandError::Syntax);
     }
@@ -57,13 +56,13 @@ fn bgsave<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered
     Ok(())
 }
 
-fn lastsave<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn lastsave(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.unsigned(context.facts.stats.snapshots.saved_at_s);
     Ok(())
 }
 
 /// Seconds, and microseconds of the second.
-fn time<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn time(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let now = context.facts.server.unix_time_us;
     context.reply.array(2);
     context.reply.bulk((now / 1_000_000).to_string().as_bytes());

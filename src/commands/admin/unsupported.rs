@@ -4,13 +4,13 @@
 use kvorum_protocol::resp::Arguments;
 
 use super::lifecycle::{ADMIN, HOST, PORT};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::spec::flag::Flag::{
     Admin, AllowBusy, Asking, DenyOom, Loading, MovableKeys, NoAsyncLoading, NoMulti, NoScript,
     Stale, Write,
 };
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::{About, Answered, CommandContext, CommandSpec, Handler, Secrets, help, row};
+use crate::spec::{About, CommandContext, CommandSpec, Handler, Secrets, help, row};
 use crate::words::is;
 
 /// Builds the handler that replies with this error.
@@ -185,7 +185,7 @@ fn migrated_keys(args: Arguments<'_>) -> Option<usize> {
 }
 
 /// `REPLICAOF NO ONE` succeeds on a master, which already is what the command asks for.
-fn replica_of<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn replica_of(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     if !(context.facts.is_master && is(args.get(1), "NO") && is(args.get(2), "ONE")) {
         return Err(CommandError::Words(
             "ERR REPLICAOF is not supported: the voters elect the leader; add a replica with \
@@ -196,12 +196,12 @@ fn replica_of<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answ
     Ok(())
 }
 
-fn list_modules<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn list_modules(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.array(0);
     Ok(())
 }
 
-fn debug_scripts<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn debug_scripts(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     if !is(args.get(2), "NO") {
         return Err(CommandError::Words(
             "ERR SCRIPT DEBUG is not supported: a script runs on every node and cannot pause; use \

@@ -15,13 +15,12 @@ use kvorum_protocol::limits::SETTINGS;
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
+use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Syntax, Words};
 use crate::keyspace::{ChangesRequest, Keyspace, KeyspaceMut, RoundEnd, Target, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Reach;
-use crate::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, Kind, argument, help, optional, row,
-};
+use crate::spec::{ABOUT, About, CommandSpec, Handler, Kind, argument, help, optional, row};
 use crate::words::{database, integer};
 
 /// The key of the position in the [`SETTINGS`] database. The item starts with its expiry time,
@@ -197,11 +196,7 @@ fn unsigned(word: &[u8]) -> Result<u64, CommandError<'static>> {
 
 /// `CHANGES KEEP expected new index`. An empty position stands for none. Returns the index of its
 /// own entry, from which on every node has the changes.
-fn keep<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn keep(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (new, index) = (args.get(3), LogIndex(unsigned(args.get(4))?));
     if new.len() > POSITION_BYTES_MAX {
         return Err(Words("ERR a position must have at most 512 bytes"));
@@ -219,14 +214,14 @@ fn keep<'a>(
     Ok(())
 }
 
-fn position<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn position(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.bulk(&recorded(keys));
     Ok(())
 }
 
 /// `CHANGES READ session sequence index [database cursor]`. Returns the encoded [`Change`]s, and
 /// after the last page of a round the fields of [`RoundEnd`].
-fn read<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn read(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let scan = match args.len() {
         5 => None,
         7 => Some((database(args.get(5))?, unsigned(args.get(6))?)),

@@ -6,7 +6,7 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use super::keys::{READ, copied};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::glob;
 use crate::keyspace::{Keyspace, KeyspaceMut, Target};
 use crate::spec::flag::Flag;
@@ -89,7 +89,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[argument("index1", Kind::Integer), argument("index2", Kind::Integer)]),
 ];
 
-fn keys_like<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn keys_like(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let pattern = args.get(1);
     let mut found = Found::default();
     keys.each(&mut |key| {
@@ -168,7 +168,7 @@ impl<'a> ScanOptions<'a> {
     }
 }
 
-fn scan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn scan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let cursor = cursor(args.get(1))?;
     let ScanOptions { pattern, count, kind, .. } = ScanOptions::parse(args.from(2), Scanned::Keys)?;
     let mut found = Found::default();
@@ -205,7 +205,7 @@ pub(super) fn cursor(word: &[u8]) -> Result<u64, CommandError<'static>> {
     Ok(if is_negative { number.wrapping_neg() } else { number })
 }
 
-fn randomkey<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn randomkey(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     match keys.any() {
         Some(key) => reply.bulk(&key),
         None => reply.null(),
@@ -213,7 +213,7 @@ fn randomkey<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-fn dbsize<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn dbsize(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(keys.count(keys.database()).keys as u64);
     Ok(())
 }
@@ -249,11 +249,7 @@ fn flushall<'a>(
     Ok(())
 }
 
-fn move_key<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn move_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, here, there) = (args.get(1), keys.database(), database(args.get(2))?);
     if here == there {
         return Err(CommandError::Words("ERR source and destination objects are the same"));
@@ -274,11 +270,7 @@ fn move_key<'a>(
     Ok(())
 }
 
-fn swapdb<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn swapdb(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     short_integer(args.get(1)).map_err(|_| CommandError::Words("ERR invalid first DB index"))?;
     short_integer(args.get(2)).map_err(|_| CommandError::Words("ERR invalid second DB index"))?;
     let (one, other) = (database(args.get(1))?, database(args.get(2))?);

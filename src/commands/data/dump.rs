@@ -14,9 +14,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue, Value};
 use crate::rdb::{self, Budget};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token, word,
-};
+use crate::spec::{About, CommandSpec, Handler, KEY, Kind, argument, optional, row, token, word};
 use crate::words::{Unit, integer, is};
 
 /// The work of checksumming and converting one byte, in bytes that could be copied in that time.
@@ -53,7 +51,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         ]),
 ];
 
-fn dump<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn dump(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let Some(found) = keys.find(args.get(1)) else {
         reply.null();
         return Ok(());
@@ -135,11 +133,7 @@ fn without_expired_fields(mut value: OwnedValue, now: LogTimeMs) -> Option<Owned
     Some(value)
 }
 
-fn restore<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn restore(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, now, options) = (args.get(1), keys.time(), Options::parse(args.from(4))?);
     let is_free = keys.find(key).is_none();
     if !is_free && !options.replaces {

@@ -5,7 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::keys::delete_one;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -188,11 +188,7 @@ fn end<'a>(
     Ok(())
 }
 
-fn persist<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn persist(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let has_deadline = keys.find(args.get(1)).is_some_and(|found| found.deadline.is_some());
     if has_deadline {
         keys.set_deadline(args.get(1), None);
@@ -202,33 +198,29 @@ fn persist<'a>(
     Ok(())
 }
 
-fn ttl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn ttl(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     // Rounded, as Redis does.
     report(args, keys, reply, |deadline, now| (deadline.saturating_sub(now) + 500) / 1000)
 }
 
-fn pttl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn pttl(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, now| deadline.saturating_sub(now))
 }
 
-fn expiretime<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn expiretime(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, _| (deadline + 500) / 1000)
 }
 
-fn pexpiretime<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn pexpiretime(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, _| deadline)
 }
 
-fn report<'a>(
-    args: Arguments<'a>,
+fn report(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
     number: impl FnOnce(u64, u64) -> u64,
-) -> Answered<'a> {
+) -> Checked {
     match keys.find(args.get(1)).map(|found| found.deadline) {
         None => reply.signed(-2),
         Some(None) => reply.signed(-1),

@@ -25,9 +25,7 @@ use crate::command_error::CommandError::{Syntax, Words};
 use crate::keyspace::{Found, Keyspace, KeyspaceMut, Target, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Reach;
-use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, Kind, argument, help, many, row,
-};
+use crate::spec::{ABOUT, About, Argument, CommandSpec, Handler, Kind, argument, help, many, row};
 use crate::words::{integer, is};
 
 /// The key of the positions in the [`SETTINGS`] database.
@@ -207,24 +205,20 @@ fn text(word: &[u8], bytes_max: usize) -> Option<String> {
 }
 
 /// `IMPORT ADVANCE name expected new hold-milliseconds`. An empty position stands for none.
-fn advance<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn advance(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     Advance::check(args, keys)?.finish(keys, false);
     reply.simple("OK");
     Ok(())
 }
 
 /// `IMPORT END`. Returns the number of positions removed.
-fn end<'a>(_: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
+fn end(_: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(Record::read(keys).positions.len() as u64);
     Record::default().store(keys);
     Ok(())
 }
 
-fn positions<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn positions(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let Record { positions, .. } = Record::read(keys);
     reply.map(positions.len());
     for (name, position) in positions {
@@ -234,7 +228,7 @@ fn positions<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-fn version<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn version(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(keys.version().0);
     Ok(())
 }
@@ -243,11 +237,7 @@ fn version<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
 ///
 /// After a copy over existing keys, it removes those that the copy has not written. A field that
 /// expires gives its hash a new version too, but the held copy records the earlier one.
-fn prune<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn prune(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let version = u64::try_from(integer(args.get(2))?).map_err(|_| Syntax)?;
     let is_old = |key: &[u8], found: &Found<'_>| {
         version >= if key.ends_with(HELD_HASH_SUFFIX) { found.created.0 } else { found.version.0 }
@@ -256,24 +246,20 @@ fn prune<'a>(
 }
 
 /// `IMPORT FLUSHSLOTS first last [first last ...]`.
-fn flush_slots<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn flush_slots(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     remove_in_slots(args, 2, keys, reply, None)
 }
 
 type Condition<'a> = &'a dyn Fn(&[u8], &Found<'_>) -> bool;
 
 /// Removes the keys that meet a condition, in the ranges of slots from argument `from` on.
-fn remove_in_slots<'a>(
-    args: Arguments<'a>,
+fn remove_in_slots(
+    args: Arguments<'_>,
     from: usize,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     condition: Option<Condition<'_>>,
-) -> Answered<'a> {
+) -> Checked {
     let bounds = args.len() - from;
     if !bounds.is_multiple_of(2) || bounds / 2 > SLOTS.into() {
         return Err(Syntax);

@@ -8,14 +8,14 @@ use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::types::LogTimeMs;
 
 use super::requests::{key, keys, logged_keys, read, write};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
 use crate::keyspace::{Keyspace, KeyspaceMut, OwnedValue};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, Answered, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler, argument,
-    many, optional, row, token,
+    ABOUT, About, CommandSpec, FastPath, Handler, KEY, Kind, StateHandler, argument, many,
+    optional, row, token,
 };
 use crate::words::{database, is};
 
@@ -112,23 +112,19 @@ pub fn delete_one(keys: &mut dyn KeyspaceMut, key: &[u8]) -> bool {
     existed
 }
 
-fn delete<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn delete(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let deleted = reply.slice.take(args.len() - 1).filter(|at| delete_one(keys, args.get(at + 1)));
     let deleted = reply.slice.sum(deleted.count());
     reply.unsigned(deleted);
     Ok(())
 }
 
-fn exists<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn exists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(args.from(1).filter(|key| keys.find(key).is_some()).count() as u64);
     Ok(())
 }
 
-fn kind<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn kind(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.simple(keys.find(args.get(1)).map_or("none", |found| found.value.type_name()));
     Ok(())
 }
@@ -139,11 +135,7 @@ pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(OwnedValue, Opt
 }
 
 /// `COPY source destination [DB database] [REPLACE]`.
-fn copy<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn copy(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (source, destination, here) = (args.get(1), args.get(2), keys.database());
     let (mut there, mut replaces) = (here, false);
     let mut words = args.from(3);
@@ -180,21 +172,13 @@ fn notify_overwrite(keys: &mut dyn KeyspaceMut, was_free: bool, key: &[u8]) {
     }
 }
 
-fn rename<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn rename(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     rename_key(args, keys)?;
     reply.simple("OK");
     Ok(())
 }
 
-fn renamenx<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn renamenx(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let is_free = keys.find(args.get(2)).is_none();
     if is_free || keys.find(args.get(1)).is_none() {
         rename_key(args, keys)?;
@@ -203,7 +187,7 @@ fn renamenx<'a>(
     Ok(())
 }
 
-fn rename_key<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut) -> Answered<'a> {
+fn rename_key(args: Arguments<'_>, keys: &mut dyn KeyspaceMut) -> Checked {
     let (key, name) = (args.get(1), args.get(2));
     let (value, deadline) = copied(key, keys).ok_or(CommandError::Words("ERR no such key"))?;
     if key != name {

@@ -213,13 +213,13 @@ fn begin_reply<'a>(
 }
 
 /// `BLPOP`, `BRPOP`, `BZPOPMIN` and `BZPOPMAX`.
-fn bpop<'a>(
-    args: Arguments<'a>,
+fn bpop(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     kind: Kind,
     end: End,
-) -> Answered<'a> {
+) -> Checked {
     let len = if kind == Kind::List { 2 } else { 3 };
     match begin_reply(wait_for_any(args, kind)?.keys, keys, len, reply)? {
         Some(key) if kind == Kind::List => list::pop_from(keys, key, end, None, reply).map(drop),
@@ -240,22 +240,22 @@ fn bmove<'a>(
 }
 
 /// `LMPOP` and `ZMPOP`.
-fn mpop<'a>(
-    args: Arguments<'a>,
+fn mpop(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     kind: Kind,
-) -> Answered<'a> {
+) -> Checked {
     Many::parse(args.rest(1), kind)?.pop(keys, reply)
 }
 
 /// `BLMPOP` and `BZMPOP`.
-fn bmpop<'a>(
-    args: Arguments<'a>,
+fn bmpop(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     kind: Kind,
-) -> Answered<'a> {
+) -> Checked {
     let many = Many::parse(args.rest(2), kind)?;
     timeout(args.get(1))?;
     many.pop(keys, reply)

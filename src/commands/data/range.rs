@@ -9,11 +9,11 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 
 use super::databases::READ_SLOW;
 use crate::admin::diagnosis::memory_usage;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, Target};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Reach;
-use crate::spec::{Answered, CommandSpec, Handler, Kind, argument, optional, row, token};
+use crate::spec::{CommandSpec, Handler, Kind, argument, optional, row, token};
 use crate::words::{integer, is};
 
 pub(crate) const ROWS: &[CommandSpec] = &[row("list", -2, Handler::Read(list), READ_SLOW)
@@ -47,7 +47,7 @@ pub fn lists_keys(call: Call<'_>) -> bool {
 
 /// Replies with whether more keys follow, the version that was read, and the keys. `WITHVALUES`
 /// adds each key's version and value, `WITHTYPES` its type, and `WITHSIZES` its memory usage.
-fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn list(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (mut limit, mut after, mut has_values) = (PAGE_KEYS_MAX, None, false);
     let (mut words, mut has_types, mut has_sizes) = (args.from(2), false, false);
     while let Some(option) = words.next() {

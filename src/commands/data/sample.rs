@@ -15,7 +15,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::keyspace::Keyspace;
 use crate::score;
 use crate::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, word,
+    About, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, word,
 };
 use crate::words::{integer, is};
 
@@ -150,35 +150,27 @@ fn put_value(
     Ok(())
 }
 
-fn hrandfield<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hrandfield(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     pick(hash(keys, args.get(1)).map(View::Hash), Some("WITHVALUES"), args, keys, reply)
 }
 
-fn srandmember<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn srandmember(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     pick(set(keys, args.get(1)).map(View::Set), None, args, keys, reply)
 }
 
-fn zrandmember<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn zrandmember(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     pick(sorted_set(keys, args.get(1)).map(View::SortedSet), Some("WITHSCORES"), args, keys, reply)
 }
 
-fn hscan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hscan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     scan(hash(keys, args.get(1)).map(View::Hash), args, reply)
 }
 
-fn sscan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn sscan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     scan(set(keys, args.get(1)).map(View::Set), args, reply)
 }
 
-fn zscan<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn zscan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     scan(sorted_set(keys, args.get(1)).map(View::SortedSet), args, reply)
 }
 

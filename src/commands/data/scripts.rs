@@ -19,14 +19,14 @@ use sha1::{Digest, Sha1};
 
 use super::functions::{self};
 use crate::admin::unsupported::SCRIPT_DEBUG;
-use crate::command_error::{CommandError, OOM};
+use crate::command_error::{Checked, CommandError, OOM};
 use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, within};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::Role;
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many,
-    optional, row, word,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, optional, row,
+    word,
 };
 use crate::words::{hexadecimal, integer, is};
 
@@ -246,20 +246,16 @@ impl<'a> Called<'a> {
     }
 }
 
-fn eval<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn eval(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     eval_as(None, args, keys, reply)
 }
 
-pub(crate) fn eval_as<'a>(
+pub(crate) fn eval_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let called = Called::sent(args)?;
     let is_known = is_kept(keys, &called.name);
     let is_script = keys.evaluate_mut(&called.script(user, args), reply.out);
@@ -290,57 +286,49 @@ fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
     library.set(&key(b'e', name), source, None);
 }
 
-fn eval_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn eval_ro(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     eval_ro_as(None, args, keys, reply)
 }
 
-pub(crate) fn eval_ro_as<'a>(
+pub(crate) fn eval_ro_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     keys.evaluate(&Called::sent(args)?.script(user, args), reply.out);
     Ok(())
 }
 
-fn evalsha<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn evalsha(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     evalsha_as(None, args, keys, reply)
 }
 
-pub(crate) fn evalsha_as<'a>(
+pub(crate) fn evalsha_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     keys.evaluate_mut(&Called::kept(args, keys)?.script(user, args), reply.out);
     Ok(())
 }
 
-fn evalsha_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn evalsha_ro(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     evalsha_ro_as(None, args, keys, reply)
 }
 
-pub(crate) fn evalsha_ro_as<'a>(
+pub(crate) fn evalsha_ro_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     keys.evaluate(&Called::kept(args, keys)?.script(user, args), reply.out);
     Ok(())
 }
 
-fn load<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn load(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let source = args.get(2);
     if keys.compiles(source, reply.out) {
         let name = name_of(source);
@@ -363,7 +351,7 @@ fn load<'a>(
     Ok(())
 }
 
-fn exist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn exist(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.array(args.len() - 2);
     for word in args.from(2) {
         let is_there = name_in(word).is_some_and(|name| is_kept(keys, &name));
@@ -372,24 +360,20 @@ fn exist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) ->
     Ok(())
 }
 
-fn flush<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn flush(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let refusal = "ERR SCRIPT FLUSH only support SYNC|ASYNC option";
     flush_internal_database(LIBRARY, refusal, args, keys, reply)
 }
 
 /// Flushes the internal database of scripts or functions. `refusal` is the error for an invalid
 /// option.
-pub(crate) fn flush_internal_database<'a>(
+pub(crate) fn flush_internal_database(
     place: u8,
     refusal: &'static str,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     match args.len() {
         2 => {}
         3 if is(args.get(2), "ASYNC") || is(args.get(2), "SYNC") => {}
@@ -400,6 +384,6 @@ pub(crate) fn flush_internal_database<'a>(
     Ok(())
 }
 
-pub(crate) fn kill<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+pub(crate) fn kill(_: Arguments<'_>, _: &mut Reply<'_>) -> Checked {
     Err(CommandError::Words("NOTBUSY No scripts in execution right now."))
 }

@@ -6,6 +6,7 @@ use kvorum_protocol::limits::{FUNCTIONS, LIBRARY};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::Message;
 
+use crate::command_error::Checked;
 use crate::command_error::CommandError::Words;
 use crate::effects::After;
 use crate::keyspace::{Keyspace, KeyspaceMut};
@@ -90,16 +91,16 @@ fn put_message(message: Option<&impl Message>, reply: &mut Reply<'_>) -> Answere
     Ok(())
 }
 
-fn map<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn map(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_message(keys.group().map(|group| group.map()), reply)
 }
 
-fn slots<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn slots(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let map = keys.group().map(|group| group.map());
     put_message(map.map(|map| map.slots_of(map.own)).as_ref(), reply)
 }
 
-fn usage<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn usage(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     // The progress of the count differs between nodes, so a log entry must not see it.
     keys.lease_directory().ok_or(Words("ERR SHARD USAGE is not allowed in a log entry"))?;
     let group =
@@ -108,22 +109,18 @@ fn usage<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> An
     put_message(Some(&usage), reply)
 }
 
-fn status<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn status(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::ShardStatus;
     Ok(())
 }
 
-fn aware<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn aware(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::ShardAware;
     Ok(())
 }
 
 /// `SHARD STEP envelope` and `SHARD PIECE envelope items`.
-fn step<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn step(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     match keys.apply_step(args.get(2), args.from(3).next().unwrap_or_default()) {
         Ok(result) => reply.bulk(&result),
         Err(error) => reply.error(error.to_string().replace(['\r', '\n'], " ").as_bytes()),

@@ -20,8 +20,8 @@ use crate::score;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    row, token, word,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
+    word,
 };
 use crate::words::is;
 
@@ -280,16 +280,12 @@ fn put_values(reply: &mut Reply<'_>, values: &[Option<&[u8]>]) -> Checked {
     Ok(())
 }
 
-fn sort_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn sort_ro(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let values = Sorter::run(args.get(1), &Options::parse(args, false)?, keys, reply)?;
     put_values(reply, &values)
 }
 
-fn sort<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn sort(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let options = Options::parse(args, true)?;
     let values = Sorter::run(args.get(1), &options, keys, reply)?;
     let Some(destination) = options.destination.map(|at| args.get(at)) else {

@@ -8,14 +8,14 @@ use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::types::LogIndex;
 
 use crate::admin::connection::CONNECTION;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
 use crate::connection::queue::Exec;
 use crate::effects::Action;
 use crate::keyspace::Keyspace;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::{About, Answered, CommandSpec, Handler, KEY, StateHandler, many, row};
+use crate::spec::{About, CommandSpec, Handler, KEY, StateHandler, many, row};
 
 const TRANSACTION: About = About {
     flags: &[
@@ -62,21 +62,13 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("2.2.0"),
 ];
 
-fn multi<'a>(
-    _: Arguments<'a>,
-    session: &mut ConnectionState,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn multi(_: Arguments<'_>, session: &mut ConnectionState, reply: &mut Reply<'_>) -> Checked {
     session.begin_transaction()?;
     reply.simple("OK");
     Ok(())
 }
 
-fn discard<'a>(
-    _: Arguments<'a>,
-    session: &mut ConnectionState,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn discard(_: Arguments<'_>, session: &mut ConnectionState, reply: &mut Reply<'_>) -> Checked {
     if !session.is_in_transaction() {
         return Err(CommandError::NoMulti("DISCARD"));
     }
@@ -85,17 +77,13 @@ fn discard<'a>(
     Ok(())
 }
 
-fn unwatch<'a>(
-    args: Arguments<'a>,
-    session: &mut ConnectionState,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn unwatch(args: Arguments<'_>, session: &mut ConnectionState, reply: &mut Reply<'_>) -> Checked {
     session.forget_transaction();
     done(args, reply)
 }
 
 /// A queued `UNWATCH` has nothing to do, because `EXEC` clears the watched keys.
-fn done<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn done(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.simple("OK");
     Ok(())
 }
@@ -135,7 +123,7 @@ fn watch<'a>(
 }
 
 /// Returns the stamp of each key, which `EXEC` compares later.
-fn versions<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn versions(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.array(args.len() - 1);
     for key in args.from(1) {
         reply.unsigned(keys.find(key).map_or(0, |found| watch_stamp(keys, found.version).0));

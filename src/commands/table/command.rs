@@ -3,7 +3,7 @@
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use crate::admin::server::SERVER;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::glob;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{Find, KeySpec, KeyUse};
@@ -79,7 +79,7 @@ fn commands(reply: &Reply<'_>) -> Vec<&'static CommandSpec> {
 }
 
 /// `COMMAND`: everything, as ten-element entries.
-fn all<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn all(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     let commands = commands(reply);
     reply.array(commands.len());
     for row in commands {
@@ -88,7 +88,7 @@ fn all<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
     Ok(())
 }
 
-fn count<'a>(_: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn count(_: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(commands(reply).len() as u64);
     Ok(())
 }
@@ -121,7 +121,7 @@ fn docs<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 }
 
 /// `COMMAND LIST [FILTERBY MODULE|ACLCAT|PATTERN word]`. Subcommands are among them, as in Redis.
-fn list<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn list(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     let takes: Box<dyn Fn(&CommandSpec) -> bool> = match args.len() {
         2 => Box::new(|_| true),
         5 if is(args.get(2), "FILTERBY") => {

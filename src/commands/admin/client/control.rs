@@ -4,7 +4,7 @@ use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{CLIENT, TYPES};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::{ConnectionState, ReplyMode};
 use crate::effects::{After, ServerEffect};
 use crate::spec::flag::Flag;
@@ -188,7 +188,7 @@ fn kill<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'
 }
 
 /// `CLIENT UNBLOCK id [TIMEOUT|ERROR]`.
-fn unblock<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn unblock(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let with_error = match args.len() {
         3 => false,
         4 if is(args.get(3), "TIMEOUT") => false,
@@ -213,7 +213,7 @@ fn unblock<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answere
 }
 
 /// `CLIENT PAUSE milliseconds [WRITE|ALL]`.
-fn pause<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn pause(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let writes_only = match args.len() {
         3 => false,
         4 if is(args.get(3), "ALL") => false,
@@ -229,13 +229,13 @@ fn pause<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<
     Ok(())
 }
 
-fn unpause<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn unpause(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.after = After::Effect(ServerEffect::Unpause);
     context.reply.simple("OK");
     Ok(())
 }
 
-fn switch<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
+fn switch(args: Arguments<'_>, reply: &mut Reply<'_>) -> Checked {
     if !is(args.get(2), "ON") && !is(args.get(2), "OFF") {
         return Err(CommandError::Syntax);
     }
@@ -244,11 +244,7 @@ fn switch<'a>(args: Arguments<'a>, reply: &mut Reply<'_>) -> Answered<'a> {
 }
 
 /// Only `ON` is answered.
-fn reply<'a>(
-    args: Arguments<'a>,
-    session: &mut ConnectionState,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn reply(args: Arguments<'_>, session: &mut ConnectionState, reply: &mut Reply<'_>) -> Checked {
     match args.get(2) {
         word if is(word, "ON") => {
             session.set_reply_mode(ReplyMode::All);

@@ -12,7 +12,7 @@ use super::client::control::{
 };
 use super::client::tracking::{CACHING, GETREDIR, TRACKING, TRACKINGINFO, redirected_to};
 use super::connection::{CONNECTION, connection_name};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::subscriptions::SubscriptionKind;
 use crate::connection::tracking::TrackingMode;
 use crate::connection::{ConnectionState, Name, check_name};
@@ -108,7 +108,7 @@ fn set_name<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
 }
 
 /// `CLIENT GETNAME`: null when there is none.
-fn get_name<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn get_name(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     match context.session.name() {
         "" => context.reply.null(),
         name => context.reply.bulk(name.as_bytes()),
@@ -132,12 +132,12 @@ fn set_info<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answer
     Ok(())
 }
 
-fn id<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn id(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.unsigned(context.facts.client.id);
     Ok(())
 }
 
-fn info<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn info(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let mut text = String::new();
     describe_client(&mut text, &context.facts.client, context.session);
     context.reply.verbatim(&text);

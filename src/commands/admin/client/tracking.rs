@@ -6,7 +6,7 @@ use kvorum_protocol::resp::Arguments;
 
 use super::CLIENT;
 use super::control::SWITCH;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::connection::ConnectionState;
 use crate::connection::tracking::{Tracking, TrackingMode};
 use crate::effects::{After, ServerEffect};
@@ -174,7 +174,7 @@ fn all_prefixes(
 }
 
 /// `CLIENT CACHING YES|NO`.
-fn caching<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn caching(args: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let Some(Tracking { mode, .. }) = context.session.tracking() else {
         return Err(CommandError::Words(
             "ERR CLIENT CACHING can be called only when the client is in tracking mode with OPTIN \
@@ -204,12 +204,12 @@ pub(crate) fn redirected_to(session: &ConnectionState) -> i64 {
     redirect.map_or(-1, |number| i64::try_from(number).expect("connections are counted"))
 }
 
-fn getredir<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn getredir(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.signed(redirected_to(context.session));
     Ok(())
 }
 
-fn trackinginfo<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn trackinginfo(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     let none = Tracking::default();
     let tracking = context.session.tracking();
     let has_said = context.session.is_caching_requested();

@@ -9,7 +9,6 @@ use crate::data::budget::Budget;
 use crate::data::collection::{array, charge};
 use crate::data::string::extended::{Extended, WORD_BYTES_MAX};
 use crate::keyspace::Keyspace;
-use crate::spec::Answered;
 
 /// The work of parsing a float, and of each of its digits.
 const FLOAT_WORK: usize = 256;
@@ -58,11 +57,7 @@ fn work(value: &[u8]) -> usize {
     FLOAT_WORK + digits * (DIGIT_WORK + digits / 16)
 }
 
-pub(super) fn arop<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arop(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (indexes, from) = bounds(args)?;
     let operation = Operation::parse(args)?;
     let range = array(keys, args.get(1))?.range(indexes);

@@ -14,7 +14,6 @@ use crate::data::budget::Budget;
 use crate::data::collection::{array, charge};
 use crate::glob;
 use crate::keyspace::Keyspace;
-use crate::spec::Answered;
 
 /// The limits of Redis.
 const PREDICATES_MAX: usize = 250;
@@ -160,11 +159,7 @@ fn contains(value: &[u8], text: &[u8]) -> bool {
     text.len() <= value.len() && memchr::memmem::find(value, text).is_some()
 }
 
-pub(super) fn argrep<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn argrep(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     // `None` stands for the last index.
     let bound = |at| match args.get(at) {
         b"-" => Ok(Some(0)),

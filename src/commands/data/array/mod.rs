@@ -17,7 +17,6 @@ use super::list::ranks::End;
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{Words, WrongArity};
 use crate::keyspace::KeyspaceMut;
-use crate::spec::Answered;
 
 const INVALID_INDEX: &str = "ERR invalid array index";
 
@@ -76,11 +75,7 @@ fn consecutive(first: u64, count: usize) -> Option<RangeInclusive<u64>> {
     Some(first..=first.checked_add(count as u64)? - 1)
 }
 
-fn arset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn arset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let indexes = consecutive(index(args.get(2))?, args.len() - 3);
     let values = indexes.ok_or(Words("ERR array index overflow"))?.zip(args.from(3));
     array(keys, args.get(1))?;
@@ -89,11 +84,7 @@ fn arset<'a>(
     Ok(())
 }
 
-fn armset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn armset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     if !args.len().is_multiple_of(2) {
         return Err(WrongArity("armset"));
     }
@@ -105,11 +96,7 @@ fn armset<'a>(
     Ok(())
 }
 
-fn arinsert<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn arinsert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let indexes = consecutive(array(keys, args.get(1))?.cursor(), args.len() - 2);
     let indexes = indexes.ok_or(Words("ERR insert index overflow"))?;
     check_elements(args.from(2))?;
@@ -122,11 +109,7 @@ fn arinsert<'a>(
     Ok(())
 }
 
-fn arring<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn arring(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let size = parse_integer(args.get(2)).ok_or(Words("ERR invalid size"))?;
     let size = u64::try_from(size).ok().filter(|size| *size > 0);
     let size = size.ok_or(Words("ERR size must be positive"))?;
@@ -173,11 +156,7 @@ fn resize(ring: Array<'_>, size: u64, reply: &mut Reply<'_>) -> Checked<Option<V
     Ok(Some(kept))
 }
 
-fn arseek<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn arseek(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let cursor = unsigned(args.get(2)).ok_or(Words(INVALID_INDEX))?;
     let exists = array(keys, args.get(1))?.count() > 0;
     if exists {
@@ -187,20 +166,12 @@ fn arseek<'a>(
     Ok(())
 }
 
-fn ardel<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn ardel(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let ranges = args.from(2).map(|word| index(word).map(|index| index..=index));
     remove(keys, args.get(1), "ardel", ranges.collect::<Checked<_>>()?, reply)
 }
 
-fn ardelrange<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn ardelrange(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     if !args.len().is_multiple_of(2) {
         return Err(WrongArity("ardelrange"));
     }

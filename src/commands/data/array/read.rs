@@ -12,35 +12,22 @@ use crate::data::collection::{array, charge, put_element};
 use crate::data::list::ranks::End;
 use crate::keyspace::Keyspace;
 use crate::score;
-use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The most indexes in a range of `ARGETRANGE`, as in Redis.
 const RANGE_LEN_MAX: u64 = 1_000_000;
 
-pub(super) fn arcount<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arcount(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(array(keys, args.get(1))?.count() as u64);
     Ok(())
 }
 
-pub(super) fn arlen<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_index(reply, array(keys, args.get(1))?.end());
     Ok(())
 }
 
-pub(super) fn arnext<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arnext(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     match array(keys, args.get(1))?.cursor() {
         cursor @ ..=ARRAY_INDEX_MAX => put_index(reply, cursor),
         _ => reply.null(),
@@ -70,30 +57,22 @@ fn put_range(
     })
 }
 
-pub(super) fn arget<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arget(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_value(reply, array(keys, args.get(1))?.get(index(args.get(2))?))
 }
 
-pub(super) fn armget<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn armget(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let array = array(keys, args.get(1))?;
     let indexes = args.from(2).map(index).collect::<Checked<Vec<_>>>()?;
     reply.array(indexes.len());
     indexes.into_iter().try_for_each(|index| put_value(reply, array.get(index)))
 }
 
-pub(super) fn argetrange<'a>(
-    args: Arguments<'a>,
+pub(super) fn argetrange(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (indexes, from) = bounds(args)?;
     let array = array(keys, args.get(1))?;
     if indexes.end() - indexes.start() >= RANGE_LEN_MAX {
@@ -105,11 +84,11 @@ pub(super) fn argetrange<'a>(
     put_range(reply, array, indexes, from)
 }
 
-pub(super) fn arlastitems<'a>(
-    args: Arguments<'a>,
+pub(super) fn arlastitems(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let count = parse_integer(args.get(2)).ok_or(Words("ERR invalid COUNT"))?;
     let Ok(count @ 1..) = usize::try_from(count) else {
         reply.array(0);
@@ -144,11 +123,7 @@ pub(super) fn put_pair(reply: &mut Reply<'_>, (index, value): (u64, &[u8])) -> C
     put_element(reply, value)
 }
 
-pub(super) fn arscan<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arscan(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (indexes, from) = bounds(args)?;
     let limit = match args.len() {
         4 => usize::MAX,
@@ -162,11 +137,7 @@ pub(super) fn arscan<'a>(
 }
 
 /// `ARINFO`. The fields that describe the memory layout of Redis are constant.
-pub(super) fn arinfo<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn arinfo(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let is_full = args.len() == 3 && is(args.get(2), "FULL");
     if args.len() > 2 && !is_full {
         return Err(Syntax);

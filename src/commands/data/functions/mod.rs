@@ -20,7 +20,7 @@ use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply, Token, Tokenizer};
 
 use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_internal_database, kill};
-use crate::command_error::{CommandError, OOM};
+use crate::command_error::{Checked, CommandError, OOM};
 use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Permissions, Script, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Role;
@@ -167,20 +167,16 @@ fn script<'a>(
     Script { name, source, arguments, keys: called.keys, is_function: true, user }
 }
 
-fn fcall<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn fcall(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     fcall_as(None, args, keys, reply)
 }
 
-pub(crate) fn fcall_as<'a>(
+pub(crate) fn fcall_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let called = called(keys, args)?;
     match called.may_write {
         true if keys.is_memory_full() && !allows_oom(keys, args.get(1)) => return Err(OOM),
@@ -192,16 +188,16 @@ pub(crate) fn fcall_as<'a>(
     Ok(())
 }
 
-fn fcall_ro<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn fcall_ro(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     fcall_ro_as(None, args, keys, reply)
 }
 
-pub(crate) fn fcall_ro_as<'a>(
+pub(crate) fn fcall_ro_as(
     user: Option<&dyn Permissions>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let called = called(keys, args)?;
     if called.may_write {
         return Err(CommandError::Words(
@@ -332,11 +328,7 @@ fn load<'a>(
     Ok(())
 }
 
-fn delete<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn delete(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     if !noting_deletions(keys, |keys| remove(keys, args.get(2))) {
         return Err(CommandError::Words("ERR Library not found"));
     }
@@ -344,11 +336,7 @@ fn delete<'a>(
     Ok(())
 }
 
-fn flush<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn flush(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let refusal = "ERR FUNCTION FLUSH only supports SYNC|ASYNC option";
     noting_deletions(keys, |keys| flush_internal_database(FUNCTIONS, refusal, args, keys, reply))
 }
@@ -386,7 +374,7 @@ fn list<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-fn stats<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn stats(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let names = names(keys);
     let functions = names.iter().map(|name| names_in(keys, &key(b'm', name)).len());
     let functions = functions.sum::<usize>();
@@ -404,7 +392,7 @@ fn stats<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> An
     Ok(())
 }
 
-fn dump<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn dump(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let code = |name: &Vec<u8>| kept(keys, &key(b'c', name)).expect("a library has its code");
     reply.bulk(&rdb::libraries::encode(names(keys).iter().map(code)));
     Ok(())
@@ -422,11 +410,7 @@ fn first_duplicate(libraries: &[Library]) -> Option<String> {
     })
 }
 
-fn restore<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn restore(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (flushes, replaces) = match args.len() {
         3 => (false, false),
         4 if is(args.get(3), "APPEND") => (false, false),

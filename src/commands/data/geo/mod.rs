@@ -13,16 +13,11 @@ use super::collection::{charge, check_elements, put_element, sorted_set};
 use super::sorted_set::{AddOptions, add_members};
 use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::spec::Answered;
 use crate::words::is;
 use position::Position;
 pub(crate) use rows::{FORMER_SEARCH, FORMER_SEARCH_STORE, ROWS};
 
-fn geoadd<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn geoadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (mut options, mut first) = (AddOptions::default(), 2);
     for word in args.from(first) {
         match word {
@@ -46,7 +41,7 @@ fn geoadd<'a>(
     Ok(())
 }
 
-fn geodist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn geodist(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let unit = match args.len() {
         4 => 1.0,
         5 => area::parse_unit(args.get(4))?,
@@ -60,12 +55,12 @@ fn geodist<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-fn geohash<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn geohash(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let put = |reply: &mut Reply<'_>, position: Position| put_element(reply, &position.geohash());
     put_each(args, keys, reply, put, |reply| reply.null())
 }
 
-fn geopos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn geopos(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_each(args, keys, reply, put_position, |reply| reply.null_array())
 }
 

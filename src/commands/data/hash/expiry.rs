@@ -242,37 +242,25 @@ fn expire<'a>(
     change_fields(args, fields, action, |before| condition.holds(before, deadline), keys, reply)
 }
 
-fn hpersist<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hpersist(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     hash(keys, args.get(1))?;
     let action = (Change::SetDeadline(None), Answer::Status { changed: 1, unchanged: NO_TTL });
     change_fields(args, only_fields(args)?, action, |before| before.is_some(), keys, reply)
 }
 
-fn httl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn httl(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, now| deadline.saturating_sub(now).div_ceil(1000))
 }
 
-fn hpttl<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hpttl(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, u64::saturating_sub)
 }
 
-fn hexpiretime<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hexpiretime(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, _| deadline.div_ceil(1000))
 }
 
-fn hpexpiretime<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hpexpiretime(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     report(args, keys, reply, |deadline, _| deadline)
 }
 
@@ -315,11 +303,7 @@ fn hgetex<'a>(
     change_fields(args, fields, (change, Answer::Value), applies, keys, reply)
 }
 
-fn hgetdel<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hgetdel(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     hash(keys, args.get(1))?;
     change_fields(args, only_fields(args)?, (Change::Remove, Answer::Value), |_| true, keys, reply)
 }

@@ -16,9 +16,7 @@ use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row,
-};
+use crate::spec::{ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, row};
 use crate::words::integer;
 
 const FIELD: Argument = argument("field", Kind::Element);
@@ -116,20 +114,12 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .arguments(&[KEY, FIELD, argument("increment", Kind::Double)]),
 ];
 
-fn hset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(set_fields("hset", args, keys)?);
     Ok(())
 }
 
-fn hmset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hmset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     set_fields("hmset", args, keys)?;
     reply.simple("OK");
     Ok(())
@@ -171,11 +161,7 @@ fn named_field<'k>(args: Arguments<'_>, keys: &'k dyn Keyspace) -> Checked<Optio
     Ok(hash(keys, args.get(1))?.get(args.get(2)))
 }
 
-fn hsetnx<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hsetnx(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let is_new = named_field(args, keys)?.is_none();
     if is_new {
         let field = Field { name: args.get(2), value: args.get(3), deadline: None };
@@ -194,31 +180,27 @@ fn put_value(reply: &mut Reply<'_>, field: Option<Field<'_>>) -> Checked {
     Ok(())
 }
 
-fn hget<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hget(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_value(reply, named_field(args, keys)?)
 }
 
-fn hmget<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hmget(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let hash = hash(keys, args.get(1))?;
     reply.array(args.len() - 2);
     args.from(2).try_for_each(|name| put_value(reply, hash.get(name)))
 }
 
 /// `HGETALL`, `HKEYS` and `HVALS`.
-fn list_all<'a>(
-    args: Arguments<'a>,
+fn list_all(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
     form: Form,
-) -> Answered<'a> {
+) -> Checked {
     put_all(reply, hash(keys, args.get(1))?, form)
 }
 
-fn hdel<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hdel(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let hash = hash(keys, args.get(1))?;
     let first = args.from(2).position(|name| hash.get(name).is_some());
     reply.unsigned(first.map_or(0, |first| {
@@ -230,17 +212,17 @@ fn hdel<'a>(
     Ok(())
 }
 
-fn hexists<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hexists(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(u64::from(named_field(args, keys)?.is_some()));
     Ok(())
 }
 
-fn hlen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(hash(keys, args.get(1))?.len() as u64);
     Ok(())
 }
 
-fn hstrlen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn hstrlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(named_field(args, keys)?.map_or(0, |field| field.value.len() as u64));
     Ok(())
 }
@@ -250,11 +232,7 @@ fn counter<'k>(args: Arguments<'_>, keys: &'k dyn Keyspace) -> Checked<(&'k [u8]
     Ok(named_field(args, keys)?.map_or((b"0", None), |field| (field.value, field.deadline)))
 }
 
-fn hincrby<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hincrby(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let increment = integer(args.get(3))?;
     let (before, deadline) = counter(args, keys)?;
     let before =
@@ -267,11 +245,7 @@ fn hincrby<'a>(
     Ok(())
 }
 
-fn hincrbyfloat<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn hincrbyfloat(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     charge(reply, 0, Extended::work(args.get(3)))?;
     let increment = Extended::read(args.get(3)).ok_or(NOT_A_FLOAT)?;
     if !increment.is_finite() {

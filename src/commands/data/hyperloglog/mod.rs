@@ -14,9 +14,7 @@ use crate::command_error::Checked;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
-use crate::spec::{
-    ABOUT, About, Answered, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
-};
+use crate::spec::{ABOUT, About, CommandSpec, Handler, KEY, Kind, argument, many, optional, row};
 use registers::{REGISTERS, Registers};
 use sketch::Sketch;
 
@@ -75,11 +73,7 @@ fn raise(sketch: &mut Sketch<'_>, index: usize, rank: u8, reply: &mut Reply<'_>)
     sketch.raise(index, rank)
 }
 
-fn pfadd<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn pfadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let mut sketch = find(keys, args.get(1))?.unwrap_or_else(Sketch::empty);
     charge(reply, 0, REGISTERS)?;
     // Skipping repeated elements bounds the number of searches in a sparse value.
@@ -117,7 +111,7 @@ fn union(
 }
 
 /// Unlike Redis, this caches nothing in the value, so it is a read that any node can serve.
-fn pfcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn pfcount(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let only = if args.len() == 2 { find(keys, args.get(1))? } else { None };
     let estimate = match only.and_then(|sketch| sketch.cached_estimate()) {
         Some(cached) => cached,
@@ -130,11 +124,7 @@ fn pfcount<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) 
     Ok(())
 }
 
-fn pfmerge<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn pfmerge(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     charge(reply, 0, DECODE_WORK * REGISTERS)?;
     let (registers, is_dense) = union(args, keys, reply)?;
     let mut sketch = find(keys, args.get(1))?.unwrap_or_else(Sketch::empty);

@@ -11,14 +11,12 @@ use kvorum_protocol::resp::{Arguments, Reply, Version};
 use kvorum_protocol::types::LogIndex;
 
 use super::{FAMILY, id};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, Lease, LeaseDirectory, LeaseOwner, Permissions, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::{Reach, Role};
-use crate::spec::{
-    About, Answered, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
-};
+use crate::spec::{About, CommandSpec, Handler, KEY, Kind, argument, optional, row, token};
 use crate::words::is;
 
 /// The most leases or locks that one call examines.
@@ -68,7 +66,7 @@ fn after(args: Arguments<'_>) -> Result<Option<&[u8]>, CommandError<'static>> {
     }
 }
 
-fn lease_of<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn lease_of(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (directory, key) = (directory(keys)?, args.get(2));
     match directory.lease_of(key) {
         Some(id) => {
@@ -83,12 +81,12 @@ fn lease_of<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>)
 
 /// Replies with the id after which the next page starts (0 at the end), and the leases. `sender` is
 /// the user's name and permissions, or `None` for an unrestricted `default` user.
-pub(crate) fn list<'a>(
+pub(crate) fn list(
     sender: Option<(&[u8], &dyn Permissions)>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let directory = directory(keys)?;
     let mut last = after(args)?.map(id).transpose()?.unwrap_or_default();
     let only_owner = sender.filter(|(_, user)| !user.is_administrator());
@@ -121,7 +119,7 @@ pub(crate) fn list<'a>(
 }
 
 /// Replies with whether more locks follow, and the locks in key order.
-fn locks<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn locks(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (directory, prefix) = (directory(keys)?, args.get(1));
     let next = |from| directory.next_lock(from).filter(|key| key.starts_with(prefix));
     let start = after(args)?.filter(|after| *after >= prefix);

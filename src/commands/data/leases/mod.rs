@@ -12,13 +12,13 @@ use kvorum_protocol::shards::{CROSS_SLOT, hash_slot, slot_of_lease};
 use kvorum_protocol::types::LogIndex;
 
 use super::string::store;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::{Keyspace, KeyspaceMut, Leases, Target};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::{Reach, Role};
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, row,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, help, many, row,
 };
 use crate::words::integer;
 
@@ -134,29 +134,17 @@ fn granted(
     ))
 }
 
-fn grant<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn grant(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(granted(keys, args.get(2), None)?.0);
     Ok(())
 }
 
-fn grant_for<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn grant_for(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(granted(keys, args.get(3), Some(args.get(2)))?.0);
     Ok(())
 }
 
-fn keepalive<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn keepalive(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     const _: () = assert!(LEASES_PER_RENEWAL_MAX == 1024);
     if args.len() - 2 > LEASES_PER_RENEWAL_MAX {
         return Err(CommandError::Words(
@@ -170,11 +158,7 @@ fn keepalive<'a>(
     Ok(())
 }
 
-fn revoke<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn revoke(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let id = id(args.get(2))?;
     reply.unsigned(u64::from(leases(keys)?.revoke(id)));
     Ok(())
@@ -208,7 +192,7 @@ fn accepting<'a>(
     Ok(id)
 }
 
-fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Answered<'a> {
+fn set(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     if args.len().is_multiple_of(2) {
         return Err(CommandError::WrongArity("lease|set"));
     }
@@ -221,11 +205,7 @@ fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
     Ok(())
 }
 
-fn attach<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn attach(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let id = accepting(keys, args.get(2), args.from(3))?;
     let leases = leases(keys)?;
     let attached = args.from(3).filter(|key| leases.attach(id, key)).count();
@@ -233,7 +213,7 @@ fn attach<'a>(
     Ok(())
 }
 
-fn info<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn info(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let Some(lease) = keys.lease(id(args.get(2))?) else {
         reply.null();
         return Ok(());
@@ -255,11 +235,7 @@ fn info<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> 
     Ok(())
 }
 
-fn lock<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn lock(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     const _: () = assert!(LOCK_VALUE_BYTES_MAX == 4096);
     let (key, value) = (args.get(1), args.get(3));
     if value.len() > LOCK_VALUE_BYTES_MAX {

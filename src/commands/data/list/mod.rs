@@ -20,12 +20,12 @@ use crate::words::{integer, is};
 pub(crate) const ENDS: [&str; 2] = ["LEFT", "RIGHT"];
 
 /// `LPUSH` and `RPUSH`.
-fn push<'a>(
-    args: Arguments<'a>,
+fn push(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     end: End,
-) -> Answered<'a> {
+) -> Checked {
     list(keys, args.get(1))?;
     check_elements(args.from(2))?;
     reply.unsigned(add(keys, args.get(1), end, args.from(2)) as u64);
@@ -33,12 +33,12 @@ fn push<'a>(
 }
 
 /// `LPUSHX` and `RPUSHX`.
-fn push_existing<'a>(
-    args: Arguments<'a>,
+fn push_existing(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     end: End,
-) -> Answered<'a> {
+) -> Checked {
     if list(keys, args.get(1))?.is_empty() {
         reply.unsigned(0);
         return Ok(());
@@ -73,12 +73,12 @@ fn remove(keys: &mut dyn KeyspaceMut, key: &[u8], end: End, count: usize) {
 }
 
 /// `LPOP` and `RPOP`.
-fn pop<'a>(
-    args: Arguments<'a>,
+fn pop(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     end: End,
-) -> Answered<'a> {
+) -> Checked {
     let count = match args.len() {
         2 => None,
         3 => Some(ranks::pop_count(args.get(2))?),
@@ -142,19 +142,19 @@ pub(crate) fn move_element<'a>(
     Ok(())
 }
 
-fn llen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn llen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(list(keys, args.get(1))?.len() as u64);
     Ok(())
 }
 
-fn lrange<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn lrange(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (start, stop) = (integer(args.get(2))?, integer(args.get(3))?);
     let list = list(keys, args.get(1))?;
     let ranks = ranks::between(start, stop, list.len());
     Listing { ranks, from: End::Front, form: Form::Names }.put(reply, list.into())
 }
 
-fn lindex<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn lindex(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let list = list(keys, args.get(1))?;
     // Redis does not parse the index if the key is absent.
     let index = if list.is_empty() { 0 } else { integer(args.get(2))? };
@@ -165,11 +165,7 @@ fn lindex<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-fn lset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn lset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, element) = (args.get(1), args.get(3));
     let len = list(keys, key)?.len();
     if len == 0 {
@@ -222,11 +218,7 @@ impl<'a> Search<'a> {
     }
 }
 
-fn linsert<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn linsert(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, side) = (args.get(1), End::parse(args.get(2), ["BEFORE", "AFTER"])?);
     let list = list(keys, key)?;
     let len = list.len();
@@ -241,11 +233,7 @@ fn linsert<'a>(
     Ok(())
 }
 
-fn lrem<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn lrem(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, count) = (args.get(1), integer(args.get(2))?);
     let from = if count < 0 { End::Back } else { End::Front };
     let matches_max = limit(ranks::magnitude(count));
@@ -264,11 +252,7 @@ fn lrem<'a>(
     Ok(())
 }
 
-fn ltrim<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn ltrim(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, start, stop) = (args.get(1), integer(args.get(2))?, integer(args.get(3))?);
     let len = list(keys, key)?.len();
     let kept = ranks::between(start, stop, len);
@@ -286,7 +270,7 @@ fn ltrim<'a>(
     Ok(())
 }
 
-fn lpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn lpos(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (mut search, mut has_count) = (Search::of(args.get(2)), false);
     let mut options = args.from(3);
     while let Some(option) = options.next() {

@@ -11,7 +11,6 @@ use crate::command_error::{Checked, CommandError};
 use crate::data::budget::Budget;
 use crate::data::collection::{set, store};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::spec::Answered;
 use crate::words::is;
 
 /// The largest set of integers that Redis returns in numeric order.
@@ -20,68 +19,56 @@ const SORTED_INTEGERS_MAX: usize = 512;
 /// The distinct members of a result.
 type Members<'k> = Vec<&'k [u8]>;
 
-pub(super) fn sinter<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn sinter(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let members = intersection(keys, args.rest(1), reply)?;
     put_result(reply, members)
 }
 
-pub(super) fn sinterstore<'a>(
-    args: Arguments<'a>,
+pub(super) fn sinterstore(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let set = to_set(intersection(keys, args.rest(2), reply)?, reply)?;
     reply.unsigned(store(keys, args.get(1), set, "sinterstore") as u64);
     Ok(())
 }
 
-pub(super) fn sunion<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn sunion(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let members = union(keys, args.rest(1), reply)?;
     put_result(reply, members)
 }
 
-pub(super) fn sunionstore<'a>(
-    args: Arguments<'a>,
+pub(super) fn sunionstore(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let set = to_set(union(keys, args.rest(2), reply)?, reply)?;
     reply.unsigned(store(keys, args.get(1), set, "sunionstore") as u64);
     Ok(())
 }
 
-pub(super) fn sdiff<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn sdiff(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let members = difference(keys, args.rest(1), reply)?;
     put_result(reply, members)
 }
 
-pub(super) fn sdiffstore<'a>(
-    args: Arguments<'a>,
+pub(super) fn sdiffstore(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let set = to_set(difference(keys, args.rest(2), reply)?, reply)?;
     reply.unsigned(store(keys, args.get(1), set, "sdiffstore") as u64);
     Ok(())
 }
 
-pub(super) fn sintercard<'a>(
-    args: Arguments<'a>,
+pub(super) fn sintercard(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     const NO_KEYS: &str = "ERR numkeys should be greater than 0";
     let count = natural(args.get(1), NO_KEYS)?;
     if count == 0 {

@@ -17,8 +17,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional,
-    row, token,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token,
 };
 use crate::words::integer;
 
@@ -119,11 +118,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Stores the members of the first set that are in none of the others."),
 ];
 
-fn sadd<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn sadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let set = set(keys, args.get(1))?;
     check_elements(args.from(2))?;
     let first = args.from(2).position(|member| !set.contains(member));
@@ -139,11 +134,7 @@ fn add<'m>(keys: &mut dyn KeyspaceMut, key: &[u8], members: impl Iterator<Item =
     })
 }
 
-fn srem<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn srem(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let set = set(keys, args.get(1))?;
     let first = args.from(2).position(|member| set.contains(member));
     reply.unsigned(first.map_or(0, |first| remove(keys, args.get(1), args.from(2 + first))));
@@ -162,12 +153,12 @@ fn remove<'m>(
     })
 }
 
-fn sismember<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn sismember(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(u64::from(set(keys, args.get(1))?.contains(args.get(2))));
     Ok(())
 }
 
-fn smismember<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn smismember(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let set = set(keys, args.get(1))?;
     reply.array(args.len() - 2);
     args.from(2).for_each(|member| reply.unsigned(u64::from(set.contains(member))));
@@ -182,11 +173,11 @@ fn put_members<'m>(
     members.try_for_each(|member| put_element(reply, member))
 }
 
-fn smembers<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn smembers(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_all(reply, set(keys, args.get(1))?, Form::Set)
 }
 
-fn scard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn scard(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(set(keys, args.get(1))?.len() as u64);
     Ok(())
 }
@@ -197,11 +188,7 @@ fn natural(word: &[u8], message: &'static str) -> Checked<usize> {
     number.ok_or(CommandError::Words(message))
 }
 
-fn spop<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn spop(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let count = match args.len() {
         2 => None,
         3 => Some(natural(args.get(2), "ERR value is out of range, must be positive")?),
@@ -237,11 +224,7 @@ fn spop<'a>(
     Ok(())
 }
 
-fn smove<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn smove(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (source, destination, member) = (args.get(1), args.get(2), args.get(3));
     let from = set(keys, source)?;
     // Without a source, Redis does not check the type of the destination.

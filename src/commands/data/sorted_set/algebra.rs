@@ -18,8 +18,7 @@ use crate::score;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row,
-    token, word,
+    About, Argument, CommandSpec, Handler, KEY, Kind, argument, many, optional, row, token, word,
 };
 use crate::words::{integer, is};
 
@@ -331,24 +330,24 @@ impl<'k> Query<'k> {
 }
 
 /// `ZUNION`, `ZINTER` and `ZDIFF`.
-fn read<'a>(
-    args: Arguments<'a>,
+fn read(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
     operation: Operation,
-) -> Answered<'a> {
+) -> Checked {
     let query = Query::parse(args.rest(1), keys, operation, Output::Reply)?;
     let members = query.run(reply)?;
     put_members(reply, query.layout, members.len(), members.into_iter())
 }
 
 /// `ZUNIONSTORE`, `ZINTERSTORE` and `ZDIFFSTORE`.
-fn store<'a>(
-    args: Arguments<'a>,
+fn store(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     operation: Operation,
-) -> Answered<'a> {
+) -> Checked {
     let members = Query::parse(args.rest(2), keys, operation, Output::Store)?.run(reply)?;
     let result = collect(members.into_iter());
     let event = match operation {
@@ -360,7 +359,7 @@ fn store<'a>(
     Ok(())
 }
 
-fn zintercard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn zintercard(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let query = Query::parse(args.rest(1), keys, Operation::Intersection, Output::Count)?;
     let count = query.intersection(reply)?.take(query.limit).count();
     reply.unsigned(count as u64);

@@ -17,8 +17,7 @@ use crate::spec;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    ABOUT, About, Answered, Argument, CommandSpec, Handler, KEY, argument, many, optional, row,
-    word,
+    ABOUT, About, Argument, CommandSpec, Handler, KEY, argument, many, optional, row, word,
 };
 use crate::words::is;
 
@@ -214,12 +213,12 @@ impl AddOptions {
 }
 
 /// `ZADD` and `ZINCRBY`.
-fn add<'a>(
-    args: Arguments<'a>,
+fn add(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     incr: bool,
-) -> Answered<'a> {
+) -> Checked {
     let (key, (options, first)) = (args.get(1), AddOptions::parse(args, incr)?);
     // Parsing further scores again costs less than allocating space for them.
     let parse = |(score, member)| Some((member, stored(crate::score::parse(score)?)));
@@ -273,11 +272,7 @@ pub(super) fn add_members<'m>(
     }))
 }
 
-fn zrem<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn zrem(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let set = sorted_set(keys, args.get(1))?;
     let absent = args.from(2).position(|member| set.score(member).is_some());
     let removed = absent.map_or(0, |absent| {
@@ -297,29 +292,24 @@ fn put_score(reply: &mut Reply<'_>, score: Option<f64>) {
 }
 
 /// Appends the score of each member in `args`.
-fn put_scores<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn put_scores(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let set = sorted_set(keys, args.get(1))?;
     args.from(2).for_each(|member| put_score(reply, set.score(member)));
     Ok(())
 }
 
-fn zmscore<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn zmscore(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.array(args.len() - 2);
     put_scores(args, keys, reply)
 }
 
-fn zcard<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn zcard(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(sorted_set(keys, args.get(1))?.len() as u64);
     Ok(())
 }
 
 /// `ZRANK` and `ZREVRANK`.
-fn rank<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-    from: End,
-) -> Answered<'a> {
+fn rank(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>, from: End) -> Checked {
     let with_score = match args.len() {
         3 => false,
         4 if is(args.get(3), "WITHSCORE") => true,
@@ -341,12 +331,12 @@ fn rank<'a>(
 }
 
 /// `ZPOPMIN` and `ZPOPMAX`.
-fn pop<'a>(
-    args: Arguments<'a>,
+fn pop(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     end: End,
-) -> Answered<'a> {
+) -> Checked {
     let (count, layout) = match args.len() {
         2 => (1, Layout::Flat),
         3 => (ranks::pop_count(args.get(2))?, Layout::Pairs),

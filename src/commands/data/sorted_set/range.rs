@@ -17,8 +17,7 @@ use crate::score;
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{
-    About, Answered, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token,
-    word,
+    About, Argument, CommandSpec, Handler, KEY, Kind, argument, optional, row, token, word,
 };
 use crate::words::{integer, is};
 
@@ -301,22 +300,18 @@ pub(crate) fn parse_limit<'a>(words: &mut impl Iterator<Item = &'a [u8]>) -> Che
 }
 
 /// `ZRANGE` and its older forms.
-fn range<'a>(
-    args: Arguments<'a>,
+fn range(
+    args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
     fixed: Option<(By, End)>,
-) -> Answered<'a> {
+) -> Checked {
     let options = Options::parse(args.rest(1), fixed, false)?;
     let (set, ranks) = options.select(args.rest(1), keys)?;
     Listing { ranks, from: options.from, form: options.form }.put(reply, set.into())
 }
 
-fn zrangestore<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn zrangestore(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (set, ranks) = Options::parse(args.rest(2), None, true)?.select(args.rest(2), keys)?;
     set.range(ranks.clone())
         .try_for_each(|(member, _)| charge(reply, SEARCH_VISITS, member.len()))?;
@@ -326,23 +321,18 @@ fn zrangestore<'a>(
 }
 
 /// `ZCOUNT` and `ZLEXCOUNT`.
-fn count<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-    by: By,
-) -> Answered<'a> {
+fn count(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>, by: By) -> Checked {
     reply.unsigned(select(args.rest(1), keys, by, Front)?.1.len() as u64);
     Ok(())
 }
 
 /// `ZREMRANGEBYRANK`, `ZREMRANGEBYSCORE` and `ZREMRANGEBYLEX`.
-fn remove<'a>(
-    args: Arguments<'a>,
+fn remove(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
     by: By,
-) -> Answered<'a> {
+) -> Checked {
     let (_, ranks) = select(args.rest(1), keys, by, Front)?;
     charge(reply, ranks.len(), 0)?;
     reply.unsigned(ranks.len() as u64);

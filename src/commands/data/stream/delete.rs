@@ -11,7 +11,6 @@ use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::{Budget, SEARCH_VISITS};
 use crate::data::collection::charge;
 use crate::keyspace::KeyspaceMut;
-use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The work of finding an entry and rewriting its block, in bytes.
@@ -52,11 +51,11 @@ pub(super) fn remove_references(stream: &mut Stream, ids: &[StreamId]) {
     }
 }
 
-pub(super) fn xdel<'a>(
-    args: Arguments<'a>,
+pub(super) fn xdel(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (key, mut deleted) = (args.get(1), 0);
     if let Some(stream) = find(keys, key)? {
         let ids = id::all_exact(args.from(2))?;

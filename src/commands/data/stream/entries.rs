@@ -10,14 +10,13 @@ use super::{NO_SUCH_KEY, collect, find, notify, put_entries, put_id, update};
 use crate::command_error::Checked;
 use crate::command_error::CommandError::{self, Words};
 use crate::keyspace::{Keyspace, KeyspaceMut};
-use crate::spec::Answered;
 use crate::words::{integer, is};
 
-pub(super) fn xadd<'a>(
-    args: Arguments<'a>,
+pub(super) fn xadd(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (options, id_at) = Options::parse(args, true)?;
     let new_id = (id_at < args.len()).then(|| NewId::parse(args.get(id_at))).transpose()?;
     let trim = options.trim()?;
@@ -75,11 +74,7 @@ pub(super) fn xadd<'a>(
     Ok(())
 }
 
-pub(super) fn xlen<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn xlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(find(keys, args.get(1))?.map_or(0, Stream::len) as u64);
     Ok(())
 }
@@ -111,11 +106,11 @@ pub(super) fn range(
     put_entries(reply, &entries)
 }
 
-pub(super) fn xsetid<'a>(
-    args: Arguments<'a>,
+pub(super) fn xsetid(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (key, last_id) = (args.get(1), id::exact(args.get(2))?);
     let (mut entries_added, mut max_deleted_id) = (None, StreamId::MIN);
     let mut options = args.from(3);

@@ -162,11 +162,11 @@ pub(super) fn set_id<'a>(
     Ok(())
 }
 
-pub(super) fn destroy<'a>(
-    args: Arguments<'a>,
+pub(super) fn destroy(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (key, name) = (args.get(2), args.get(3));
     let stream = find(keys, key)?.ok_or(NEEDS_KEY)?;
     let group = stream.group(name).map(|group| group.key);

@@ -162,11 +162,7 @@ fn put_full_consumer(
     Ok(())
 }
 
-pub(super) fn groups<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn groups(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let stream = find(keys, args.get(2))?.ok_or(NO_SUCH_KEY)?;
     reply.array(stream.groups().len());
     stream.groups().try_for_each(|group| {

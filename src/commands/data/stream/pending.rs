@@ -11,11 +11,11 @@ use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::Answered;
 use crate::words::{integer, is};
 
-pub(super) fn xack<'a>(
-    args: Arguments<'a>,
+pub(super) fn xack(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let (key, mut acknowledged) = (args.get(1), 0);
     if let Some((stream, group)) = find_group(keys, key, args.get(2))? {
         let (group, ids) = (group.key, id::all_exact(args.from(3))?);

@@ -184,11 +184,7 @@ fn begin_reply(reply: &mut Reply<'_>, streams: usize) {
     if streams == 0 { reply.null_array() } else { reply.paired_map(streams) }
 }
 
-pub(super) fn xread<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+pub(super) fn xread(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let read = Read::parse(args, false)?;
     charge(reply, read.streams * SEARCH_VISITS, 0)?;
     let mut ready = Vec::new();

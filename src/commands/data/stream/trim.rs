@@ -14,7 +14,6 @@ use crate::command_error::CommandError::{self, Words};
 use crate::data::budget::Budget;
 use crate::data::collection::charge;
 use crate::keyspace::KeyspaceMut;
-use crate::spec::Answered;
 use crate::words::{integer, is};
 
 /// The most entries that approximate trimming removes without `LIMIT`.
@@ -203,11 +202,11 @@ impl Plan {
     }
 }
 
-pub(super) fn xtrim<'a>(
-    args: Arguments<'a>,
+pub(super) fn xtrim(
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     const NO_STRATEGY: CommandError<'static> =
         Words("ERR syntax error, XTRIM must be called with a trimming strategy");
     let (key, (options, end)) = (args.get(1), Options::parse(args, false)?);

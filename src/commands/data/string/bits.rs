@@ -6,7 +6,7 @@ use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::{READ, WRITE, store, value};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::keys::delete_one;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
@@ -123,11 +123,7 @@ fn mask(offset: usize) -> u8 {
     0x80 >> (offset % 8)
 }
 
-fn setbit<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn setbit(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, offset) = (args.get(1), offset(args.get(2), 1, 8 * VALUE_BYTES_MAX)?);
     let is_set = match integer(args.get(3)) {
         Ok(0) => false,
@@ -146,7 +142,7 @@ fn setbit<'a>(
     Ok(())
 }
 
-fn getbit<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn getbit(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let offset = offset(args.get(2), 1, readable_bits(keys))?;
     reply.unsigned(u64::from(bit(value(args.get(1), keys)?, offset)));
     Ok(())

@@ -8,7 +8,7 @@ use super::options::{
     lifetime,
 };
 use super::store;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::keys::delete_one;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::flag::Flag;
@@ -65,11 +65,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         ]),
 ];
 
-fn digest_command<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn digest_command(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     match keys.find(args.get(1)) {
         Some(found) => reply.bulk(format!("{:016x}", digest(found.string()?)).as_bytes()),
         None => reply.null(),
@@ -93,26 +89,22 @@ fn delex<'a>(
     delete_if(condition, args, keys, reply)
 }
 
-fn delifeq<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn delifeq(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     delete_if(Condition::Equals(args.get(2)), args, keys, reply)
 }
 
-fn delete_if<'a>(
+fn delete_if(
     condition: Condition<'_>,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let holds = condition.holds(keys.find(args.get(1)).as_ref())?;
     reply.unsigned(u64::from(holds && delete_one(keys, args.get(1))));
     Ok(())
 }
 
-fn version<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn version(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(keys.find(args.get(1)).map_or(0, |found| found.version.0));
     Ok(())
 }

@@ -21,7 +21,7 @@ use super::requests::{key, keys, logged_pairs, read, write};
 use super::string::options::{
     EX, EXAT, IFDEQ, IFDNE, IFEQ, IFNE, KEEPTTL, Known, Lifetime, Options, PX, PXAT, lifetime,
 };
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::effects::Action;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
@@ -214,7 +214,7 @@ fn put_value(value: Option<&[u8]>, reply: &mut Reply<'_>) {
     }
 }
 
-fn get<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn get(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     put_value(find_string(keys, args.get(1))?, reply);
     Ok(())
 }
@@ -264,11 +264,7 @@ fn set<'a>(args: Arguments<'a>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
     Ok(())
 }
 
-fn setnx<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn setnx(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let is_absent = keys.find(args.get(1)).is_none();
     if is_absent {
         store(keys, args.get(1), args.get(2), None);
@@ -277,29 +273,21 @@ fn setnx<'a>(
     Ok(())
 }
 
-fn setex<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn setex(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     set_for("setex", Unit::Seconds, args, keys, reply)
 }
 
-fn psetex<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn psetex(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     set_for("psetex", Unit::Milliseconds, args, keys, reply)
 }
 
-fn set_for<'a>(
+fn set_for(
     name: &'static str,
     unit: Unit,
-    args: Arguments<'a>,
+    args: Arguments<'_>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
-) -> Answered<'a> {
+) -> Checked {
     let deadline = deadline(name, unit, args.get(2), keys.time())?;
     store(keys, args.get(1), args.get(3), Some(deadline));
     keys.notify(Class::Generic, "expire", args.get(1));
@@ -307,21 +295,13 @@ fn set_for<'a>(
     Ok(())
 }
 
-fn getset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn getset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     put_value(find_string(keys, args.get(1))?, reply);
     store(keys, args.get(1), args.get(2), None);
     Ok(())
 }
 
-fn getdel<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn getdel(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     put_value(find_string(keys, args.get(1))?, reply);
     delete_one(keys, args.get(1));
     Ok(())
@@ -367,7 +347,7 @@ fn mget_request<'a>(
     read(Read::GetMany(keys(args, limits, scratch)?), Shape::Values)
 }
 
-fn mget<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn mget(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.array(args.len() - 1);
     args.from(1).for_each(|key| put_value(find_string(keys, key).unwrap_or(None), reply));
     Ok(())
@@ -386,11 +366,7 @@ fn check_pairs(name: &'static str, args: Arguments<'_>) -> Result<(), CommandErr
     if args.len().is_multiple_of(2) { Err(CommandError::WrongArity(name)) } else { Ok(()) }
 }
 
-fn mset<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn mset(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     check_pairs("mset", args)?;
     reply.slice.take(args.len() / 2).for_each(|pair| store_pair(keys, args, pair));
     reply.simple("OK");
@@ -401,11 +377,7 @@ fn store_pair(keys: &mut dyn KeyspaceMut, args: Arguments<'_>, pair: usize) {
     store(keys, args.get(2 * pair + 1), args.get(2 * pair + 2), None);
 }
 
-fn msetnx<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn msetnx(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     check_pairs("msetnx", args)?;
     // The first half of the steps checks the keys, and the second half stores them.
     let pairs = args.len() / 2;
@@ -429,7 +401,7 @@ fn strlen_request<'a>(
     read(Read::Length(key(args, limits)?), Shape::Number)
 }
 
-fn strlen<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn strlen(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     reply.unsigned(value(args.get(1), keys)?.len() as u64);
     Ok(())
 }
@@ -446,11 +418,7 @@ pub(crate) fn check_length(length: Option<usize>) -> Result<usize, CommandError<
         .ok_or(CommandError::Words("ERR string exceeds maximum allowed size (proto-max-bulk-len)"))
 }
 
-fn append<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn append(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, more) = (args.get(1), args.get(2));
     let before = value(key, keys)?.len();
     let after = check_length(before.checked_add(more.len()))?;
@@ -460,7 +428,7 @@ fn append<'a>(
     Ok(())
 }
 
-fn getrange<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn getrange(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (start, end) = (integer(args.get(2))?, integer(args.get(3))?);
     reply.bulk(part(value(args.get(1), keys)?, start, end));
     Ok(())
@@ -480,11 +448,7 @@ pub(crate) fn part(value: &[u8], start: i64, end: i64) -> &[u8] {
     }
 }
 
-fn setrange<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn setrange(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let (key, bytes) = (args.get(1), args.get(3));
     let at = usize::try_from(integer(args.get(2))?)
         .map_err(|_| CommandError::Words("ERR offset is out of range"))?;

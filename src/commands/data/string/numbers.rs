@@ -5,7 +5,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::COUNTER;
 use super::extended::Extended;
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::keyspace::KeyspaceMut;
 use crate::spec::traits::ScriptWork;
 use crate::spec::{Answered, CommandSpec, Handler, KEY, Kind, argument, row};
@@ -38,35 +38,19 @@ pub(crate) const NOT_A_FLOAT: CommandError<'static> =
 pub(crate) const NOT_FINITE: CommandError<'static> =
     CommandError::Words("ERR increment would produce NaN or Infinity");
 
-fn incr<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn incr(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     add(args.get(1), 1, keys, reply)
 }
 
-fn decr<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn decr(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     add(args.get(1), -1, keys, reply)
 }
 
-fn incrby<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn incrby(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     add(args.get(1), integer(args.get(2))?, keys, reply)
 }
 
-fn decrby<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn decrby(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let less = integer(args.get(2))?.checked_neg();
     add(args.get(1), less.ok_or(CommandError::Words("ERR decrement would overflow"))?, keys, reply)
 }
@@ -88,11 +72,7 @@ fn add<'a>(
     Ok(())
 }
 
-fn incrbyfloat<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn incrbyfloat(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let read = |word| Extended::read(word).ok_or(NOT_A_FLOAT);
     let key = args.get(1);
     let found = keys.find(key);

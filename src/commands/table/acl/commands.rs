@@ -10,7 +10,7 @@ use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::leases::Owned;
 use super::{ROLE_PREFIX, User, categories_in, modifier_version};
-use crate::command_error::CommandError;
+use crate::command_error::{Checked, CommandError};
 use crate::data::functions::{fcall_as, fcall_ro_as};
 use crate::data::scripts::{eval_as, eval_ro_as, evalsha_as, evalsha_ro_as};
 use crate::denials::DEFAULT;
@@ -181,11 +181,7 @@ const NO_ADMINISTRATOR_LEFT: CommandError<'static> = CommandError::Words(
      on >password ~* &* +@all",
 );
 
-fn set_user<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn set_user(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let name = check_name(args.get(2))?;
     let modifiers = match modifiers(args) {
         Ok(modifiers) => modifiers,
@@ -232,11 +228,7 @@ fn set_user<'a>(
     Ok(())
 }
 
-fn delete_users<'a>(
-    args: Arguments<'a>,
-    keys: &mut dyn KeyspaceMut,
-    reply: &mut Reply<'_>,
-) -> Answered<'a> {
+fn delete_users(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     if args.from(2).any(|name| name == DEFAULT.as_bytes()) {
         return Err(CommandError::Words("ERR The 'default' user cannot be removed"));
     }
@@ -270,7 +262,7 @@ fn revoke_roles(keys: &mut dyn KeyspaceMut, roles: &[&[u8]]) {
     }
 }
 
-fn list<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn list(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let names = names(keys);
     reply.array(names.len());
     for name in names {
@@ -280,14 +272,14 @@ fn list<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Ans
     Ok(())
 }
 
-fn users<'a>(_: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn users(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let names = names(keys);
     reply.array(names.len());
     names.iter().for_each(|name| reply.bulk(name));
     Ok(())
 }
 
-fn get_user<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Answered<'a> {
+fn get_user(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let Some(user) = user_of(keys, args.get(2)) else {
         reply.null();
         return Ok(());
@@ -365,7 +357,7 @@ fn run_reading_script<'a>(
     }
 }
 
-fn who_am_i<'a>(_: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a> {
+fn who_am_i(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {
     context.reply.bulk(context.facts.client.user.as_bytes());
     Ok(())
 }
@@ -435,7 +427,7 @@ fn log<'a>(args: Arguments<'a>, context: &mut CommandContext<'_>) -> Answered<'a
     Ok(())
 }
 
-fn no_file<'a>(_: Arguments<'a>, _: &mut Reply<'_>) -> Answered<'a> {
+fn no_file(_: Arguments<'_>, _: &mut Reply<'_>) -> Checked {
     Err(NO_FILE)
 }
 
