@@ -18,7 +18,7 @@
 //!
 //! Reading order:
 //! - [`Args`]: the command line
-//! - `workload`, `keys`, `zipf`, `sizes`: request generation
+//! - `workload`, `keys`, `sizes`: request generation
 //! - `requests`, `replies`: encoding and decoding
 //! - `pacer`: scheduling
 //! - `connection`, `in_flight`, `engine`: the event loop
@@ -54,7 +54,6 @@ mod sizes;
 mod svg;
 mod timeline;
 mod workload;
-mod zipf;
 
 use std::fmt;
 use std::io::{self, Write};

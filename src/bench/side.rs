@@ -10,8 +10,8 @@ use super::report::progress_line;
 use super::requests::{RequestOptions, Requests};
 use super::servers::{self, Connected};
 use super::workload::{Kind, Mix, Workload};
-use super::zipf::{YCSB_EXPONENT, Zipf};
 use super::{Args, BenchError, Distribution, cpu};
+use crate::keys::{YCSB_EXPONENT, Zipf};
 
 /// The minimum pipeline depth for preloading.
 const PRELOAD_PIPELINE: u32 = 64;

@@ -1,9 +1,10 @@
 //! Replies: the types of RESP2 and RESP3, and how a [`Response`] is printed.
 
+use std::fmt::Debug;
+use std::sync::Arc;
+
 use super::decimal::encode_number;
-use super::long::SharedLongReply;
 use super::neutral;
-use super::shape::Shape;
 use super::slice::Slice;
 use crate::error::ErrorCode;
 use crate::limits::REPLY_BYTES_MAX;
@@ -381,6 +382,76 @@ impl<'o> Reply<'o> {
     #[inline(never)]
     fn long_head(&mut self, kind: u8, number: u64) {
         encode_number(self.out, kind, number);
+    }
+}
+
+/// The reply to a read of many elements. It holds an immutable copy of their collection, and
+/// encodes them on demand, so that neither the time of a turn nor a buffer grows with their number.
+pub trait LongReply: Debug + Send + Sync {
+    /// Appends about `bytes` bytes of whole elements, starting with element number `from`. The
+    /// first part begins with the reply's header. Returns the start of the next part, if any.
+    fn write_part(
+        &self,
+        from: usize,
+        bytes: usize,
+        version: Version,
+        out: &mut Vec<u8>,
+    ) -> Option<usize>;
+
+    /// Appends the whole neutral reply, or an error if it exceeds the size limit.
+    fn write_whole(&self, out: &mut Vec<u8>);
+}
+
+/// A [`LongReply`] on its way to a connection.
+pub type SharedLongReply = Arc<dyn LongReply>;
+
+/// The reply format for the [`Response`](crate::Response) to one data command. The event loop
+/// stores it with the request until the response arrives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub enum Shape {
+    /// `OK` (SET, MSET, SAVE).
+    Done,
+    /// The number of deleted keys (DEL, UNLINK).
+    Deleted,
+    /// A bulk string, or null (GET).
+    Value,
+    /// An array of those (MGET).
+    Values,
+    /// A number; an absent key counts 0 (EXISTS, STRLEN).
+    Number,
+    /// The number of other nodes that hold the last write (WAIT).
+    Wait,
+    /// Whether this node does, as 0 or 1, and how many others do (WAITAOF).
+    Waitaof,
+    /// The neutral reply of a read-only command.
+    Read,
+    /// The neutral reply of a command that may write.
+    Written,
+    /// The number of this node's connections that receive the published message.
+    Receivers(u32),
+    /// The replies of a transaction's commands.
+    Exec,
+    /// `OK`; the connection stores the keys' versions.
+    Watch,
+}
+
+impl Shape {
+    /// Returns whether the command writes, so that a failure may leave its outcome unknown.
+    #[must_use]
+    pub fn is_write(self) -> bool {
+        match self {
+            Shape::Done | Shape::Deleted | Shape::Written | Shape::Exec => true,
+            Shape::Receivers(_) => true,
+            Shape::Read | Shape::Watch => false,
+            Shape::Value | Shape::Values | Shape::Number => false,
+            Shape::Wait | Shape::Waitaof => false,
+        }
+    }
+
+    /// Returns whether the command waits for the replication of an earlier write.
+    #[must_use]
+    pub fn is_wait(self) -> bool {
+        matches!(self, Shape::Wait | Shape::Waitaof)
     }
 }
 

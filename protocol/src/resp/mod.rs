@@ -10,22 +10,20 @@ mod decimal;
 mod decode;
 mod encode;
 mod inline;
-mod long;
 mod neutral;
-mod shape;
 mod slice;
 mod tokenizer;
 
 pub use args::{Args, Arguments};
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
+pub use encode::Shape;
 pub use encode::{
     BULK_END, IMPORTING, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk,
     encode_bulk_head,
 };
+pub use encode::{LongReply, SharedLongReply};
 pub use inline::split as split_inline;
-pub use long::{LongReply, SharedLongReply};
 pub use neutral::elements;
-pub use shape::Shape;
 pub use slice::Slice;
 pub use tokenizer::{Token, Tokenizer, pair_count};

@@ -7,18 +7,21 @@
 mod node;
 mod story;
 mod tour;
-mod watch;
 
 use std::io::{self, Write as _};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_client::{Connection, ConnectionError, Reason, Reply};
+use kvorum_protocol::Request;
+use kvorum_protocol::binary::RequestHead;
 use rustix::process::Signal;
 use signal_hook::consts::{SIGCHLD, SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use crate::Error;
+use crate::servers::{pairs, pause};
 use node::{Node, TemporaryDirectory, how};
 pub(super) use node::{NodeFlags, run as run_node};
 use story::{Seen, Story};
@@ -118,7 +121,7 @@ impl Demo {
             self.start_node(at)?;
         }
         for (at, node) in self.nodes.iter().enumerate() {
-            watch::watch(at, node.client.clone(), sender.clone());
+            watch(at, node.client.clone(), sender.clone());
         }
         if self.stories.len() > 1 {
             let groups = (1..).take(self.stories.len()).map(|group| self.servers(group));
@@ -338,5 +341,81 @@ Press Ctrl-C to stop the demo.\n"
     fn any_is_left(&mut self) -> bool {
         let mut exits = self.nodes.iter_mut().map(Node::take_exit);
         exits.all(|exit| exit.is_ok()) && self.nodes.iter().any(|node| node.pid().is_some())
+    }
+}
+
+/// A node that takes longer to answer is silent.
+const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
+
+/// Polls the node at `address` and sends its status changes, until the receiver is dropped.
+fn watch(at: usize, address: String, events: Sender<Event>) {
+    thread::spawn(move || {
+        let mut connection = None;
+        let mut reported = None;
+        loop {
+            match request_status(&mut connection, &address) {
+                Ok(seen) => {
+                    if seen != reported && events.send(Event::Status(at, seen.clone())).is_err() {
+                        return;
+                    }
+                    reported = seen;
+                }
+                Err(Gone) => reported = None,
+            }
+            pause();
+        }
+    });
+}
+
+/// The node is unreachable: it does not listen yet, or has exited, which SIGCHLD reports.
+struct Gone;
+
+/// Requests the status, reconnecting if necessary. Returns `None` on timeout.
+fn request_status(
+    connection: &mut Option<Connection>,
+    address: &str,
+) -> Result<Option<Seen>, Gone> {
+    let deadline = Instant::now() + STATUS_TIMEOUT;
+    let open = connection.take().map_or_else(|| Connection::open(address, deadline), Ok);
+    let answer = open.and_then(|mut open| {
+        let reply = open.call(RequestHead::default(), &Request::Status, deadline)?;
+        *connection = Some(open);
+        Ok(reply)
+    });
+    match answer {
+        Ok(Reply::Status(line)) => Ok(seen(&line)),
+        Err(error) if is_late(&error) => Ok(None),
+        _ => Err(Gone),
+    }
+}
+
+fn is_late(error: &ConnectionError) -> bool {
+    use ConnectionError::{Lost, Unreachable};
+    matches!(
+        error,
+        Unreachable { reason: Reason::Deadline, .. } | Lost { reason: Reason::Deadline, .. }
+    )
+}
+
+fn seen(line: &str) -> Option<Seen> {
+    let pairs = pairs(line);
+    let value = |name| pairs.iter().find(|(this, _)| *this == name).map(|(_, value)| *value);
+    Some(Seen {
+        role: value("role")?.to_owned(),
+        term: value("term")?.parse().ok()?,
+        leader: value("leader")?.parse().ok(),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_status_line_is_understood() {
+        let line = "id=2 role=candidate term=7 leader=none commit=1";
+        let expected = Seen { role: "candidate".into(), term: 7, leader: None };
+        assert_eq!(seen(line), Some(expected));
+        assert_eq!(seen("id=2"), None);
     }
 }

@@ -8,7 +8,6 @@ mod documents;
 mod encoding;
 mod export;
 mod export_rdb;
-mod forms;
 mod import;
 mod import_redis;
 mod json;

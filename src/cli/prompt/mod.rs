@@ -5,10 +5,9 @@
 //! that every failure shows whether a write may have been applied.
 //!
 //! Reading order: `link` (the connection), `redis` and `quotes` (the two syntaxes), `table` (Redis
-//! commands), `words`, `help` and `style`, then `editor` and `interrupt` (interactive input).
+//! commands), `words`, `help` and `style`, then `editor` (interactive input).
 
 mod editor;
-mod interrupt;
 mod link;
 mod quotes;
 mod redis;

@@ -10,17 +10,15 @@
 //!   to apply the same rules to thousands of requests.
 //! - [`Sequences`] numbers the writes of a session, so that the cluster can deduplicate retries.
 
-mod advice;
 mod retry;
 mod router;
-mod search;
 mod sequences;
 mod tried;
 
-pub use advice::Advice;
+pub use retry::Advice;
 pub use retry::{End, EndReason, Heard, Kind, RetryState, Step, Verdict};
+pub use retry::{Found, Search, Target};
 pub use router::{NODES_MAX, NodeIndex, ReadFrom, Router};
-pub use search::{Found, Search, Target};
 pub use sequences::{Numbered, Sequences};
 pub use tried::Tried;
 

@@ -263,6 +263,7 @@ impl SlowLog {
 
 #[cfg(test)]
 mod tests {
+    use kvorum_protocol::command::Call;
     use kvorum_protocol::resp::Args;
 
     use super::*;

@@ -4,7 +4,7 @@
 //! | module | job |
 //! |---|---|
 //! | `payload` | the version and the checksum that end a payload |
-//! | `cursor`, `source` | bounds-checked bytes, in memory or from a file |
+//! | `cursor` | bounds-checked bytes |
 //! | `reader`, `writer` | lengths and strings, of which everything else is made |
 //! | `lzf` | compressed strings |
 //! | `containers` | the formats that pack many elements into one string |
@@ -35,7 +35,6 @@ pub(crate) mod libraries;
 mod lzf;
 mod payload;
 mod reader;
-mod source;
 mod stream;
 mod types;
 mod walk;
@@ -50,8 +49,8 @@ pub use encode::dump;
 pub(crate) use encode::encode;
 pub use libraries::is_library_key;
 pub use payload::{Checksum, Version, seal, unseal};
+pub use reader::Source;
 pub use reader::{Budget, Reader};
-pub use source::Source;
 pub use stream::Fields;
 pub use types::STRING;
 pub use walk::{CollectionType, Item};

@@ -21,7 +21,6 @@ use kvorum_protocol::cluster_version::NEWEST;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
 use super::cursor::Cursor;
-use super::source::{Source, pull};
 use super::{Error, Result, check_limit, ensure, lzf};
 
 /// Counts and bounds the work of decoding, which compression makes independent of the input's size.
@@ -224,4 +223,28 @@ pub(super) fn digits(number: i64) -> Cow<'static, [u8]> {
 /// Parses a decimal number.
 pub(super) fn parse<T: std::str::FromStr>(text: &[u8]) -> Result<T> {
     str::from_utf8(text).ok().and_then(|text| text.parse().ok()).ok_or(Error::Malformed)
+}
+
+/// A buffered sequence of bytes. It reports a failure as its end, and keeps the cause.
+pub trait Source {
+    /// Returns the next bytes without consuming them: at least one, or none at the end.
+    fn buffered(&mut self) -> &[u8];
+
+    /// Consumes `len` of the buffered bytes.
+    fn advance(&mut self, len: usize);
+}
+
+/// Consumes `len` bytes, and passes them to `take` in chunks.
+pub(super) fn pull(source: &mut dyn Source, mut len: usize, mut take: impl FnMut(&[u8])) -> Result {
+    while len > 0 {
+        let buffered = source.buffered();
+        let count = buffered.len().min(len);
+        if count == 0 {
+            return Err(Error::Malformed);
+        }
+        take(&buffered[..count]);
+        source.advance(count);
+        len -= count;
+    }
+    Ok(())
 }

@@ -1,23 +1,24 @@
 //! The replicated state machine: Raft, and the state that its log produces.
 
 pub(crate) mod applying;
-mod etcd;
 #[cfg(feature = "seeded-bugs")]
 mod injected_bugs;
 pub(crate) mod memory;
 mod snapshots;
 mod versions;
-mod watching;
 
 use kvorum_commands::lists_keys;
+use kvorum_crash::inject_bug;
+use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::{Command, LogIndex, LogTimeMs, Op, Quorum, Read};
-use kvorum_state::State;
+use kvorum_protocol::{Command, LogIndex, LogTimeMs, Notices, Op, Quorum, Read};
+use kvorum_state::history::{Notification, Position, Step};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
 use kvorum_state::store::Store;
+use kvorum_state::{State, settings};
 
 use crate::config::NodeConfig;
 use crate::machine::applying::Applying;
@@ -212,4 +213,96 @@ fn credentials_of(store: &Store) -> (u64, u64) {
 fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
     let State { store, metadata, .. } = &mut machine.state;
     !lists_keys(call) || store.order(metadata.db_index(call.database()))
+}
+
+// Access to the etcd keyspace. Its writes are ordinary writes.
+
+/// The most memory for compacted history that this node's readers need.
+const ETCD_RETAINED_BYTES_MAX: u64 = 128 << 20;
+
+/// That memory is also limited to this fraction of `--memory-max`.
+const ETCD_RETAINED_PART: u64 = 8;
+
+impl Machine {
+    /// Returns the etcd keyspace as far as it is applied, or `None` while a snapshot is loaded.
+    #[inline]
+    pub(crate) fn etcd(&self) -> Option<View<'_>> {
+        (!self.is_loading()).then(|| self.state.etcd())
+    }
+
+    /// Keeps the history from `revision` on for the readers on this node, even if it is compacted.
+    /// Returns whether another call would release more of the older history.
+    pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
+        let part = self.config.memory_max.map_or(u64::MAX, |max| max / ETCD_RETAINED_PART);
+        let bytes_max = usize::try_from(part.min(ETCD_RETAINED_BYTES_MAX)).expect("it is small");
+        self.state.store.etcd.retain(revision, bytes_max)
+    }
+
+    /// Whether the etcd keyspace has ever been written to.
+    #[inline]
+    #[must_use]
+    pub fn has_etcd_data(&self) -> bool {
+        self.state.store.etcd.is_used()
+    }
+}
+
+// Access to the watch history. Any member can serve watches, because events derive from applied
+// entries.
+
+impl Machine {
+    /// Returns the history position after entry `index`, or `None` if later entries have been
+    /// dropped.
+    #[must_use]
+    pub fn position(&self, index: LogIndex) -> Option<Position> {
+        inject_bug!(self, WatchSkipsWhatIsGone, return self.position_from(index));
+        self.state.history.position(index, self.applied())
+    }
+
+    /// Returns the history position after the last applied entry.
+    #[must_use]
+    pub fn here(&self) -> Position {
+        self.position(self.applied()).expect("there is nothing to be lost")
+    }
+
+    /// Skips applied entries that only set unwatched keys in database 0.
+    #[inline]
+    pub fn skip_sets(&self, position: &mut Position, is_watched: impl Fn(&[u8]) -> bool) {
+        self.state.history.skip_sets(position, self.applied(), is_watched);
+    }
+
+    /// Calls `each` for every event of the next applied entry, in order.
+    pub fn read_whole_history<'a>(
+        &'a self,
+        position: &mut Position,
+        each: impl FnMut(&Notification<'a>),
+    ) -> Step {
+        self.state.read_whole_history(position, self.applied(), each)
+    }
+
+    /// Pins the history after `position` until the next call, regardless of size limits. For a
+    /// consumer that reads after every apply and must not miss events.
+    pub fn hold_history(&mut self, position: Option<&Position>) {
+        self.state.history.hold(position);
+    }
+
+    /// Returns the keyspace notifications enabled on this node.
+    #[must_use]
+    pub fn notices(&self) -> Notices {
+        self.state.history.notices()
+    }
+
+    /// Sets this node's own `notify-keyspace-events`, unless the cluster has the setting.
+    pub fn set_notices(&mut self, default: Notices) {
+        let notices = settings::keyspace_events(&self.state.store).unwrap_or(default);
+        self.state.history.set_notices(notices);
+    }
+
+    /// Whether the log has removed all expired keys. If so, a watcher that has received all events
+    /// up to [`applied`](crate::Node::applied) knows exactly which keys exist.
+    #[must_use]
+    pub fn has_reported_expiry(&self) -> bool {
+        let time = self.state.store.time();
+        let is_whole = !self.is_loading() && !self.is_midway();
+        is_whole && self.state.store.deadlines.first_unskipped().is_none_or(|first| first > time)
+    }
 }

@@ -90,13 +90,6 @@ pub fn encode(message: &impl Serialize, body: &mut Vec<u8>) {
     serde_json::to_writer(body, message).expect("a vector accepts all bytes, and keys are strings");
 }
 
-/// Appends a message as one line of a stream.
-pub fn encode_result(message: &impl Serialize, body: &mut Vec<u8>) {
-    body.extend_from_slice(br#"{"result":"#);
-    encode(message, body);
-    body.extend_from_slice(b"}\n");
-}
-
 /// Appends the error of a unary call. Clients written for etcd 3.5 or earlier read `error`.
 pub fn encode_error(code: u32, message: &str, body: &mut Vec<u8>) {
     encode(&json!({ "error": message, "code": code, "message": message }), body);

@@ -4,7 +4,6 @@ mod client;
 mod endpoints;
 mod file;
 mod import;
-mod sizes;
 mod snapshot;
 mod source;
 mod transport;

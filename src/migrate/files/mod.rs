@@ -7,7 +7,7 @@
 //! | `value` | the value of a key, which may be too large for memory |
 //! | `aof` | commands |
 //! | `replay` | the writes of an AOF |
-//! | `manifest`, `source` | the files of an `appendonlydir`, gzip, and recognizing a format |
+//! | `source` | the files of an `appendonlydir`, gzip, and recognizing a format |
 //! | `tail` | the end of a file after a crash |
 //! | `writer` | writes an RDB file |
 //! | `bolt` | the pages of an etcd snapshot, which `source` also recognizes |
@@ -19,7 +19,6 @@ mod aof;
 pub(crate) mod bolt;
 mod error;
 mod input;
-mod manifest;
 mod rdb;
 mod replay;
 mod source;

@@ -17,7 +17,6 @@ mod pages;
 mod query;
 mod report;
 mod server;
-mod shards;
 mod status;
 mod warnings;
 

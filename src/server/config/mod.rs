@@ -2,7 +2,6 @@
 //! origins (flag, environment or file). [`Settings`] is the typed and fully validated form that the
 //! server uses, with units in the field names.
 
-mod cgroup;
 mod container;
 mod error;
 mod flags;
@@ -19,7 +18,7 @@ use kvorum_protocol::limits::LOG_BYTES_BETWEEN_SNAPSHOTS_MAX;
 use kvorum_protocol::{Limits, Member, MemberList, NodeId, Notices, Quorum, Role, limits};
 use log::LevelFilter;
 
-pub use cgroup::CgroupLimits;
+pub use container::CgroupLimits;
 pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;

@@ -3,38 +3,41 @@
 //!
 //! [`Connections`] is the table of all connections. [`Connection::serve`] reads from one, passes
 //! the input to its frontend, and sends the replies. The other methods of a connection are grouped
-//! by topic: `receiving`, `sending`, `handshake`, `push`, `backpressure`, `limits` and `auth`.
+//! by topic: `receiving`, `sending`, `handshake`, `push` and `backpressure`.
 
-mod auth;
 mod backpressure;
 mod handshake;
-mod input_queue;
-mod limits;
 mod push;
 mod push_sender;
 mod receiving;
 mod sending;
 mod table;
 
+use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
-use kvorum_core::Instant;
-use kvorum_protocol::{ErrorCode, LogIndex, Response};
+use kvorum_commands::SocketFacts;
+use kvorum_core::{Instant, Node};
+use kvorum_protocol::binary::{PREFACE, decode_request};
+use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Request, Response};
 use kvorum_state::store::Item;
 use kvorum_tls::{SESSION_BYTES, Stream};
 use mio::net::TcpStream;
 
-use crate::admission::HANDSHAKE_MAX;
+use crate::admission::{BufferSizes, HANDSHAKE_MAX};
+use crate::auth::{Answer, Users};
 use crate::frontends::{Frontend, Port, Protocol as _};
 use crate::output::{Outbox, OutboxPool};
-use crate::request::{ClientState, Pause, Served, Turn};
+use crate::request::{
+    ClientState, ClientView, PasswordCheck, Pause, Served, ServerContext, Turn, is_group_login,
+};
 
 pub use push_sender::PushSender;
 pub use table::Connections;
 
+use backpressure::InputQueue;
 use handshake::TlsState;
-use input_queue::InputQueue;
-use limits::Usage;
 use receiving::Filled;
 
 /// Capacity that an inbox may keep beyond twice its length.
@@ -446,5 +449,126 @@ impl Connection {
             _ => self.close_state != CloseState::Open,
         };
         if resumes { Next::Again } else { self.idle_step() }
+    }
+}
+
+impl Connection {
+    /// Closes an unauthenticated connection whose request exceeds `BYTES_BEFORE_LOGIN_MAX`.
+    fn limit_unauthenticated_input(&mut self, pool: &mut OutboxPool) {
+        let Pause::NeedMore { at_least } = self.pause else { return };
+        if at_least.max(self.inbox.len()) <= BYTES_BEFORE_LOGIN_MAX {
+            return;
+        }
+        self.frontend.encode_unauthenticated(self.outbox.buffer(pool));
+        self.inbox = Vec::new();
+        self.pause = Pause::Close;
+    }
+
+    /// Makes the next request take the slow path, on which it is checked.
+    pub fn check_requests(&mut self) {
+        self.client.access.is_checked = true;
+    }
+
+    /// Stores the result of a password job. The connection must then be served again.
+    pub fn wake(&mut self, answer: Answer) {
+        self.client.password_check = Some(Box::new(PasswordCheck::Answered(answer)));
+    }
+
+    /// Confirms a provisional login that precedes the barrier with this number.
+    pub fn confirm_login(&mut self, barrier: u64) {
+        self.client.access.confirm(barrier);
+    }
+
+    /// Updates the permissions after the users have changed. Returns false if the connection must
+    /// close. `watches` is whether it has key watches.
+    pub fn renew_access(&mut self, users: &Users, watches: bool) -> bool {
+        let modes = self.frontend.modes();
+        let listens = watches || modes.is_subscribed || modes.is_tracking;
+        let renewed = users.renew(&self.client.access, listens);
+        // A service checks the users of its requests itself.
+        let stays_open = renewed.is_some() || self.frontend.service().is_some();
+        self.client.access = renewed.unwrap_or_else(|| users.anonymous_access());
+        stays_open
+    }
+}
+
+/// Whether the first input of a connection is the login of another group.
+fn opens_link(first: &[u8], node: &Node) -> bool {
+    let frame = first.strip_prefix(&PREFACE[..]).map(|rest| decode_request(rest, &Limits::MAX));
+    let Some(Ok(Some((frame, _)))) = frame else { return false };
+    let Ok(Request::Auth { user, password }) = frame.request else { return false };
+    is_group_login(node, user, password.0)
+}
+
+/// One connection's contribution to the server's totals.
+#[derive(Debug, Default)]
+struct Usage {
+    /// Bytes received that are not counted yet.
+    pub received: usize,
+    /// Bytes sent that are not counted yet.
+    pub sent: usize,
+    /// The buffer sizes at the last update.
+    sizes: BufferSizes,
+}
+
+impl Connection {
+    /// Returns the size of its buffers at the last [update](Connection::update_totals).
+    pub fn counted_bytes(&self) -> usize {
+        self.usage.sizes.bytes
+    }
+
+    /// Adds its new traffic and the change in its buffer sizes to the server's totals.
+    #[inline]
+    pub fn update_totals(&mut self, server: &mut ServerContext) {
+        let (bytes, unread_bytes) = (self.buffer_bytes(), self.unread_bytes());
+        let mut sizes = BufferSizes { bytes, unread_bytes, queued_bytes: 0 };
+        match &mut self.frontend {
+            Frontend::Resp(resp) => {
+                resp.report_errors(&mut server.observers.commands);
+                sizes.queued_bytes = resp.count_queued_bytes();
+            }
+            Frontend::Service(it) => {
+                let (input, output) = it.handle.service.borrow().held_bytes(self.client.id);
+                sizes.bytes += input + output;
+                sizes.unread_bytes += output;
+            }
+            _ => {}
+        }
+        let before = std::mem::replace(&mut self.usage, Usage { sizes, ..Usage::default() });
+        server.counters.input_bytes += before.received as u64;
+        server.counters.output_bytes += before.sent as u64;
+        server.buffers.replace(before.sizes, sizes);
+        self.client.count_buffers(sizes.bytes);
+    }
+
+    /// Describes the connection for the requests of other clients.
+    pub fn view(&self) -> ClientView<'_> {
+        let addresses = match &self.frontend {
+            Frontend::Resp(resp) => Some([resp.peer_address(), resp.local_address()]),
+            Frontend::Service(it) => Some(it.endpoint.addresses.each_ref().map(String::as_str)),
+            _ => None,
+        };
+        let (resp, socket) = (self.frontend.resp().map(|resp| resp.state()), self.socket_facts());
+        ClientView { client: &self.client, is_open: self.is_open(), resp, addresses, socket }
+    }
+
+    /// Returns the bytes that the client had not read at the last update, with those of its calls.
+    pub fn counted_unread_bytes(&self) -> usize {
+        self.usage.sizes.unread_bytes
+    }
+
+    /// Describes the socket and the buffers, for `CLIENT LIST`.
+    pub fn socket_facts(&self) -> SocketFacts {
+        SocketFacts {
+            descriptor: self.stream.socket().as_raw_fd(),
+            input_bytes: self.inbox.len() + self.pending_input.len(),
+            output_bytes: self.unsent_bytes(),
+            memory_bytes: self.buffer_bytes(),
+        }
+    }
+
+    /// Subtracts the buffers of a removed connection from the server's totals.
+    pub fn remove_from_totals(&self, server: &mut ServerContext) {
+        server.buffers.replace(self.usage.sizes, BufferSizes::default());
     }
 }

@@ -8,7 +8,6 @@ pub mod etcd;
 mod piped;
 mod reply_queue;
 mod resp;
-mod service;
 mod text;
 
 use std::cell::RefCell;
@@ -23,12 +22,10 @@ use mio::net::TcpStream;
 use crate::listener::addresses_of;
 use crate::output::{Fanout, Frames, Replies};
 use crate::request::{ClientState, Served, ServerContext, Turn};
-use crate::service::{Endpoint, Service, ServiceHandle};
+use crate::service::{Client, Endpoint, Host, Service, ServiceHandle};
 use crate::shards::Routing;
-
 use binary::BinaryFrontend;
 use resp::RespFrontend;
-use service::ServiceFrontend;
 use text::TextFrontend;
 
 /// Capacity that the shared buffer for key lists retains.
@@ -337,4 +334,53 @@ impl Port {
             matches!(self, Port::Resp(_)) && first.is_empty() || detect::looks_like_resp(first);
         detect::rejection(is_resp, code, reason).into()
     }
+}
+
+/// A connection whose protocol state is in a service.
+#[derive(Debug)]
+pub struct ServiceFrontend {
+    pub handle: ServiceHandle,
+    pub endpoint: Endpoint,
+    /// Whether the service has served it.
+    pub has_begun: bool,
+}
+
+impl Protocol for ServiceFrontend {
+    #[inline(never)]
+    fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served {
+        self.has_begun = true;
+        let mut host = Host::new(turn.reborrow(), self.handle.number);
+        let mut client = Client::new(client, &self.endpoint);
+        self.handle.service.borrow_mut().serve(&mut host, &mut client, input, out)
+    }
+
+    fn complete(
+        &mut self,
+        _: u32,
+        _: &Response<'_>,
+        _: Option<&Item>,
+        _: LogIndex,
+        _: &mut Replies<'_>,
+    ) {
+        unreachable!("the core replies to the service")
+    }
+
+    /// A closed connection cancels its calls.
+    fn is_settled(&self) -> bool {
+        true
+    }
+
+    /// The service wakes the connection.
+    fn may_resume(&self) -> bool {
+        false
+    }
+
+    /// The output may end within a frame or a response, so no error can follow it.
+    fn encode_fatal(&self, _: &Response<'_>, _: &mut Vec<u8>) {}
 }

@@ -2,13 +2,11 @@
 //! [`Outbox`], which also holds long replies and the [`Frames`] that subscribers share.
 
 mod frames;
-mod long_reply;
 mod outbox;
-mod pipe;
 mod replies;
 
 pub use frames::{Fanout, Frames, OpenBuffers};
-pub use long_reply::UnsentReply;
+pub use outbox::UnsentReply;
 pub use outbox::{Outbox, OutboxPool, Sent};
 pub use replies::Replies;
 

@@ -1,12 +1,17 @@
 //! The replies that a connection has not sent yet.
 
 use std::collections::VecDeque;
-use std::io::{self, ErrorKind, Write};
+use std::io::{self, ErrorKind, PipeReader, PipeWriter, Read as _, Write};
+use std::os::fd::AsFd as _;
+use std::sync::mpsc::Sender;
+use std::sync::{LazyLock, mpsc};
+use std::thread;
 
+use kvorum_protocol::resp::{SharedLongReply, Version};
+use kvorum_state::zero_copy::Lent;
 use mio::net::TcpStream;
+use rustix::pipe::{SpliceFlags, fcntl_setpipe_size, splice};
 
-use super::long_reply::UnsentReply;
-use super::pipe::Pipe;
 use super::replies::Replies;
 use crate::output::{Frames, OUTBOX_BYTES_SOFT};
 
@@ -267,6 +272,94 @@ impl Outbox {
             bytes.clear();
             pool.spare.push(bytes);
         }
+    }
+}
+
+/// The size of a part, which stays in the CPU cache until it is sent.
+const LONG_REPLY_PART_BYTES: usize = 128 << 10;
+
+/// The queue of the thread that drops finished replies. A reply may hold the last reference to a
+/// collection that was deleted or rewritten meanwhile, and freeing that takes long.
+static FINISHED_LONG_REPLIES: LazyLock<Sender<SharedLongReply>> = LazyLock::new(|| {
+    let (sender, replies) = mpsc::channel();
+    // Without the thread, sending fails, and the reactor drops the reply itself.
+    let _ = thread::Builder::new().name("kvorum-free".into()).spawn(|| replies.into_iter().count());
+    sender
+});
+
+/// The unsent rest of a long reply.
+#[derive(Debug)]
+pub struct UnsentReply {
+    reply: Option<SharedLongReply>,
+    version: Version,
+    /// The number of the next element.
+    next: usize,
+}
+
+impl UnsentReply {
+    /// Starts at the first element.
+    pub fn new(reply: SharedLongReply, version: Version) -> UnsentReply {
+        UnsentReply { reply: Some(reply), version, next: 0 }
+    }
+
+    /// Encodes the next part. Returns it, and whether it is the last one.
+    pub(super) fn next_part(&mut self) -> (Vec<u8>, bool) {
+        let reply = self.reply.as_ref().expect("only `drop` takes it");
+        let mut part = Vec::with_capacity(LONG_REPLY_PART_BYTES + LONG_REPLY_PART_BYTES / 8);
+        let next = reply.write_part(self.next, LONG_REPLY_PART_BYTES, self.version, &mut part);
+        self.next = next.unwrap_or_default();
+        (part, next.is_none())
+    }
+}
+
+impl Drop for UnsentReply {
+    fn drop(&mut self) {
+        self.reply.take().into_iter().for_each(|reply| _ = FINISHED_LONG_REPLIES.send(reply));
+    }
+}
+
+/// The kernel's default limit for unprivileged processes.
+const PIPE_BYTES: usize = 1 << 20;
+
+/// The pipe that all connections share. Invariant: empty between calls.
+///
+/// `splice(2)` requires a pipe in between.
+#[derive(Debug)]
+pub struct Pipe {
+    reader: PipeReader,
+    writer: PipeWriter,
+}
+
+impl Pipe {
+    /// Creates an empty pipe.
+    ///
+    /// # Errors
+    /// The process has no descriptors left.
+    pub fn new() -> io::Result<Pipe> {
+        let (reader, writer) = io::pipe()?;
+        // A smaller pipe only costs more calls.
+        let _ = fcntl_setpipe_size(&writer, PIPE_BYTES);
+        Ok(Pipe { reader, writer })
+    }
+
+    /// Sends a value's pages, with more data to follow. Returns the bytes sent. A socket error
+    /// recurs when the rest is sent.
+    pub fn send(&mut self, lent: &Lent<'_>, socket: &TcpStream) -> usize {
+        let mut sent = 0;
+        while sent < lent.pages.len()
+            && let Ok(piped @ 1..) = lent.put_into(self.writer.as_fd(), sent)
+        {
+            let flags = SpliceFlags::NONBLOCK | SpliceFlags::MORE;
+            let taken = splice(&self.reader, None, socket, None, piped, flags).unwrap_or(0);
+            sent += taken;
+            if taken < piped {
+                let mut left = (&self.reader).take((piped - taken) as u64);
+                let mut ignored = [0; 16 << 10];
+                while left.read(&mut ignored).expect("reading a non-empty pipe cannot fail") > 0 {}
+                break;
+            }
+        }
+        sent
     }
 }
 

@@ -10,7 +10,7 @@ use kvorum_state::zero_copy::Lent;
 use mio::net::TcpStream;
 use rustix::net::{SendAncillaryBuffer, SendFlags, sendmsg};
 
-use super::pipe::Pipe;
+use super::outbox::Pipe;
 
 /// The shortest value for which a system call of its own is cheaper than a copy.
 const DIRECT_BYTES_MIN: usize = 64 << 10;

@@ -8,30 +8,31 @@ use std::time::Duration;
 
 use kvorum_commands::Mode;
 use kvorum_core::{Evict, Node, NodeConfig};
+use kvorum_protocol::peer::Secret;
 use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::SnapshotInfo;
 use kvorum_storage::{LogTail, SnapshotSizes, SnapshotsConfig, Trigger, log_bytes_min};
 
 use super::addresses::Addresses;
-use super::credentials::Credentials;
+use super::certificates::Certificates;
 use super::data::Opened;
 use super::data::first_members::{self, Start};
 use super::error::ServeError;
 use super::ports::Ports;
 use crate::admission::ClientTls;
-use crate::auth::Users;
+use crate::auth::{Users, sha256};
 use crate::clock;
 use crate::config::{self, Config, Settings, TlsMode};
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
 use crate::logging::{AuditFile, AuditLog};
-use crate::peer::{PeersConfig, load_known};
+use crate::peer::{PeersConfig, load_known, read_password, read_secret};
 use crate::reactor::{GroupParts, Parts, Reactor};
 use crate::request::ServerContext;
 use crate::service::{Service, ServiceHandle};
 use crate::service_manager::Reload;
-use crate::signals::{ControlReceiver, ControlSender};
+use crate::signals::{ControlReceiver, ControlSender, Loaded};
 
 /// An open connection loses no messages, so resending can wait.
 const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
@@ -207,4 +208,35 @@ fn snapshots_config(
         log_bytes_min: config.snapshot_log_bytes_min.unwrap_or_else(suits_disk),
     };
     SnapshotsConfig { trigger, sizes: SnapshotSizes::default(), kept, log_bytes }
+}
+
+/// The contents of the configured credential files.
+///
+/// They are read before anything is opened.
+pub struct Credentials {
+    /// The secret with which members authenticate.
+    pub cluster_secret: Option<Secret>,
+    /// The hash of the `default` user's password.
+    pub password: Option<String>,
+    /// The TLS files, to be watched for changes.
+    pub certificates: Option<Certificates>,
+    /// The current TLS configurations.
+    pub tls: Loaded,
+}
+
+impl Credentials {
+    /// Reads the credential files.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid.
+    pub fn read(config: &Config) -> Result<Credentials, ServeError> {
+        let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
+        let cluster_secret = secret.map_err(ServeError::Secret)?;
+        let mut certificates = Certificates::new(config);
+        let tls = certificates.as_mut().map(Certificates::load).transpose();
+        let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
+        let password = config.password_file.as_deref().map(read_password).transpose();
+        let password = password.map_err(ServeError::Secret)?.map(|password| sha256(&password));
+        Ok(Credentials { cluster_secret, password, certificates, tls })
+    }
 }

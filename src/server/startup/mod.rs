@@ -1,18 +1,15 @@
 //! Startup: from a configuration to a running node.
 //!
-//! Read [`serve`](mod@serve) first: it runs the stages. It reads the [`credentials`], binds the
+//! Read [`serve`](mod@serve) first: it runs the stages. It reads the credentials, binds the
 //! configured [`ports`], and opens the [`data`], which determines the members. [`addresses`] finds
-//! this node's addresses, [`descriptors`] raises the file limit, and [`assembly`] builds the
+//! this node's addresses, and [`assembly`] builds the
 //! reactor. [`error`] lists every way in which a start can fail.
 
 mod addresses;
 mod assembly;
 pub mod certificates;
-mod credentials;
 mod data;
-mod descriptors;
 mod error;
-mod http;
 mod ports;
 mod serve;
 

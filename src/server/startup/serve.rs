@@ -10,20 +10,19 @@ use std::{panic, thread};
 
 use kvorum_protocol::{Member, NodeId};
 use kvorum_storage::disk::Disk;
+use rustix::process::{Resource, getrlimit, setrlimit};
 
 use super::addresses::Addresses;
-use super::assembly::{Prepared, Shared};
-use super::credentials::Credentials;
+use super::assembly::{Credentials, Prepared, Shared};
 use super::data::join::AskMembers;
 use super::data::{self, directory, outvoted};
-use super::descriptors;
 use super::error::ServeError;
 use super::ports::EarlyPorts;
 use crate::config::{Config, LogFormat, Relaxed, Settings};
 use crate::logging::AuditFile;
-use crate::reactor::{Fatal, Reactor};
+use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
-use crate::signals;
+use crate::{console, peer, signals};
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
@@ -106,7 +105,7 @@ fn run(
         true => members.members().len().max(OTHERS_EXPECTED),
         false => 0,
     };
-    let connections_max = descriptors::raise_limit(config, others);
+    let connections_max = raise_descriptor_limit(config, others);
     let ports = ports.complete(config, &addresses)?;
     let service = Service {
         id: config.id,
@@ -180,4 +179,37 @@ fn announce(id: NodeId, listen: SocketAddr) {
         Ok(_) => _ = written.recv_timeout(ANNOUNCE_MAX),
         Err(error) => log::error!("cannot print the ready line: {error}"),
     }
+}
+
+/// Descriptors for everything but connections: log, listeners, poll and spares.
+const RESERVED_DESCRIPTORS: u64 = 64;
+
+// Connections that are being refused must leave enough for the log to open its next segment.
+const _: () = assert!(SURPLUS_MAX as u64 + 32 <= RESERVED_DESCRIPTORS);
+
+/// Raises the descriptor limit to fit the clients, `others` peers and the log. Returns how many
+/// client connections the limit allows.
+fn raise_descriptor_limit(config: &Config, others: usize) -> usize {
+    let connections_max = config.connections_max;
+    let http = config.http_listen.as_ref().map_or(0, |_| kvorum_http::CONNECTIONS_MAX as u64);
+    let console = config.console_listen.as_ref().map_or(0, |_| console::DESCRIPTORS as u64);
+    let reserved = RESERVED_DESCRIPTORS + peer::descriptors(others) + http + console;
+    let wanted = connections_max as u64 + reserved;
+    let mut limit = getrlimit(Resource::Nofile);
+    let current = limit.current.unwrap_or(u64::MAX);
+    if current >= wanted {
+        return connections_max;
+    }
+    let allowed = wanted.min(limit.maximum.unwrap_or(u64::MAX));
+    limit.current = Some(allowed);
+    let reached = setrlimit(Resource::Nofile, limit).map_or(current, |()| allowed);
+    if reached >= wanted {
+        return connections_max;
+    }
+    let served = reached.saturating_sub(reserved).max(1);
+    log::warn!(
+        "--connections-max {connections_max} needs {wanted} file descriptors, but the limit is \
+         {reached} (ulimit -n); accepting at most {served} connections"
+    );
+    usize::try_from(served).unwrap_or(connections_max)
 }

@@ -1,8 +1,8 @@
 //! Process-wide counts of connections, requests and bytes.
 
-use kvorum_core::Instant;
+use std::time::Duration;
 
-use super::rate::Rate;
+use kvorum_core::Instant;
 
 /// Totals since the process started.
 #[derive(Debug, Default)]
@@ -39,5 +39,52 @@ impl Counters {
     /// Returns the highest sampled memory use of the state and the buffers.
     pub fn memory_bytes_peak(&self) -> usize {
         self.memory_bytes_peak
+    }
+}
+
+const RATE_PERIOD: Duration = Duration::from_secs(1);
+
+/// The rate of a counter that only grows in turns.
+///
+/// Turns update it, so it needs no timer.
+#[derive(Debug, Default)]
+pub struct Rate {
+    /// When the last period began, and the counter then.
+    last: (Instant, u64),
+    /// When the current period began, and the counter then.
+    current: (Instant, u64),
+}
+
+impl Rate {
+    /// Records the counter at the start of a turn.
+    #[inline]
+    pub fn note(&mut self, now: Instant, total: u64) {
+        let age = now.since(self.current.0);
+        if age >= RATE_PERIOD {
+            // After a whole idle period, discard the older sample.
+            self.last = if age >= 2 * RATE_PERIOD { (now, total) } else { self.current };
+            self.current = (now, total);
+        }
+    }
+
+    /// Returns the growth per second, averaged over the last one or two seconds.
+    pub fn per_second(&self, now: Instant, total: u64) -> u64 {
+        let span_ms = now.since(self.last.0).max(RATE_PERIOD).as_millis();
+        (total - self.last.1) * 1000 / u64::try_from(span_ms).unwrap_or(u64::MAX)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn follows_the_load_and_drops_to_zero_without_it() {
+        let at = |ms| Instant::default().after(Duration::from_millis(ms));
+        let mut rate = Rate::default();
+        (0..=3500).for_each(|ms| rate.note(at(ms), 7 * ms));
+        assert_eq!(rate.per_second(at(3500), 7 * 3500), 7000);
+        rate.note(at(9000), 7 * 3500);
+        assert_eq!(rate.per_second(at(9000), 7 * 3500), 0);
     }
 }

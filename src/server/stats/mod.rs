@@ -8,6 +8,5 @@ pub mod latencies;
 pub mod observers;
 pub mod process;
 pub mod prometheus;
-mod rate;
 
 pub use counters::Counters;

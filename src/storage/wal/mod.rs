@@ -22,7 +22,6 @@
 //! - If the newest segment files are deleted, the log just ends earlier. Only the node's peers
 //!   detect this.
 
-mod committed;
 mod dump;
 mod error;
 mod fetch;
@@ -37,11 +36,9 @@ mod salvage;
 mod scan;
 mod spare;
 mod state;
-mod window;
 mod writer;
 mod zeros;
 
-pub use committed::{Remainder, read_committed};
 pub use dump::{Summary, Tail, dump, outline, verify};
 pub use error::{Fault, RecordDefect, WalError};
 pub use fetch::Fetcher;
@@ -52,6 +49,7 @@ pub use reader::read_identity;
 pub use record::RecordView;
 pub use recovery::{Cut, Recovered, RecoverySink, open};
 pub use repair::{Repair, diagnose};
+pub use salvage::{Remainder, read_committed};
 pub use salvage::{Salvaged, owner, salvage};
 pub use state::{Discontinuity, LogState};
 pub use writer::Writer;

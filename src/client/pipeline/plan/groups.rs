@@ -16,8 +16,7 @@ use kvorum_protocol::shards::hash_slot;
 
 use super::lane::Lane;
 use super::slots::{SlotIndex, State};
-use super::waiting::Waiting;
-use super::{Plan, Stream, Terms};
+use super::{Plan, Stream, Terms, Waiting};
 use crate::route::{EndReason, ReadFrom, Router, Sequences, Tried};
 
 /// The delay before a redirected request is sent again, because its handover may be unfinished.

@@ -27,8 +27,8 @@ mod answers;
 mod groups;
 mod lane;
 mod slots;
-mod waiting;
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::binary::RequestHead;
@@ -38,7 +38,6 @@ use crate::route::{End, Found, NodeIndex, Numbered, ReadFrom, Router, Search, Ta
 use groups::{Group, Routing};
 use lane::{Entry, Lane, Silence};
 use slots::{Answer, SlotIndex, Slots, State};
-use waiting::Waiting;
 
 pub(crate) use groups::GroupIndex;
 pub use slots::Asked;
@@ -432,6 +431,58 @@ impl Plan {
 fn server_timeout_ms(left: Duration) -> u16 {
     let ms = left.as_secs() * 1000 + u64::from(left.subsec_millis());
     u16::try_from(ms * 9 / 10).unwrap_or(u16::MAX).max(1)
+}
+
+/// Unsent requests, kept in queue order even if they are requeued out of order.
+///
+/// Functions that search take a closure that returns a slot's serial number.
+#[derive(Debug, Default)]
+struct Waiting {
+    slots: VecDeque<SlotIndex>,
+}
+
+impl Waiting {
+    #[inline]
+    fn first(&self) -> Option<SlotIndex> {
+        self.slots.front().copied()
+    }
+
+    fn is_empty(&self) -> bool {
+        self.slots.is_empty()
+    }
+
+    #[inline]
+    fn remove_first(&mut self) {
+        self.slots.pop_front();
+    }
+
+    /// Appends the newest request.
+    #[inline]
+    fn push_newest(&mut self, slot: SlotIndex) {
+        self.slots.push_back(slot);
+    }
+
+    /// Requeues a request at its original position. Cheap near either end.
+    fn put_back(&mut self, slot: SlotIndex, serial: impl Fn(SlotIndex) -> u64) {
+        let own = serial(slot);
+        let at = self.slots.partition_point(|other| serial(*other) < own);
+        self.slots.insert(at, slot);
+    }
+
+    /// Removes a request that will not be sent.
+    fn remove(&mut self, slot: SlotIndex, serial: impl Fn(SlotIndex) -> u64) {
+        let own = serial(slot);
+        let at = self.slots.partition_point(|other| serial(*other) < own);
+        let removed = self.slots.remove(at);
+        assert_eq!(removed, Some(slot), "the slot is queued at its position");
+    }
+
+    /// Removes and returns all matching requests, oldest first.
+    fn extract(&mut self, is_such: impl Fn(SlotIndex) -> bool) -> Vec<SlotIndex> {
+        let (such, others) = self.slots.drain(..).partition(|slot| is_such(*slot));
+        self.slots = others;
+        Vec::from(such)
+    }
 }
 
 #[cfg(test)]

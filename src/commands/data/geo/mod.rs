@@ -1,7 +1,6 @@
 //! Geospatial commands. A geospatial index is a sorted set whose scores encode positions.
 
 mod area;
-mod polygon;
 mod position;
 mod rows;
 mod search;

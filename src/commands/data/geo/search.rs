@@ -6,8 +6,7 @@ use kvorum_protocol::command::check_key;
 use kvorum_protocol::limits::Limits;
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::area::{Area, Shape};
-use super::polygon::Polygon;
+use super::area::{Area, Polygon, Shape};
 use super::position::Position;
 use super::{put_distance, put_position};
 use crate::command_error::{Checked, CommandError};

@@ -3,7 +3,7 @@
 use kvorum_collections::stream::{Consumer, Group, Stream, StreamId};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::lag::Counts;
+use super::groups::Counts;
 use super::{
     ALL, NO_SUCH_KEY, collect, count_or_all, find, put_entries, put_entry, put_id, put_number,
 };

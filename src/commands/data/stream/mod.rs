@@ -3,14 +3,12 @@
 //! Ids, idle times and delivery times come from log time. A command that writes first plans its
 //! changes and writes its reply, and only then changes the stream, so a failure changes nothing.
 
-mod blocking;
 mod claim;
 mod delete;
 mod entries;
 mod groups;
 mod id;
 mod info;
-mod lag;
 mod pending;
 pub(crate) mod read;
 mod release;

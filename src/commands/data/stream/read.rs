@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
+use kvorum_collections::Kind;
 use kvorum_collections::stream::{Entry, Group, Pending, Progress, Stream, StreamId};
 use kvorum_protocol::resp::{Arguments, Reply};
 
-use super::groups::{Attempt, update_for_consumer};
-use super::lag::Counts;
+use super::groups::{Attempt, Counts, update_for_consumer};
 use super::{
     check_fit, check_name, collect, count_or_all, find, find_group, id, put_entries, put_entry,
     put_id,
@@ -18,6 +18,7 @@ use crate::data::budget::SEARCH_VISITS;
 use crate::data::collection::{charge, put_element};
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::Answered;
+use crate::spec::traits::{Blocking, Keys};
 use crate::words::{integer, is};
 
 /// The parsed arguments of `XREAD` or `XREADGROUP`. The ids are parsed later, because Redis checks
@@ -313,4 +314,35 @@ fn plan<'a>(
         }
     }
     Ok(deliveries)
+}
+
+/// Parses either command. It waits only with `BLOCK`, and not if it reads a consumer's history.
+///
+/// The server does the waiting.
+pub(super) fn wait_for_entries(args: Arguments<'_>) -> Checked<Blocking<'_>> {
+    let read = Read::parse(args, is(args.get(0), "XREADGROUP"))?;
+    let mut waits = read.block_ms.is_some();
+    for (_, id) in read.sources() {
+        match read.group {
+            Some(_) => waits &= id == b">",
+            None => _ = Start::parse(id)?,
+        }
+    }
+    let keys = Keys { args: args.rest(read.keys_at), count: if waits { read.streams } else { 0 } };
+    let timeout_ms = read.block_ms.filter(|ms| *ms > 0);
+    Ok(Blocking { timeout_ms, kind: Kind::Stream, consumer: read.group, keys })
+}
+
+impl Blocking<'_> {
+    /// Returns, for each key of `XREAD`, the id after which it reads the stream that `find`
+    /// returns.
+    ///
+    /// # Panics
+    /// For another command.
+    pub fn positions<'s>(&self, find: impl Fn(&[u8]) -> Option<&'s Stream>) -> Vec<StreamId> {
+        let starts = self.keys.args.from(self.keys.count).map(Start::parse);
+        let resolve =
+            |(key, start): (_, Checked<Start>)| start.expect("validated").resolve(find(key));
+        self.keys().zip(starts).map(resolve).collect()
+    }
 }

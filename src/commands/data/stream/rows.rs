@@ -195,14 +195,14 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .summary("Returns the entries after given ids from several streams, or waits for some.")
         .flags(&[Flag::ReadOnly, Flag::Blocking, Flag::MovableKeys])
         .categories(&["@read", "@stream", "@slow", "@blocking"])
-        .blocking(super::blocking::wait_for_entries)
+        .blocking(super::read::wait_for_entries)
         .key_specs(&[KeySpec::after("STREAMS", 1, read::first_key, KeyUse::Read).rest(2)])
         .arguments(&[COUNT, BLOCK, SOURCES]),
     row("xreadgroup", -7, Handler::Write(read::xreadgroup), WRITE)
         .summary("Delivers new or pending entries to a consumer of a group, or waits for some.")
         .flags(&[Flag::Write, Flag::Blocking, Flag::MovableKeys])
         .categories(&["@write", "@stream", "@slow", "@blocking"])
-        .blocking(super::blocking::wait_for_entries)
+        .blocking(super::read::wait_for_entries)
         .key_specs(&[KeySpec::after("STREAMS", 4, read::first_key, KeyUse::Read).rest(2)])
         .arguments(&[
             token("GROUP", "group-block", Kind::Block(&[GROUP, CONSUMER])),

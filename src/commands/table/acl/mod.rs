@@ -8,7 +8,6 @@
 //! Requests of the other protocols map to commands ([`User::permits_request`]), so the same rules
 //! apply to them. Scripts run with their sender's permissions ([`in_name_of`]).
 
-mod access;
 pub(crate) mod commands;
 mod etcd;
 pub(crate) mod leases;

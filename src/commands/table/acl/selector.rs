@@ -4,7 +4,6 @@ use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;
 
 use super::CATEGORIES;
-use super::access::{each_channel, prefix};
 use super::user::ModifierError;
 use crate::denials::Reason;
 use crate::glob;
@@ -319,4 +318,28 @@ fn rule_matches(name: &str, row: &CommandSpec, args: Arguments<'_>) -> bool {
     }
     let first = name.strip_prefix(row.name).and_then(|rest| rest.strip_prefix('|'));
     first.is_some_and(|first| args.len() > 1 && args.get(1).eq_ignore_ascii_case(first.as_bytes()))
+}
+
+// Extracts the channels and key prefixes that a command accesses.
+
+/// Calls `each` with a command's channels and whether they are patterns, until it fails.
+pub(super) fn each_channel<'a, E>(
+    row: &CommandSpec,
+    args: Arguments<'a>,
+    mut each: impl FnMut(usize, &'a [u8], bool) -> Result<(), E>,
+) -> Result<(), E> {
+    let are_patterns = row.has(Flag::ChannelPatterns);
+    let last = match are_patterns || row.has(Flag::Channels) {
+        true => args.len() - 1,
+        false => usize::from(row.has(Flag::OneChannel) && args.len() > 1),
+    };
+    (1..=last).try_for_each(|at| each(at, args.get(at), are_patterns))
+}
+
+/// Returns the prefix of the keys that a command reads without naming them.
+pub(super) fn prefix<'a>(row: &CommandSpec, args: Arguments<'a>) -> Option<&'a [u8]> {
+    if row.has(Flag::AllKeys) || row.about.reads_unnamed_keys.is_some_and(|reads| reads(args)) {
+        return Some(b"");
+    }
+    row.has(Flag::KeyPrefix).then(|| args.from(1).next().unwrap_or_default())
 }

@@ -1,7 +1,6 @@
 //! The requests of the page: `POST /api/NAME` with a JSON object, whose `database` defaults to 0.
 //! Keys and values are in base64. The API is private to the page, and may change in any release.
 
-mod activity;
 mod bytes;
 mod edit;
 mod locks;
@@ -11,6 +10,7 @@ mod value;
 
 use std::sync::Arc;
 
+use kvorum_commands::Observed;
 use kvorum_commands::acl::User;
 use kvorum_http::Request;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
@@ -194,5 +194,52 @@ impl Session {
             Vec::from_iter(changes)
         });
         Ok(json!({ "cursor": self.watches.cursor, "live": self.watches.is_live, "keys": changes }))
+    }
+}
+
+// The hottest keys and the slow commands of this node.
+//
+// `HOTKEYS` and `SLOWLOG` ignore key permissions, as in Redis. The console shows a user only the
+// keys that it may read.
+
+/// The number of hot keys and of slow commands that are requested.
+const ACTIVITY_COUNT: &[u8] = b"100";
+
+impl Session {
+    fn hot_keys(&mut self) -> Result<Value, Error> {
+        let reply = self.node.call(&[b"HOTKEYS", ACTIVITY_COUNT])?;
+        let keys =
+            reply.elements().iter().filter(|it| self.profile.user.may_read(it.at(0).bytes()));
+        let keys = keys.map(|hot| {
+            let (database, rate) = (hot.at(1).number(), hot.at(2).number());
+            json!({ "name": encode(hot.at(0).bytes()), "database": database, "rate": rate })
+        });
+        Ok(keys.collect())
+    }
+
+    fn slow_commands(&mut self) -> Result<Value, Error> {
+        let reply = self.node.call(&[b"SLOWLOG", b"GET", ACTIVITY_COUNT])?;
+        let entries = reply.elements().iter().map(|entry| {
+            json!({
+                "at": entry.at(1).number(),
+                "micros": entry.at(2).number(),
+                "words": self.visible_words(entry.at(3).elements()),
+                "address": entry.at(4).text(),
+                "client": entry.at(5).text(),
+            })
+        });
+        Ok(entries.collect())
+    }
+
+    /// Returns the words of a command. Any argument can contain a key's name, so a user that may
+    /// not read all keys gets only the command's name and those of its keys that it may read.
+    fn visible_words(&self, words: &[Reply]) -> Vec<String> {
+        let user = &self.profile.user;
+        if words.is_empty() || user.read_patterns().any(|pattern| pattern == b"*") {
+            return words.iter().map(|word| encode(word.bytes())).collect();
+        }
+        let args = arguments(words.iter().map(Reply::bytes));
+        let keys = Observed::new(args.of(&[])).keys().into_iter().filter(|key| user.may_read(key));
+        std::iter::once(words[0].bytes()).chain(keys).map(encode).collect()
     }
 }

@@ -1,11 +1,67 @@
-//! Snapshot I/O on background threads. The [`thread`] executes the jobs that `storage` issues,
+//! Snapshot I/O on background threads. The [`SnapshotThread`] executes the jobs of `storage`,
 //! [`reads`] serves snapshot parts to clients, and [`streams`] converts snapshots for clients.
 
 mod reads;
 mod streams;
-mod thread;
+
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, Sender, channel};
+use std::{io, thread};
+
+use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
+use mio::Waker;
 
 pub(super) use reads::lower_priority;
 pub use reads::{SnapshotReads, SnapshotRequest};
 pub use streams::{Format, Streams};
-pub use thread::SnapshotThread;
+
+/// The thread's `nice(1)` value: snapshots are less urgent than requests.
+const NICENESS: i32 = 5;
+
+/// The reactor's handle of the thread. Dropping it ends the thread without joining it, because the
+/// disk may be stuck.
+///
+/// Its queue is bounded: the reactor counts submitted chunks until `SnapshotDone::Took`, and a
+/// leader sends at most one flow-control window beyond the acknowledged offset.
+pub struct SnapshotThread {
+    jobs: Sender<SnapshotJob>,
+    results: Receiver<SnapshotDone>,
+}
+
+impl SnapshotThread {
+    /// Starts the thread. `waker` interrupts the reactor's poll when there are results.
+    ///
+    /// # Errors
+    /// The thread cannot be started.
+    pub fn start(mut work: SnapshotWork, waker: Arc<Waker>) -> io::Result<SnapshotThread> {
+        let (jobs, waiting) = channel();
+        let (done, results) = channel();
+        let run = move || {
+            // On Linux this affects only this thread. A failure is harmless.
+            if let Err(error) = rustix::process::nice(NICENESS) {
+                log::debug!("cannot lower the priority of the snapshot writer: {error}");
+            }
+            for job in waiting {
+                work.handle(job, &mut |result| {
+                    // The reactor is gone when the process exits.
+                    let _ = done.send(result);
+                    if let Err(error) = waker.wake() {
+                        log::error!("cannot wake the reactor: {error}");
+                    }
+                });
+            }
+        };
+        thread::Builder::new().name("kvorum-snapshot".into()).spawn(run)?;
+        Ok(SnapshotThread { jobs, results })
+    }
+
+    /// Queues a job. Jobs run in order.
+    pub fn submit(&self, job: SnapshotJob) {
+        self.jobs.send(job).expect("the thread runs until this is dropped");
+    }
+
+    /// Returns the results since the last call.
+    pub fn take_results(&self) -> impl Iterator<Item = SnapshotDone> + '_ {
+        self.results.try_iter()
+    }
+}

@@ -1,12 +1,11 @@
 //! Log I/O on background threads, so that the reactor never waits for the disk.
 //!
 //! The [`thread`] writes and syncs the record groups that `storage` forms. The [`reader`] reads old
-//! entries for lagging members. [`times`] records disk latency.
+//! entries for lagging members. [`SyncTimes`] records disk latency.
 
 mod reader;
 mod thread;
-mod times;
 
 pub use reader::{Fetched, LogReader};
 pub use thread::LogThread;
-pub use times::SyncTimes;
+pub use thread::SyncTimes;

@@ -4,6 +4,8 @@
 //! and reads the result from [`LogThread::status`]. At most one group is in flight, and the next
 //! one grows meanwhile, so batches grow with the disk's latency.
 
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
@@ -13,10 +15,10 @@ use kvorum_storage::wal::{WalError, Writer};
 use kvorum_storage::{Group, GroupWriter, LogStatus};
 use mio::Waker;
 
-use super::times::SyncTimes;
 use crate::busy_poll::{BusyPoll, Window};
 use crate::clock;
 use crate::config::Fsync;
+use crate::stats::histogram::{BOUNDS_US, Histogram, bucket, micros};
 
 /// The timing of the last group.
 #[derive(Clone, Copy, Debug, Default)]
@@ -296,6 +298,61 @@ impl LogLoop {
             let waited = self.shared.group_signal.wait_timeout(mailbox, left);
             (mailbox, _) = waited.expect(NO_PANIC);
             mailbox.thread_waits = false;
+        }
+    }
+}
+
+/// Sync latencies. Only the log thread writes them.
+#[derive(Debug)]
+pub struct SyncTimes {
+    start: Instant,
+    counts: [AtomicU64; BOUNDS_US.len() + 1],
+    sum_us: AtomicU64,
+    /// When the current disk operation began, in microseconds since `start`; 0 when idle.
+    busy_since_us: AtomicU64,
+}
+
+impl Default for SyncTimes {
+    fn default() -> SyncTimes {
+        SyncTimes {
+            start: Instant::now(),
+            counts: Default::default(),
+            sum_us: AtomicU64::new(0),
+            busy_since_us: AtomicU64::new(0),
+        }
+    }
+}
+
+impl SyncTimes {
+    /// Marks the start of a disk operation.
+    pub fn begin(&self) -> Instant {
+        let now = Instant::now();
+        self.busy_since_us.store(micros(now - self.start).max(1), Relaxed);
+        now
+    }
+
+    /// Marks its end, and returns its duration. Only syncs enter the histogram.
+    pub fn end(&self, began_at: Instant, has_synced: bool) -> Duration {
+        self.busy_since_us.store(0, Relaxed);
+        let took = began_at.elapsed();
+        if has_synced {
+            self.counts[bucket(micros(took))].fetch_add(1, Relaxed);
+            self.sum_us.fetch_add(micros(took), Relaxed);
+        }
+        took
+    }
+
+    /// Returns the histogram of sync latencies.
+    pub fn histogram(&self) -> Histogram {
+        let counts = std::array::from_fn(|at| self.counts[at].load(Relaxed));
+        Histogram { counts, sum_us: self.sum_us.load(Relaxed) }
+    }
+
+    /// Returns how long the current disk operation has been running.
+    pub fn busy_for(&self) -> Duration {
+        match self.busy_since_us.load(Relaxed) {
+            0 => Duration::ZERO,
+            since => self.start.elapsed().saturating_sub(Duration::from_micros(since)),
         }
     }
 }

@@ -19,11 +19,7 @@
 //! From cluster version 8 on, a batch may have no entries. Such a *gap* only takes up its `count`
 //! indexes, so that the versions of a group can [overtake those of another](crate::shards).
 
-mod memory_limit;
-
 use bytes::{Bytes, BytesMut};
-
-pub use memory_limit::{MemoryLimit, WhenFull};
 
 use crate::command::Command;
 use crate::error::DecodeError;
@@ -315,7 +311,7 @@ impl BatchBuilder {
 
     /// Records the memory limit for the entries of this batch, if it has any.
     pub fn set_memory_limit(&mut self, limit: MemoryLimit) {
-        if let Some(field) = self.bytes.get_mut(memory_limit::OFFSET..BATCH_HEADER_BYTES) {
+        if let Some(field) = self.bytes.get_mut(MEMORY_LIMIT_OFFSET..BATCH_HEADER_BYTES) {
             field.copy_from_slice(&limit.0.to_le_bytes());
         }
     }
@@ -351,6 +347,61 @@ impl BatchBuilder {
         self.first_index = header.last_index().next();
         self.count = 0;
         Some(Batch { bytes: bytes.into(), header })
+    }
+}
+
+/// The field's offset in the batch header.
+const MEMORY_LIMIT_OFFSET: usize = 44;
+
+const MANTISSA_BITS: u32 = 24;
+
+/// The policy for a command that needs memory when the data has reached the limit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WhenFull {
+    /// The command is refused.
+    Refuse = 1,
+    /// Keys with a TTL are evicted first.
+    EvictVolatile = 2,
+    /// Any keys are evicted first.
+    EvictAny = 3,
+}
+
+/// The limit for the entries of one batch. The default is no limit.
+///
+/// ```text
+/// bits 0..2: action, 0 for no limit    bits 2..8: exponent    bits 8..32: mantissa
+/// ```
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct MemoryLimit(u32);
+
+impl MemoryLimit {
+    /// A limit of `bytes`, rounded down to 24 significant bits.
+    #[must_use]
+    pub fn new(bytes: u64, when_full: WhenFull) -> MemoryLimit {
+        let exponent = (u64::BITS - bytes.leading_zeros()).saturating_sub(MANTISSA_BITS);
+        let mantissa = u32::try_from(bytes >> exponent).expect("it has 24 bits");
+        MemoryLimit(mantissa << 8 | exponent << 2 | when_full as u32)
+    }
+
+    /// Reads the field from an encoded batch.
+    #[inline]
+    #[must_use]
+    pub fn of(batch: &[u8]) -> MemoryLimit {
+        let field = batch.get(MEMORY_LIMIT_OFFSET..).and_then(<[u8]>::first_chunk);
+        MemoryLimit(field.map_or(0, |field| u32::from_le_bytes(*field)))
+    }
+
+    /// Returns the action and the limit in bytes, or `None` without a limit.
+    #[inline]
+    #[must_use]
+    pub fn get(self) -> Option<(WhenFull, u64)> {
+        let when_full = match self.0 & 3 {
+            0 => return None,
+            1 => WhenFull::Refuse,
+            2 => WhenFull::EvictVolatile,
+            _ => WhenFull::EvictAny,
+        };
+        Some((when_full, u64::from(self.0 >> 8).saturating_mul(1 << (self.0 >> 2 & 63))))
     }
 }
 
@@ -405,5 +456,18 @@ mod tests {
         for length in 0..batch.bytes().len() {
             assert!(check(&batch.bytes()[..length]).is_err(), "length {length}");
         }
+    }
+
+    #[test]
+    fn a_limit_keeps_24_significant_bits() {
+        assert_eq!(MemoryLimit::default().get(), None);
+        for when_full in [WhenFull::Refuse, WhenFull::EvictVolatile, WhenFull::EvictAny] {
+            for bytes in [0, 1, 2500, (1 << 24) - 1, 1 << 24, (5 << 40) + 12345, u64::MAX] {
+                let (action, kept) = MemoryLimit::new(bytes, when_full).get().unwrap();
+                assert_eq!(action, when_full);
+                assert!(kept <= bytes && bytes - kept <= bytes >> 23, "{bytes}: {kept}");
+            }
+        }
+        assert_eq!(MemoryLimit(u32::MAX).get(), Some((WhenFull::EvictAny, u64::MAX)));
     }
 }

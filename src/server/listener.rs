@@ -1,26 +1,24 @@
 //! A listening port that survives file descriptor exhaustion. A name such as `localhost` may
 //! resolve to several addresses, 127.0.0.1 and ::1; each gets its own socket.
 
-mod local;
-mod unix;
-
-use std::fs::File;
+use std::fs;
+use std::fs::{File, Permissions};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
-use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::path::Path;
+use std::os::fd::{AsRawFd, AsRawFd as _, OwnedFd, RawFd};
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _, PermissionsExt as _};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 use std::time::Duration;
 
 use mio::net::{TcpListener, TcpStream};
 use mio::unix::SourceFd;
 use mio::{Interest, Registry, Token};
+use rustix::event::{EventfdFlags, eventfd};
 use rustix::io::Errno;
-use socket2::{Domain, Protocol, SockRef, Socket, TcpKeepalive, Type};
-
-pub use local::LocalConnector;
-
-use local::LocalQueue;
-use unix::UnixSocket;
+use socket2::{Domain, Protocol, SockAddr, SockRef, Socket, TcpKeepalive, Type};
 
 /// The address under which logs and quotas know a client of the Unix domain socket.
 const UNIX_PEER: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), 0);
@@ -312,6 +310,125 @@ fn spare_descriptor() -> Option<File> {
 fn is_out_of_descriptors(error: &io::Error) -> bool {
     let errno = error.raw_os_error().map(Errno::from_raw_os_error);
     matches!(errno, Some(Errno::MFILE | Errno::NFILE | Errno::NOBUFS | Errno::NOMEM))
+}
+
+/// The most connections that wait for the reactor.
+const LOCAL_PENDING_MAX: usize = 256;
+
+/// Opens connections to this node on behalf of remote clients.
+#[derive(Clone, Debug)]
+pub struct LocalConnector {
+    pending: SyncSender<(UnixStream, SocketAddr)>,
+    signal: Arc<OwnedFd>,
+}
+
+impl LocalConnector {
+    /// Returns a blocking socket that the node serves like a plaintext connection to its client
+    /// port. Logs, quotas and the throttling of logins attribute it to `peer`.
+    ///
+    /// # Errors
+    /// The node does not accept connections, or the process has no descriptors left.
+    pub fn connect(&self, peer: SocketAddr) -> io::Result<UnixStream> {
+        let (client, server) = UnixStream::pair()?;
+        server.set_nonblocking(true)?;
+        self.pending.try_send((server, peer)).map_err(|_| ErrorKind::ConnectionRefused)?;
+        rustix::io::write(&self.signal, &1_u64.to_ne_bytes())?;
+        Ok(client)
+    }
+}
+
+/// The reactor's side of a [`LocalConnector`].
+#[derive(Debug)]
+struct LocalQueue {
+    pending: Receiver<(UnixStream, SocketAddr)>,
+    /// An eventfd. It is never read, because each write triggers an event.
+    signal: Arc<OwnedFd>,
+}
+
+impl LocalQueue {
+    pub fn new() -> io::Result<(LocalQueue, LocalConnector)> {
+        let signal = Arc::new(eventfd(0, EventfdFlags::CLOEXEC | EventfdFlags::NONBLOCK)?);
+        let (sender, pending) = sync_channel(LOCAL_PENDING_MAX);
+        let connector = LocalConnector { pending: sender, signal: Arc::clone(&signal) };
+        Ok((LocalQueue { pending, signal }, connector))
+    }
+
+    /// Returns the next pending connection, or `WouldBlock`.
+    pub fn accept(&self) -> io::Result<(UnixStream, SocketAddr)> {
+        self.pending.try_recv().map_err(|_| ErrorKind::WouldBlock.into())
+    }
+}
+
+impl AsRawFd for LocalQueue {
+    fn as_raw_fd(&self) -> RawFd {
+        self.signal.as_raw_fd()
+    }
+}
+
+/// A listening socket. Its file is removed when it is dropped.
+#[derive(Debug)]
+struct UnixSocket {
+    socket: Socket,
+    path: PathBuf,
+    /// Identifies the file, which another process may replace.
+    inode: u64,
+}
+
+impl UnixSocket {
+    pub fn bind(path: &Path, mode: u32) -> io::Result<UnixSocket> {
+        let address = SockAddr::unix(path)
+            .map_err(|_| io::Error::other("the path has more than 107 bytes"))?;
+        remove_stale_socket(path, &address)?;
+        let socket = new_unix_socket()?;
+        socket.bind(&address)?;
+        let inode = fs::symlink_metadata(path)?.ino();
+        let bound = UnixSocket { socket, path: path.to_owned(), inode };
+        // No client can connect before listen(2), so the permissions apply to the first one.
+        fs::set_permissions(path, Permissions::from_mode(mode))?;
+        bound.socket.listen(BACKLOG)?;
+        Ok(bound)
+    }
+
+    /// Returns the next pending connection, in non-blocking mode.
+    pub fn accept(&self) -> io::Result<Socket> {
+        let (socket, _) = self.socket.accept()?;
+        socket.set_nonblocking(true)?;
+        Ok(socket)
+    }
+}
+
+impl AsRawFd for UnixSocket {
+    fn as_raw_fd(&self) -> RawFd {
+        self.socket.as_raw_fd()
+    }
+}
+
+impl Drop for UnixSocket {
+    fn drop(&mut self) {
+        if fs::symlink_metadata(&self.path).is_ok_and(|file| file.ino() == self.inode) {
+            // If this fails, the next start removes the file.
+            let _ = fs::remove_file(&self.path);
+        }
+    }
+}
+
+fn new_unix_socket() -> io::Result<Socket> {
+    Socket::new(Domain::UNIX, Type::STREAM.nonblocking(), None)
+}
+
+/// Removes a socket file on which no process listens. Any other file stays.
+fn remove_stale_socket(path: &Path, address: &SockAddr) -> io::Result<()> {
+    let Ok(file) = fs::symlink_metadata(path) else { return Ok(()) };
+    if !file.file_type().is_socket() {
+        return Err(io::Error::new(
+            ErrorKind::AlreadyExists,
+            "the file exists and is not a socket",
+        ));
+    }
+    match new_unix_socket()?.connect(address) {
+        Err(error) if error.kind() == ErrorKind::ConnectionRefused => fs::remove_file(path),
+        _ => Ok(()),
+    }
 }
 
 #[cfg(test)]
