@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 9] = [
+const PURE: [&str; 10] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -15,12 +15,16 @@ const PURE: [&str; 9] = [
     "src/etcd/",
     "src/core/",
     "src/state/",
+    "src/replica/",
     "src/scripting/",
 ];
 
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
-/// test, the reference count of shared values, and the modules that access files and own threads.
-const EXEMPT: [&str; 6] = [
+/// test, the reference count of shared values, the tables that hash clients' keys with a random
+/// seed, and the modules that access files and own threads.
+const EXEMPT: [&str; 8] = [
+    "src/replica/watch/index.rs",
+    "src/replica/watch/watchers.rs",
     "src/commands/table/catalog.rs",
     "src/state/zero_copy.rs",
     "src/scripting/build.rs",
@@ -232,6 +236,12 @@ fn the_pure_layers_do_no_io_and_read_no_clock() {
 #[test]
 fn storage_starts_no_thread_and_reads_no_clock() {
     report("storage has no thread, clock or randomness", &naming(&[STEPWISE], &NOT_STEPWISE));
+}
+
+#[test]
+fn raft_imports_nothing_from_the_state_machine() {
+    let names = ["kvorum_state", "kvorum_commands", "kvorum_etcd", "crate::state", "crate::etcd"];
+    report("Raft can be read and tested alone", &naming(&["src/core/raft/"], &names));
 }
 
 /// Cargo refuses cycles between crates.

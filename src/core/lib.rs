@@ -36,10 +36,8 @@
 //! returns the keys as of that point, one slice at a time.
 //!
 //! # The turn
-//! A turn is one iteration of the event loop. The shell reports durable records and peer messages,
-//! calls `tick` and `poll`, calls `write` and `read` for each new request, then `poll` again in a
-//! cluster, and finally `seal`. It executes the [`Output`] after each call. The core never outputs
-//! an action that must still wait.
+//! A turn is one iteration of the event loop, whose order `src/replica/turn.rs` defines. The shell
+//! executes the [`Output`] after each call. The core never outputs an action that must still wait.
 
 mod config;
 mod duties;

@@ -1,5 +1,5 @@
 //! The state hash: a 64-bit digest that is equal on all nodes with the same applied index. Nodes
-//! compare it (`raft/hash_check.rs`), and snapshots store it.
+//! compare it (`duties/hash_check.rs`), and snapshots store it.
 //!
 //! It is a multiset hash: the sum of one term per element of the state. A change subtracts the old
 //! term and adds the new one. Updates therefore take constant time, order does not matter, and the

@@ -5,7 +5,7 @@
 //! over the limit by that margin. Without it, they are refused at the limit.
 //!
 //! A command may store much more than its encoded size. That is caught where it is applied
-//! (`state/apply/memory.rs`), with the limit that the leader records in each batch.
+//! (`state/apply/mod.rs`), with the limit that the leader records in each batch.
 
 use kvorum_commands::MemoryNeed;
 use kvorum_protocol::Command;

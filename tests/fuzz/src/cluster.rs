@@ -133,7 +133,11 @@ impl Cluster {
     /// Removes expired leases and keys, as a leader does.
     pub fn expire(&mut self) {
         let (store, mut bytes) = (&self.replicas[0].store, Vec::new());
-        let items: Vec<_> = store.expiry().due_leases(self.time).chain(store.expiry().due_items(self.time)).collect();
+        let items: Vec<_> = store
+            .expiry()
+            .due_leases(self.time)
+            .chain(store.expiry().due_items(self.time))
+            .collect();
         let removed = items.iter().map(|item| Removed {
             database: item.database(),
             version: item.version(),
