@@ -243,7 +243,14 @@ fn with_facts<R>(tell: impl FnOnce(&Facts<'_>) -> R) -> R {
             let (id, address) = (NodeId(1), "[::1]:6379".to_owned());
             let master = MemberFacts { id, address, sentinel_address: None, is_reachable: true };
             let name = "m".into();
-            Topology { name, master, replicas: vec![], election_timeout_ms: 300, map: None }
+            Topology {
+                is_suspended: false,
+                name,
+                master,
+                replicas: vec![],
+                election_timeout_ms: 300,
+                map: None,
+            }
         },
         each_key: &|_, _| {},
         server: ServerFacts {
