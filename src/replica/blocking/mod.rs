@@ -51,7 +51,7 @@
 //! The write of a [forwarding](kvorum_core::ReplyTo::forwards) connection waits at its own node,
 //! whichever node is the leader. A follower's applied state may be stale, so the waiter starts as
 //! `CatchingUp`, and its keys are checked again after `Confirming`. The core resends a pop in
-//! flight after an election. The waiters of different nodes take turns (`admission.rs`).
+//! flight after an election. The waiters of different nodes take turns (`turns.rs`).
 //!
 //! Redis sends a blocked client no error because of an outage, and some workers exit at one. So a
 //! RESP connection is closed instead, and its library reconnects.

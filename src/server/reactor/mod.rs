@@ -59,9 +59,10 @@ const SHUTDOWN_POLL: Duration = Duration::from_millis(10);
 pub struct Reactor {
     poller: Poller,
     events: Events,
-    /// Commands from the signal thread.
-    signals: ControlReceiver,
     clients: Clients,
+    /// Commands from the signal thread. Dropping it ends signal handling, so a field whose
+    /// destructor uses the disk must precede it.
+    signals: ControlReceiver,
     group: RaftGroup,
     admin: Admin,
     stored_version: StoredVersion,

@@ -55,8 +55,8 @@ impl Reactor {
         let deadline = deadline.min(clock::monotonic().after(LINGER_MAX));
         self.turn_until(deadline, |reactor| reactor.clients.is_empty())?;
         self.group.log.stop().map_err(Fatal::Log)?;
-        self.stored_version.finish();
         self.group.finish_archive(start.after(FINISH_MAX));
+        self.stored_version.finish();
         Ok(())
     }
 

@@ -58,8 +58,8 @@ impl StoredVersion {
         self.writer = spawned.inspect_err(|error| warn(error)).ok();
     }
 
-    /// Waits for the guard file. This is no destructor, because the time limit of the shutdown has
-    /// ended by the time that those run.
+    /// Waits until the guard file is written. A destructor must not wait, because the shutdown time
+    /// limit no longer applies when it runs.
     pub fn finish(&mut self) {
         _ = self.writer.take().map(JoinHandle::join);
     }
