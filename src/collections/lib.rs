@@ -86,8 +86,7 @@ pub mod stream;
 mod tree;
 
 pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
-pub use changes::Changes;
-pub use changes::Edit;
+pub use changes::{Changes, Edit};
 pub use collection::{Collection, CollectionRef};
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};

@@ -18,7 +18,7 @@ use crate::denials::Denial;
 
 /// The permissions of the user for whom a script or a lease command runs.
 pub trait Permissions: std::fmt::Debug {
-    /// Checks a command under a cluster version. An unknown command passes.
+    /// Checks a command under a cluster version. A command without ACL metadata is allowed.
     ///
     /// # Errors
     /// The permission that the user lacks.

@@ -57,23 +57,18 @@ pub use admin::connection::credentials;
 pub use admin::publish::is_subscription;
 pub use admin::records::Record;
 pub use classify::MemoryNeed;
-pub use classify::blocking::each_push;
-pub use classify::blocking::{Pop, blocking_of};
-pub use classify::counts_as_write;
-pub use classify::each_read_key;
+pub use classify::blocking::{Pop, blocking_of, each_push};
 pub use classify::observed::{AuditClass, Observed};
 pub use classify::reach;
 pub use classify::read_only::{FOLLOWED_PREFIX, conflicts_with_import, may_begin_import};
+pub use classify::{counts_as_write, each_read_key};
 pub use classify::{may_need_all_keys, runs_keyless_script};
-pub use command_error::code_of_refusal;
-pub use command_error::host_and_port;
-pub use connection::CommandNumber;
-pub use connection::ConnectionState;
-pub use connection::Mode;
+pub use command_error::{code_of_refusal, host_and_port};
 pub use connection::push::{NEW_REPLICA, Push, REPLICA_DOWN, REPLICA_UP, SWITCH_MASTER};
 pub use connection::queue::{LocalCommand, TransactionLimits};
 pub use connection::subscriptions::SubscriptionKind;
 pub use connection::tracking::{Tracking, TrackingMode};
+pub use connection::{CommandNumber, ConnectionState, Mode};
 pub use data::changes;
 pub use data::export::{ExportCommand, ExportOptions};
 pub use data::functions::moves::{
@@ -87,9 +82,9 @@ pub use data::scripts::cached_scripts;
 pub use data::shards::load_command;
 pub use dispatch::routing::{Destination, SLOT_NOT_SERVED, reject_by_mode};
 pub use dispatch::{describe_node, dispatch, execute};
-pub use effects::{Action, After, Wait};
 pub use effects::{
-    EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX, ServerEffect, Setting,
+    Action, After, EvictionPolicy, LogLevel, NOTIFY_KEYSPACE_EVENTS, SCRIPT_STEPS_MAX,
+    ServerEffect, Setting, Wait,
 };
 pub use glob::matches;
 pub use run::{
@@ -98,14 +93,12 @@ pub use run::{
 };
 pub use script::trace::{ScriptCalls, ScriptTrace};
 pub use script::{ScriptKeys, Writes, run_for_script, table_work};
-pub use spec::traits::Blocking;
-pub use spec::traits::Role;
+pub use spec::traits::{Blocking, Role};
 pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
-pub use stats::facts::LocalSettings;
-pub use stats::facts::REDIS_VERSION;
 pub use stats::facts::{
-    ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, NodeRole, ReplicaFacts,
-    ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts, VersionFacts,
+    ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, LocalSettings, NodeRole,
+    REDIS_VERSION, ReplicaFacts, ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts,
+    VersionFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::slow_log::{SlowCommand, SlowLog};

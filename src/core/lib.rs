@@ -14,7 +14,7 @@
 //! - `node`: the [`Node`], which composes all of these and produces the [`Output`].
 //!
 //! # The path of a SET
-//! 1. [`Node::write`] (`requests/writes.rs`) admits the command: it assigns an index in the open
+//! 1. [`Node::write_as`] admits the command (`requests/writes.rs`): it assigns an index in the open
 //!    batch of the log and queues the pending write.
 //! 2. Once per turn, [`Node::seal`] closes the batch into a WAL record and sends the same bytes to
 //!    the other members (`raft/leading.rs`).

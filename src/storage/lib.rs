@@ -23,10 +23,8 @@ mod snapshot_jobs;
 mod snapshots;
 pub mod wal;
 
-pub use group_commit::Backoff;
-pub use group_commit::GroupCommit;
-pub use group_writer::Fsync;
-pub use group_writer::{Group, GroupWriter, LogStatus};
+pub use group_commit::{Backoff, GroupCommit};
+pub use group_writer::{Fsync, Group, GroupWriter, LogStatus};
 pub use log_queue::{GROUP_BYTES_MAX, LogQueue, LogTail};
 pub use snapshot_jobs::{SnapshotDone, SnapshotJob, SnapshotWork};
 pub use snapshots::{

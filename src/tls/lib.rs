@@ -42,8 +42,7 @@ pub use ca::{CertificateAuthority, Certified, SigningError, Subject, days_from_n
 pub use certificate::{Concern, Validity, user_of};
 pub use config::{ClientFiles, Identity, ServerFiles};
 pub use failure::Failure;
-pub use files::FileError;
-pub use files::{FileStamp, stamps};
+pub use files::{FileError, FileStamp, stamps};
 pub use handshakes::Handshakes;
 pub use members::MemberConfigs;
 pub use session::{SESSION_BYTES, Session, UNSENT_BYTES_MAX};

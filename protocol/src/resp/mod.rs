@@ -17,12 +17,10 @@ mod tokenizer;
 pub use args::{Args, Arguments};
 pub use decimal::{encode_number, parse_integer};
 pub use decode::{Decoded, Decoder, ProtocolError};
-pub use encode::Shape;
 pub use encode::{
-    BULK_END, IMPORTING, OUT_OF_MEMORY, Reply, Version, WRONG_TYPE, encode, encode_bulk,
-    encode_bulk_head,
+    BULK_END, IMPORTING, LongReply, OUT_OF_MEMORY, Reply, Shape, SharedLongReply, Version,
+    WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
 };
-pub use encode::{LongReply, SharedLongReply};
 pub use inline::split as split_inline;
 pub use neutral::elements;
 pub use slice::Slice;

@@ -15,9 +15,9 @@ mod router;
 mod sequences;
 mod tried;
 
-pub use retry::Advice;
-pub use retry::{End, EndReason, Heard, Kind, RetryState, Step, Verdict};
-pub use retry::{Found, Search, Target};
+pub use retry::{
+    Advice, End, EndReason, Found, Heard, Kind, RetryState, Search, Step, Target, Verdict,
+};
 pub use router::{NODES_MAX, NodeIndex, ReadFrom, Router};
 pub use sequences::{Numbered, Sequences};
 pub use tried::Tried;

@@ -3,7 +3,7 @@
 //! derived from the table.
 //!
 //! To add a command, add its `CommandSpec` and its function. To add a family, add its file and list
-//! it in `FAMILIES`. An unreleased command must name the next cluster version in
+//! it in `FAMILIES`. A new command must name a cluster version that is not released yet in
 //! `About::cluster_version`.
 
 pub(crate) mod absent;
@@ -18,6 +18,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 
 use crate::command_error::CommandError;
 use crate::connection::CommandNumber;
+use crate::spec::traits::Role;
 use crate::spec::{CommandSpec, Handler, StateHandler};
 use crate::stats::commands::CommandStats;
 use crate::{admin, data};
@@ -273,8 +274,8 @@ pub fn is_command(name: &[u8]) -> bool {
 
 /// Returns the role of the command with this name, without regard to its subcommands.
 #[must_use]
-pub fn role_of(name: &[u8]) -> crate::spec::traits::Role {
-    command(name).map_or(crate::spec::traits::Role::Plain, |row| row.about.role)
+pub fn role_of(name: &[u8]) -> Role {
+    command(name).map_or(Role::Plain, |row| row.about.role)
 }
 
 /// Returns the first key of a command, if the command exists and has one.
@@ -305,7 +306,7 @@ pub fn likely_element(call: Call<'_>) -> Option<&[u8]> {
 /// Whether a command's reply names the leader.
 #[must_use]
 pub fn reports_leader(args: Arguments<'_>) -> bool {
-    resolve(args).is_ok_and(|row| row.about.role == crate::spec::traits::Role::ReportsLeader)
+    resolve(args).is_ok_and(|row| row.about.role == Role::ReportsLeader)
 }
 
 /// The command of this name.
@@ -401,8 +402,6 @@ pub(crate) fn number_of_arguments(args: Arguments<'_>) -> CommandNumber {
     named(args, NEWEST).map_or(CommandNumber::default(), |(number, _)| number)
 }
 
-#[cfg(test)]
-mod catalog;
 impl CommandNumber {
     /// Returns the number of the top-level command with this name.
     ///
@@ -452,5 +451,7 @@ impl Default for CommandStats {
     }
 }
 
+#[cfg(test)]
+mod catalog;
 #[cfg(test)]
 mod tests;

@@ -42,10 +42,8 @@ pub use legacy::Downgrade;
 pub use load::{load, load_observed};
 pub use part::PartReader;
 pub use reader::{Chunk, Reader, Summary, verify};
-pub use receiver::Incoming;
-pub use receiver::SnapshotReceiver;
-pub use writer::SnapshotWriter;
-pub use writer::write;
+pub use receiver::{Incoming, SnapshotReceiver};
+pub use writer::{SnapshotWriter, write};
 
 use crate::disk::Disk;
 use layout::snapshot_index;

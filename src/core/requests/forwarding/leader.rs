@@ -196,7 +196,7 @@ impl Requests {
     }
 }
 
-/// Appends one write under its name, like `append_write`.
+/// Appends one forwarded write, with its origin, like `append_write`.
 fn append_forwarded(
     machine: &mut Machine,
     shards: &mut Shards,

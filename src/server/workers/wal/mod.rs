@@ -7,5 +7,4 @@ mod reader;
 mod thread;
 
 pub use reader::{Fetched, LogReader};
-pub use thread::LogThread;
-pub use thread::SyncTimes;
+pub use thread::{LogThread, SyncTimes};
