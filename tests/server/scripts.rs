@@ -1,16 +1,12 @@
 //! Scripts in a server process: old logs, and a small address space.
 
 use std::fs;
-use std::path::Path;
 
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::support::process::Run as _;
 use crate::support::resp::Resp;
-use crate::support::server::{Server, kvorum};
-
-/// The size of the fixture's segment, which is stored without the zeros at its end.
-const SEGMENT_BYTES: u64 = 9_773_056;
+use crate::support::server::{Server, copy_fixture, kvorum};
 
 /// `fixtures/scripts3` has a log and an export from the last release of cluster version 3, and
 /// never changes. A hundred drawn scripts store their results, addresses, memory use and exact step
@@ -18,20 +14,26 @@ const SEGMENT_BYTES: u64 = 9_773_056;
 /// last entry is a call of `unpack` that crashed that release.
 #[test]
 fn scripts_of_cluster_version_3_replay_to_the_same_contents() {
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/scripts3");
-    let (data, segment) = (tempfile::tempdir().unwrap(), "segment-0000000000000001.log");
-    for name in ["identity", segment] {
-        fs::copy(fixture.join(name), data.path().join(name)).unwrap();
-    }
-    let file = fs::File::options().write(true).open(data.path().join(segment)).unwrap();
-    file.set_len(SEGMENT_BYTES).unwrap();
+    assert_replays("scripts3", include_str!("../fixtures/scripts3/export.jsonl"));
+}
 
+/// `fixtures/release8` has a snapshot, a log and an export from release 0.1.2, and never changes.
+/// Both files have every data type. The log's scripts store the replies of `COMMAND` and `HELP`,
+/// and the denials of a limited user.
+#[test]
+fn a_directory_of_cluster_version_8_replays_to_the_same_contents() {
+    assert_replays("release8", include_str!("../fixtures/release8/export.jsonl"));
+}
+
+/// Starts a node on a fixture, and compares the sorted lines of its export with `expected`.
+fn assert_replays(fixture: &str, expected: &str) {
+    let data = tempfile::tempdir().unwrap();
+    copy_fixture(fixture, data.path());
     let server = Server::start_in(data.path(), &[]);
     let export = kvorum().args(["export", "--servers", server.address(), "-"]).run();
     let export = String::from_utf8(export.stdout).unwrap();
     let mut lines: Vec<&str> = export.lines().collect();
     lines.sort_unstable();
-    let expected = fs::read_to_string(fixture.join("export.jsonl")).unwrap();
     lines.iter().zip(expected.lines()).for_each(|(found, line)| assert_eq!(*found, line));
     assert_eq!(lines.len(), expected.lines().count());
 }

@@ -1,5 +1,6 @@
 //! A `kvorum serve` process.
 
+use std::fs;
 use std::os::unix::process::ExitStatusExt as _;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -290,5 +291,21 @@ impl Server {
     /// Waits until a number of the STATUS line meets a condition.
     pub fn wait_for_status(&self, name: &str, condition: impl Fn(u64) -> bool) {
         until(name, || condition(self.status_number(name)).then_some(()));
+    }
+}
+
+/// Copies a data directory from `tests/fixtures`, and restores the zeros at the end of its segment.
+pub fn copy_fixture(name: &str, data: &Path) {
+    const SEGMENT_BYTES: usize = 9_773_056;
+    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures").join(name);
+    fs::create_dir_all(data).unwrap();
+    for file in fs::read_dir(fixture).unwrap().map(Result::unwrap) {
+        let mut bytes = fs::read(file.path()).unwrap();
+        match file.path().extension().and_then(|extension| extension.to_str()) {
+            Some("jsonl") => continue,
+            Some("log") => bytes.resize(SEGMENT_BYTES, 0),
+            _ => {}
+        }
+        fs::write(data.join(file.file_name()), bytes).unwrap();
     }
 }

@@ -186,9 +186,7 @@ fn bind_peers(address: &str, proves_peers: bool) -> Result<Listener, ServeError>
     }
 }
 
-/// The reactor's side of the HTTP threads.
-///
-/// Each has its own thread.
+/// The monitoring endpoint and the console, each of which has its own thread.
 pub struct HttpPorts {
     /// The reactor's channel to the monitoring thread.
     pub responder: StatusResponder,

@@ -2,9 +2,7 @@
 //! of the last release.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
-use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Instant;
@@ -18,6 +16,7 @@ use kvorum_protocol::{Command, Op, Request};
 use super::counters::Counters;
 use crate::support::process::Process;
 use crate::support::resp::{Resp, numbered};
+use crate::support::server::copy_fixture;
 use crate::support::store::{Group, Store};
 use crate::support::{PATIENCE, SetOnDrop, deadline, until};
 
@@ -25,9 +24,6 @@ use crate::support::{PATIENCE, SetOnDrop, deadline, until};
 const EVERY_TYPE: &str = include_str!("every_type.txt");
 const DATABASES: [&str; 2] = ["0", "5"];
 const EVERY_TYPE_KEYS: usize = 15;
-
-/// The size of the fixture's segment, which is stored without the zeros at its end.
-const SEGMENT_BYTES: usize = 9_773_056;
 
 /// A hash of the value and the expiry time of each key, by database and key.
 type Contents = BTreeMap<(&'static str, String), u64>;
@@ -282,15 +278,7 @@ fn only_a_step_makes_the_log_skip_ahead() {
 fn a_directory_of_the_last_release_is_split_under_load() {
     let mut store = Store::launch(&[], &[]);
     let mut root = Group::prepare(1, &[]);
-    let fixture = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/release7");
-    fs::create_dir(root.data(1)).unwrap();
-    for file in fs::read_dir(fixture).unwrap().map(Result::unwrap) {
-        let mut bytes = fs::read(file.path()).unwrap();
-        if file.path().extension() == Some("log".as_ref()) {
-            bytes.resize(SEGMENT_BYTES, 0);
-        }
-        fs::write(root.data(1).join(file.file_name()), bytes).unwrap();
-    }
+    copy_fixture("release7", &root.data(1));
     root.start_node(1);
     store.push(root);
     let before = contents(&store);
