@@ -216,7 +216,7 @@ pub enum Action<'a> {
     /// Stop reading from this connection, and dispatch the command again when all earlier ones are
     /// answered.
     Later,
-    /// Read no further on this connection, and call [`execute`] with the same arguments once all
+    /// Stop reading from this connection, and call [`execute`](crate::execute()) once all
     /// commands before this one are answered.
     Barrier,
 }
