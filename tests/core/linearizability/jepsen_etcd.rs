@@ -152,7 +152,7 @@ fn verdicts(source: &str) -> Vec<(&str, bool)> {
 
 #[test]
 fn etcd_histories_get_their_published_verdicts() {
-    let folder = package("todc-utils").join("tests/core/linearizability");
+    let folder = package("todc-utils").join("tests/linearizability");
     let source = std::fs::read_to_string(folder.join("etcd.rs")).expect("the verdicts");
     let verdicts = verdicts(&source);
     let good = verdicts.iter().filter(|(_, is_linearizable)| *is_linearizable).count();
