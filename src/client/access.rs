@@ -39,6 +39,9 @@ pub struct Tls {
 }
 
 /// The credentials for all connections of a client. The password is never printed.
+///
+/// If a server rejects them, the call fails immediately with [`Denied`](crate::Cause::Denied), and
+/// the client does not try them on that server again for ten seconds.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Login {
     user: String,

@@ -74,6 +74,44 @@
 //! - **Connections are pooled.** Threads share them ([`pool`]), at most
 //!   [`Options::connections_max`] per server.
 //!
+//! # Pops
+//!
+//! The pops and moves of a handle such as [`ListKey`] are applied exactly once. The cluster keeps
+//! each reply in its replicated state until the client acknowledges it. The next pop acknowledges a
+//! reply of up to 4 KiB; a longer one is acknowledged at once, which costs a second commit. If
+//! unacknowledged replies have reached 256 MiB, a pop of more than 4 KiB removes nothing and fails
+//! with [`Cause::Busy`], and a blocking pop keeps trying.
+//!
+//! A blocking pop writes one log entry when it times out, and one every ten minutes. A failover can
+//! extend its wait by up to the call's timeout.
+//!
+//! A pop fails with [`ErrorKind::OutcomeUnknown`], and its element may be lost, in these cases:
+//!
+//! - The cluster becomes unavailable during the call, and stays so until the call times out.
+//! - The pop's session expires or is evicted before the retry.
+//! - [`Options::exactly_once`] is off, and the connection breaks or the leader changes.
+//! - The reply is no longer cached ([`Cause::ReplyGone`]), and the pop was part of a `command`, a
+//!   transaction, a script or a pipeline, or the cluster version is below 6. For those, each node
+//!   caches the latest 64 MiB of replies, outside snapshots.
+//!
+//! # Sharded stores
+//!
+//! - `list`, `list_keys` and `scan` merge all groups, also while slots move.
+//! - `DBSIZE`, `KEYS`, `FLUSHDB` and `FLUSHALL` cover all slots, group by group, not atomically.
+//! - `SCRIPT LOAD|FLUSH|EXISTS` and `FUNCTION LOAD|DELETE|FLUSH|RESTORE` run at every group.
+//! - `SCAN`, `LIST`, `LOCKS`, `LEASE LIST`, `RANDOMKEY`, `EXPORT` and `SWAPDB` fail with `SHARDED`,
+//!   as does a transaction with any command on the whole keyspace.
+//! - Other calls without a key concern the group of the client's addresses. [`Client::group`]
+//!   returns a client of one group that does not route.
+//! - [`Client::lease`] needs group 1, whichever groups have its keys.
+//!
+//! The versions of one key increase across a move, but those of different slots are unrelated. If
+//! [`CallOptions::min_version`] is higher than any version that the key's group has returned to
+//! this client, the read is linearizable instead.
+//!
+//! After [`Client::new`], the first call goes to the client's own group first. Use
+//! [`Client::connect`] if that call loads a script or has a `min_version`.
+//!
 //! # Internals, bottom up
 //!
 //! - `socket` is a TCP connection with optional TLS, and `greeting` its handshake.

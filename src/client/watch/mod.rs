@@ -106,6 +106,23 @@ pub enum WatchFrom {
 
 /// A blocking iterator over key changes, from [`Client::watch`]. It ends when it is
 /// [stopped](Watch::stopper) or after an error. Only permanent errors are reported.
+///
+/// # Sharded stores
+///
+/// A watch merges the changes of all groups, including groups that are added later. The changes of
+/// each key stay in order across moves, and a move itself causes no event.
+///
+/// - A watch of one key reads only the key's group, and can resume from any of its versions.
+/// - The `Progress` of a prefix watch has the lowest version of all groups, so it may repeat.
+/// - To start, a prefix watch needs all groups that have slots. If the source of a move is down,
+///   the later changes of the target wait for it.
+/// - A group that does not respond delays the changes of the others by up to a second for each of
+///   its members, with 5 seconds between rounds.
+/// - A move causes `Reset` and all keys, never a silent gap, if the watch has to join the target
+///   late. That can happen only if the target's history (`--history-bytes`) no longer reaches back
+///   to the watch's position, and one of these holds: the move is not in the newer half of that
+///   history, the slots have already moved on, the target does not answer, or the watch reads two
+///   moves to that target out of order.
 #[derive(Debug)]
 pub struct Watch {
     client: Client,
