@@ -3,6 +3,10 @@
 //! A group's record proves its ownership only if the record is the group's latest. It is not after
 //! a restore, in an old copy of a data directory, or in a group that the store has given up. The
 //! shell asks the members of the other groups, and reports their answers here.
+//!
+//! An outdated or abandoned group serves no key, changes no user, takes part in no move, and
+//! refuses backups and exports. An empty node refuses all keys while other groups try to reach it.
+//! It lacks the store's secret and cannot authenticate them, so a node with data ignores them.
 
 use std::collections::BTreeMap;
 
