@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/containers.md shows how to create the image and the secrets.
+# Three nodes on one machine. docs/install.md shows how to create the image and the secrets.
 name: kvorum
 
 x-node: &node

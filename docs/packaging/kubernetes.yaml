@@ -1,4 +1,4 @@
-# Three nodes in the namespace `kvorum`. docs/containers.md shows how to create the Secret.
+# Three nodes in the namespace `kvorum`. docs/install.md shows how to create the Secret.
 apiVersion: v1
 kind: ConfigMap
 metadata:

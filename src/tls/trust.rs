@@ -5,6 +5,9 @@
 //!
 //! - a certificate that is itself listed in the CA file, usually a self-signed one;
 //! - an X.509 version 1 certificate, signed directly by a CA in that file.
+//!
+//! Without a `subjectAltName`, clients match the host against the common name of such a
+//! certificate. Peers reject version 1.
 
 use std::path::Path;
 use std::sync::Arc;

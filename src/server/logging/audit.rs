@@ -3,6 +3,10 @@
 //!
 //! The reactor does not wait for this file: lines go through a queue to a writer thread. If the
 //! disk is too slow or full, lines are dropped, and the next written line gives their count.
+//!
+//! For an administrative command, `keys` names the affected users, settings or members. Names are
+//! escaped as in the text protocol. A transaction has one line per command. Authentication by
+//! certificate has the protocol `tls` and the command `auth`.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};

@@ -245,7 +245,7 @@ fn the_stateful_set_forms_a_cluster_and_replaces_a_lost_volume() {
     assert_needs_password(&engine);
 
     // The manual has the pod's file and the commands.
-    let manual = fs::read_to_string(path("containers.md")).unwrap();
+    let manual = fs::read_to_string(path("install.md")).unwrap();
     let file = manual.split("  kvorum-1.toml: |\n").nth(1).unwrap().split("```").next().unwrap();
     let commands = manual.lines().filter_map(|line| line.split_once(" -- kvorum member "));
     engine.stop(1, Signal::KILL);

@@ -3,6 +3,19 @@
 //! Credentials belong to a call, because a proxy may share a connection among users. A token
 //! selects the user. Without one, the client certificate does if it names an enabled user,
 //! or else the call is anonymous. Each call follows the changes of the users.
+//!
+//! | call | required permission |
+//! |---|---|
+//! | Range, Watch, a comparison, `prev_kv` | read access to every key of the range |
+//! | Put, DeleteRange | write access to every key of the range |
+//! | Txn | those of its comparisons and of both branches |
+//! | Lock, Election | read and write access to `name/*`; Leader and Observe only read |
+//! | LeaseGrant, LeaseKeepAlive | write access to any key |
+//! | LeaseRevoke, a Put with a lease | write access to the keys of the lease |
+//! | LeaseTimeToLive, LeaseLeases | access to any key; `keys` needs read access to those keys |
+//! | Compact | `etcd%W~*` |
+//! | HashKV, Snapshot | `etcd%R~*`; Snapshot also needs the permission for backups |
+//! | administration of members, leadership, users and roles | that for `ACL SETUSER` |
 
 use std::rc::Rc;
 
