@@ -1,4 +1,4 @@
-//! The recipe of docs/kubernetes.md: kubeadm with kvorum as its external etcd.
+//! The recipe of docs/from-etcd.md: kubeadm with kvorum as its external etcd.
 //!
 //! kubeadm runs with a temporary directory as its root, where it finds no init system and no
 //! container runtime. Without a kubelet, the test starts the command of the manifest itself.
