@@ -1,4 +1,4 @@
-//! Books a seat on a node of this machine: values that end, counters, writes that belong together.
+//! Books a seat on a node of this machine: an expiring key, a counter and a transaction.
 
 use std::time::Duration;
 
@@ -8,12 +8,12 @@ fn main() -> Result<(), Error> {
     let client = Client::connect(["127.0.0.1:6379"], Options::default())?;
     client.set("seats", "2")?;
 
-    // It ends by itself, unless the customer comes back before.
+    // The key expires unless the customer returns in time.
     let half_an_hour = Duration::from_secs(1800);
     client.set_with("session:17", "Ada", SetOptions::default().ttl(half_an_hour).if_absent())?;
     client.expire("session:17", half_an_hour)?;
 
-    // Any other command of Redis has its name.
+    // Any other Redis command is called by its name.
     println!("Ada has asked {} times", client.incr("asked:Ada", 1)?);
     client.command(&["APPEND", "journal", "Ada asks; "])?;
 

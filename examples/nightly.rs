@@ -8,7 +8,7 @@ use kvorum::client::{Client, Command, Error, LockOptions, Options};
 fn main() -> Result<(), Error> {
     let client = Client::connect(["127.0.0.1:6379"], Options::default())?;
 
-    // As long as this program lives, and for ten seconds longer, it is in the list.
+    // The key exists while this program runs, and for up to ten seconds longer.
     let lease = client.lease(Duration::from_secs(10))?;
     lease.set("machine:17", "at work")?;
 

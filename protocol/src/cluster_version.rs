@@ -16,8 +16,8 @@ pub const COMMANDS: u16 = 2;
 /// and a `BITFIELD` that changes nothing keeps its key's version.
 pub const COUNTED_LOOPS: u16 = 3;
 
-/// Hardens scripts, leases and memory admission, and adds replicated settings. The table in
-/// `docs/operations.md` lists the changes.
+/// Hardens scripts, leases and memory admission, and adds replicated settings. [`Rules`]
+/// lists the changes.
 pub const HARDENED: u16 = 4;
 
 /// Adds hashes, sets, sorted sets and lists.
@@ -35,7 +35,8 @@ pub const ETCD: u16 = 7;
 /// Adds [sharding](crate::shards), and gaps in the log.
 pub const SHARDS: u16 = 8;
 
-/// All changes of release 0.1.3. The table in `docs/operations.md` lists them.
+/// All changes of release 0.1.3. Beyond those in [`Rules`], it adds large transactions, and
+/// subscriber counts and turns of blocked clients across nodes.
 pub const RELEASE_0_1_3: u16 = 9;
 
 /// The highest version that this release supports.
@@ -86,6 +87,7 @@ rules! {
     }
     HARDENED {
         /// Scripts run in the hardened interpreter, and pay for scans and keyspace events.
+        /// Libraries are read-only, and a new string hash changes the order of `pairs`.
         hardens_scripts,
         /// The state holds settings, such as the step limit of scripts.
         replicates_settings,

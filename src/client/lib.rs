@@ -62,7 +62,7 @@
 //! - **Errors are accurate.** [`ErrorKind::NotApplied`] is a guarantee. When in doubt, the kind is
 //!   [`ErrorKind::OutcomeUnknown`].
 //! - **R determines the freshness of reads**, on any server. They are linearizable by default; see
-//!   `docs/consistency.md`. With R = 1 they may be stale, but not older than
+//!   `docs/design.md#read-and-write-quorums`. With R = 1 they may be stale, but not older than
 //!   [`CallOptions::min_version`].
 //! - **Requests never reach another cluster.** Before it receives a request, a server must show
 //!   that it belongs to the cluster that the client first connected to, whatever its address. Other
