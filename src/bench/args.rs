@@ -15,6 +15,9 @@ use super::sizes::ValueSizes;
 /// of --pipeline requests and waits for all replies before the next batch, as redis-benchmark does.
 /// In an open loop (--rate), requests are scheduled at fixed times, and latency is measured from
 /// the scheduled time, even if the server delays sending.
+///
+/// The benchmark overwrites the keys that it uses, and leaves them on the server. It connects only
+/// over TCP, and stops at the first MOVED; for a sharded store, use `redis-benchmark --cluster`.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Comma-separated addresses or redis:// URLs; connections are spread over them. With the
@@ -44,7 +47,10 @@ pub struct Args {
 
     /// Compare --servers (A) with these servers (B), in the order A B B A and so on. Both get the
     /// same workload, TLS settings and credentials. Reports the ratios A / B of throughput and
-    /// server CPU time for each round; a failed request stops the run
+    /// server CPU time; a failed request stops the run
+    ///
+    /// The report has the median, minimum and maximum of each ratio; --json includes every round.
+    /// If a side is a cluster, list all its nodes, so that the CPU time of each is counted.
     #[arg(
         long, value_name = "HOST:PORT", value_delimiter = ',',
         conflicts_with_all = ["follow", "timeline", "svg"]

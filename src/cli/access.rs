@@ -72,9 +72,10 @@ pub(super) struct AccessFlags {
 
     /// File that contains the password [env: KVORUM_CLIENT_PASSWORD_FILE]
     ///
-    /// Alternatively, set KVORUM_PASSWORD to the password itself. KVORUM_PASSWORD_FILE works too,
-    /// but also sets the password of a server started in the same environment. If --user is given
-    /// without a password, the command prompts for it.
+    /// Without this flag, the password comes from the first of: the URL, KVORUM_PASSWORD (the
+    /// password itself), KVORUM_CLIENT_PASSWORD_FILE and KVORUM_PASSWORD_FILE. The last one also
+    /// sets the password of a server started in the same environment. If --user is given without a
+    /// password, the command prompts for it.
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 

@@ -55,6 +55,8 @@ pub(super) struct SetFlags {
     #[arg(long, value_name = "N")]
     if_version: Option<u64>,
     /// Set the key only if the enclosing `kvorum lock` still holds its lock
+    ///
+    /// In a sharded store, the key and the lock need the same {hash tag}.
     #[arg(long, conflicts_with_all = ["if_absent", "if_version"])]
     if_locked: bool,
     /// The key
@@ -71,6 +73,8 @@ pub(super) struct DeleteFlags {
     #[command(flatten)]
     client: ClientFlags,
     /// Treat each KEY as a prefix, and delete all keys that start with it, in batches (not atomic)
+    ///
+    /// An empty prefix is rejected.
     #[arg(long)]
     prefix: bool,
     /// The keys

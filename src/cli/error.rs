@@ -25,7 +25,7 @@ pub(super) enum Error {
     Config(#[from] ConfigError),
     #[error("{0}")]
     Serve(ServeError),
-    #[error("{0}")]
+    #[error("{}{}", .0, .0.remedy().map(|remedy| format!("; {remedy}")).unwrap_or_default())]
     Client(#[from] ClientError),
     #[error("{0}")]
     Bench(BenchError),

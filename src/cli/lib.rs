@@ -49,6 +49,7 @@ use kvorum_bench as bench;
 use kvorum_server::config::{SettingFlags, redacted};
 use kvorum_server::{self as server, Tone};
 use servers::ClientError;
+use usage::examples;
 use wal::WalCommand;
 
 /// The output of `--version`, after the program's name.
@@ -60,6 +61,7 @@ static LONG_VERSION: LazyLock<String> = LazyLock::new(|| {
 #[derive(Debug, Parser)]
 #[command(name = "kvorum", version, long_version = LONG_VERSION.as_str())]
 #[command(args_conflicts_with_subcommands = true, max_term_width = 100)]
+#[command(after_long_help = usage::CONVENTIONS)]
 // `kvorum serve --help` lists the server flags.
 #[command(mut_args = |flag| flag.hide(true))]
 struct Cli {
@@ -76,44 +78,71 @@ enum Command {
     /// Every flag can also be set in the environment (KVORUM_LISTEN for --listen; lists are
     /// comma-separated) or in the TOML file given by --config (listen = "..."; lists are arrays).
     /// Flags override the environment, which overrides the file. A SIZE is a number of bytes or has
-    /// a unit: k, m and g are powers of 1000; kb, mb, gb, KiB, MiB and GiB are powers of 1024. Logs
-    /// go to standard error.
+    /// a unit: k, m and g are powers of 1000; kb, mb, gb, KiB, MiB and GiB are powers of 1024. A
+    /// TIME is 0 or has the unit ms, s, m, h or d. A true|false flag takes its value after an
+    /// equals sign.
+    ///
+    /// Once the node is ready, it prints a line such as `kvorum ready id=1 listen=127.0.0.1:6379`
+    /// on standard output. Logs go to standard error. SIGHUP reloads the certificates, the password
+    /// file and the cluster secret, and reopens the audit log.
+    #[command(after_long_help = examples(&[
+        "serve --data /var/lib/kvorum --memory-max 4GiB",
+        "serve --config kvorum.toml",
+    ]))]
     Serve(Box<SettingFlags>),
     /// Print the value of a key
     ///
     /// Prints the value unchanged, followed by a newline. If the key does not exist, prints
-    /// NOT_FOUND on standard error and exits with code 1.
+    /// NOT_FOUND on standard error and exits with code 1. For other types than strings, use `kvorum
+    /// cli`.
+    ///
+    /// --json prints `{"key":"k","value":"v","version":7}`.
+    #[command(after_long_help = examples(&["get greeting"]))]
     Get(client::GetFlags),
     /// Set the value of a key (alias: put)
     ///
     /// If a condition fails, stores nothing, prints CONFLICT and the key's version on standard
     /// error, and exits with code 1.
     #[command(alias = "put")]
+    #[command(after_long_help = examples(&["set --ttl 10m session:17 Ada"]))]
     Set(client::SetFlags),
     /// Delete keys (alias: del)
     ///
     /// Deletes the given keys atomically, so in a sharded store they must be in one slot. If none
     /// of them exists, prints NOT_FOUND on standard error and exits with code 1.
+    ///
+    /// --json prints `{"deleted":2}`.
     #[command(alias = "del")]
+    #[command(after_long_help = examples(&["delete --prefix session:"]))]
     Delete(client::DeleteFlags),
     /// Increment an integer and print the result
     ///
-    /// A key that does not exist counts as 0.
+    /// A key that does not exist counts as 0. --json prints `{"key":"k","value":8}`.
+    #[command(after_long_help = examples(&["incr visits"]))]
     Incr(client::IncrFlags),
     /// Set or remove the TTL of a key
     ///
     /// If the key does not exist, prints NOT_FOUND on standard error and exits with code 1.
+    #[command(after_long_help = examples(&["expire session:17 10m"]))]
     Expire(client::ExpireFlags),
     /// Print the TTL of a key in seconds, or none
     ///
     /// If the key does not exist, prints NOT_FOUND on standard error and exits with code 1.
+    ///
+    /// --json prints `{"key":"k","ttl_ms":59000}`, with null for a key that does not expire.
+    #[command(after_long_help = examples(&["ttl session:17"]))]
     Ttl(client::TtlFlags),
     /// List the keys that start with a prefix, in order
     ///
     /// Prints one key per line. Newlines and other control characters are escaped as in the text
-    /// protocol.
+    /// protocol. --json prints one `{"key":"k"}` per line.
+    #[command(after_long_help = examples(&["list --values --limit 10 session:"]))]
     List(list::ListFlags),
     /// List the keys that match a glob-style pattern, in order
+    ///
+    /// Prints the keys as `kvorum list` does. It reads them in pages, so it does not block the
+    /// server.
+    #[command(after_long_help = examples(&["keys 'user:*:name'"]))]
     Keys(list::KeysFlags),
     /// Stream changes to the keys that start with a prefix
     ///
@@ -124,49 +153,94 @@ enum Command {
     ///
     /// A COMMAND receives the change in WATCH_KIND (set, deleted, expired, evicted or reset),
     /// WATCH_KEY, WATCH_VERSION and WATCH_VALUE, and the value on standard input too. A value with
-    /// more than 100000 bytes or a NUL byte is passed only on standard input.
+    /// more than 100000 bytes or a NUL byte is passed only on standard input. The command runs as
+    /// under `kvorum lock`, but the next change does not wait for its background children. When the
+    /// watch ends, they get the signal that ended it (SIGTERM after an error), and SIGKILL after
+    /// --grace.
+    #[command(after_long_help = examples(&["watch config/ -- ./reload.sh"]))]
     Watch(watch::WatchFlags),
     /// Run a command while holding a distributed lock
     ///
-    /// Waits for the lock, runs the command in its own process group, and holds the lock until all
-    /// its processes have exited. They receive the signals sent to this program, and
-    /// KVORUM_LOCK_NAME and KVORUM_LOCK_TOKEN. If the lock cannot be renewed, they receive SIGTERM
-    /// and then SIGKILL before it expires. The exit code is the command's, but never 0 after a lost
-    /// lock. It is 1, with LOCKED and the holder on standard error, if the lock was not free within
-    /// --wait.
+    /// Waits for the lock, runs the command in its own process group, and holds the lock until the
+    /// command and all its children have exited. A daemon that calls setsid is neither awaited nor
+    /// signalled. The command receives KVORUM_LOCK_NAME, and the fencing token in
+    /// KVORUM_LOCK_TOKEN. It can use the terminal, but a job suspended with Ctrl-Z does not renew
+    /// its lock.
+    ///
+    /// The exit code is the command's, or 128 plus the signal that killed it, but never 0 after a
+    /// lost lock. It is 1, with LOCKED and the holder on standard error, if the lock was not free
+    /// within --wait.
+    ///
+    /// SIGHUP, SIGINT, SIGQUIT, SIGTERM, SIGUSR1 and SIGUSR2 are passed on to all the command's
+    /// processes. If a signal kills the command, the remaining processes get SIGTERM. If `kvorum
+    /// lock` is killed, they get SIGKILL immediately. If the lock is deleted or its lease is
+    /// revoked, they get SIGTERM, and SIGKILL 0.5 s later; the next holder may already be running.
+    ///
+    /// A second process, `kvorum supervise`, sends these signals. It cannot do so if it is killed
+    /// too, if the machine is paused, or if the command runs as another user. To be safe in those
+    /// cases, check the fencing token wherever the command writes.
+    #[command(after_long_help = examples(&[
+        "lock --wait 0 --hold-at-least 5m nightly -- ./report.sh",
+    ]))]
     Lock(lock::LockFlags),
     #[command(hide = true)]
     Supervise(supervisor::SuperviseFlags),
     /// Check that a server is reachable, and print PONG
+    ///
+    /// Succeeds even if the cluster has no leader.
+    #[command(after_long_help = examples(&["ping -u 127.0.0.1:6379"]))]
     Ping(client::PingFlags),
     /// Show the status of all members
     ///
     /// Queries the given servers first, then the other members, in all groups of a sharded store. A
     /// server that does not report its status has the role `silent`, and the exit code is 1 if it
     /// is one of --servers. An address that no longer belongs to a member has the role `removed`,
-    /// which is not a failure.
+    /// which is not a failure. A missing leader is reported on standard error, and does not change
+    /// the exit code.
+    ///
+    /// The column `version` shows the release and the cluster version, such as 0.1.3/9.
+    #[command(after_long_help = examples(&[
+        "status -u db1,db2,db3 --tls-ca-cert-file ca.crt --user admin",
+    ]))]
     Status(status::StatusFlags),
     /// Show live load, lag, and the busiest commands and keys
     ///
     /// Refreshes every second; press q or Ctrl-C to exit. Hot keys are estimated by sampling
     /// requests. Without a terminal, prints one frame, as with --once.
+    #[command(after_long_help = examples(&["top --once"]))]
     Top(top::TopFlags),
     /// List, add and remove cluster members
     #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&["member add 4=db4:6379/db4:7379"]))]
     Member(member::MemberCommand),
     /// Add and remove groups, and move slots between them
     ///
     /// A sharded store divides the 16384 hash slots of Redis Cluster among several Raft groups.
     /// --servers may name any of them.
+    ///
+    /// `balance`, `move` and `remove` print their plan, ask for confirmation on a terminal, and
+    /// wait for the moves. A move has at most 1 GiB, unless one slot is larger. Slots that a lease
+    /// pins are skipped with a warning. The moves continue if the command is interrupted: run it
+    /// again to follow them, and to finish a `remove`. Another plan is refused meanwhile, unless a
+    /// group of these moves is down. The exit code is 2 after a refusal, which changes nothing, and
+    /// 1 if a move fails.
+    ///
+    /// With --json, these three print the plan as an object with `moves`, `groups` and `pinned`,
+    /// and then one object for each move that ends.
     #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&["shard add db4:6379", "shard balance"]))]
     Shard(shard::ShardCommand),
     /// List, add, change and remove users
     #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&[
+        "user add app --write 'app:*' --new-password-file app.password",
+    ]))]
     User(user::UserCommand),
     /// Transfer leadership to another voter
     ///
     /// Waits for the new leader. Exits with code 1 if the transfer does not complete within
     /// --timeout-ms.
+    #[command(after_long_help = examples(&["transfer --to 2"]))]
     Transfer(transfer::TransferFlags),
     /// Run commands at a prompt, from a pipe or from the arguments
     ///
@@ -176,56 +250,85 @@ enum Command {
     /// fails.
     ///
     /// The prompt follows the leader for writes, and fails over to another server. A write whose
-    /// connection was lost is not retried, and the reply reports its outcome as unknown.
+    /// connection was lost is not retried, and the reply reports its outcome as unknown. In a
+    /// sharded store, it follows MOVED, and commands on all keys, such as SCAN, fail.
+    ///
+    /// It accepts the Redis commands on keys, INFO, PUBLISH, ACL, and the commands of the text
+    /// protocol, whose reply format it uses. Use redis-cli for MULTI, SELECT, SUBSCRIBE and CONFIG.
+    /// Ctrl-C interrupts a blocking command.
+    #[command(after_long_help = examples(&["cli HSET user:1 name Ada"]))]
     Cli(prompt::PromptFlags),
     /// Run a temporary three-node cluster on this machine
     ///
     /// Prints example commands, then elections, crashes and restarts as they happen. The data is
     /// deleted on exit. With --shards, runs several groups, and first shows a rebalance and a
     /// failover under load.
+    #[command(after_long_help = examples(&["demo --shards 3"]))]
     Demo(demo::DemoFlags),
     #[command(hide = true)]
     DemoNode(Box<demo::NodeFlags>),
+    #[command(after_long_help = examples(&[
+        "bench --preload --key-space 1000 --seconds 5",
+        "bench --follow --spread-reads --svg failover.svg",
+        "bench --preload --beside 127.0.0.1:6380 --beside-protocol resp",
+    ]))]
     Bench(Box<BenchFlags>),
     /// Search, dump or verify a write-ahead log or an archive
     ///
     /// Modifies nothing. Works on the directories of a running node, or on a copy.
     #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&["wal find /mnt/archive --command FLUSHALL"]))]
     Wal(WalCommand),
     /// Truncate a member's damaged log, to recover it from the cluster
     ///
     /// The member must be stopped. An intact log is not changed. The member's vote and the index of
     /// its last acknowledged entry are preserved. If they cannot be determined, nothing is changed,
     /// the exit code is 1, and the member must be replaced.
+    #[command(after_long_help = examples(&["repair --data /var/lib/kvorum"]))]
     Repair(repair::RepairFlags),
     /// Create a CA and TLS certificates
     #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&["certificates new --host db1"]))]
     Certificates(certificates::CertificatesCommand),
     /// Take a snapshot now, or verify a snapshot file
     ///
     /// Each of the given servers takes a snapshot, whose index is printed once it is durable. Nodes
     /// also take snapshots automatically as their logs grow.
+    #[command(after_long_help = examples(&["snapshot verify monday.backup"]))]
     Snapshot(snapshot::SnapshotFlags),
     /// Back up a running cluster to a file
     ///
     /// Downloads a point-in-time snapshot, which includes every write acknowledged so far, from the
-    /// first server that responds. FILE appears only after it is complete and verified.
+    /// first server that responds. FILE appears only after it is complete and verified. The backup
+    /// of a sharded store has one snapshot of each group.
+    #[command(after_long_help = examples(&["backup monday.backup"]))]
     Backup(backup::BackupFlags),
+    #[command(after_long_help = examples(&["restore monday.backup --data restored"]))]
     Restore(restore::RestoreFlags),
+    #[command(after_long_help = examples(&["recover monday.backup --key 'user:*' --dry-run"]))]
     Recover(migrate::RecoverFlags),
+    #[command(after_long_help = examples(&["export --format rdb dump.rdb"]))]
     Export(migrate::ExportFlags),
+    #[command(after_long_help = examples(&[
+        "import dump.rdb",
+        "import --from redis://old:6379 --follow",
+    ]))]
     Import(migrate::ImportFlags),
+    #[command(after_long_help = examples(&["verify --against redis://old:6379"]))]
     Verify(migrate::live::verify::VerifyFlags),
+    #[command(after_long_help = examples(&["convert-config redis.conf >kvorum.toml"]))]
     ConvertConfig(migrate::config::ConvertFlags),
     /// Print a shell completion script
     ///
     /// bash: add `source <(kvorum completions bash)` to ~/.bashrc. zsh: save the script as _kvorum
     /// in a directory of $fpath. fish: save it as ~/.config/fish/completions/kvorum.fish.
+    #[command(after_long_help = examples(&["completions zsh >_kvorum"]))]
     Completions(manual::CompletionsFlags),
     /// Print the man page, or write all man pages to a directory
     ///
     /// To read the page, run `kvorum man | man -l -`. After `kvorum man /usr/local/share/man/man1`,
     /// `man kvorum` and `man kvorum-serve` work.
+    #[command(after_long_help = examples(&["man >kvorum.1"]))]
     Man(manual::ManFlags),
 }
 

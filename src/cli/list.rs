@@ -2,15 +2,17 @@
 
 use std::ffi::{OsStr, OsString};
 use std::io::{self, BufWriter, Write};
+use std::iter;
 use std::os::unix::ffi::OsStrExt as _;
 
+use kvorum_client::Calls;
 use kvorum_commands::matches;
 use kvorum_protocol::text::Escaped;
 use kvorum_storage::snapshot::Line;
 use serde_json::json;
 
 use crate::Error;
-use crate::output::{JsonFlag, with_bytes};
+use crate::output::{JsonFlag, warn, with_bytes};
 use crate::servers::{ClientError, ClientFlags};
 
 #[derive(Debug, clap::Args)]
@@ -18,7 +20,7 @@ pub(super) struct ListFlags {
     /// Print at most this many keys
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
-    /// Print keys and values as JSON lines, like export but without expiry times
+    /// Print strings with their values as JSON lines; omits other types with a warning
     #[arg(long)]
     values: bool,
     #[command(flatten)]
@@ -47,11 +49,7 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
     let mut out = BufWriter::new(io::stdout().lock());
     let mut is_empty = true;
     if flags.values {
-        for found in connected.calls().list(prefix).take(limit) {
-            let (key, found) = found.map_err(ClientError::Call)?;
-            Line { key: &key, value: &found.value, ..Line::default() }.write(&mut out)?;
-            is_empty = false;
-        }
+        is_empty = !print_values(connected.calls(), prefix, limit, &mut out)?;
     } else {
         for key in connected.calls().list_keys(prefix).take(limit) {
             print_key(&key.map_err(ClientError::Call)?, &flags.json, &mut out)?;
@@ -62,6 +60,40 @@ pub(super) fn run(flags: &ListFlags) -> Result<(), Error> {
         warn_if_pattern("list", &flags.prefix);
     }
     Ok(out.flush()?)
+}
+
+/// Prints the strings, and warns if keys of other types are among them. Returns whether it found a
+/// key of any type.
+fn print_values(
+    calls: Calls<'_>,
+    prefix: &[u8],
+    limit: usize,
+    out: &mut impl Write,
+) -> Result<bool, Error> {
+    // The server omits other types silently, so a listing of all keys runs alongside.
+    let mut keys = calls.list_keys(prefix).map_while(Result::ok).peekable();
+    // A key that is only in that listing may also have been written or deleted in between.
+    let is_collection = |key: &[u8]| calls.get(key).is_err_and(|error| error.is_wrong_type());
+    let (mut printed, mut omitted) = (0, None);
+    for found in calls.list(prefix).take(limit) {
+        let (key, found) = found.map_err(ClientError::Call)?;
+        let mut passed = iter::from_fn(|| keys.next_if(|other| *other <= key));
+        omitted = omitted.or_else(|| passed.find(|other| *other != key && is_collection(other)));
+        Line { key: &key, value: &found.value, ..Line::default() }.write(out)?;
+        printed += 1;
+    }
+    if printed < limit {
+        omitted = omitted.or_else(|| keys.find(|key| is_collection(key)));
+    }
+    if let Some(key) = &omitted {
+        out.flush()?;
+        warn(format_args!(
+            "warning: --values omits keys that are not strings, such as {}; `kvorum export` \
+             includes all types",
+            Escaped(key)
+        ));
+    }
+    Ok(printed > 0 || omitted.is_some())
 }
 
 /// Filters the ordered index, because `KEYS` would block the server while it visits every key.

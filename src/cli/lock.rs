@@ -41,6 +41,9 @@ pub(super) struct LockFlags {
     #[command(flatten)]
     client: ClientFlags,
     /// The lock expires if it is not renewed for this long
+    ///
+    /// If renewals fail, the command gets SIGTERM when 20 % of the TTL is left, and SIGKILL at 5 %.
+    /// It survives an outage of up to about 45 % of the TTL.
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "10s")]
     ttl: Duration,
     /// Maximum time to wait for the lock; 0 does not wait [default: no limit]
@@ -48,6 +51,9 @@ pub(super) struct LockFlags {
     wait: Option<Duration>,
     /// Hold the lock for this long even if the command exits sooner, so that a short cron job does
     /// not run again on a machine that starts it a little later
+    ///
+    /// Choose a time above the clock skew between the machines and below the interval of the job.
+    /// It counts from when the lock is acquired. SIGTERM and SIGINT end it.
     #[arg(long, value_name = "TIME", value_parser = time_or_zero)]
     hold_at_least: Option<Duration>,
     #[command(flatten)]

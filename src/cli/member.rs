@@ -15,6 +15,8 @@ use crate::servers::{ClientError, ClientFlags, pause};
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
     /// List the members with their ids, roles and addresses
+    ///
+    /// --json prints an array of objects with `id`, `role`, `client` and `peer`.
     List(ListFlags),
     /// Add a node as a learner, and promote it once it has caught up
     ///

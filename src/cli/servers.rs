@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use clap::parser::ValueSource;
 use clap::{ArgMatches, FromArgMatches};
 use kvorum_client::{
-    CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Options,
-    Quorum,
+    CallOptions, Calls, Cause, Client, Connection, ConnectionError, Error, ErrorKind, Failure,
+    Options, Quorum,
 };
 use kvorum_server::config::LISTEN_DEFAULT;
 
@@ -33,11 +33,16 @@ const SERVERS: &str = "KVORUM_SERVERS";
 struct RawClientFlags {
     /// Comma-separated servers; one reachable server is enough. Each is HOST:PORT, HOST, PORT,
     /// redis[s]://[USER:PASSWORD@]HOST[:PORT], or /PATH or ./PATH of a Unix domain socket
+    ///
+    /// The credentials and TLS of a URL apply to all servers. Percent-encode special characters,
+    /// such as % as %25. Other local users can see a password in an argument.
     #[arg(short = 'u', long, env = SERVERS, hide_env_values = true, value_name = "LIST")]
     #[arg(default_value = LISTEN_DEFAULT)]
     servers: Vec<String>,
 
     /// Server port; the host is 127.0.0.1 unless --servers is given [default: 6379]
+    ///
+    /// Overrides KVORUM_SERVERS. With --servers, it applies to the servers without a port.
     #[arg(short, long, value_parser = clap::value_parser!(u16).range(1..))]
     port: Option<u16>,
 
@@ -121,6 +126,25 @@ pub(super) enum ClientError {
 }
 
 impl ClientError {
+    /// Returns the next step after a common failure. The library's messages name no remedy.
+    pub(super) fn remedy(&self) -> Option<&'static str> {
+        let ClientError::Call(error) = self else { return None };
+        Some(match error.cause() {
+            Cause::NoServer(Failure::Io(_) | Failure::Unresolved | Failure::Silent) => {
+                "check that the server is running, and check --servers"
+            }
+            Cause::NoServer(Failure::Preface(_) | Failure::Closed) => {
+                "check that --servers is the --listen address of a kvorum node"
+            }
+            Cause::NoServer(Failure::Tls(message)) if message.ends_with("not using TLS") => {
+                "enable TLS on the server, or connect with --tls=false and without rediss://"
+            }
+            Cause::NoLeader => "`kvorum status` shows which members are reachable",
+            _ if error.is_wrong_type() => "use `kvorum cli` for keys that are not strings",
+            _ => return None,
+        })
+    }
+
     /// Whether the request is invalid, according to the client or a server.
     pub(super) fn is_wrong_usage(&self) -> bool {
         matches!(self, ClientError::NoLock | ClientError::Password(_))
@@ -171,6 +195,7 @@ impl fmt::Display for ClientError {
             cause => write!(f, "{cause} {message}")?,
         }
         match error.kind() {
+            ErrorKind::NotApplied if message.contains("not applied") => Ok(()),
             ErrorKind::NotApplied => f.write_str("; nothing was applied"),
             ErrorKind::OutcomeUnknown => f.write_str("; the write may or may not be applied"),
             ErrorKind::WrongUsage => Ok(()),

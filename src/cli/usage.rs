@@ -33,9 +33,26 @@ Common connection flags:
   -u, --servers LIST   HOST:PORT, /PATH or URL [default: 127.0.0.1:6379]
   -p, --port PORT      Server port
 
-`kvorum help` describes each command in one line. `kvorum COMMAND --help` lists
-a command's flags. `kvorum --version` prints the version.
+`kvorum help` describes each command in one line. `kvorum COMMAND -h` lists its
+flags, and --help adds details and examples. --version prints the version.
 ";
+
+/// The end of `kvorum help`.
+pub(super) const CONVENTIONS: &str = "\
+    Connection flags and --json can come before or after the command. --json changes neither \
+    errors nor exit codes. In JSON, a key or value that is not UTF-8 is in key_base64 or \
+    value_base64.\n\n\
+    The exit code is 0 after success, 1 after a failure, and 2 if the command line, the \
+    configuration or the request is invalid. Standard error gives the cause.\n\n\
+    The commands from `get` to `lock` use database 0, and cover all groups of a sharded store. \
+    `member`, `transfer`, `snapshot` and `top` act on the one group that --servers names. Only \
+    `status` accepts servers of unrelated clusters.";
+
+/// Formats the end of a command's long help. Each line holds the arguments of one `kvorum` command.
+pub(super) fn examples(lines: &[&str]) -> String {
+    let heading = if lines.len() == 1 { "Example:" } else { "Examples:" };
+    lines.iter().fold(heading.to_owned(), |text, line| text + "\n  kvorum " + line)
+}
 
 pub(super) fn parse(words: Vec<OsString>) -> Result<Cli, clap::Error> {
     let mut root = Cli::command();
@@ -144,6 +161,9 @@ fn flag_tip(flag: &str, command: &Command) -> Option<String> {
     if command.get_name() == "set" && ["EX", "PX", "NX", "XX"].contains(&&*flag.to_uppercase()) {
         return Some("use --ttl and --if-absent, or `kvorum cli SET ...`".to_owned());
     }
+    if names.contains(&"against") && flag.contains("://") {
+        return Some("use --against URL".to_owned());
+    }
     if serves && !flag.starts_with('-') {
         return file_tip(flag);
     }
@@ -220,6 +240,18 @@ mod tests {
         let listed: Vec<&str> = OVERVIEW.split([' ', ',', '\n']).collect();
         for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
             assert!(listed.contains(&command.get_name()), "{}", command.get_name());
+        }
+    }
+
+    #[test]
+    fn every_command_has_examples_that_parse() {
+        for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
+            let examples = command.get_after_long_help().expect(command.get_name()).to_string();
+            for line in examples.lines().skip(1) {
+                assert!(line.len() <= 80, "a terminal would wrap {line}");
+                let arguments = line.trim_start_matches("  kvorum ").split(" >").next().unwrap();
+                parse(words(arguments)).expect(line);
+            }
         }
     }
 

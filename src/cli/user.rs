@@ -13,7 +13,11 @@ use serde_json::json;
 use crate::Error;
 use crate::access::{PasswordError, ask_for_password, read_password};
 use crate::output::JsonFlag;
-use crate::servers::{ClientError, ClientFlags};
+use crate::servers::{ClientError, ClientFlags, ask_all};
+use crate::shard::status_of;
+
+/// Stands for a password in the list of users.
+const HIDDEN_HASH: &str = "#...";
 
 /// Denies administration. Clients need `INFO` and `ROLE` to find the leader.
 const NOT_ADMIN: [&str; 4] = ["-@admin", "-@dangerous", "+info", "+role"];
@@ -26,8 +30,14 @@ pub(super) enum UserCommand {
     /// administrative commands.
     Add(AddFlags),
     /// List the users and their ACL rules
+    ///
+    /// A password is shown as `#...`. That includes the --password-file of the given servers, which
+    /// is not replicated and which ACL LIST omits. A node with --require-login accepts no password
+    /// for a `nopass` user. --json prints an array of objects with `name` and `rules`.
     List(ListFlags),
     /// Change a user with the rules of ACL SETUSER, such as +@read ~app:*
+    ///
+    /// A user that does not exist is created, and is disabled until it gets the rule `on`.
     Set(SetFlags),
     /// Remove a user, and close its connections
     Remove(RemoveFlags),
@@ -96,17 +106,7 @@ pub(super) struct RemoveFlags {
 pub(super) fn run(command: &UserCommand) -> Result<(), Error> {
     match command {
         UserCommand::Add(flags) => add(flags),
-        UserCommand::List(flags) => {
-            let users = call(&flags.client, &[b"ACL", b"LIST"])?;
-            let Value::Array(users) = users else { return Ok(()) };
-            let lines = users.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy);
-            let lines: Vec<String> = lines.map(|line| hide_hashes(&line)).collect();
-            let users = lines.iter().map(|line| {
-                let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
-                json!({ "name": name, "rules": rules })
-            });
-            Ok(flags.json.print(lines.join("\n"), &users.collect())?)
-        }
+        UserCommand::List(flags) => list(flags),
         UserCommand::Set(flags) => set(flags),
         UserCommand::Remove(flags) => {
             let removed = call(&flags.client, &[b"ACL", b"DELUSER", flags.name.as_bytes()])?;
@@ -123,10 +123,35 @@ fn call(flags: &ClientFlags, words: &[&[u8]]) -> Result<Value, Error> {
     Ok(connected.calls().command(words).map_err(ClientError::Call)?)
 }
 
+fn list(flags: &ListFlags) -> Result<(), Error> {
+    let Value::Array(users) = call(&flags.client, &[b"ACL", b"LIST"])? else { return Ok(()) };
+    let lines = users.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy);
+    let mut lines: Vec<String> = lines.map(|line| hide_hashes(&line)).collect();
+    // `ACL LIST` returns the replicated rules, whose `nopass` a node's password file overrides.
+    if let Some(line) = lines.iter_mut().find(|line| line.starts_with("default on nopass "))
+        && has_password_file(&flags.client)?
+    {
+        *line = line.replacen("nopass", HIDDEN_HASH, 1);
+    }
+    let users = lines.iter().map(|line| {
+        let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
+        json!({ "name": name, "rules": rules })
+    });
+    Ok(flags.json.print(lines.join("\n"), &users.collect())?)
+}
+
+/// Whether some of the given servers respond, and all of these run with `--password-file`.
+fn has_password_file(flags: &ClientFlags) -> Result<bool, ClientError> {
+    let client = flags.client_of_any()?;
+    let statuses = ask_all(flags.servers(), |server| status_of(&client, server));
+    let answers = statuses.into_iter().filter_map(|(_, status)| Some(status.ok()?.has_password));
+    Ok(answers.reduce(|all, this| all && this).unwrap_or(false))
+}
+
 /// Hides the password hashes in a line of `ACL LIST`.
 fn hide_hashes(line: &str) -> String {
     let line = line.strip_prefix("user ").unwrap_or(line);
-    let words = line.split(' ').map(|word| if word.starts_with('#') { "#..." } else { word });
+    let words = line.split(' ').map(|word| if word.starts_with('#') { HIDDEN_HASH } else { word });
     words.collect::<Vec<_>>().join(" ")
 }
 

@@ -28,12 +28,19 @@ pub(super) struct WatchFlags {
     #[command(flatten)]
     client: ClientFlags,
     /// Start with the changes after this version; 0 starts with all existing keys
+    ///
+    /// In a sharded store, the watch starts with RESET and all existing keys instead, because a
+    /// version is a position in only one group.
     #[arg(long, value_name = "N")]
     from: Option<u64>,
-    /// Also report hashes, sets, sorted sets, lists and streams, with their type instead of a value
+    /// Also report keys that are not strings, with their type instead of a value
+    ///
+    /// A COMMAND receives the type in WATCH_TYPE.
     #[arg(long)]
     all_types: bool,
     /// Print each change as one line of JSON
+    ///
+    /// A line is `{"key":"k","kind":"set","value":"v","version":7}`, with the kinds of WATCH_KIND.
     #[arg(long, conflicts_with = "command")]
     json: bool,
     #[command(flatten)]

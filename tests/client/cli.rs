@@ -369,6 +369,7 @@ fn status_shows_all_members_and_tolerates_removed_ones() {
     assert!(table.contains(" leader ") && !table.contains("quorum_timeout_ms"), "{table}");
     let wide = status(cluster.address(leader), &["--wide"]);
     assert!(wide.lines().count() == 4 && wide.contains("quorum_timeout_ms"), "{wide}");
+    assert!(wide.contains(" release ") && wide.contains(" cluster_version "), "{wide}");
     let json: serde_json::Value =
         serde_json::from_str(&status(cluster.address(leader), &["--json"])).unwrap();
     assert_eq!((json.as_array().unwrap().len(), &json[0]["id"]), (3, &leader.into()));

@@ -6,6 +6,7 @@ use rustix::process::{Pid, Signal, kill_process, test_kill_process};
 
 use crate::support::ports::free_demo_port;
 use crate::support::process::{Process, Run as _};
+use crate::support::resp::Resp;
 use crate::support::server::kvorum;
 use crate::support::until;
 
@@ -62,6 +63,7 @@ fn is_gone(raw: i32) -> bool {
 #[test]
 fn the_demo_shows_an_election_and_cleans_up() {
     let mut demo = Demo::start(&[]);
+    demo.process.stdout.wait_for("can read and write through any node");
     let line = demo.process.stdout.wait_for(" leads in term ");
     let leader = word_after(&line, "node").unwrap().to_owned();
     let number: usize = leader.parse().unwrap();
@@ -74,6 +76,10 @@ fn the_demo_shows_an_election_and_cleans_up() {
         String::from_utf8(output.stdout).unwrap()
     };
     assert_eq!(call(&["set", "greeting", "hello"]), "OK\n");
+    for server in demo.servers.split(',') {
+        let write = || Resp::connect(server).ask(&["SET", "k", "v"]).concat();
+        until("the node accepts a write", || write().starts_with("+OK").then_some(()));
+    }
     kill_process(pid(victim), Signal::KILL).unwrap();
     assert_eq!(call(&["set", "greeting", "after its death"]), "OK\n");
     assert_eq!(call(&["get", "greeting"]), "after its death\n");

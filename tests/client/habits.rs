@@ -143,6 +143,34 @@ fn a_cluster_that_is_starting_gets_no_disaster_advice() {
     let stderr = |line| String::from_utf8(run(cluster.address(1), line).stderr).unwrap();
     let status = stderr("status");
     assert!(status.contains("1 of 3 voters reachable") && !status.contains("restore"), "{status}");
+    let get = stderr("get k --timeout-ms 1000");
+    assert!(get.matches("applied").count() == 1 && !get.contains("restore"), "{get}");
     let export = stderr("export - --timeout-ms 500");
     assert!(export.contains("cannot read the data") && !export.contains("restore"), "{export}");
+}
+
+#[test]
+fn a_common_mistake_is_answered_with_its_remedy() {
+    let server = Server::start(&[]);
+    let address = server.address();
+    stdout(address, "cli HSET hash name Ada");
+    for (line, code, remedy) in [
+        (format!("import redis://{address}"), 2, "use --from URL"),
+        (format!("export redis://{address}"), 2, "use --to URL"),
+        (format!("verify redis://{address}"), 2, "use --against URL"),
+        ("get hash".into(), 2, "use `kvorum cli`"),
+        ("get k --tls".into(), 1, "connect with --tls=false"),
+        ("get k -u ./missing.sock --timeout-ms 200".into(), 1, "check --servers"),
+    ] {
+        let output = run(address, &line);
+        let error = String::from_utf8(output.stderr).unwrap();
+        assert!(output.status.code() == Some(code) && error.contains(remedy), "{line}: {error}");
+    }
+}
+
+#[test]
+fn only_the_long_help_has_examples() {
+    let help = |flag| String::from_utf8(kvorum().args(["lock", flag]).run().stdout).unwrap();
+    assert!(help("--help").contains("\nExample:\n  kvorum lock "));
+    assert!(!help("-h").contains("Example"));
 }

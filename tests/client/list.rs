@@ -29,3 +29,22 @@ fn keys_are_listed_in_order() {
         "{\"key\":\"a\\n1\",\"value\":\"v\"}\n{\"key\":\"a 2\",\"value\":\"v\"}\n"
     );
 }
+
+#[test]
+fn a_listing_of_values_reports_that_it_omits_other_types() {
+    let server = Server::start(&[]);
+    let call = |line: &str| {
+        let output = kvorum().args(["-u", server.address()]).args(line.split(' ')).run();
+        assert!(output.status.success(), "{output:?}");
+        [output.stdout, output.stderr].map(|text| String::from_utf8(text).unwrap())
+    };
+    call("cli MSET a 1 c 3");
+    call("cli HSET b name Ada");
+    for (flags, lines, warns) in
+        [("", 2, true), (" b", 0, true), (" c", 1, false), (" --limit 1", 1, false)]
+    {
+        let [stdout, stderr] = call(&format!("list --values{flags}"));
+        assert_eq!(stdout.lines().count(), lines, "{flags}: {stdout}");
+        assert_eq!(stderr.contains("not strings, such as b;"), warns, "{flags}: {stderr}");
+    }
+}

@@ -116,3 +116,14 @@ fn only_the_shared_variable_sets_the_password_of_a_server_and_that_is_logged() {
         assert_eq!(log.contains("KVORUM_PASSWORD_FILE sets the password"), is_set, "{log}");
     }
 }
+
+#[test]
+fn a_default_user_with_a_password_file_is_not_listed_as_nopass() {
+    let (_directory, file) = password_file();
+    for (flags, password) in [(&["--password-file", &file][..], "#..."), (&[], "nopass")] {
+        let server = Server::start(flags);
+        let output = kvorum().args(["user", "list", "-u", server.address()]).args(flags).run();
+        let expected = format!("default on {password} ~* &* +@all\n");
+        assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
+    }
+}

@@ -111,6 +111,21 @@ fn an_import_sets_expiry_times_in_the_order_of_its_lines() {
 }
 
 #[test]
+fn an_expired_pair_does_not_count_as_imported() {
+    let server = Server::start(&[]);
+    let expired = r#"{"key":"seconds","value":"v","expires_at_ms":1900000000}"#;
+    let both = format!("{expired}\n{}", r#"{"key":"k","value":"v","ttl":3600}"#);
+    for (flags, text, summary) in [
+        ("", expired, "imported 0 pairs\n"),
+        ("", &both, "imported 1 pairs\n"),
+        (" --dry-run", &both, "would import 1 pairs\n"),
+    ] {
+        let output = import(&server, flags, text);
+        assert!(output.starts_with(summary) && output.contains("1 pair had already"), "{output}");
+    }
+}
+
+#[test]
 fn an_export_is_consistent_while_other_clients_write() {
     let server = Server::start(&[]);
     let (mut writer, mut reader) =
@@ -238,7 +253,8 @@ fn import(server: &Server, flags: &str, text: &str) -> String {
     fs::write(&path, text).unwrap();
     let output = run(server, &format!("import{flags} {path}"));
     let text = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
-    assert_eq!(output.status.success(), text.starts_with("imported "), "{text}");
+    let has_summary = text.starts_with("imported ") || text.starts_with("would import ");
+    assert_eq!(output.status.success(), has_summary, "{text}");
     text.split_inclusive('\n').filter(|line| !line.starts_with("import: ")).collect()
 }
 
@@ -298,7 +314,8 @@ fn collections_without_a_total_are_imported_in_the_order_of_their_lines() {
         {"key":"replaced","value":"v"}
         {"key":"hash","offset":0,"hash":[["a","1",1]],"database":2,"expires_at_ms":4102444800000}
         {"key":"hash","offset":1,"hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#;
-    assert_eq!(import(&server, "", text), "imported 7 pairs\n");
+    let output = import(&server, "", text);
+    assert!(output.starts_with("imported 6 pairs\nkvorum: warning: 1 pair had"), "{output}");
     let expected = [
         r#"{"key":"between","value":"v"}"#,
         r#"{"key":"hash","hash":[["b","2"]],"database":2,"expires_at_ms":4102444800000}"#,

@@ -311,6 +311,18 @@ fn a_user_whose_rules_cannot_be_enforced_is_disabled() {
 }
 
 #[test]
+fn the_acl_commands_come_with_the_notes_about_users() {
+    let files = Files::new("save 60 1\nuser app on >hunter2 ~* +@all -@dangeros");
+    let (code, commands, notes) = files.run(&["convert-config", "--acl", "redis.conf"]);
+    assert!(code == 0 && commands.lines().all(|it| it.starts_with("ACL SETUSER ")), "{commands}");
+    assert!(
+        notes.contains("-@dangeros of app is omitted") && notes.contains("spelling"),
+        "{notes}"
+    );
+    assert!(!notes.contains("save") && !notes.contains("hunter2"), "{notes}");
+}
+
+#[test]
 fn every_directive_of_the_real_servers_is_known() {
     let others = [program("redis8", "redis-server"), program("valkey", "valkey-server")];
     for server in others.into_iter().flatten().chain(["redis-server".to_owned()]) {

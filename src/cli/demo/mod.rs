@@ -248,8 +248,8 @@ impl Demo {
         out.flush()
     }
 
-    /// Prints the nodes and example commands, once. The examples use the leader, which accepts
-    /// writes.
+    /// Prints the nodes and example commands, once. The examples use the leader, because a follower
+    /// does not forward the writes of the text protocol.
     fn introduce(&mut self) -> io::Result<()> {
         let Some(pending) = self.pending.take() else { return Ok(()) };
         let mut out = io::stdout().lock();
@@ -284,7 +284,9 @@ impl Demo {
   {kvorum} status
   {kvorum} transfer
 
-Every node serves reads. A follower rejects a write with the leader's address.
+redis-cli and kvorum can read and write through any node. With nc, write to the
+leader: a follower replies with the leader's address.
+
 Kill the leader (its pid is below): another node is elected, and no acknowledged
 write is lost. Press Ctrl-C to stop the demo.\n\n{pending}"
         )?;

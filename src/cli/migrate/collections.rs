@@ -115,7 +115,7 @@ impl<'a> Import<'a> {
         }
         let is_stored = self.is_dry_run
             || self.upload(open, true)?.commit(expiry).map_err(|what| self.stop_at(line, what))?;
-        self.count_one(is_stored);
+        self.count_one(is_stored, expiry);
         Ok(())
     }
 }

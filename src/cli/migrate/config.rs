@@ -17,6 +17,8 @@ pub(crate) struct ConvertFlags {
     file: PathBuf,
 
     /// Print only the ACL commands, on standard output, to pipe them into redis-cli
+    ///
+    /// Standard error lists the rules that are omitted and the users that are disabled.
     #[arg(long)]
     acl: bool,
 }
@@ -26,6 +28,7 @@ pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
     let conversion = conversion.map_err(|error| Error::Command(error.into()))?;
     let commands = conversion.acl_commands();
     if flags.acl {
+        io::stderr().write_all(conversion.acl_report().as_bytes())?;
         return Ok(io::stdout().write_all(commands.as_bytes())?);
     }
     io::stdout().write_all(conversion.toml().as_bytes())?;

@@ -11,8 +11,8 @@ use kvorum_protocol::shards::Map;
 use kvorum_protocol::{ErrorCode, LogTimeMs, Request};
 use kvorum_storage::snapshot::{Export, Reader, Verified, verify_backup};
 
-use super::STANDARD;
 use super::export_rdb::{self, RedisVersion};
+use super::{STANDARD, refuse_url};
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::backup::{self, BackupError, SNAPSHOT_TIMEOUT, groups, refusal};
@@ -88,6 +88,7 @@ pub(crate) fn export(flags: &ExportFlags) -> Result<(), Error> {
         None => {}
     }
     let path = flags.file.as_deref().expect("the argument is required");
+    refuse_url(path, "--to")?;
     if flags.format == Format::Json && flags.redis_version.is_some() {
         let kind = clap::error::ErrorKind::ArgumentConflict;
         return Err(Error::Usage(clap::Error::raw(kind, "--redis-version needs --format rdb")));

@@ -7,7 +7,7 @@ use kvorum_migrate::files::Opened;
 use kvorum_migrate::target::{Counts, Mode};
 
 use super::import_redis::{self, Meter, kept};
-use super::json;
+use super::{json, refuse_url};
 use crate::Error;
 use crate::migrate::live;
 use crate::migrate::live::etcd::EtcdFlags;
@@ -21,7 +21,8 @@ use crate::servers::{ClientFlags, invalid};
 /// Recognizes the format by content, also if it is compressed with gzip: an RDB file, an AOF, an
 /// appendonlydir, or the JSON of `kvorum export`. Keys of RDB and JSON files overwrite those with
 /// the same names, unless --keep-existing is given. An AOF needs an empty target. A failure stops
-/// the import with exit code 1.
+/// the import with exit code 1. A JSON pair that has already expired is not counted, but it still
+/// replaces, and so deletes, a key with its name.
 ///
 /// With --from, it copies a running Redis or Redis Cluster as a replica does, and with --follow it
 /// then applies each write, while kvorum refuses other writes. --switch performs the cutover. The
@@ -93,6 +94,7 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
         (None, Some(url)) => return live::import_from(flags, url),
         (None, None) => return live::redis::finish(flags),
     };
+    refuse_url(path, "--from")?;
     let meter = Meter::default();
     match Opened::open(path, meter.counter()).map_err(|error| Error::Command(error.into()))? {
         Opened::Etcd(file) => live::etcd::import_file(flags, path, file),

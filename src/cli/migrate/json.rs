@@ -23,7 +23,7 @@ use super::import_redis::kept;
 use crate::Error;
 use crate::migrate::pair::{Content, Expiry, PAIR_BYTES_MAX, Pair, parse_pair};
 use crate::migrate::part::DeferredMetadata;
-use crate::output::{Progress, warn};
+use crate::output::{Progress, counted, warn};
 use crate::servers::ClientError;
 
 /// The maximum number of writes in flight.
@@ -99,6 +99,7 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
         is_dry_run,
         keeps_existing: flags.keep_existing,
         kept: 0,
+        expired: 0,
         pipeline,
         lines: HashMap::new(),
         batch: Vec::new(),
@@ -115,9 +116,15 @@ pub(super) fn import(flags: &ImportFlags, path: &Path, input: impl BufRead) -> R
     if import.stored + import.kept == 0 {
         warn("the input contains no pairs");
     }
+    if import.expired > 0 {
+        warn(format_args!(
+            "warning: {}; expires_at_ms is a Unix time in milliseconds, and expires_at in seconds",
+            counted(import.expired, "pair had already expired", "pairs had already expired")
+        ));
+    }
     let verb = if is_dry_run { "would import" } else { "imported" };
     let kept = kept(Counts { kept_keys: import.kept, ..Counts::default() });
-    writeln!(io::stdout(), "{verb} {} pairs{kept}", import.stored)?;
+    writeln!(io::stdout(), "{verb} {} pairs{kept}", import.stored - import.expired)?;
     Ok(())
 }
 
@@ -183,6 +190,8 @@ pub(super) struct Import<'a> {
     pub(super) keeps_existing: bool,
     /// The number of pairs whose key existed.
     kept: u64,
+    /// How many of the `stored` pairs had an expiry time in the past.
+    expired: u64,
     pipeline: Pipeline,
     /// The line number of each pair in flight.
     lines: HashMap<Ticket, u64>,
@@ -268,7 +277,7 @@ impl Import<'_> {
     /// Stores a string, or a whole collection that fits in a request.
     pub(super) fn send(&mut self, line: u64, pair: Pair) -> Result<(), ImportError> {
         if self.is_dry_run {
-            self.count(1);
+            self.count([pair.expiry]);
             return Ok(());
         }
         let bytes = match &pair.value {
@@ -314,7 +323,7 @@ impl Import<'_> {
             batch.iter().for_each(|(_, pair)| add_commands(pair, self.keeps_existing, &mut writes));
             let calls = self.groups.clients()[group].with(CallOptions::default());
             match (batch.len() > 1).then(|| calls.write_all(&writes)) {
-                Some(Ok(())) => self.count(batch.len()),
+                Some(Ok(())) => self.count(batch.iter().map(|(_, pair)| pair.expiry)),
                 Some(Err(error)) if error.message().and_then(parse_moved).is_some() => {
                     is_map_stale = true;
                     remaining.extend(batch);
@@ -363,18 +372,23 @@ impl Import<'_> {
             }
         };
         let is_stored = stored.map_err(|error| self.stop(Some(line), with_remedy(&error)))?;
-        self.count_one(is_stored);
+        self.count_one(is_stored, pair.expiry);
         Ok(())
     }
 
     /// Counts a pair that was stored, or whose key was kept.
-    pub(super) fn count_one(&mut self, is_stored: bool) {
+    pub(super) fn count_one(&mut self, is_stored: bool, expiry: Option<Expiry>) {
         self.kept += u64::from(!is_stored);
-        self.count(is_stored.into());
+        self.count(is_stored.then_some(expiry));
     }
 
-    fn count(&mut self, stored: usize) {
-        self.stored += stored as u64;
+    /// Counts stored pairs, given the expiry time of each.
+    fn count(&mut self, expiries: impl IntoIterator<Item = Option<Expiry>>) {
+        let now_ms = jiff::Timestamp::now().as_millisecond();
+        for expiry in expiries {
+            self.stored += 1;
+            self.expired += u64::from(matches!(expiry, Some(Expiry::At(ms)) if ms <= now_ms));
+        }
         self.progress.at(self.stored, None);
     }
 

@@ -17,6 +17,11 @@ mod part;
 mod recover;
 pub(super) mod values;
 
+use std::path::Path;
+
+use crate::Error;
+use crate::servers::invalid;
+
 pub(super) use destination::destination;
 pub(super) use export::{ExportFlags, export};
 pub(super) use import::{ImportFlags, import};
@@ -24,3 +29,13 @@ pub(super) use recover::{RecoverFlags, recover};
 
 /// Stands for standard input or output.
 const STANDARD: &str = "-";
+
+/// Rejects a server's URL in place of a file, and names the `flag` that takes one.
+fn refuse_url(file: &Path, flag: &str) -> Result<(), Error> {
+    match file.to_string_lossy().split_once("://") {
+        Some(("redis" | "rediss" | "etcd" | "etcds", _)) => {
+            Err(Error::Usage(invalid("FILE", &format!("for a running server, use {flag} URL"))))
+        }
+        _ => Ok(()),
+    }
+}

@@ -37,9 +37,14 @@ pub(super) use table::is_supported as is_redis_command;
 #[derive(Debug, clap::Args)]
 pub(super) struct PromptFlags {
     /// Parse piped input as redis-cli does: with quotes, and with options after the value of SET
+    ///
+    /// Without this flag, `SET token abc EX 60` stores "abc EX 60" and prints a warning, and quotes
+    /// are interpreted only if the key starts with one.
     #[arg(long)]
     redis: bool,
     /// Print each reply as one line of JSON; implies --redis
+    ///
+    /// An error is `{"error":"..."}`, and a string that is not UTF-8 is `{"base64":"..."}`.
     #[arg(long)]
     json: bool,
     /// Run this command and exit; put -- before it if an argument starts with a dash

@@ -38,6 +38,10 @@ pub(super) enum ShardCommand {
     /// The first `add` makes the cluster of --servers the root, group 1. A new group receives the
     /// root's users, and needs the root's --password-file and TLS settings. This command also joins
     /// restored groups to the restored root, and groups whose addresses have changed.
+    ///
+    /// To authenticate at a new cluster, it uses a token that the root derives from their common
+    /// --password-file. Only a user with all permissions gets the token, and only an empty cluster
+    /// accepts it.
     Add {
         #[command(flatten)]
         flags: Flags,
@@ -49,13 +53,21 @@ pub(super) enum ShardCommand {
         groups: Vec<String>,
     },
     /// List the groups, their slots and the unfinished moves
+    ///
+    /// Exits with code 1 if a group does not respond. --json prints an object with `store`,
+    /// `groups` and `moves`.
     List(Flags),
     /// Move slots until all groups hold about the same number of bytes
     ///
     /// Shows the plan, asks for confirmation on a terminal, and waits for the moves. The moves
     /// continue if this command is interrupted; run it again to follow them.
+    ///
+    /// The goal is that each group is within 2 % of its share. A nearly empty store is balanced by
+    /// slots. Nothing moves if the plan would not improve the balance.
     Balance(PlanFlags),
     /// Move slots to a group
+    ///
+    /// Skips the slots that the group already owns.
     Move {
         #[command(flatten)]
         flags: PlanFlags,
@@ -68,6 +80,8 @@ pub(super) enum ShardCommand {
     /// Cancel the unfinished moves; finished moves are not undone
     Cancel(Flags),
     /// Move all slots of a group to the other groups, and remove it
+    ///
+    /// Group 1 cannot be removed. If the command is interrupted, run it again.
     Remove {
         #[command(flatten)]
         flags: PlanFlags,
@@ -79,6 +93,9 @@ pub(super) enum ShardCommand {
     ///
     /// Shows the slots that lose their keys, and asks for confirmation. The nodes of the groups
     /// must be stopped. If the command is interrupted, run it again.
+    ///
+    /// --json prints the plan as an object with `target`, `empty`, `refilled` and `kept`, and then
+    /// one with `abandoned` and `refilled_keys`.
     Abandon(abandon::AbandonFlags),
     /// Replace the secret with which the groups authenticate to each other
     ///

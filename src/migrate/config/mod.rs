@@ -32,6 +32,7 @@ const REPORT_COLUMNS: usize = 100;
 pub struct Conversion {
     settings: Vec<(&'static str, toml::Value)>,
     commands: Vec<String>,
+    acl_report: String,
     /// Steps that the operator must take, and behaviour that differs.
     differences: Vec<String>,
     unsupported: Vec<String>,
@@ -47,6 +48,7 @@ pub fn convert(path: &Path) -> Result<Conversion, ConvertError> {
     let mut directives = Directives::read(path)?;
     let mut conversion = Conversion::default();
     let is_open = users::convert(&mut directives, &mut conversion)?;
+    conversion.acl_report = conversion.report();
     network::convert(&mut directives, is_open, &mut conversion)?;
     server::convert(&mut directives, &mut conversion)?;
     catalog::explain(directives, &mut conversion);
@@ -64,6 +66,12 @@ impl Conversion {
     #[must_use]
     pub fn acl_commands(&self) -> String {
         self.commands.iter().map(|command| format!("{command}\n")).collect()
+    }
+
+    /// Returns the part of the [report](Conversion::report) that concerns users.
+    #[must_use]
+    pub fn acl_report(&self) -> &str {
+        &self.acl_report
     }
 
     /// Returns the differences, and the directives that are not supported or not needed.

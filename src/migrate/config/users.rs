@@ -290,8 +290,13 @@ fn selector(rules: &[u8], common: &Common, mut on_unknown: impl FnMut(&[u8])) ->
 }
 
 /// No client can run a command that kvorum does not have, so omitting its rule changes nothing.
+/// A misspelled deny rule, however, leaves the intended commands allowed.
 fn unknown_rule(user: &str, rule: &[u8]) -> String {
-    format!("the rule {} of {user} is omitted: kvorum has no such command", rule.escape_ascii())
+    let kind = if rule.get(1) == Some(&b'@') { "category" } else { "command" };
+    let advice =
+        if rule.starts_with(b"-") { ", so it denies nothing; check its spelling" } else { "" };
+    let rule = rule.escape_ascii();
+    format!("the rule {rule} of {user} is omitted: kvorum has no such {kind}{advice}")
 }
 
 /// Returns the rule that adds (`#`) or removes (`!`) a password by its SHA-256, as Redis stores it.

@@ -31,11 +31,12 @@ pub struct SettingFlags {
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub transaction_bytes_max: Option<String>,
 
-    /// Largest write of an etcd client, at most 32mb, like --max-request-bytes [default: 1536kb]
+    /// Largest write of an etcd client, at most 32mb, like etcd's --max-request-bytes [default:
+    /// 1536kb]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub etcd_request_bytes_max: Option<String>,
 
-    /// Most operations in a branch of an etcd transaction, at most 32768, like --max-txn-ops
+    /// Most operations in a branch of an etcd transaction, at most 32768, like etcd's --max-txn-ops
     /// [default: 128]
     #[arg(long, value_name = "N", help_heading = "Memory and keys")]
     pub etcd_txn_ops_max: Option<String>,
@@ -128,7 +129,7 @@ pub struct ServeFlags {
     #[arg(long, value_name = "MODE", help_heading = "Network")]
     pub unix_socket_mode: Option<String>,
 
-    /// Address for Redis Cluster clients; the client address switches that port to cluster mode
+    /// Address for Redis Cluster clients; if it equals --listen, that port runs in cluster mode
     /// [default: none]
     #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
     pub cluster_listen: Option<String>,
@@ -252,6 +253,9 @@ pub struct ServeFlags {
     pub require_login: Option<String>,
 
     /// File with the password of the `default` user on this node, like Redis's `requirepass`
+    ///
+    /// The password is not replicated, so give the file to every node. It overrides the rule
+    /// `nopass`, which ACL LIST still shows.
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     pub password_file: Option<String>,
 
