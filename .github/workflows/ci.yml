@@ -24,6 +24,7 @@ jobs:
       - uses: actions/checkout@v4
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - run: tests/apt-install python3-pip nodejs npm
+      - run: cargo install --locked --debug mdbook@0.5.2
       - run: .ci/run
 
   dependencies:

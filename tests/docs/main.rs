@@ -1,11 +1,14 @@
 //! Tests the README and the manual in `docs/`: commands run as written, links resolve, tables match
-//! the program ([`reference`]), and the [monitoring](monitoring) examples use existing metrics.
+//! the program ([`reference`]), the [`site`] builds, and the [`monitoring`] examples use existing
+//! metrics.
 //!
 //! The `sh` blocks of each page run in order, in their own directory and network. A block that
 //! cannot run gives the reason in its fence: `sh shown: reason`.
 
+mod help;
 mod monitoring;
 mod reference;
+mod site;
 
 use kvorum_test_support as support;
 
@@ -37,7 +40,9 @@ mkfifo "$above/pause"
 /// For the pages that do not begin with a node of their own.
 const NODE: &str = "kvorum 2>node.log &\nawait_nodes\n";
 
-/// A file of the manual.
+const NOT_SOURCES: [&str; 3] = [".git", "kvorum-data", "target"];
+
+/// A text file of the repository.
 struct Page {
     /// The path relative to the repository's root.
     path: String,
@@ -68,18 +73,38 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-fn pages() -> Vec<Page> {
-    let list = |folder| fs::read_dir(root().join(folder)).expect("the manual is there");
-    let manual = list("docs").chain(list(".github"));
-    let mut paths: Vec<PathBuf> = manual.map(|entry| entry.unwrap().path()).collect();
-    paths.retain(|path| path.is_file() && path.extension() != Some("png".as_ref()));
-    paths.push(root().join("README.md"));
-    paths.sort_unstable();
-    let read = |path: PathBuf| Page {
-        text: fs::read_to_string(&path).expect("a page is text"),
-        path: path.strip_prefix(root()).expect("it is below").to_str().expect("UTF-8").to_owned(),
+/// Returns the files in a directory and its subdirectories, except for build output and Git's.
+fn files_below(folder: &Path) -> Vec<PathBuf> {
+    let mut files = Vec::new();
+    for entry in fs::read_dir(folder).expect("a directory") {
+        let entry = entry.expect("an entry");
+        let (path, kind) = (entry.path(), entry.file_type().expect("it has a type"));
+        if kind.is_file() {
+            files.push(path);
+        } else if kind.is_dir() && !NOT_SOURCES.iter().any(|name| path.ends_with(name)) {
+            files.extend(files_below(&path));
+        }
+    }
+    files.sort_unstable();
+    files
+}
+
+/// Returns every text file of the repository.
+fn texts() -> Vec<Page> {
+    let read = |path: PathBuf| {
+        let text = fs::read_to_string(&path).ok()?;
+        Some(Page { text, path: path.strip_prefix(root()).ok()?.to_str()?.to_owned() })
     };
-    paths.into_iter().map(read).collect()
+    files_below(root()).into_iter().filter_map(read).collect()
+}
+
+/// Returns the README and the files directly in `docs/` and `.github/`.
+fn pages() -> Vec<Page> {
+    let is_page = |page: &Page| {
+        page.path == "README.md"
+            || matches!(page.path.rsplit_once('/'), Some(("docs" | ".github", _)))
+    };
+    texts().into_iter().filter(is_page).collect()
 }
 
 impl Page {
@@ -119,7 +144,8 @@ impl Page {
 
     /// The anchors of its headings, as GitHub makes them.
     fn anchors(&self) -> Vec<String> {
-        let headings = self.text.lines().filter(|line| line.starts_with('#'));
+        let outside_blocks = self.text.split("\n```").step_by(2).flat_map(str::lines);
+        let headings = outside_blocks.filter(|line| line.starts_with('#'));
         let anchor = |heading: &str| {
             let words = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
             words.chars().filter(|c| c.is_alphanumeric() || "-_".contains(*c)).collect()
@@ -221,26 +247,45 @@ fn referenced_files_exist() {
     }
 }
 
+/// Returns whether a file exists and has the anchor, which may be empty.
+fn exists(texts: &[Page], file: &Path, anchor: &str) -> bool {
+    let Ok(file) = file.canonicalize() else { return false };
+    let mut targets = texts.iter().filter(|page| root().join(&page.path) == file);
+    anchor.is_empty() || targets.any(|page| page.anchors().iter().any(|it| it == anchor))
+}
+
 #[test]
 fn links_resolve() {
-    let pages = pages();
-    for page in &pages {
-        let folder = Path::new(&page.path).parent().expect("a file is in a folder");
+    let texts = texts();
+    let mut broken = Vec::new();
+    for page in texts.iter().filter(|page| page.path.ends_with(".md")) {
         for link in page.prose().split("](").skip(1) {
             let link = link.split(')').next().expect("a first part");
-            if link.contains("://") {
-                continue;
-            }
             let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
-            let file = if file.is_empty() {
-                root().join(&page.path)
-            } else {
-                root().join(folder).join(file)
-            };
-            let Ok(file) = file.canonicalize() else { panic!("{}: {link}", page.path) };
-            let target = pages.iter().find(|page| root().join(&page.path) == file);
-            let has_anchor = target.is_some_and(|page| page.anchors().iter().any(|a| a == anchor));
-            assert!(anchor.is_empty() || has_anchor, "{}: {link}", page.path);
+            let own = root().join(&page.path);
+            let file = if file.is_empty() { own } else { own.with_file_name(file) };
+            if !link.contains("://") && !exists(&texts, &file, anchor) {
+                broken.push(format!("{}: {link}", page.path));
+            }
         }
     }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
+}
+
+/// Covers error messages, alerts, packaging and comments.
+#[test]
+fn pages_that_any_file_names_exist() {
+    let texts = texts();
+    let mut broken = Vec::new();
+    for page in &texts {
+        for rest in page.text.split("docs/").skip(1) {
+            let mut words = rest.split(|c: char| !c.is_alphanumeric() && !"-_.#".contains(c));
+            let link = words.next().expect("a first part").trim_end_matches('.');
+            let (file, anchor) = link.split_once('#').unwrap_or((link, ""));
+            if file.ends_with(".md") && !exists(&texts, &root().join("docs").join(file), anchor) {
+                broken.push(format!("{}: docs/{link}", page.path));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{}", broken.join("\n"));
 }

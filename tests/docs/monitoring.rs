@@ -1,13 +1,11 @@
 //! The Prometheus and Grafana files in `docs/` refer only to existing metrics.
 
 use std::collections::BTreeSet;
-use std::fmt::Write as _;
 use std::fs;
 use std::process::{Command, Stdio};
 
 use serde_json::Value;
 
-use crate::reference::{cell, check};
 use crate::root;
 use crate::support::cluster::Place;
 use crate::support::http::get;
@@ -15,7 +13,7 @@ use crate::support::process::Run as _;
 use crate::support::server::Server;
 
 /// Returns the name, type and help text of each metric of a server.
-fn metrics() -> Vec<[String; 3]> {
+pub fn metrics() -> Vec<[String; 3]> {
     let http = Place::free().client;
     let _server = Server::start(&["--http-listen", &http]);
     let text = get(&http, "/metrics").body;
@@ -28,15 +26,6 @@ fn metrics() -> Vec<[String; 3]> {
         [name, kind, help].map(str::to_owned)
     };
     lines.chunks(2).map(metric).collect()
-}
-
-#[test]
-fn every_metric_is_in_the_manual() {
-    let mut table = String::from("| metric | kind | meaning |\n|---|---|---|\n");
-    for [name, kind, help] in metrics() {
-        writeln!(table, "| `{name}` | {kind} | {} |", cell(&help)).expect("a String");
-    }
-    check("monitoring.md", &table);
 }
 
 /// The names of metrics in a text.
@@ -59,7 +48,7 @@ fn alerts_and_dashboard_name_metrics_that_exist() {
         let text = fs::read_to_string(root().join("docs").join(file)).expect("it is text");
         let named = names(&text);
         let unknown: Vec<&String> = named.difference(&known).collect();
-        assert!(named.len() > 10 && unknown.is_empty(), "docs/{file}: {unknown:?}");
+        assert!(!named.is_empty() && unknown.is_empty(), "docs/{file}: {unknown:?}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Every metric's name, type, help text and source. The table in `docs/monitoring.md` is generated
+//! Every metric's name, type, help text and source. The table in `docs/metrics.md` is generated
 //! from this output.
 
 use super::shards::SHARDS;
