@@ -15,12 +15,17 @@ use crate::Error;
 use crate::output::{JsonFlag, warn, with_bytes};
 use crate::servers::{ClientError, ClientFlags};
 
+/// How many keys `--values` checks for other types, so that it does not read a prefix twice.
+const CHECKED_KEYS_MAX: usize = 1000;
+
 #[derive(Debug, clap::Args)]
 pub(super) struct ListFlags {
     /// Print at most this many keys
     #[arg(long, value_name = "N")]
     limit: Option<usize>,
-    /// Print strings with their values as JSON lines; omits other types with a warning
+    /// Print strings with their values as JSON lines; omits other types
+    ///
+    /// Warns if one of the first 1000 keys is omitted. `kvorum export` includes all types.
     #[arg(long)]
     values: bool,
     #[command(flatten)]
@@ -70,8 +75,8 @@ fn print_values(
     limit: usize,
     out: &mut impl Write,
 ) -> Result<bool, Error> {
-    // The server omits other types silently, so a listing of all keys runs alongside.
-    let mut keys = calls.list_keys(prefix).map_while(Result::ok).peekable();
+    // The server omits other types silently, so a listing of the first keys runs alongside.
+    let mut keys = calls.list_keys(prefix).take(CHECKED_KEYS_MAX).map_while(Result::ok).peekable();
     // A key that is only in that listing may also have been written or deleted in between.
     let is_collection = |key: &[u8]| calls.get(key).is_err_and(|error| error.is_wrong_type());
     let (mut printed, mut omitted) = (0, None);

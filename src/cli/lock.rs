@@ -42,8 +42,8 @@ pub(super) struct LockFlags {
     client: ClientFlags,
     /// The lock expires if it is not renewed for this long
     ///
-    /// If renewals fail, the command gets SIGTERM when 20 % of the TTL is left, and SIGKILL at 5 %.
-    /// It survives an outage of up to about 45 % of the TTL.
+    /// If renewals fail, the command gets SIGTERM when 20% of the TTL is left, and SIGKILL at 5%.
+    /// It survives an outage of up to about 45% of the TTL.
     #[arg(long, value_name = "TIME", value_parser = time, default_value = "10s")]
     ttl: Duration,
     /// Maximum time to wait for the lock; 0 does not wait [default: no limit]

@@ -58,6 +58,7 @@ fn take(flags: &ClientFlags, json: &JsonFlag) -> Result<(), Error> {
             )?,
             Err(error) => {
                 has_failed = true;
+                let error = error.strip_prefix(&format!("{server}: ")).unwrap_or(&error);
                 writeln!(io::stderr(), "kvorum: {server}: {error}")?;
             }
         }

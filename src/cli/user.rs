@@ -14,7 +14,7 @@ use crate::Error;
 use crate::access::{PasswordError, ask_for_password, read_password};
 use crate::output::JsonFlag;
 use crate::servers::{ClientError, ClientFlags, ask_all};
-use crate::shard::status_of;
+use crate::shard::{addresses, status_of};
 
 /// Stands for a password in the list of users.
 const HIDDEN_HASH: &str = "#...";
@@ -31,8 +31,8 @@ pub(super) enum UserCommand {
     Add(AddFlags),
     /// List the users and their ACL rules
     ///
-    /// A password is shown as `#...`. That includes the --password-file of the given servers, which
-    /// is not replicated and which ACL LIST omits. A node with --require-login accepts no password
+    /// A password is shown as `#...`. That includes the servers' --password-file, which ACL LIST
+    /// omits, if every member responds and has one. A node with --require-login accepts no password
     /// for a `nopass` user. --json prints an array of objects with `name` and `rules`.
     List(ListFlags),
     /// Change a user with the rules of ACL SETUSER, such as +@read ~app:*
@@ -129,7 +129,7 @@ fn list(flags: &ListFlags) -> Result<(), Error> {
     let mut lines: Vec<String> = lines.map(|line| hide_hashes(&line)).collect();
     // `ACL LIST` returns the replicated rules, whose `nopass` a node's password file overrides.
     if let Some(line) = lines.iter_mut().find(|line| line.starts_with("default on nopass "))
-        && has_password_file(&flags.client)?
+        && has_password_file(&flags.client).unwrap_or(false)
     {
         *line = line.replacen("nopass", HIDDEN_HASH, 1);
     }
@@ -140,12 +140,17 @@ fn list(flags: &ListFlags) -> Result<(), Error> {
     Ok(flags.json.print(lines.join("\n"), &users.collect())?)
 }
 
-/// Whether some of the given servers respond, and all of these run with `--password-file`.
+/// Whether every member of every group reports that it runs with `--password-file`.
 fn has_password_file(flags: &ClientFlags) -> Result<bool, ClientError> {
+    let client = flags.client()?;
+    let line = client.members()?;
+    let mut servers: Vec<_> = line.members.members().iter().map(|it| it.client.clone()).collect();
+    if let Some(map) = client.shard_map()? {
+        servers.extend(map.groups.iter().flat_map(addresses));
+    }
     let client = flags.client_of_any()?;
-    let statuses = ask_all(flags.servers(), |server| status_of(&client, server));
-    let answers = statuses.into_iter().filter_map(|(_, status)| Some(status.ok()?.has_password));
-    Ok(answers.reduce(|all, this| all && this).unwrap_or(false))
+    let statuses = ask_all(servers, |server| status_of(&client, server));
+    Ok(statuses.into_iter().all(|(_, status)| status.is_ok_and(|it| it.has_password)))
 }
 
 /// Hides the password hashes in a line of `ACL LIST`.

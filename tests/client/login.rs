@@ -127,3 +127,14 @@ fn a_default_user_with_a_password_file_is_not_listed_as_nopass() {
         assert_eq!(String::from_utf8(output.stdout).unwrap(), expected);
     }
 }
+
+#[test]
+fn nopass_is_listed_while_a_member_may_have_no_password_file() {
+    let (_directory, file) = password_file();
+    let flags = ["--password-file", &file];
+    let mut cluster = Cluster::prepare(3, 0, &flags);
+    (1..=2).for_each(|id| cluster.start_node(id));
+    let list = || kvorum().args(["user", "list", "-u", cluster.address(1)]).args(flags).run();
+    let output = until("the users are listed", || Some(list()).filter(|it| it.status.success()));
+    assert!(output.stdout.starts_with(b"default on nopass "), "{output:?}");
+}

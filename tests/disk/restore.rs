@@ -220,3 +220,39 @@ fn the_guard_of_deleted_data_is_removed() {
     Server::start_in(directory.path(), &["--hold-cluster-version", "8"]).terminate();
     assert!(!directory.path().join(GUARD).exists());
 }
+
+#[test]
+fn the_file_of_a_node_that_joined_needs_a_member_list() {
+    let (server, temp) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let [backup, config, data] = ["backup", "node.toml", "data"].map(|it| temp.path().join(it));
+    succeeds(&["backup", "--servers", server.address(), text(&backup)]);
+    std::fs::write(&config, format!("id = 2\njoin = ['{}']", server.address())).unwrap();
+    let restore = ["restore", text(&backup), "--config", text(&config), "--data", text(&data)];
+    fails(&restore, "with --member ID=CLIENT/PEER");
+    assert!(!data.exists());
+    let members = ["--member=1=127.0.0.1:1/127.0.0.1:2", "--member=2=127.0.0.1:3/127.0.0.1:4"];
+    let output = succeeds(&[&restore[..], &members].concat());
+    assert!(output.contains(" --id 2 ") && output.contains("the other members"), "{output}");
+    assert!(!output.contains("--member"), "`serve` would refuse it: {output}");
+}
+
+#[test]
+fn a_search_explains_a_command_without_a_point_to_restore() {
+    let (old, temp) = (Server::start(&[]), tempfile::tempdir().unwrap());
+    let [backup, data] = ["backup", "data"].map(|name| temp.path().join(name));
+    succeeds(&["backup", "--servers", old.address(), text(&backup)]);
+    // The log of a restored node starts after a snapshot, as a compacted log does.
+    succeeds(&["restore", text(&backup), "--data", text(&data)]);
+    let mut server = Server::start_in(&data, &[]);
+    succeeds(&["set", "--servers", server.address(), "k", "v"]);
+    server.terminate();
+    let mentions = || {
+        let Output { stdout, stderr, .. } = run(&["wal", "find", text(&data)]);
+        [stdout, stderr].map(|it| String::from_utf8_lossy(&it).contains("to_version=none"))
+    };
+    assert_eq!(mentions(), [false; 2]);
+    let files = std::fs::read_dir(&data).unwrap().map(|entry| entry.unwrap().path());
+    let first_snapshot = files.filter(|path| text(path).ends_with(".kv")).min().unwrap();
+    std::fs::remove_file(first_snapshot).unwrap();
+    assert_eq!(mentions(), [true; 2]);
+}

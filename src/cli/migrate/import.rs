@@ -37,7 +37,8 @@ pub(crate) struct ImportFlags {
     /// Check the input and report what would be imported, without writing
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Delete all keys of the target before importing an AOF or a running Redis
+    /// Delete all keys and function libraries of the target before importing an AOF or a running
+    /// Redis
     #[arg(long)]
     pub(crate) replace: bool,
     /// Add only missing keys and function libraries, and keep those that exist

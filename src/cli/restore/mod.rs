@@ -40,11 +40,13 @@ const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 
 /// Create a data directory for a new cluster from a backup or an archive
 ///
-/// Nodes of the old cluster cannot join the new one. Prints the command that starts the node.
-/// For several nodes, restore each from the same file, with its own --id and the same --member
-/// list. With --to-time or --to-version, restores the state at that point of an archive
-/// (`kvorum serve --archive-dir`). `kvorum wal find` prints the point before a command.
-/// The groups of a sharded store are restored one by one, and rejoined with `kvorum shard add`.
+/// Nodes of the old cluster cannot join the new one. Prints the command that starts the node. For
+/// several nodes, restore each from the same file or to the same point, with its own --id and the
+/// same --member list.
+///
+/// With --to-time or --to-version, restores the state at that point of an archive (`kvorum serve
+/// --archive-dir`). `kvorum wal find` prints the point before a command. The groups of a sharded
+/// store are restored one by one, and rejoined with `kvorum shard add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
     /// A backup file, or a stopped node's data directory, which is not modified and is restored up
@@ -376,7 +378,8 @@ fn restore(
     writeln!(out, "new versions and fencing tokens are higher than {}", origin.end.index)?;
     let listed = flags.members.iter().map(|member| format!(" --member {member}"));
     let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
-    let listed: String = listed.chain(learners).collect();
+    // `serve` refuses a member list beside `join`, and reads the members from the snapshot.
+    let listed: String = listed.chain(learners).filter(|_| !node.has_join).collect();
     let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
     let (config, id) = (config.unwrap_or_default(), node.id);
     writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{listed}")?;
@@ -384,8 +387,12 @@ fn restore(
         writeln!(out, "  (add the node's other settings, such as TLS and further ports)")?;
     }
     if node.members.members().len() > 1 {
-        let source = if flags.sources[0].is_dir() { "directory" } else { "file" };
-        writeln!(out, "restore the other members from the same {source}, each with its own --id")?;
+        let source = match flags.at.point() {
+            Some(_) => "to the same point",
+            None if flags.sources[0].is_dir() => "from the same directory",
+            None => "from the same file",
+        };
+        writeln!(out, "restore the other members {source}, each with its own --id")?;
         if flags.at.point().is_some() {
             writeln!(out, "restore all members before you start any of them")?;
         }
@@ -417,6 +424,8 @@ struct NewNode {
     id: NodeId,
     data: PathBuf,
     members: MemberList,
+    /// Whether its configuration file has `join`.
+    has_join: bool,
 }
 
 impl NewNode {
@@ -427,7 +436,7 @@ impl NewNode {
             let id = NodeId(flags.id.unwrap_or(1));
             let listed = flags.members.iter().chain(&flags.learners).cloned().collect();
             let data = flags.data.clone().expect("required without --config");
-            return Ok(NewNode { id, data, members: members(id, listed)? });
+            return Ok(NewNode { id, data, members: members(id, listed)?, has_join: false });
         }
         let serve = ServeFlags {
             config: flags.config.clone(),
@@ -436,9 +445,16 @@ impl NewNode {
             learner: flags.learners.iter().map(Member::to_string).collect(),
             ..ServeFlags::default()
         };
-        let Config { id, data, members: list, .. } = Config::new(&RawConfig::gather(&serve, [])?)?;
+        let mut raw = RawConfig::gather(&serve, [])?;
+        let has_join = raw.remove_join();
+        if has_join && flags.members.is_empty() {
+            let reason = "--config: the file has `join` instead of a member list; name each voter \
+                          of the new cluster with --member ID=CLIENT/PEER";
+            return Err(RestoreError::Members(reason.to_owned()).into());
+        }
+        let Config { id, data, members: list, .. } = Config::new(&raw)?;
         let members = list.map_or_else(|| members(id, Vec::new()), Ok)?;
-        Ok(NewNode { id, data: flags.data.clone().unwrap_or(data), members })
+        Ok(NewNode { id, data: flags.data.clone().unwrap_or(data), members, has_join })
     }
 }
 

@@ -337,8 +337,8 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     if !binary.is_empty() {
         writeln!(
             io::stderr(),
-            "kvorum: note: the binary protocol is used from {}; upgrade any Rust client or kvorum \
-             command there that predates sharding",
+            "kvorum: note: the binary protocol is used from {}, by clients of an unknown release; \
+             a kvorum command or Rust client needs an upgrade only if it is older than 0.1.2",
             enumerate(&binary)
         )?;
     }

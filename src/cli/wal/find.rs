@@ -20,7 +20,7 @@ use serde_json::{Value, json};
 
 use super::{TIME_HELP, open_catalog, parse_time, print_fields};
 use crate::Error;
-use crate::output::JsonFlag;
+use crate::output::{JsonFlag, warn};
 
 /// The most keys printed per command.
 const KEYS_SHOWN_MAX: usize = 8;
@@ -180,6 +180,8 @@ struct Search<'a> {
     coverage: Vec<Coverage>,
     out: BufWriter<io::StdoutLock<'static>>,
     has_found: bool,
+    /// Whether the state before a match cannot be restored.
+    has_uncovered: bool,
 }
 
 impl Search<'_> {
@@ -230,6 +232,7 @@ impl Search<'_> {
             self.coverage.iter().any(contains)
         };
         let to_version = is_covered(Point::Version(before.0)).then_some(before.0.0);
+        self.has_uncovered |= to_version.is_none();
         let to_time = is_covered(Point::Time(before.1)).then(|| Rfc3339(before.1).to_string());
         let text = |bytes: &[u8]| Escaped(bytes).to_string();
         let mut fields = vec![
@@ -261,6 +264,7 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
         coverage: catalog.coverage(),
         out: BufWriter::new(io::stdout().lock()),
         has_found: false,
+        has_uncovered: false,
     };
     // A damaged file hides the rest of its range, but not the other ranges.
     let mut damage = None;
@@ -281,6 +285,13 @@ pub(super) fn run(flags: &FindFlags) -> Result<(), Error> {
         }
     }
     search.out.flush()?;
+    if search.has_uncovered {
+        warn(
+            "note: to_version=none means that these directories cannot restore the state before \
+             the command, usually because a later snapshot has replaced it; add an archive or \
+             another node's directory, or use a backup",
+        );
+    }
     match damage {
         Some(damage) => Err(damage.into()),
         None if search.has_found => Ok(()),

@@ -23,9 +23,12 @@ pub(super) enum WalCommand {
     /// Find commands, and print the version and time to restore to
     ///
     /// Prints one line per command, oldest first, with its keys but without values. Pass to_version
-    /// or to_time to `kvorum restore` to get the state before the command. Commands in a
-    /// transaction are listed separately. A script is listed as its EVAL, EVALSHA or FCALL. If no
-    /// command matches, prints NOT_FOUND on standard error and exits with code 1.
+    /// or to_time to `kvorum recover` or `kvorum restore` to get the state before the command.
+    /// Commands in a transaction are listed separately. A script is listed as its EVAL, EVALSHA or
+    /// FCALL. If no command matches, prints NOT_FOUND on standard error and exits with code 1.
+    ///
+    /// to_version=none means that the directories cannot restore that state. `kvorum wal ranges`
+    /// lists the points that they can restore.
     Find(find::FindFlags),
     /// List the ranges of versions and times that can be restored
     Ranges {

@@ -134,7 +134,8 @@ pub enum Conflict {
     LearnersWithoutVoters,
     /// `--join` is combined with a member list, which a joining node gets from the cluster.
     #[error(
-        "a joining node receives the member list from the cluster; remove --member and --learner"
+        "a joining node receives the member list from the cluster; remove --member and --learner, \
+         or remove --join for a new or restored cluster"
     )]
     JoinWithMembers,
     /// An eviction policy is set without a memory limit.

@@ -130,6 +130,12 @@ impl RawConfig {
         Ok(raw)
     }
 
+    /// Removes the setting `join`, which a restore ignores. Returns whether it named a server.
+    #[doc(hidden)]
+    pub fn remove_join(&mut self) -> bool {
+        self.given.remove("join").is_some_and(|join| !join.words.is_empty())
+    }
+
     /// Returns the raw value of a setting, by its name in the file.
     pub(super) fn get(&self, key: &str) -> Option<&Given> {
         assert!(setting(key).is_some(), "no setting has the name {key}");
