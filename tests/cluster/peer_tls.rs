@@ -11,7 +11,8 @@ use crate::kills::ledger::under_load;
 use crate::support::certificates::Certificates;
 use crate::support::client::Raw;
 use crate::support::cluster::Cluster;
-use crate::support::server::Exit;
+use crate::support::process::Run as _;
+use crate::support::server::{Exit, kvorum};
 use crate::support::until;
 
 /// Returns the flags with which a node presents this certificate.
@@ -244,4 +245,20 @@ fn new_certificates_drop_no_connection() {
     cluster.start_node(away);
     cluster.wait_until_applied(&[1, 2, 3]);
     assert_eq!(cluster.node(leader).status_number("term"), term);
+}
+
+#[test]
+fn a_failed_redirect_reports_the_certificate_of_the_leader() {
+    let certificates = Certificates::new();
+    // This certificate lacks 127.0.0.1, which the members advertise.
+    certificates.renew_until("node", kvorum::tls::days_from_now(90).end);
+    let cluster = Cluster::start_with(3, 0, &words(&flags(&certificates, "node", "required")));
+    until("the error names the certificate", || {
+        let follower = cluster.address(cluster.followers()[0]).replace("127.0.0.1", "localhost");
+        let mut set = kvorum();
+        set.args(["set", "k", "v", "--timeout-ms=1000", "--servers", &follower]);
+        let output = set.arg("--tls-ca-cert-file").arg(certificates.path("ca.crt")).run();
+        let error = String::from_utf8(output.stderr).unwrap();
+        error.split_once("the last redirect")?.1.contains("certificate").then_some(())
+    });
 }

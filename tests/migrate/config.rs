@@ -319,6 +319,7 @@ fn the_acl_commands_come_with_the_notes_about_users() {
         notes.contains("-@dangeros of app is omitted") && notes.contains("spelling"),
         "{notes}"
     );
+    assert!(notes.contains("users with the same names"), "{notes}");
     assert!(!notes.contains("save") && !notes.contains("hunter2"), "{notes}");
 }
 

@@ -4,6 +4,7 @@ use std::io::{self, Write as _};
 use std::path::PathBuf;
 
 use crate::Error;
+use crate::output::warn;
 
 /// Convert a redis.conf to kvorum's settings and ACL commands
 ///
@@ -28,6 +29,10 @@ pub(crate) fn run(flags: &ConvertFlags) -> Result<(), Error> {
     let conversion = conversion.map_err(|error| Error::Command(error.into()))?;
     let commands = conversion.acl_commands();
     if flags.acl {
+        warn(
+            "the ACL commands replace the passwords and permissions of users with the same names; \
+             compare them with `kvorum user list` first",
+        );
         io::stderr().write_all(conversion.acl_report().as_bytes())?;
         return Ok(io::stdout().write_all(commands.as_bytes())?);
     }

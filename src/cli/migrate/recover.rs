@@ -40,6 +40,9 @@ const LOOKUP_BYTES: usize = 64 << 10;
 /// The bytes of a state in memory that are encoded at a time.
 const SLICE_BYTES: usize = 1 << 20;
 
+/// The most existing keys that a warning names.
+const KEPT_NAMES_MAX: usize = 20;
+
 /// The approximate memory of a key beside its name and its value.
 const KEY_OVERHEAD_BYTES: usize = 56;
 
@@ -243,12 +246,15 @@ fn plan(
     let groups = target.groups().clone();
     let mut lookups: Vec<_> = groups.clients().iter().map(|_| Lookups::default()).collect();
     let (mut counts, mut libraries) = (Counts::default(), Vec::new());
-    let mut out = BufWriter::new(io::stdout());
+    let (mut out, mut kept_names) = (BufWriter::new(io::stdout()), Vec::new());
     // Returns whether the key or the library is kept.
     let mut list = |what: std::fmt::Arguments<'_>, exists: bool| {
         let is_kept = exists && !flags.overwrite;
         if flags.dry_run && !is_kept {
             writeln!(out, "{what}: {}", if exists { "overwrite" } else { "add" })?;
+        }
+        if is_kept && kept_names.len() < KEPT_NAMES_MAX {
+            kept_names.push(what.to_string());
         }
         io::Result::Ok(is_kept)
     };
@@ -316,6 +322,14 @@ fn plan(
         counts.kept_libraries += u64::from(list(format_args!("library {name:?}"), exists)?);
     }
     out.flush()?;
+    if !kept_names.is_empty() {
+        let more = if counts.kept_keys > KEPT_NAMES_MAX as u64 { " and more" } else { "" };
+        warn(format_args!(
+            "these exist, so their old contents are not recovered: {}{more}; to replace one, use \
+             --overwrite --key PATTERN",
+            kept_names.join(", ")
+        ));
+    }
     warn_of(flags, &omitted);
     if (flags.has_filter() || flags.functions)
         && !has_match
@@ -327,7 +341,9 @@ fn plan(
     }
     unmatched.iter().for_each(|it| warn(format_args!("--key {} selects no key", Name(it))));
     if !has_match && unmatched.is_empty() {
-        warn("the source has no keys to recover; if it is an archive, choose an earlier point");
+        let what =
+            "the source has no keys to recover; if it is an archive, choose an earlier point";
+        return Err(Error::Command(what.into()));
     }
     for memory in target.capacity().limited().iter().filter(|_| !flags.ignore_memory_max) {
         let free = memory.max.saturating_sub(memory.used);

@@ -383,7 +383,7 @@ impl FailedAttempts {
             EndReason::Unreachable => absence,
             EndReason::Lost => open,
             EndReason::Refused(code) if code.outcome_is_open() => open,
-            _ => refusal,
+            _ => refusal.map(|refusal| refusal.explained_by(absence)),
         };
         match attempt {
             Some(attempt) => attempt.error(end),
@@ -392,14 +392,28 @@ impl FailedAttempts {
     }
 }
 
+const REDIRECT: &str = "the last redirect was to ";
+
 impl FailedAttempt {
     fn error_reply(at: Arc<Pool>, reply: Reply) -> FailedAttempt {
         let message = match reply {
             Reply::Error { message, .. } => Some(message),
-            Reply::NotLeader { leader } => Some(format!("the last redirect was to {leader}")),
+            Reply::NotLeader { leader } => Some(format!("{REDIRECT}{leader}")),
             _ => None,
         };
         FailedAttempt { at, failure: None, message }
+    }
+
+    /// Adds the reason why a redirect failed, such as a certificate for another host.
+    fn explained_by(mut self, absence: Option<FailedAttempt>) -> FailedAttempt {
+        if let Some(FailedAttempt { at, failure: Some(failure), .. }) = absence
+            && failure.is_lasting()
+            && let Some(message) = &mut self.message
+            && message.strip_prefix(REDIRECT) == Some(at.address())
+        {
+            *message = format!("{message}: {failure}");
+        }
+        self
     }
 
     fn error(self, mut end: End) -> Error {

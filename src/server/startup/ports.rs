@@ -5,6 +5,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_storage::wal::IDENTITY_NAME;
+
 use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
@@ -64,7 +66,7 @@ impl EarlyPorts {
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
-            clients: config.listen.as_deref().map(|at| bind("--listen", at)).transpose()?,
+            clients: early_client_address(config).map(|(flag, at)| bind(flag, at)).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
@@ -152,6 +154,17 @@ impl Ports {
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())
     }
+}
+
+/// Returns the flag and the address of the client port, if they are known before the log is read. A
+/// new member binds its port early, so that a wrong id fails before the data directory records it.
+fn early_client_address(config: &Config) -> Option<(&'static str, &str)> {
+    if let Some(address) = &config.listen {
+        return Some(("--listen", address));
+    }
+    let members = config.members.as_ref().filter(|members| members.members().len() > 1)?;
+    let own = members.get(config.id).filter(|_| !config.data.join(IDENTITY_NAME).exists())?;
+    Some(("--listen, or check that --id is this machine's", &own.client))
 }
 
 /// Binds `address`, which `flag` sets. Retries while its host name does not resolve.

@@ -82,6 +82,7 @@ fn existing_keys_are_kept_on_request() {
     load_library(&source.address, "library");
     let from = format!("--from {}", source.url);
     cli(target, &format!("import {from}")).expect(0, "imported 8 keys\n");
+    cli(target, &format!("import {from} --dry-run")).expect(0, "--follow needs an empty cluster");
     let [json, rdb, aof] =
         ["json", "rdb", "aof"].map(|name| directory.path().join(name).display().to_string());
     cli(target, &format!("export {json}")).expect(0, "");

@@ -21,10 +21,12 @@ fn chosen_keys_return_from_an_archive_and_from_a_backup() {
     let version = server.status_number("commit");
     server.wait_for_status("archived", |archived| archived >= version);
     cli(target, &format!("recover {archive}")).expect(1, "--to-version");
+    cli(target, &format!("recover {archive} --to-version 1")).expect(1, "choose an earlier point");
     for source in [format!("{archive} --to-version {version}"), backup] {
         let recover = |flags: &str| cli(target, &format!("recover {source}{flags}"));
         run(target, "FLUSHALL; FUNCTION FLUSH; SET balance 100");
         recover(" --dry-run")
+            .expect(0, "not recovered: db0 \"balance\";")
             .expect(0, "db3 \"session\": add\n")
             .expect(0, "library \"library\": add\n")
             .expect(0, "would recover 3 keys, 1 function library; kept 1 existing key\n");

@@ -9,10 +9,10 @@ use kvorum_protocol::{Read, Request, Response};
 use crate::support::client::Raw;
 use crate::support::cluster::Place;
 use crate::support::ports::free_address;
-use crate::support::process::Run as _;
+use crate::support::process::{Process, Run as _};
 use crate::support::resources::{open_sockets, resident_bytes};
 use crate::support::resp::encode;
-use crate::support::server::Server;
+use crate::support::server::{Server, kvorum};
 use crate::support::until;
 
 const MIB: usize = 1 << 20;
@@ -257,6 +257,20 @@ fn only_the_client_with_too_many_unread_replies_is_closed() {
     assert_eq!(late.line(), None);
     let log = server.terminate().stderr;
     assert_eq!(log.matches("--client-output-max").count(), 2, "{log}");
+}
+
+#[test]
+fn a_first_start_with_the_id_of_another_machine_can_be_corrected() {
+    let (places, data) = ([Place::free(), Place::free()], tempfile::tempdir().unwrap());
+    let _taken = TcpListener::bind(&places[0].client).unwrap();
+    let members =
+        [1, 2].map(|id| format!("--member={id}={}/{}", places[id - 1].client, places[id - 1].peer));
+    let start =
+        |id| Process::start(kvorum().args(["serve", id, "--data"]).arg(data.path()).args(&members));
+    let mut wrong = start("--id=1");
+    wrong.stderr.wait_for("check that --id");
+    assert_eq!(wrong.wait().code(), Some(1));
+    start("--id=2").stdout.wait_for("kvorum ready id=2");
 }
 
 #[test]

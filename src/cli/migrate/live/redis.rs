@@ -7,9 +7,11 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::Client;
 use kvorum_migrate::files::Bytes;
+use kvorum_migrate::groups::Groups;
 use kvorum_migrate::redis::{
     self, Endpoint, HOLD, Options, Outcome, Phase, Status, Stop, Switched,
 };
+use kvorum_migrate::target::Target;
 use signal_hook::consts::{SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 use signal_hook::low_level::emulate_default_handler;
@@ -67,6 +69,11 @@ pub(super) fn endpoint(flags: &RemoteFlags, flag: &str, url: &str) -> Result<End
     Ok(Endpoint { address, login, tls, tls_server_name })
 }
 
+/// Returns `None` if the keys cannot be counted. The import reports the errors that affect it.
+fn has_keys(client: &Client) -> Option<bool> {
+    Some(Target::connect(Groups::of(client).ok()?).ok()?.keys().ok()? > 0)
+}
+
 pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
     let source = endpoint(&flags.remote, "--from", url)?;
     if flags.redis.follow && (flags.dry_run || flags.keep_existing) {
@@ -98,6 +105,9 @@ pub(super) fn import(flags: &ImportFlags, url: &str) -> Result<(), Error> {
         progress.end();
         Ok(writeln!(io::stdout(), "{}", flags.describe(keys))?)
     };
+    if flags.dry_run && !flags.replace && !flags.keep_existing && has_keys(&client) == Some(true) {
+        warn("kvorum already has keys; --follow needs an empty cluster, or --replace");
+    }
     if !flags.redis.follow {
         return copy(options);
     }
