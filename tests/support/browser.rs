@@ -117,10 +117,11 @@ impl Browser {
         self.call("Input.insertText", json!({ "text": text }));
     }
 
-    /// Waits for a visible button with this label, and activates it with the keyboard.
+    /// Waits for a visible button with this label, and activates it with the keyboard. While a
+    /// dialog is open, only its buttons can get the focus.
     pub fn activate(&mut self, label: &str) {
         self.wait_for(&format!(
-            "[...(document.querySelector('dialog[open]') ?? document).querySelectorAll('button')]\
+            "[...document.querySelectorAll('button')]\
              .some(it => it.textContent == {label:?} && (it.focus(), it == document.activeElement))"
         ));
         self.press("Enter");

@@ -3,20 +3,29 @@
 
 use serde_json::json;
 
-use super::{Fixture, encode, hostile_names};
+use super::{Fixture, connect, encode, hostile_names};
 use crate::support::browser::Browser;
+use crate::support::cluster::Place;
+use crate::support::http::try_send;
 
 const ROWS: &str = "[...document.querySelectorAll('[role=treeitem] .name')]";
 
 #[test]
 fn the_page_browses_and_edits_keys() {
-    let mut fixture = Fixture::start(&[]);
+    let etcd = Place::free().client;
+    let mut fixture = Fixture::start(&["--etcd-listen", &etcd]);
     fixture.run("ACL SETUSER app on >pw ~app:* +@all -@admin");
     let mut browser = Browser::open(&fixture.console);
     resize(&mut browser, 1200);
     browser.wait_for("document.getElementById('live').textContent == 'live'");
     hostile_names_are_text_and_round_trip(&mut fixture, &mut browser);
     json_keeps_its_bytes_and_a_conflict_is_shown(&mut fixture, &mut browser);
+    commands_are_completed_confirmed_and_recalled(&mut fixture, &mut browser);
+    a_pending_entry_is_claimed_and_acknowledged(&mut fixture, &mut browser);
+    renaming_asks_before_it_replaces_a_key(&mut fixture, &mut browser);
+    only_the_previewed_keys_are_deleted(&mut fixture, &mut browser);
+    a_client_is_disconnected(&fixture, &mut browser);
+    an_etcd_key_is_shown_as_text(&etcd, &mut browser);
     every_view_fits_a_phone(&mut fixture, &mut browser);
     a_restricted_user_logs_in(&mut fixture, &mut browser);
 }
@@ -84,6 +93,11 @@ fn hostile_names_are_text_and_round_trip(fixture: &mut Fixture, browser: &mut Br
          {all:?}.map(atob).every(name => unescape(escapeName(name)) === name))"
     );
     assert_eq!(browser.value(&typed_back), true);
+    let quoted = format!(
+        "import('/words.js').then(({{ quote, splitWords }}) => \
+         splitWords({all:?}.map(atob).map(quote).join(' ')).map(btoa))"
+    );
+    assert!(browser.value(&quoted) == json!(all));
     assert_eq!(browser.value("!window.hacked && !document.querySelector('main img')"), true);
 }
 
@@ -117,12 +131,140 @@ fn json_keeps_its_bytes_and_a_conflict_is_shown(fixture: &mut Fixture, browser: 
     wait_for_text(browser, "#key-error", "This key does not exist.");
 }
 
+fn focus(browser: &mut Browser, selector: &str) {
+    let element = format!("document.querySelector({selector:?})");
+    browser.wait_for(&format!("{element}.focus(), {element} == document.activeElement"));
+}
+
+fn enter_command(browser: &mut Browser, line: &str) {
+    browser.wait_for("document.activeElement.matches('form:not([aria-busy]) #command-line')");
+    browser.fill(line);
+    browser.press("Enter");
+}
+
+fn commands_are_completed_confirmed_and_recalled(fixture: &mut Fixture, browser: &mut Browser) {
+    const LAST: &str = ".result:last-child";
+    browser.value("location.hash = 'command/0'");
+    enter_command(browser, r#"SET 'my key' "<b>\xff""#);
+    wait_for_text(browser, LAST, "OK");
+    for (typed, completed) in [("getr", "GETRANGE "), ("GET my", "GET \"my key\" ")] {
+        browser.fill(typed);
+        browser.wait_for("document.activeElement.ariaExpanded == 'true'");
+        browser.press("Tab");
+        assert_eq!(browser.value("document.activeElement.value"), completed);
+    }
+    browser.press("Enter");
+    wait_for_text(browser, LAST, r"<b>\xff");
+
+    for (name, rest) in [("ACL", "SETUSER new >s3cret"), ("AUTH", "s3cret"), ("ATUH", "s3cret")] {
+        enter_command(browser, &format!("{name} {rest}"));
+        wait_for_text(browser, LAST, &format!("{name} (redacted)"));
+    }
+    let kept = "(document.body.textContent + JSON.stringify(sessionStorage)).includes('s3cret')";
+    assert_eq!(browser.value(kept), false);
+    browser.press("ArrowUp");
+    assert_eq!(browser.value("document.activeElement.value"), "GET \"my key\" ");
+
+    // A second Enter cancels.
+    enter_command(browser, "flushdb");
+    browser.press("Enter");
+    enter_command(browser, "'FLUSHDB'");
+    assert_ne!(fixture.query::<usize>("DBSIZE"), 0);
+    save(browser, "Run");
+    wait_for_text(browser, LAST, "OK");
+    assert_eq!(fixture.query::<usize>("DBSIZE"), 0);
+}
+
+fn a_pending_entry_is_claimed_and_acknowledged(fixture: &mut Fixture, browser: &mut Browser) {
+    (1..=3).for_each(|id| fixture.run(&format!("XADD jobs {id} task mail{id}")));
+    fixture.run("XGROUP CREATE jobs workers 0");
+    fixture.run("XREADGROUP GROUP workers <b>one COUNT 1 STREAMS jobs >");
+    browser.value("location.hash = 'keys/0/jobs'");
+    wait_for_text(browser, "#consumers", "workers\t1\t2\t1\t1-0");
+    browser.activate("Details");
+    wait_for_text(browser, "#consumers", "1-0\t<b>one");
+    browser.activate("Claim");
+    browser.fill("two");
+    save(browser, "Claim");
+    wait_for_text(browser, "#consumers", "1-0\ttwo");
+    browser.activate("Acknowledge");
+    save(browser, "Acknowledge");
+    wait_for_text(browser, "#consumers", "No entries are pending.");
+}
+
+fn renaming_asks_before_it_replaces_a_key(fixture: &mut Fixture, browser: &mut Browser) {
+    fixture.run("MSET draft new cache:1 old");
+    browser.value("location.hash = 'keys/0/draft'");
+    wait_for_text(browser, "#value", "new");
+    browser.activate("Rename");
+    browser.fill("cache:1");
+    browser.press("Enter");
+    save(browser, "Replace");
+    wait_for_text(browser, "#key-name", "cache:1");
+    assert_eq!(fixture.query::<String>("GET cache:1"), "new");
+}
+
+fn only_the_previewed_keys_are_deleted(fixture: &mut Fixture, browser: &mut Browser) {
+    let pairs = String::from_iter((0..250).map(|number| format!(" cache:{number} old")));
+    fixture.run(&format!("MSET other old{pairs}"));
+    fixture.run("SADD cache:set member");
+    focus(browser, "#type");
+    browser.press("s");
+    browser.wait_for("document.activeElement.value == 'string'");
+    browser.activate("Delete by pattern");
+    browser.fill("cache:*");
+    browser.press("Enter");
+    wait_for_text(browser, "dialog[open]", "Delete 250 keys");
+    fixture.run("MSET cache:7 written cache:later created");
+    browser.activate("Delete 250 keys");
+    wait_for_text(browser, "dialog[open]", "Deleted 249 of 250 keys. Skipped 1");
+    save(browser, "Close");
+    browser.wait_for(&format!("{ROWS}.map(it => it.textContent) == 'cache:7,cache:later,other'"));
+    assert!(fixture.query::<bool>("EXISTS cache:set"));
+    // Without the filter, the same keys are labelled relative to their folder.
+    focus(browser, "#type");
+    browser.value("document.activeElement.value = ''; document.activeElement.onchange()");
+    browser
+        .wait_for(&format!("{ROWS}.map(it => it.textContent) == 'cache:,7,later,set,jobs,other'"));
+}
+
+fn a_client_is_disconnected(fixture: &Fixture, browser: &mut Browser) {
+    let mut client = connect(fixture.server.address());
+    redis::cmd("CLIENT").arg(&["SETNAME", "<b>stuck"]).exec(&mut client).unwrap();
+    browser.value("location.hash = 'clients/0'");
+    focus(browser, "#clients input");
+    browser.fill("stuck");
+    wait_for_text(browser, "#clients", "1 client");
+    wait_for_text(browser, "#clients", "<b>stuck");
+    browser.activate("Disconnect");
+    save(browser, "Disconnect");
+    wait_for_text(browser, "#clients", "No client matches");
+    assert!(redis::cmd("PING").exec(&mut client).is_err());
+    focus(browser, "#clients input");
+    browser.fill("console");
+}
+
+fn an_etcd_key_is_shown_as_text(etcd: &str, browser: &mut Browser) {
+    let head =
+        format!("POST /v3/kv/put HTTP/1.1\r\nHost: {etcd}\r\nContent-Type: application/json\r\n");
+    let put = json!({ "key": encode("<b>key"), "value": encode("<b>value") });
+    assert_eq!(try_send(etcd, &head, &put.to_string()).unwrap().status, 200);
+    browser.value("location.hash = 'etcd/0'");
+    browser.activate("View");
+    wait_for_text(browser, "dialog[open]", "<b>value");
+    save(browser, "Close");
+}
+
 fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
     fixture.run("HSET app:hash field value");
     fixture.run("LOCK app:lock 1000000 holder");
     resize(browser, 360);
     for (view, path, text) in [
         ("keys", "/app:hash", "field"),
+        ("keys", "/jobs", "workers"),
+        ("etcd", "", "<b>key"),
+        ("command", "", "(redacted)"),
+        ("clients", "", "this session"),
         ("locks", "", "holder"),
         ("largest", "", "app:hash"),
         ("activity", "", "Slow commands"),
@@ -142,6 +284,7 @@ fn every_view_fits_a_phone(fixture: &mut Fixture, browser: &mut Browser) {
 fn a_restricted_user_logs_in(fixture: &mut Fixture, browser: &mut Browser) {
     browser.activate("Switch user");
     browser.wait_for("document.activeElement.id == 'login-user'");
+    assert_eq!(browser.value("'history' in sessionStorage"), false);
     browser.fill("app");
     browser.value("document.getElementById('login-password').focus()");
     browser.fill("pw");

@@ -1,6 +1,6 @@
 // The view of this node's hottest keys and slow commands.
 
-import { read } from "./api.js";
+import { chosenGroup, read } from "./api.js";
 import { $, make, render } from "./dom.js";
 import { clock, count, micros } from "./format.js";
 import { showName } from "./text.js";
@@ -41,7 +41,7 @@ function slowTable(entries) {
 
 async function show(name, build) {
   try {
-    const rows = await read(name);
+    const rows = await read(name, { group: chosenGroup() });
     render($(name), rows, () => build(rows));
   } catch (error) {
     render($(name), error.message, () => empty(sentence(error)));

@@ -1,16 +1,12 @@
 // Requests to the console's API. The session token stays in this tab's storage, not in a cookie.
 
-import { $, put } from "./dom.js";
+import { $ } from "./dom.js";
 import { logIn } from "./login.js";
 
 const TIMEOUT_MS = 90000;
 
-// States that the data is that of one group of a sharded store.
-function showGroup(group) {
-  const others = "To browse another group, open the console of one of its nodes.";
-  put($("group"), `This store is sharded, and only group ${group} is shown. ${others}`);
-  $("group").hidden = false;
-}
+// Returns the group of a sharded store for the requests that cover only one.
+export const chosenGroup = () => Number($("group").value) || undefined;
 
 // Sends one request. A failure throws an error with the HTTP `status`, or 0 without a response.
 export async function post(name, body = {}) {
@@ -33,7 +29,6 @@ export async function post(name, body = {}) {
   }
   const isJson = response.headers.get("Content-Type") === "application/json";
   const result = isJson ? JSON.parse(text) : { error: text.trim() };
-  if (result?.group) showGroup(result.group);
   if (response.ok) return result;
   throw Object.assign(new Error(result.error), { status: response.status });
 }

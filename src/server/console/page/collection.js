@@ -75,7 +75,7 @@ function cells(type, { index, name, value, fields }) {
 }
 
 // Shows all of an element that the server has sent.
-function view(kind, { name, value, fields }) {
+export function view(kind, { name, value, fields }) {
   const part = (title, it) => [
     make(
       "h2",

@@ -11,7 +11,7 @@ let onpage = null;
 
 export const noteVersion = page => onpage?.(page);
 
-function open(title, ...content) {
+export function open(title, ...content) {
   const dialog = make("dialog", { "aria-label": title }, content);
   dialog.addEventListener("close", () => dialog.remove());
   document.body.append(dialog);
@@ -26,7 +26,7 @@ export function openViewer(title, content) {
 
 // Opens a form that changes the key of `page`.
 //
-// - `change()` returns the change for the API, or throws an error about the input.
+// - `change()` returns the change for the API or its promise, or throws an error about the input.
 // - `current(page)` shows what the change would replace in a newer page. If it returns nothing,
 //   the change cannot be applied to that version.
 // - `target()` returns the key, if it is not that of `page`.
@@ -72,7 +72,9 @@ export function openForm({
     showError(alert, null);
     try {
       const key = target ? target() : page.key;
-      await call("edit", { database: page.database, key: btoa(key), version, change: change() });
+      const request = { database: page.database, key: btoa(key), version, change: await change() };
+      if (!dialog.open) return;
+      await call("edit", request);
       dialog.close();
       page.saved(key);
     } catch (error) {

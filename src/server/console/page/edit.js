@@ -1,9 +1,12 @@
 // The forms that create, change and delete keys and their elements.
 
+import { call } from "./api.js";
 import { COLLECTIONS, elementsOf } from "./collection.js";
+import { confirm } from "./confirm.js";
 import { openForm } from "./dialog.js";
 import { make } from "./dom.js";
 import { lineField, valueField } from "./editor.js";
+import { go } from "./route.js";
 import { showName, showPreview, showValue } from "./text.js";
 import { duration, number, plural } from "./widgets.js";
 
@@ -62,6 +65,36 @@ function parseDuration(text) {
   });
   if (!rest.trim() && total > 0 && Number.isSafeInteger(total)) return total;
   throw new Error("expected a duration above zero, such as 90 s or 2 d 12 h");
+}
+
+export function renameKey(page) {
+  const { database } = page;
+  const field = lineField("New name", page.key);
+  let key;
+  async function change() {
+    key = field.read();
+    if (key === page.key) throw new Error("the key already has this name");
+    const rename = { action: "rename", to: btoa(key) };
+    const other = await call("key", { database, key: rename.to });
+    if (other.type === "none") return rename;
+    const warning = [
+      make("p", `The ${other.type} `, showName(key), " exists, and its value will be lost."),
+      summary(other),
+    ];
+    if (await confirm("Replace key", warning, "Replace")) {
+      return { ...rename, replaces: other.version };
+    }
+    throw new Error("a key with this name already exists");
+  }
+  openForm({
+    title: "Rename key",
+    page: { ...page, saved: () => go({ database, key }) },
+    content: field.element,
+    confirm: "Rename",
+    change,
+    current: summary,
+  });
+  field.element.control.select();
 }
 
 export function deleteKey(page) {

@@ -5,7 +5,21 @@ import { encode, escapeName, escapeValue, plainText, unescape } from "./bytes.js
 import { make, put } from "./dom.js";
 import { format, layoutOf, tokenize } from "./json.js";
 
-const TYPING = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+export const TYPING = { autocomplete: "off", autocapitalize: "off", spellcheck: "false" };
+
+// A search starts after this pause in typing.
+export const TYPING_MS = 250;
+
+// Returns the input that filters a list.
+export function filterInput(title, onchange) {
+  let timer;
+  const oninput = () => {
+    clearTimeout(timer);
+    timer = setTimeout(onchange, TYPING_MS);
+  };
+  const labels = { "aria-label": title, placeholder: title };
+  return make("input.filter", { ...TYPING, ...labels, type: "search", oninput });
+}
 
 // Returns a one-line field, which uses escapes.
 export function lineField(title, bytes = "") {

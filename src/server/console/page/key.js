@@ -2,9 +2,10 @@
 
 import { call, isTemporary } from "./api.js";
 import { COLLECTIONS, showCollection } from "./collection.js";
+import { showConsumers, updateConsumers } from "./consumers.js";
 import { noteVersion } from "./dialog.js";
 import { $, make, put, render } from "./dom.js";
-import { deleteKey, editTtl } from "./edit.js";
+import { deleteKey, editTtl, renameKey } from "./edit.js";
 import { bytes } from "./format.js";
 import { href } from "./route.js";
 import { showString } from "./string.js";
@@ -22,7 +23,8 @@ async function read(database, key, cursor, known) {
   if (!page) return null;
   const rows = page.rows?.map(row => row.map(cell => ({ ...cell, bytes: atob(cell.bytes) })));
   const expiresAt = page.ttl_ms === null ? null : performance.now() + page.ttl_ms;
-  const own = { database, key, cursor, rows, expiresAt };
+  const readAt = cursor => read(database, key, cursor);
+  const own = { database, key, cursor, rows, expiresAt, readAt };
   return { ...page, ...own, read: () => read(database, key, cursor), saved: () => load() };
 }
 
@@ -46,6 +48,7 @@ export function updateKey(changes) {
   selection.isStale ||= changes === null || changes.some(({ key }) => key === selection.key);
   if (selection.isStale && !selection.isLoading) load();
   else if (selection.page) showFacts(selection.page);
+  updateConsumers();
 }
 
 // Reads the page at the last of `cursors`. An invalid cursor leaves the current page in place.
@@ -78,11 +81,13 @@ function show() {
   const { page, cursors } = selection;
   const exists = !!page && page.type !== "none";
   for (const id of ["key-actions", "key-facts", "value-card"]) $(id).hidden = !exists;
+  showConsumers(page?.type === "stream" ? page : null);
   if (!exists) return;
   const kind = COLLECTIONS[page.type] ?? STRING;
   const latest = action => () => action(selection.page);
   render($("key-actions"), page.may, () => [
     page.may.expire && button("Set TTL", latest(editTtl)),
+    page.may.rename && button("Rename", latest(renameKey)),
     page.may.delete && button("Delete", latest(deleteKey), "danger"),
     !Object.values(page.may).includes(true) && make("span.badge", "read-only"),
   ]);
@@ -114,6 +119,7 @@ function showFacts(page) {
     ["TTL", page.expiresAt === null ? "none" : duration(page.expiresAt - performance.now())],
     ["Version", String(page.version ?? "unknown")],
   ];
+  if (page.in_group) facts.push(["Group", String(page.in_group)]);
   if (page.lease) facts.push([page.is_lock ? "Lock, held by lease" : "Lease", String(page.lease)]);
   const fact = ([name, text]) =>
     make("div", make("dt", name), make("dd", name === "Type" ? badge(text) : text));

@@ -1,17 +1,17 @@
 // The view of keys: the tree or the search results, next to the selected key.
 
 import { escapeName } from "./bytes.js";
-import { $, put } from "./dom.js";
+import { COLLECTIONS } from "./collection.js";
+import { $, make, put } from "./dom.js";
 import { createKey } from "./edit.js";
+import { TYPING_MS } from "./editor.js";
 import { openKey, updateKey } from "./key.js";
 import { Levels } from "./levels.js";
+import { openPurge } from "./purge.js";
 import { go, route } from "./route.js";
 import { Search } from "./search.js";
 import { Tree } from "./tree.js";
 import { sentence } from "./widgets.js";
-
-// A search starts after this pause in typing.
-const TYPING_MS = 250;
 
 export function keysView(session) {
   const tree = new Tree($("tree"));
@@ -46,8 +46,8 @@ export function keysView(session) {
     clearTimeout(typing);
     search?.stop();
     try {
-      const text = $("pattern").value;
-      search = text ? new Search(levels.database, text, show) : null;
+      const [text, type] = [$("pattern").value, $("type").value || null];
+      search = text || type ? new Search(levels.database, text || "*", type, show) : null;
       if (search) search.run();
       else show();
     } catch (error) {
@@ -64,6 +64,13 @@ export function keysView(session) {
     event.preventDefault();
     startSearch();
     $("tree").focus();
+  };
+  $("type").append(...["string", ...Object.keys(COLLECTIONS)].map(it => make("option", it)));
+  $("type").onchange = startSearch;
+  $("purge").onclick = () => {
+    const text = $("pattern").value;
+    const pattern = text && search?.isPattern === false ? `*${text}*` : text;
+    openPurge(levels.database, pattern, $("type"), startSearch);
   };
   $("search-stop").onclick = () => search.stop();
   $("new-key").onclick = () => createKey(levels.database, prefixes[0] ?? "", key => go({ key }));

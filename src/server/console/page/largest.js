@@ -5,7 +5,7 @@ import { call } from "./api.js";
 import { literalPattern, unescape } from "./bytes.js";
 import { $, put, render } from "./dom.js";
 import { bytes } from "./format.js";
-import { badge, gauge, keyLink, plural, sentence, table } from "./widgets.js";
+import { badge, gauge, keyLink, missingNote, plural, sentence, table } from "./widgets.js";
 
 const KEYS_MAX = 30;
 
@@ -19,6 +19,7 @@ function show() {
   else if (scan.keys) {
     const verb = isRunning ? "Scanning:" : isDone ? "Scanned all" : "Stopped after";
     status = `${verb} ${plural(scanned, "key")}, ${bytes(size)}`;
+    if (scan.missing) status += `. ${scan.missing}`;
   }
   put($("largest-status"), status);
   put($("largest-run"), isRunning ? "Stop" : "Scan");
@@ -43,6 +44,7 @@ async function run() {
       const slice = await call("largest", { database: own.database, pattern, after });
       own.keys = [...own.keys, ...slice.keys].sort((a, b) => b.size - a.size).slice(0, KEYS_MAX);
       own.scanned += slice.scanned;
+      own.missing ||= missingNote(slice);
       own.size += slice.size;
       [after, own.isDone] = [slice.after, slice.after === null];
     }

@@ -1,7 +1,7 @@
 // The keys of one database by prefix. Only the levels that are visible are loaded.
 
 import { call, isTemporary } from "./api.js";
-import { sentence } from "./widgets.js";
+import { missingNote, sentence } from "./widgets.js";
 
 // A level loads this many entries at first, and again for each "Show more".
 const STEP = 100;
@@ -95,12 +95,14 @@ export class Levels {
     try {
       const entries = [];
       let more = true;
+      let missing = "";
       while (more && entries.length < level.wanted) {
         const page = await call("tree", { ...request, after: entries.at(-1)?.encoded });
         entries.push(...page.entries.map(it => ({ ...it, name: atob(it.name), encoded: it.name })));
         more = page.more;
+        missing ||= missingNote(page);
       }
-      Object.assign(level, { entries, more, error: null, retries: false });
+      Object.assign(level, { entries, more, missing, error: null, retries: false });
     } catch (error) {
       Object.assign(level, { error, retries: isTemporary(error) });
     }
@@ -147,6 +149,8 @@ export class Levels {
     const levels = [...this.#open.values()];
     const failed = levels.find(level => level.error);
     if (failed) return sentence(failed.error) + (failed.retries ? " Retrying." : "");
+    const partial = levels.find(level => level.missing);
+    if (partial) return partial.missing;
     const isEmpty = this.prefixes.length === 1 && levels[0]?.entries?.length === 0;
     return isEmpty ? "No keys here yet." : "";
   }

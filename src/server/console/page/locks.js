@@ -1,10 +1,20 @@
 // The view of locks and leases. No watch reports a queue or a renewal, so each poll reads the
 // lists.
 
-import { read } from "./api.js";
+import { chosenGroup, read } from "./api.js";
 import { $, make, render } from "./dom.js";
 import { showPreview } from "./text.js";
-import { button, duration, empty, gauge, keyLink, number, sentence, table } from "./widgets.js";
+import {
+  button,
+  duration,
+  empty,
+  gauge,
+  keyLink,
+  missingNote,
+  number,
+  sentence,
+  table,
+} from "./widgets.js";
 
 const timeLeft = lease =>
   gauge(`${duration(lease.left_ms)} of ${duration(lease.ttl_ms)}`, lease.left_ms, lease.ttl_ms);
@@ -54,9 +64,9 @@ class List {
   // Shows the page after the last of `starts`.
   async show(database, starts = this.starts) {
     Object.assign(this, { database, starts });
-    const page = await read(this.name, { database, after: starts.at(-1) }).catch(error => ({
-      error: sentence(error),
-    }));
+    const group = this.name === "leases" ? chosenGroup() : undefined;
+    const request = { database, group, after: starts.at(-1) };
+    const page = await read(this.name, request).catch(error => ({ error: sentence(error) }));
     if (starts !== this.starts) return;
     render($(this.name), [page, starts, database], () => {
       const turn = (label, starts) => button(label, () => this.show(database, starts));
@@ -65,8 +75,12 @@ class List {
         starts.length > 1 && turn("Previous", starts.slice(0, -1)),
         page.rows && page.after !== null && turn("Next", [...starts, page.after]),
       );
-      if (!page.rows?.length) return [empty(page.error ?? `No ${this.name} to show.`), pager];
+      const alert = page.missing && make("p.alert", missingNote(page));
+      if (!page.rows?.length) {
+        return [alert, empty(page.error ?? `No ${this.name} to show.`), pager];
+      }
       return [
+        alert,
         table(
           this.columns,
           page.rows.map(row => this.row(row, database)),

@@ -74,6 +74,7 @@ function askForPassword(reason) {
 export async function logOut() {
   await post("logout").catch(() => null);
   delete sessionStorage.token;
+  delete sessionStorage.history;
   sessionStorage.wantsForm = "yes";
   location.replace("/");
 }

@@ -5,7 +5,10 @@
 
 import { activityView } from "./activity.js";
 import { call, isTemporary } from "./api.js";
-import { $, make, put } from "./dom.js";
+import { clientsView } from "./clients.js";
+import { commandView } from "./command.js";
+import { $, make, put, render } from "./dom.js";
+import { etcdView } from "./etcd.js";
 import { count } from "./format.js";
 import { keysView } from "./keys.js";
 import { largestView } from "./largest.js";
@@ -17,7 +20,7 @@ import { sentence, showError } from "./widgets.js";
 
 const POLL_MS = 1000;
 
-// The key counts of the databases are read on every this many polls.
+// The groups and the key counts of the databases are read on every this many polls.
 const COUNT_POLLS = 5;
 
 const session = await openSession();
@@ -28,11 +31,14 @@ const clusterView = {
 };
 const views = new Map([
   ["keys", keysView(session)],
+  ["command", commandView(session)],
+  ["clients", clientsView],
   ["locks", locksView],
   ["largest", largestView],
   ["activity", activityView],
   ["cluster", clusterView],
 ]);
+if (session.etcd) views.set("etcd", etcdView);
 let view;
 
 function openView() {
@@ -40,13 +46,26 @@ function openView() {
   view = views.get(target.view) ?? views.get("keys");
   for (const link of document.querySelectorAll("nav a")) {
     const isOpen = views.get(link.dataset.view) === view;
+    link.hidden = !views.has(link.dataset.view);
     link.href = href({ view: link.dataset.view });
     link.ariaCurrent = isOpen ? "page" : null;
     $(`${link.dataset.view}-view`).hidden = !isOpen;
     if (isOpen) document.title = `${link.textContent} · kvorum console`;
   }
   $("database").value = target.database;
+  document.querySelector("main:not([hidden]) .by-group")?.append($("group"));
   view.open(target);
+}
+
+// Fills the selector of the views that show one group of a sharded store.
+async function listGroups() {
+  const { own, groups } = await call("groups");
+  const chosen = $("group").value;
+  const option = value =>
+    make("option", { value }, `group ${value}`, value === own && " (this node)");
+  $("group").hidden = groups.length < 2;
+  render($("group"), groups, () => groups.length > 1 && groups.map(option));
+  if (!$("group").hidden) $("group").value = groups.includes(+chosen) ? chosen : own;
 }
 
 async function countKeys() {
@@ -76,7 +95,7 @@ async function poll() {
       if (!isHidden && polled === view && database === route().database) {
         await view.update(reply.keys?.map(({ key, type }) => ({ key: atob(key), type })) ?? null);
       }
-      if (polls % COUNT_POLLS === 0) await countKeys();
+      if (polls % COUNT_POLLS === 0) await listGroups().then(countKeys);
     } catch (error) {
       showLive("off", "not live");
       const advice = isTemporary(error) ? " The page may be out of date." : "";
@@ -93,6 +112,7 @@ for (let value = 0; value < DATABASES; value++) {
   $("database").append(make("option", { value }, `db ${value}`));
 }
 $("database").onchange = () => go({ view: route().view, database: $("database").value });
+$("group").onchange = () => view.open(route());
 put($("user"), session.user);
 put($("logout"), session.needs_password ? "Log out" : "Switch user");
 $("logout").onclick = logOut;

@@ -2,7 +2,7 @@
 
 import { call } from "./api.js";
 import { literalPattern, unescape } from "./bytes.js";
-import { plural, sentence } from "./widgets.js";
+import { missingNote, plural, sentence } from "./widgets.js";
 
 // A search pauses when it has found this many more keys.
 const STEP = 200;
@@ -14,11 +14,12 @@ export class Search {
   #isDone = false;
   #isWaiting = false;
   #error = null;
+  #missing = "";
   isRunning = false;
 
-  // `text` is a glob pattern, or else a text that the keys must contain.
-  constructor(database, text, onchange) {
-    Object.assign(this, { database, onchange });
+  // `text` is a glob pattern, or else a text that the keys must contain. `type` may be null.
+  constructor(database, text, type, onchange) {
+    Object.assign(this, { database, type, onchange });
     const pattern = unescape(text, { isPattern: true });
     // The key whose name is `text`.
     this.exact = pattern.replace(/\\([^])/g, "$1");
@@ -37,9 +38,11 @@ export class Search {
         const request = {
           database: this.database,
           pattern: btoa(this.pattern),
+          type: this.type,
           after: this.#after,
         };
-        const { keys, scanned, after } = await call("search", request);
+        const { keys, scanned, after, missing } = await call("search", request);
+        this.#missing ||= missingNote({ missing });
         this.#found.push(...keys.map(({ name, type }) => ({ name: atob(name), type })));
         this.#scanned += scanned;
         [this.#after, this.#isDone] = [after, after === null];
@@ -77,6 +80,7 @@ export class Search {
   status() {
     if (this.#error) return sentence(this.#error);
     const found = plural(this.#found.length, "match", "matches");
-    return `${found} in ${plural(this.#scanned, "key")}${this.#isDone ? "" : " so far"}`;
+    const status = `${found} in ${plural(this.#scanned, "key")}${this.#isDone ? "" : " so far"}`;
+    return this.#missing ? `${status}. ${this.#missing}` : status;
   }
 }

@@ -48,7 +48,7 @@ export class Tree {
   }
 
   #item(row, former) {
-    const state = JSON.stringify([row.text, row.type, row.count, row.isOpen, row.isSelected]);
+    const state = JSON.stringify(row);
     if (former?.state === state) return former;
     const attributes = {
       id: `row-${this.#serial++}`,

@@ -37,6 +37,10 @@ export function sentence(error) {
   return text.charAt(0).toUpperCase() + text.slice(1) + (text.endsWith(".") ? "" : ".");
 }
 
+// Names the groups of a sharded store that a response lacks, or returns an empty text.
+export const missingNote = ({ missing = [] }) =>
+  missing.map(it => `The keys of group ${it.group} are missing. ${sentence(it.error)}`).join(" ");
+
 // Shows an error in an alert, or hides the alert if there is none.
 export function showError(node, error) {
   node.hidden = !error;

@@ -1,0 +1,70 @@
+// The view of a node's client connections.
+
+import { call, chosenGroup } from "./api.js";
+import { encode } from "./bytes.js";
+import { confirm } from "./confirm.js";
+import { $, make } from "./dom.js";
+import { filterInput } from "./editor.js";
+import { Panel } from "./panel.js";
+import { showName } from "./text.js";
+import { button, duration, empty, number, plural, table } from "./widgets.js";
+
+/**
+ * @typedef {Record<"id" | "address" | "name" | "user" | "command" | "library", string>
+ *   & {database: number, age_s: number, idle_s: number, is_own: boolean}} Client
+ */
+
+const COLUMNS = [
+  "Address",
+  "Name",
+  "User",
+  "Database.position",
+  "Command",
+  "Age.number",
+  "Idle.number",
+  "Actions.actions",
+];
+
+/** @param {string} text */
+const showText = text => text && showName(encode(text));
+
+/** @param {Client} client */
+function disconnect({ id, address, name }) {
+  const request = { group: chosenGroup(), id, address };
+  const content = [
+    make("p.subject", showText(`${address} ${name}`.trim())),
+    make("p", "The node closes this connection. Most client libraries reconnect at once."),
+  ];
+  confirm("Disconnect client", content, "Disconnect", () => call("disconnect", request));
+}
+
+/** @param {Client} client */
+const row = client => [
+  showText(client.address),
+  [showText(client.name), " ", make("span.detail", showText(client.library))],
+  showText(client.user),
+  client.database,
+  showText(client.command),
+  duration(client.age_s * 1000),
+  duration(client.idle_s * 1000),
+  client.is_own
+    ? make("span.badge", "this session")
+    : button("Disconnect", () => disconnect(client), "quiet"),
+];
+
+/** @param {{rows: Client[], total: number, more: boolean}} page */
+function clientTable({ rows, total, more }) {
+  if (!rows.length) return empty("No client matches the filter.");
+  const rest = more && `. The first ${number(rows.length)} are shown; filter to find the others.`;
+  return [make("p.summary", plural(total, "client"), rest), table(COLUMNS, rows.map(row))];
+}
+
+const panel = new Panel("clients", clientTable);
+const filter = filterInput("Filter by name, address or user", open);
+$("clients")?.append(filter, panel.element);
+
+function open() {
+  panel.open({ group: chosenGroup(), filter: filter.value.trim() });
+}
+
+export const clientsView = { open, update: () => panel.update() };
