@@ -158,6 +158,10 @@ fn commands_are_completed_confirmed_and_recalled(fixture: &mut Fixture, browser:
 
     for (name, rest) in [("ACL", "SETUSER new >s3cret"), ("AUTH", "s3cret"), ("ATUH", "s3cret")] {
         enter_command(browser, &format!("{name} {rest}"));
+        if name == "ACL" {
+            wait_for_text(browser, "dialog[open]", "ACL (redacted)");
+            save(browser, "Run");
+        }
         wait_for_text(browser, LAST, &format!("{name} (redacted)"));
     }
     let kept = "(document.body.textContent + JSON.stringify(sessionStorage)).includes('s3cret')";
@@ -222,8 +226,7 @@ fn only_the_previewed_keys_are_deleted(fixture: &mut Fixture, browser: &mut Brow
     browser.wait_for(&format!("{ROWS}.map(it => it.textContent) == 'cache:7,cache:later,other'"));
     assert!(fixture.query::<bool>("EXISTS cache:set"));
     // Without the filter, the same keys are labelled relative to their folder.
-    focus(browser, "#type");
-    browser.value("document.activeElement.value = ''; document.activeElement.onchange()");
+    browser.value("document.forms.search.reset(); document.forms.search.requestSubmit()");
     browser
         .wait_for(&format!("{ROWS}.map(it => it.textContent) == 'cache:,7,later,set,jobs,other'"));
 }

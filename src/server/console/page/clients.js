@@ -14,6 +14,9 @@ import { button, duration, empty, number, plural, table } from "./widgets.js";
  *   & {database: number, age_s: number, idle_s: number, is_own: boolean}} Client
  */
 
+// A list of many clients is costly for the node, so it is read on every this many polls.
+const LIST_POLLS = 5;
+
 const COLUMNS = [
   "Address",
   "Name",
@@ -29,13 +32,14 @@ const COLUMNS = [
 const showText = text => text && showName(encode(text));
 
 /** @param {Client} client */
-function disconnect({ id, address, name }) {
+async function disconnect({ id, address, name }) {
   const request = { group: chosenGroup(), id, address };
   const content = [
     make("p.subject", showText(`${address} ${name}`.trim())),
     make("p", "The node closes this connection. Most client libraries reconnect at once."),
   ];
-  confirm("Disconnect client", content, "Disconnect", () => call("disconnect", request));
+  await confirm("Disconnect client", content, "Disconnect", () => call("disconnect", request));
+  await panel.update();
 }
 
 /** @param {Client} client */
@@ -67,4 +71,6 @@ function open() {
   panel.open({ group: chosenGroup(), filter: filter.value.trim() });
 }
 
-export const clientsView = { open, update: () => panel.update() };
+let polls = 0;
+
+export const clientsView = { open, update: () => ++polls % LIST_POLLS === 0 && panel.update() };

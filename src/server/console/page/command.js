@@ -29,6 +29,9 @@ const DESTRUCTIVE = [
   [/^LEASE REVOKE /, "deletes the keys of a lease and releases its locks"],
   [/^(SCRIPT|FUNCTION) (FLUSH|DELETE|RESTORE) /, "can delete code that applications call"],
   [/^ACL DELUSER /, "deletes users and disconnects their clients"],
+  [/^ACL SETUSER /, "changes a user, which can lock out its clients"],
+  [/^CONFIG (SET|REPLICATE) /, "changes settings, some of which cause evictions"],
+  [/^RENAME /, "overwrites any key that has the new name"],
   [/^ACL RUN /, "runs another command, which may delete data"],
   [/^(CLIENT (KILL|PAUSE)|DEBUG|(CLUSTER |SENTINEL )?FAILOVER) /, "can interrupt other clients"],
   [/^SHUTDOWN /, "stops the node"],
@@ -38,6 +41,9 @@ const DESTRUCTIVE = [
 // The node reports which commands have a password. These words also reveal one in a command that
 // is mistyped or gets no response.
 const SECRET = /^(auth2?|setuser|requirepass|masterauth|[a-z-]+-pass(word)?|>.+)$/i;
+
+/** @param {string[]} words */
+const looksSecret = words => words.some(word => SECRET.test(word));
 
 const input = /** @type {HTMLInputElement} */ ($("command-line"));
 const [form, log, list, hint, alert] = ["form", "log", "choices", "hint", "error"].map(
@@ -120,8 +126,9 @@ const place = (database, group) => `db ${database}${group ? `, group ${group}` :
  * Runs a command and shows its reply. Returns whether the history may keep it.
  * @param {string[]} words
  * @param {{database: number, group?: number}} target
+ * @param {boolean} isListed Whether the completion has this command.
  */
-async function run(words, target) {
+async function run(words, target, isListed) {
   const result = make("div.result", make("span.absent", `Running ${quote(words[0])}…`));
   log.append(result);
   if (log.children.length > RESULTS_MAX) log.firstElementChild?.remove();
@@ -133,7 +140,7 @@ async function run(words, target) {
   // An unknown command may be a mistyped AUTH, and its error repeats the arguments.
   const isUnknown = reply?.error?.startsWith("ERR unknown command");
   if (isUnknown) [reply.error] = reply.error.split(", with args");
-  const isSecret = secret || isUnknown || words.some(word => SECRET.test(word));
+  const isSecret = (secret ?? !isListed) || isUnknown || looksSecret(words);
   const where = make("span.detail", place(target.database, in_group));
   result.replaceChildren(
     make("div.bar", make("strong.name", echo(words, isSecret)), where),
@@ -157,18 +164,19 @@ export function commandView({ user }) {
     const text = words.join(" ").toUpperCase() + " ";
     const [, effect] = DESTRUCTIVE.find(([pattern]) => pattern.test(text)) ?? [];
     const warning = effect && [
-      make("pre.value", `db ${target.database} › `, echo(words, false)),
+      make("pre.value", `db ${target.database} › `, echo(words, looksSecret(words))),
       make("p", `This command ${effect}.`),
       target.group && make("p", `A command without keys runs only in group ${target.group}.`),
     ];
     if (warning && !(await confirm("Run command", warning, "Run"))) return;
+    const isListed = !!completion.command();
     input.value = "";
     history.rewind();
     completion.close();
     const database = Number(/^SELECT (\d+) $/.exec(text)?.[1]);
     if (database < DATABASES) go({ view: "command", database });
     else if (text === "CLEAR ") log.replaceChildren();
-    else if (await run(words, target)) history.add(line);
+    else if (await run(words, target, isListed)) history.add(line);
   }
 
   form.onsubmit = async event => {

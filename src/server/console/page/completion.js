@@ -76,7 +76,8 @@ export class Completion {
     return this.input.value.trimStart().replace(/ +/g, " ").toUpperCase();
   }
 
-  #command() {
+  /** Returns the command that the line starts with, if the user may run it. */
+  command() {
     const line = this.#normalized() + " ";
     return this.#commands.findLast(({ name }) => line.startsWith(name + " "));
   }
@@ -88,7 +89,7 @@ export class Completion {
     this.#show(named.map(({ name, summary }) => ({ head: "", text: name, detail: summary })));
 
     const head = value.slice(0, value.lastIndexOf(" ") + 1);
-    const [command, before, word] = [this.#command(), splitWords(head), value.slice(head.length)];
+    const [command, before, word] = [this.command(), splitWords(head), value.slice(head.length)];
     if (named.length || !command || !before || !word) return;
     const isFirst = before.length === command.name.split(" ").length;
     if ((isFirst ? /^(key|source)\b/ : /^key \[key /).test(command.syntax)) {
@@ -126,7 +127,7 @@ export class Completion {
     this.input.ariaExpanded = String(items.length > 0);
     this.input.setAttribute("aria-activedescendant", items[active]?.id ?? "");
     (items[active] ?? items[0])?.scrollIntoView({ block: "nearest" });
-    const command = this.#command();
+    const command = this.command();
     const syntax = command && make("div.name", `${command.name} ${command.syntax}`);
     render(this.hint, [command], () => [syntax, command?.summary]);
   }

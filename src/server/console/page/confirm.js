@@ -24,7 +24,7 @@ export function writeFailure(error) {
  */
 export function confirm(title, content, label, action) {
   const alert = make("p.alert", { role: "alert", hidden: "" });
-  const cancel = button("Cancel", () => dialog.close());
+  const cancel = button("Cancel", () => dialog.ariaBusy || dialog.close());
   /** @param {Event} event */
   async function onsubmit(event) {
     event.preventDefault();
@@ -41,6 +41,8 @@ export function confirm(title, content, label, action) {
   const buttons = make("div.buttons", cancel, make("button.danger", label));
   const form = make("form.form", { onsubmit }, make("h1", title), content, alert, buttons);
   const dialog = open(title, form);
+  // A request that has been sent cannot be cancelled, and its error must be shown.
+  dialog.oncancel = () => !dialog.ariaBusy;
   (form.querySelector("input") ?? cancel).focus();
   return new Promise(resolve => (dialog.onclose = () => resolve(dialog.returnValue === label)));
 }

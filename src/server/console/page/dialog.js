@@ -49,6 +49,7 @@ export function openForm({
   async function showConflict() {
     if (target) throw new Error("a key with this name already exists");
     const newer = await page.read();
+    if (newer.version === version) throw new Error("the target has changed; nothing was saved");
     const replaced = newer.type === page.type && current(newer);
     const cause =
       newer.type === "none"

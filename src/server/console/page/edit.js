@@ -77,6 +77,7 @@ export function renameKey(page) {
     const rename = { action: "rename", to: btoa(key) };
     const other = await call("key", { database, key: rename.to });
     if (other.type === "none") return rename;
+    if (other.is_lock) throw new Error("a lock with this name is held; choose another name");
     const warning = [
       make("p", `The ${other.type} `, showName(key), " exists, and its value will be lost."),
       summary(other),

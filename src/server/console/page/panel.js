@@ -36,7 +36,7 @@ export class Panel {
   }
 
   async update() {
-    if (!this.#isPaused) await this.#load(this.#requests);
+    if (!this.#isPaused && !this.#isInUse()) await this.#load(this.#requests);
   }
 
   // Whether new rows would lose a click, a text selection, or the focus that a dialog restores.

@@ -8,7 +8,16 @@ import { open } from "./dialog.js";
 import { make, put, render } from "./dom.js";
 import { TYPING } from "./editor.js";
 import { showName } from "./text.js";
-import { badge, button, missingNote, number, plural, showError, table } from "./widgets.js";
+import {
+  badge,
+  button,
+  missingNote,
+  number,
+  plural,
+  sentence,
+  showError,
+  table,
+} from "./widgets.js";
 
 // A preview stops at either limit, which bounds the page's memory.
 const KEYS_MAX = 1000000;
@@ -78,6 +87,7 @@ class Purge {
   async delete() {
     let [deleted, changed, failed] = [0, 0, 0];
     const progress = () => `Deleted ${number(deleted)} of ${plural(this.found, "key")}.`;
+    let cause = "";
     [this.phase, this.isStopped, this.shown] = ["deleting", false, []];
     try {
       for (const batch of this.#batches.splice(0)) {
@@ -87,11 +97,13 @@ class Purge {
         deleted += result.deleted;
         changed += result.changed;
         failed += result.failed;
-        this.warning ||= result.error;
+        cause ||= result.error;
+        this.isStopped ||= result.deleted + result.changed === 0;
       }
     } catch (error) {
-      this.warning = writeFailure(error);
+      cause = writeFailure(error);
     }
+    this.warning = [cause, this.warning].filter(Boolean).map(sentence).join(" ");
     this.phase = "done";
     this.#report(
       progress(),
@@ -159,14 +171,25 @@ export function openPurge(database, text, filter, ondeleted) {
     purge.preview(pattern.value, type.value || null);
   }
 
+  /**
+   * Closes the dialog, or stops a running deletion and stays open to show its result.
+   * @param {Event} event
+   */
+  function oncancel(event) {
+    event.preventDefault();
+    if (purge.phase === "deleting") purge.isStopped = true;
+    else dialog.close();
+  }
+
   const title = `Delete by pattern in db ${database}`;
   const fields = [make("label", "Pattern, such as cache:*", pattern), make("label", "Type", type)];
-  const close = button("Close", () => dialog.close());
+  const close = button("Close", oncancel);
   const content = [make("h1", title), make("div.fields", fields, start), status, keys, alert];
   // The deleting button appears when the scan ends, so it must not take the place of "Close".
   const footer = [caution, make("div.buttons", remove, close)];
   show();
   const dialog = open(title, make("form.form", { onsubmit, oninput: reset }, content, footer));
+  dialog.oncancel = oncancel;
   dialog.onclose = reset;
   pattern.select();
 }
