@@ -23,8 +23,8 @@ use crate::keyspace::{KeyspaceMut, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::{Role, Targets};
 use crate::spec::{
-    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, argument, help, many,
-    row,
+    About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets, argument, help,
+    many, row,
 };
 use crate::stats::facts::{Facts, Fsync};
 use crate::words::{integer, is};
@@ -57,6 +57,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .arguments(&[many(argument("parameter", Kind::Pattern))]),
     row("config|set", -4, Handler::Barrier(set), ADMIN)
         .summary("Changes replicated settings, or those of this node until it restarts.")
+        .secrets(Secrets::After { word: b"requirepass", count: 1 })
         .targets(Targets::PairNames)
         .since("2.0.0")
         .complexity("O(N) where N is the number of settings")
