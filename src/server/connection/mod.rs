@@ -141,11 +141,7 @@ impl Connection {
         client.routing = frontend.routing();
         Connection {
             stream: Stream::new(stream, None),
-            tls_state: if matches!(port, Port::Local) {
-                TlsState::Settled
-            } else {
-                TlsState::Unknown
-            },
+            tls_state: if port.is_local() { TlsState::Settled } else { TlsState::Unknown },
             frontend,
             client,
             inbox: Vec::new(),

@@ -3,7 +3,8 @@
 //! The console is an ordinary client of its own node. Each session has a thread with two
 //! connections, on which it has authenticated as the browser's user: RESP for commands, and the
 //! binary protocol for watches. The node therefore authorizes, limits and audits every request, and
-//! attributes it to the browser's address. The console keeps no password.
+//! attributes it to the browser's address. A session keeps its password in memory, because it
+//! opens further connections: for the command line, for etcd's API and to other groups.
 //!
 //! ```text
 //! browser -> HTTP thread ------> session thread --> `node` (RESP) ----> reactor
@@ -15,8 +16,8 @@
 //! - `sessions` is the bounded table of sessions, and `session` is the life of one.
 //! - `api` translates each request into commands. Every command does a bounded amount of work, and
 //!   the page continues a long scan with further requests.
-//!
-//! In a sharded store, the console browses the group of its node, and the page states that.
+//! - `store` sends commands to the groups of a sharded store. The other groups attribute them to
+//!   this node's address.
 
 mod api;
 mod error;
@@ -26,11 +27,13 @@ mod reply;
 mod server;
 mod session;
 mod sessions;
+mod store;
 mod watch;
 
 pub use guard::{ConsoleTls, Guard};
-pub use server::open;
+pub use server::{Console, open};
 
-/// The descriptors that the console needs: its HTTP connections, and its end of two connections per
-/// session.
-pub const DESCRIPTORS: usize = kvorum_http::CONNECTIONS_MAX + 2 * sessions::THREADS_MAX;
+/// The descriptors that the console needs: its HTTP connections, two lasting connections and a
+/// temporary one per session, and the idle connections to other groups.
+pub const DESCRIPTORS: usize =
+    kvorum_http::CONNECTIONS_MAX + 3 * sessions::THREADS_MAX + store::KEPT_MAX;

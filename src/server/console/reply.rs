@@ -19,7 +19,46 @@ const PREVIEW_BYTES: usize = 128;
 const ELEMENTS_MAX: usize = 4096;
 
 const LINE_BYTES_MAX: u64 = 1 << 20;
-const DEPTH_MAX: usize = 8;
+
+/// `COMMAND DOCS` has about half as many levels.
+const DEPTH_MAX: usize = 32;
+
+/// The limits of one reply, and its use of them.
+pub struct Budget {
+    /// The most bytes kept of one string.
+    pub string_bytes: usize,
+    /// The number of further elements to keep, in all arrays together.
+    pub elements: usize,
+    /// The size of the strings so far.
+    pub used_bytes: usize,
+    /// Whether an element was discarded.
+    pub is_cut: bool,
+}
+
+impl Default for Budget {
+    fn default() -> Budget {
+        Budget {
+            string_bytes: STRING_BYTES_MAX,
+            elements: usize::MAX,
+            used_bytes: 0,
+            is_cut: false,
+        }
+    }
+}
+
+impl Budget {
+    /// Counts a string of this length, and returns the number of bytes to keep.
+    fn spend(&mut self, length: usize) -> usize {
+        let has_space = self.used_bytes < REPLY_BYTES_SOFT;
+        let kept = length.min(if has_space { self.string_bytes } else { PREVIEW_BYTES });
+        self.used_bytes += kept;
+        kept
+    }
+
+    fn keep<'a>(&mut self, line: &'a [u8]) -> &'a [u8] {
+        &line[..self.spend(line.len())]
+    }
+}
 
 /// A reply. Accessors return an empty value for a reply of another type.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -31,6 +70,8 @@ pub enum Reply {
     Integer(i64),
     /// The start of a string, and its whole length.
     String(Vec<u8>, usize),
+    /// A simple string, such as `OK`.
+    Status(Vec<u8>),
     /// An error.
     Error(String),
     /// An array, or the names and values of a map in turn.
@@ -39,8 +80,8 @@ pub enum Reply {
 
 impl Reply {
     /// Reads one reply.
-    pub fn read(input: &mut impl BufRead) -> io::Result<Reply> {
-        read_nested(input, &mut 0, DEPTH_MAX)
+    pub fn read(input: &mut impl BufRead, budget: &mut Budget) -> io::Result<Reply> {
+        read_nested(input, budget, DEPTH_MAX)
     }
 
     /// Converts an error reply to an `Err`.
@@ -58,7 +99,7 @@ impl Reply {
 
     /// Returns the bytes kept of a string.
     pub fn bytes(&self) -> &[u8] {
-        if let Reply::String(bytes, _) = self { bytes } else { &[] }
+        if let Reply::String(bytes, _) | Reply::Status(bytes) = self { bytes } else { &[] }
     }
 
     /// Returns a string that is known to be text.
@@ -83,31 +124,31 @@ impl Reply {
     }
 }
 
-/// Reads a reply, and adds the size of its strings to `used`.
-fn read_nested(input: &mut impl BufRead, used: &mut usize, depth: usize) -> io::Result<Reply> {
+fn read_nested(input: &mut impl BufRead, budget: &mut Budget, depth: usize) -> io::Result<Reply> {
     let mut line = Vec::new();
     input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)?;
     let line = line.strip_suffix(b"\r\n").filter(|_| depth > 0);
     Ok(match line.map_or(Token::Unknown, Token::parse) {
-        Token::Simple(text) => Reply::String(text.to_vec(), text.len()),
-        Token::Error(text) => Reply::Error(String::from_utf8_lossy(text).into_owned()),
+        Token::Simple(text) => Reply::Status(budget.keep(text).to_vec()),
+        Token::Error(text) => Reply::Error(String::from_utf8_lossy(budget.keep(text)).into()),
         Token::Integer(text) => Reply::Integer(parse_integer(text).ok_or(ErrorKind::InvalidData)?),
         Token::NullBulk | Token::NullArray => Reply::Null,
         Token::Bulk(length) => {
-            let limit = if *used < REPLY_BYTES_SOFT { STRING_BYTES_MAX } else { PREVIEW_BYTES };
-            let mut bytes = vec![0; length.min(limit)];
+            let mut bytes = vec![0; budget.spend(length)];
             input.read_exact(&mut bytes)?;
             let rest = (length - bytes.len()) as u64;
             io::copy(&mut input.by_ref().take(rest), &mut io::sink())?;
             input.read_exact(&mut [0; 2])?;
-            *used += bytes.len();
             Reply::String(bytes, length)
         }
         Token::Array(length) => {
             let mut elements = Vec::new();
             for index in 0..length {
-                let element = read_nested(input, used, depth - 1)?;
-                elements.extend((index < ELEMENTS_MAX).then_some(element));
+                let is_kept = index < ELEMENTS_MAX && budget.elements > 0;
+                budget.elements -= usize::from(is_kept);
+                budget.is_cut |= !is_kept;
+                let element = read_nested(input, budget, depth - 1)?;
+                elements.extend(is_kept.then_some(element));
             }
             Reply::Array(elements)
         }
@@ -119,22 +160,26 @@ fn read_nested(input: &mut impl BufRead, used: &mut usize, depth: usize) -> io::
 mod tests {
     use super::*;
 
+    fn read(input: &mut &[u8]) -> io::Result<Reply> {
+        Reply::read(input, &mut Budget::default())
+    }
+
     #[test]
     fn long_strings_are_cut_and_the_next_reply_is_intact() {
         let length = STRING_BYTES_MAX + 1;
         let string = format!("${length}\r\n{}\r\n", "x".repeat(length));
         let input = format!("*9\r\n{}:7\r\n", string.repeat(9));
         let mut input = input.as_bytes();
-        let reply = Reply::read(&mut input).unwrap();
+        let reply = read(&mut input).unwrap();
         assert_eq!(*reply.at(0), Reply::String(vec![b'x'; STRING_BYTES_MAX], length));
         assert_eq!(*reply.at(8), Reply::String(vec![b'x'; PREVIEW_BYTES], length));
-        assert_eq!(Reply::read(&mut input).unwrap().number(), Some(7));
+        assert_eq!(read(&mut input).unwrap().number(), Some(7));
     }
 
     #[test]
     fn a_truncated_reply_is_an_error() {
         let reply = b"*2\r\n$1\r\na\r\n-ERR b\r\n";
-        assert!((0..reply.len()).all(|end| Reply::read(&mut &reply[..end]).is_err()));
-        assert!(Reply::read(&mut "*1\r\n".repeat(100).as_bytes()).is_err());
+        assert!((0..reply.len()).all(|end| read(&mut &reply[..end]).is_err()));
+        assert!(read(&mut "*1\r\n".repeat(100).as_bytes()).is_err());
     }
 }

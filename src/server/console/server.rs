@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::thread;
 
 use kvorum_http::{Exchange, HttpServer, Policy, Refused, Request, Response};
-use kvorum_tls::ServerConfig;
+use kvorum_tls::{ClientFiles, ServerConfig};
 use serde_json::json;
 
 use super::api::permits;
@@ -13,10 +13,13 @@ use super::error::Error;
 use super::guard::{Guard, check_origin};
 use super::session::{self, Context};
 use super::sessions::Sessions;
+use super::store::Network;
 use crate::admin::MonitorHandle;
 use crate::admin::files::{self, page_files};
 use crate::auth::PublishedUsers;
+use crate::config::Config;
 use crate::listener::Listener;
+use crate::shards::{PublishedMap, tls_of};
 
 /// The longest body of a request without a session. It fits any user name and password.
 const LOGIN_BYTES_MAX: usize = 32 << 10;
@@ -33,11 +36,18 @@ const FILES: &[(&str, &str)] = page_files![
     "activity.js",
     "api.js",
     "bytes.js",
+    "clients.js",
     "collection.js",
+    "command.css",
+    "command.js",
+    "completion.js",
+    "confirm.js",
     "console.css",
+    "consumers.js",
     "dialog.js",
     "edit.js",
     "editor.js",
+    "etcd.js",
     "json.js",
     "key.js",
     "keys.css",
@@ -47,27 +57,52 @@ const FILES: &[(&str, &str)] = page_files![
     "locks.js",
     "login.js",
     "main.js",
+    "panel.js",
+    "purge.js",
     "route.js",
     "search.js",
     "string.js",
     "text.js",
     "tree.js",
     "widgets.js",
+    "words.js",
 ];
 
-/// Starts serving `listener`. Returns the listener on which the node must accept the sessions'
-/// connections, and the copy of the users that it must keep up to date.
+/// The listeners that the node must serve for the console, and the copies that it must update.
+pub struct Console {
+    /// Yields the connections for the client port.
+    pub clients: Listener,
+    /// Yields the connections for the etcd port.
+    pub etcd: Option<Listener>,
+    /// The users.
+    pub users: PublishedUsers,
+    /// The groups of a sharded store.
+    pub map: PublishedMap,
+}
+
+/// Starts serving `listener`.
 ///
 /// # Errors
 /// A system call fails.
 pub fn open(
     listener: Listener,
     guard: Guard,
+    config: &Config,
     monitor: MonitorHandle,
-) -> io::Result<(Listener, PublishedUsers)> {
-    let ((clients, connector), users) = (Listener::local()?, PublishedUsers::default());
+) -> io::Result<Console> {
+    let (clients, to_clients) = Listener::local()?;
+    let (etcd, to_etcd) = config.etcd_port.is_some().then(Listener::local).transpose()?.unzip();
+    let (users, map) = (PublishedUsers::default(), PublishedMap::default());
+    let network = Arc::new(Network {
+        clients: to_clients,
+        etcd: to_etcd,
+        map: map.clone(),
+        tls: tls_of(config)
+            .map(|it| ClientFiles { authority: it.authority, identity: it.identity }),
+        kept: Arc::default(),
+    });
     let sessions = Sessions::new(users.clone());
-    let context = Arc::new(Context { guard, connector, users: users.clone(), sessions });
+    let context = Arc::new(Context { guard, network, users: users.clone(), sessions });
     let mut http = HttpServer::new(Some(listener), Arc::clone(&context))?;
     let serve = move || {
         while let Some(arrived) = http.receive(None) {
@@ -76,7 +111,7 @@ pub fn open(
     };
     // The thread runs until the process exits.
     thread::Builder::new().name("kvorum-console".into()).spawn(serve)?;
-    Ok((clients, users))
+    Ok(Console { clients, etcd, users, map })
 }
 
 impl Policy for Context {

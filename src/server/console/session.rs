@@ -16,9 +16,9 @@ use super::error::Error;
 use super::guard::Guard;
 use super::node::Node;
 use super::sessions::{Handle, Sessions};
+use super::store::{Network, Store};
 use super::watch::Watches;
 use crate::auth::PublishedUsers;
-use crate::listener::LocalConnector;
 
 /// A session ends after this time without a request. A visible page sends one every second.
 const IDLE_MAX: Duration = Duration::from_secs(30 * 60);
@@ -36,8 +36,8 @@ const WRONG_PASSWORD: Error =
 pub struct Context {
     /// The rules of the port.
     pub guard: Guard,
-    /// Opens connections to the node.
-    pub connector: LocalConnector,
+    /// Opens connections to the nodes.
+    pub network: Arc<Network>,
     /// The node's users.
     pub users: PublishedUsers,
     /// The sessions.
@@ -108,17 +108,19 @@ fn log_in(context: &Context, peer: SocketAddr, login: &Login) -> Result<Session,
             let message = "beyond loopback, the console refuses users that have no password";
             return Err(Error::Forbidden(message.into()));
         }
-        let mut node = Node::connect(&context.connector, peer)?;
+        let mut node = Node::connect(&context.network.clients, peer)?;
         node.hello(credentials).map_err(|error| match &error {
             Error::Reply(text) if text.starts_with("WRONGPASS") || text.starts_with("NOAUTH") => {
                 WRONG_PASSWORD
             }
             _ => error,
         })?;
-        let watches = Watches::connect(&context.connector, peer, credentials)?;
+        let watches = Watches::connect(&context.network.clients, peer, credentials)?;
         let after = context.users.profile(name);
         if let Some(profile) = after.filter(|after| before.as_ref() == Some(after)) {
-            return Ok(Session { name: name.to_owned(), profile, node, watches, group: None });
+            let login = credentials.map(|_| kvorum_client::Login::new(name, &login.password));
+            let store = Store::new(Arc::clone(&context.network), peer, login, node);
+            return Ok(Session::new(name, profile, context.users.clone(), store, watches));
         }
     }
     Err(Error::Unavailable("the user was changed during the login; try again"))

@@ -13,11 +13,10 @@ use std::os::unix::net::UnixStream;
 use kvorum_protocol::binary::{
     CONNECTION_ID, PREFACE, RequestHead, ResponseFrame, decode_response, encode_request,
 };
-use kvorum_protocol::command::Call;
-use kvorum_protocol::{ChangeKind, Password, Quorum, Read, Request, Response, Watch};
+use kvorum_protocol::{ChangeKind, Password, Quorum, Request, Response, Watch};
 
 use super::error::Error;
-use super::node::{SHARD_AWARE, open_socket};
+use super::node::open_socket;
 use crate::listener::LocalConnector;
 
 /// The most keys, and bytes of events, that one poll reports or reads without a reset.
@@ -85,15 +84,6 @@ impl Watches {
             None => Ok(watches),
             Some(message) => Err(Error::Reply(message)),
         }
-    }
-
-    /// Allows prefix watches on one group of a sharded store. The next poll starts them.
-    pub fn narrow_to_group(&mut self) -> Result<(), Error> {
-        let mut call = Vec::new();
-        Call::encode(0, SHARD_AWARE.into_iter(), &mut call);
-        self.execute([Request::Read(Read::Call(Call::written(&call)))].into_iter())?;
-        self.subscription = Subscription::default();
-        Ok(())
     }
 
     /// Returns the changes since the poll that has set `cursor`, or `None` for a reset.

@@ -241,7 +241,7 @@ impl Frontend {
     /// Returns the frontend of a new connection on `port`.
     pub fn new(port: Port, peer: SocketAddr, socket: &TcpStream) -> Frontend {
         match port {
-            Port::Service(handle) => {
+            Port::Service(handle) | Port::LocalService(handle) => {
                 let addresses = addresses_of(socket, peer);
                 let endpoint = Endpoint { addresses, is_secure: false, certified: None };
                 Frontend::Service(Box::new(ServiceFrontend { handle, endpoint, has_begun: false }))
@@ -322,12 +322,19 @@ pub enum Port {
     Local,
     /// The port of a service, such as `--etcd-listen`.
     Service(ServiceHandle),
+    /// The console's connections to a service that also has a port. They never use TLS.
+    LocalService(ServiceHandle),
 }
 
 impl Port {
+    /// Whether its connections do not cross a network.
+    pub fn is_local(&self) -> bool {
+        matches!(self, Port::Local | Port::LocalService(_))
+    }
+
     /// Like [`Frontend::rejection`], for a socket that does not become a connection.
     pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
-        if let Port::Service(handle) = self {
+        if let Port::Service(handle) | Port::LocalService(handle) = self {
             return handle.service.borrow().rejection(first, code, reason);
         }
         let is_resp =

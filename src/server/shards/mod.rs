@@ -4,6 +4,7 @@
 //! - `routing`: the errors that send a client to the owner of a slot;
 //! - `links` and `delivery`: the threads that carry steps to other groups;
 //! - `verifier`: checks which server responds at the addresses of the other groups;
+//! - `published`: the console's copy of the map;
 //! - `secret`: the logins of other groups;
 //! - `description`: this group's members and addresses, for the map;
 //! - `users`: user changes, which only the root applies;
@@ -13,6 +14,7 @@ mod delivery;
 mod description;
 mod leaders;
 mod links;
+mod published;
 mod routing;
 mod secret;
 mod users;
@@ -30,6 +32,7 @@ use crate::discovery::Recorder;
 pub use delivery::tls_of;
 pub use description::status;
 pub use links::Links;
+pub use published::PublishedMap;
 pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded};
 pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
 pub use verifier::Verifier;
@@ -57,6 +60,8 @@ pub struct Shards {
     pub users: UserChanges,
     /// The logins of other groups.
     pub logins: GroupLogins,
+    /// The console's copy of the map.
+    pub published: Option<PublishedMap>,
     description: Description,
     spreading: Spreading,
     journal: Journal,

@@ -15,10 +15,11 @@ use kvorum_core::shards::{Rejection, StatusExtension, Trust};
 use kvorum_core::{self as core, Node};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Map, Message as _, Status};
+use kvorum_protocol::shards::{Group, Map, Message as _, Status};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
 use mio::Waker;
 
+use super::PublishedMap;
 use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
 use super::secret::{Credentials, parse_answer};
 
@@ -65,6 +66,8 @@ enum Finding {
 struct Check {
     credentials: Arc<Mutex<Credentials>>,
     has_answered: bool,
+    /// Whether any finding was not silence. Until then, the core trusts the address by default.
+    is_conclusive: bool,
 }
 
 /// The checks of all members of the other groups.
@@ -76,13 +79,15 @@ pub struct Verifier {
     findings: Receiver<(Expected, Finding)>,
     /// The end of the wait for the first answers; `None` before it begins.
     asking_until: Option<core::Instant>,
+    published: Option<PublishedMap>,
 }
 
 impl Verifier {
     /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings.
-    pub fn new(tls: Option<Tls>, waker: Arc<Waker>) -> Verifier {
+    pub fn new(tls: Option<Tls>, waker: Arc<Waker>, published: Option<PublishedMap>) -> Verifier {
         let (sender, findings) = channel();
-        Verifier { checks: HashMap::new(), tls, waker, sender, findings, asking_until: None }
+        let checks = HashMap::new();
+        Verifier { checks, tls, waker, sender, findings, asking_until: None, published }
     }
 
     /// Returns when [`receive`](Verifier::receive) has work without an event.
@@ -114,10 +119,26 @@ impl Verifier {
             self.checks.insert(expected, check);
         }
         former.keys().for_each(|it| node.set_trust(it.group, &it.address, Trust::Member));
+        self.publish(node);
         if self.asking_until.is_none() {
             self.asking_until = Some(now.after(ASKING_MAX));
             node.set_asking(!self.checks.is_empty());
         }
+    }
+
+    #[cold]
+    fn publish(&self, node: &Node) {
+        let Some(published) = &self.published else { return };
+        let Some(mut map) = node.store().slots.record().map(|it| it.map.clone()) else { return };
+        for Group { number, cluster, members, .. } in &mut map.groups {
+            let (store, cluster, group) = (map.store, *cluster, *number);
+            members.retain(|member| {
+                let expected = Expected { store, cluster, group, address: member.client.clone() };
+                self.checks.get(&expected).is_some_and(|check| check.is_conclusive)
+                    && node.trust(group, &member.client) == Trust::Member
+            });
+        }
+        published.set(map);
     }
 
     fn start(&self, expected: &Expected, credentials: &Credentials) -> Option<Check> {
@@ -134,7 +155,7 @@ impl Verifier {
         started
             .inspect_err(|error| log::error!("cannot check {}: {error}", expected.address))
             .ok()?;
-        Some(Check { credentials, has_answered: false })
+        Some(Check { credentials, has_answered: false, is_conclusive: false })
     }
 
     /// Passes the findings to the core.
@@ -143,7 +164,9 @@ impl Verifier {
         while let Ok((expected, finding)) = self.findings.try_recv() {
             let Some(check) = self.checks.get_mut(&expected) else { continue };
             check.has_answered = true;
+            check.is_conclusive |= !matches!(finding, Finding::Silent);
             note(node, &expected, finding);
+            self.publish(node);
         }
         let Some(until) = self.asking_until.filter(|it| *it != core::Instant::NEVER) else {
             return;

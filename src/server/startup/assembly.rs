@@ -103,7 +103,10 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
-        server.users.published = ports.http.as_ref().and_then(|http| http.users.clone());
+        let (responder, console) = ports.http.map(|http| (http.responder, http.console)).unzip();
+        let mut console = console.flatten();
+        server.users.published = console.as_ref().map(|console| console.users.clone());
+        server.shards.published = console.as_ref().map(|console| console.map.clone());
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
@@ -119,17 +122,20 @@ impl Prepared {
         }
         listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
         listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
-        let mut services: Vec<(Rc<RefCell<dyn Service>>, _)> = Vec::new();
+        let mut services: Vec<(Rc<RefCell<dyn Service>>, _, _)> = Vec::new();
         if let Some(listener) = ports.etcd {
-            services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener));
+            let local = console.as_mut().and_then(|console| console.etcd.take());
+            services.push((Rc::new(RefCell::new(Etcd::new(etcd.limits()))), listener, local));
         }
-        for (number, (service, listener)) in (0..).zip(services) {
-            listeners.push((Port::Service(ServiceHandle { number, service }), listener));
+        for (number, (service, listener, local)) in (0..).zip(services) {
+            let handle = ServiceHandle { number, service };
+            listeners.push((Port::Service(handle.clone()), listener));
+            listeners.extend(local.map(|listener| (Port::LocalService(handle), listener)));
         }
-        listeners.extend(ports.local.into_iter().map(|listener| (Port::Local, listener)));
+        let local = ports.unix.into_iter().chain(console.map(|console| console.clients));
+        listeners.extend(local.map(|listener| (Port::Local, listener)));
         let group =
             GroupParts { node, writer: data.writer, fsync, peers, snapshots, disk, archive };
-        let responder = ports.http.map(|http| http.responder);
         Reactor::new(Parts { listeners, server, group, signals: shared.controls, responder })
             .map_err(ServeError::system("set up the event loop"))
     }

@@ -11,9 +11,8 @@ use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
 use crate::admin::{MonitorHandle, StatusResponder};
-use crate::auth::PublishedUsers;
 use crate::config::{Config, PortAddresses, is_wildcard};
-use crate::console::Guard;
+use crate::console::{Console, Guard};
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
 
@@ -46,8 +45,8 @@ pub struct Ports {
     pub sentinel: Option<Listener>,
     /// The port for etcd clients.
     pub etcd: Option<Listener>,
-    /// The listeners whose connections do not cross a network.
-    pub local: Vec<Listener>,
+    /// The Unix socket.
+    pub unix: Option<Listener>,
     /// The monitoring endpoint and the console.
     pub http: Option<HttpPorts>,
     /// The peer port, if this node has a peer address.
@@ -79,7 +78,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, mut http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -102,9 +101,7 @@ impl EarlyPorts {
                 ServeError::Listen { flag: "--unix-socket", address, source }
             })
         });
-        let console = http.as_mut().and_then(|http| http.console_clients.take());
-        let local = unix.transpose()?.into_iter().chain(console).collect();
-        Ok(Ports { clients, resp, cluster, sentinel, etcd, local, http, peers })
+        Ok(Ports { clients, resp, cluster, sentinel, etcd, unix: unix.transpose()?, http, peers })
     }
 }
 
@@ -205,10 +202,8 @@ pub struct HttpPorts {
     pub responder: StatusResponder,
     /// The address of the monitoring endpoint.
     monitoring: Option<SocketAddr>,
-    /// Yields the connections of the console's sessions.
-    pub console_clients: Option<Listener>,
-    /// The console's copy of the users.
-    pub users: Option<PublishedUsers>,
+    /// The node's side of the console.
+    pub console: Option<Console>,
 }
 
 impl HttpPorts {
@@ -235,8 +230,7 @@ impl HttpPorts {
         }
         let console = config.console_listen.as_deref();
         let console = console.map(|address| open_console(address, config, certificates, monitor));
-        let (console_clients, users) = console.transpose()?.unzip();
-        Ok(Some(HttpPorts { responder, monitoring, console_clients, users }))
+        Ok(Some(HttpPorts { responder, monitoring, console: console.transpose()? }))
     }
 
     /// Returns the HTTP port to advertise, or 0 if it is not reachable on the host of `client`.
@@ -253,7 +247,7 @@ fn open_console(
     config: &Config,
     certificates: Option<&Certificates>,
     monitor: MonitorHandle,
-) -> Result<(Listener, PublishedUsers), ServeError> {
+) -> Result<Console, ServeError> {
     let flag = "--console-listen";
     let listener = bind(flag, address)?;
     let local = listener.local_addrs().map_err(ServeError::system("read the console port"))?;
@@ -264,5 +258,5 @@ fn open_console(
         source: io::Error::other(cause),
     })?;
     log::info!("console at {}://{}/", guard.scheme(), local[0]);
-    console::open(listener, guard, monitor).map_err(ServeError::system("serve the console"))
+    console::open(listener, guard, config, monitor).map_err(ServeError::system("serve the console"))
 }

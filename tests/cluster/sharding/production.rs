@@ -3,6 +3,10 @@
 use std::fs;
 use std::process::Command;
 
+use base64::Engine as _;
+use base64::prelude::BASE64_STANDARD;
+use serde_json::{Value, json};
+
 use crate::support::cluster::{Cluster, Place};
 use crate::support::ports::free_address;
 use crate::support::process::output_of;
@@ -54,10 +58,17 @@ fn all_kinds_of_clients_connect() {
     etcdctl.args([format!("--endpoints=https://{etcd}"), format!("--user=admin:{password}")]);
     assert_eq!(output_of(etcdctl.args(["put", "key", "value"])), "OK");
 
-    let login = serde_json::json!({ "user": "admin", "password": password }).to_string();
-    let mut curl = Command::new("curl");
-    curl.args(["--fail", "--noproxy", "*", "--cacert", &authority, "--json", &login]);
-    assert!(output_of(curl.arg(format!("https://{console}/api/login"))).contains("token"));
+    let post = |name: &str, token: &str, body: Value| -> Value {
+        let mut curl = Command::new("curl");
+        curl.args(["--fail", "--retry", "5", "--noproxy", "*", "--cacert", &authority]);
+        curl.args(["-H", &format!("Authorization: Bearer {token}"), "--json", &body.to_string()]);
+        serde_json::from_str(&output_of(curl.arg(format!("https://{console}/api/{name}")))).unwrap()
+    };
+    let login = post("login", "", json!({ "user": "admin", "password": password }));
+    let token = login["token"].as_str().unwrap();
+    let key = |name: &str| json!({ "key": BASE64_STANDARD.encode(name) });
+    assert_eq!(post("key", token, key("app:b"))["in_group"], 2);
+    assert_eq!(post("etcd-key", token, key("key"))["version"], "1");
 }
 
 #[test]

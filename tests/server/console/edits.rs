@@ -103,3 +103,28 @@ fn one_page_of_a_long_string_can_be_replaced() {
     text.replace_range(9..262_144, "new");
     assert!(fixture.query::<String>("GET k") == text);
 }
+
+#[test]
+fn a_rename_overwrites_only_the_version_that_was_confirmed() {
+    let mut fixture = Fixture::start(&[]);
+    fixture.run("MSET a:1 one a:2 two");
+    fixture.run("LOCK a:lock 1000000 me");
+    let lease: u64 = fixture.query("LEASE GRANT 1000000");
+    fixture.run(&format!("LEASE ATTACH {lease} a:1"));
+    let session = fixture.user("app", "~a:* +@all");
+    let rename = |to| json!({ "action": "rename", "to": encode(to) });
+    for (to, status) in [("a:2", 412), ("a:1", 422), ("a:lock", 422), ("b", 403)] {
+        assert_eq!(session.edit("a:1", rename(to)).status, status, "{to}");
+    }
+    let session = fixture.session();
+    assert_eq!(session.edit("a:lock", rename("a:3")).status, 422);
+    assert_eq!(session.edit("a:1", rename("a:3")).status, 200);
+    let mut overwrite = rename("a:2");
+    overwrite["replaces"] = session.key("a:2")["version"].take();
+    fixture.run("SET a:2 newer");
+    assert_eq!(session.edit("a:3", overwrite.clone()).status, 409);
+    overwrite["replaces"] = session.key("a:2")["version"].take();
+    assert_eq!(session.edit("a:3", overwrite).status, 200);
+    assert_eq!(fixture.query::<String>("GET a:2"), "one");
+    assert_eq!(session.key("a:2")["lease"], lease);
+}

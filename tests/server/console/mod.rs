@@ -1,10 +1,15 @@
 //! The console: its API, its protections, and its page in a browser.
 
+mod command_line;
+mod deletion;
 mod edits;
+mod etcd;
+mod groups;
 mod keys;
 mod locks;
 mod page;
 mod security;
+mod streams;
 mod users;
 
 use base64::Engine as _;
@@ -137,6 +142,25 @@ impl Session {
         serde_json::from_str(&answer.body).unwrap()
     }
 
+    /// Runs a command on the command line.
+    #[track_caller]
+    fn reply(&self, command: &str) -> Value {
+        self.call("command", line(command))["reply"].take()
+    }
+
+    /// Continues a search for all keys until its end.
+    fn all_keys(&self) -> Vec<String> {
+        let (mut keys, mut after) = (Vec::new(), Value::Null);
+        loop {
+            let mut page = self.call("search", json!({ "pattern": encode("*"), "after": after }));
+            keys.extend(names(&page["keys"]));
+            after = page["after"].take();
+            if after.is_null() {
+                return keys;
+            }
+        }
+    }
+
     fn key(&self, key: &str) -> Value {
         self.call("key", json!({ "key": encode(key) }))
     }
@@ -150,6 +174,11 @@ impl Session {
     fn edit(&self, key: &str, change: Value) -> Answer {
         self.edit_at(key, &self.key(key)["version"], change)
     }
+}
+
+/// Returns the request for a command whose words have no spaces.
+fn line(command: &str) -> Value {
+    json!({ "words": Vec::from_iter(command.split(' ').map(encode)) })
 }
 
 fn set_string(value: &str) -> Value {

@@ -41,7 +41,9 @@ fn other_sites_cannot_use_the_console() {
     for path in ["/", "/api/login"] {
         assert_eq!(status(&format!("GET {path} HTTP/1.1\r\nHost: rebound.example\r\n"), ""), 403);
     }
-    for name in ["session", "tree", "status.json"] {
+    let foreign = format!("{}Origin: http://other.example\r\n", session.authorization);
+    for name in ["session", "tree", "status.json", "command", "delete", "disconnect", "etcd-key"] {
+        assert_eq!(post(console, name, &foreign, &json!({})).status, 403);
         assert_eq!(post(console, name, "Authorization: Bearer \r\n", &json!({})).status, 401);
     }
     let page = get(console, "/").head;

@@ -71,7 +71,7 @@ fn a_reader_can_browse_but_not_edit() {
         assert_eq!(names(&reader.call("tree", json!({ "prefix": "" }))["entries"]), ["k"]);
         assert_eq!(
             reader.key("k")["may"],
-            json!({ "edit": false, "expire": false, "delete": false })
+            json!({ "edit": false, "expire": false, "rename": false, "delete": false })
         );
         assert_eq!(reader.edit("k", set_string("x")).status, 403, "{rules}");
         assert_eq!(reader.key("k")["rows"][0][0]["bytes"], encode("v"));

@@ -14,6 +14,7 @@ pub(crate) mod leases;
 mod requests;
 mod selector;
 mod sentinel;
+mod usage;
 mod user;
 
 pub use crate::denials::{Context, DEFAULT, Denial, Denials, Reason, Refusal};
@@ -21,6 +22,7 @@ pub use etcd::{EtcdGrants, EtcdUse, Grant, ROLE_PREFIX, ROOT_ROLE};
 pub use leases::uses_leases;
 pub use requests::in_name_of;
 pub use sentinel::is_sentinel_query;
+pub use usage::Usage;
 pub(crate) use user::modifier_version;
 pub use user::{ModifierError, User};
 

@@ -1,6 +1,7 @@
 //! Changes of a key. Each is a transaction that succeeds only if the key has the version that the
 //! page has shown, and that leaves everything else as it is: TTLs, the lease and the other bytes.
 
+use kvorum_protocol::shards::hash_slot;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -89,13 +90,24 @@ enum Change {
     Expire {
         ms: Option<std::num::NonZeroU64>,
     },
+    Rename {
+        to: Key,
+        /// The version of the key to overwrite, or 0 if the name must be free.
+        #[serde(default)]
+        replaces: u64,
+    },
     Delete,
 }
 
 type Command = Vec<Vec<u8>>;
 
-fn command(words: &[&[u8]]) -> Command {
+pub fn command(words: &[&[u8]]) -> Command {
     words.iter().map(|word| word.to_vec()).collect()
+}
+
+/// Whether a reply of `LEASE OF` describes a lock.
+pub fn is_lock(lease: &Reply) -> bool {
+    lease.at(1).number() == Some(1)
 }
 
 fn decimal(number: &impl ToString) -> Vec<u8> {
@@ -105,22 +117,7 @@ fn decimal(number: &impl ToString) -> Vec<u8> {
 impl Session {
     /// Applies a change.
     pub(super) fn edit(&mut self, edit: &Edit) -> Result<Value, Error> {
-        if !TRANSACTION.iter().all(|command| self.permits(command)) {
-            let message = "NOPERM an edit is a transaction; give this user +@transaction";
-            return Err(Error::Forbidden(message.into()));
-        }
-        self.node.call(&[b"WATCH", &edit.key])?;
-        // MULTI has its own round trip: if it failed, the commands would run unconditionally.
-        let commands = self.prepare(edit).and_then(|it| self.node.call(&[b"MULTI"]).map(|_| it));
-        let commands = self.undo_on_error(commands, b"UNWATCH")?;
-        let queued = commands.iter().try_for_each(|command| {
-            self.node.call(&Vec::from_iter(command.iter().map(Vec::as_slice))).map(drop)
-        });
-        self.undo_on_error(queued, b"DISCARD")?;
-        let Reply::Array(replies) = self.node.call(&[b"EXEC"])? else {
-            return Err(Error::Conflict);
-        };
-        let replies = replies.into_iter().map(Reply::ok).collect::<Result<Vec<_>, _>>()?;
+        let replies = self.transaction(&[&edit.key], |session| session.prepare(edit))?;
         let adds = matches!(
             edit.change,
             Change::AddField { .. } | Change::AddMember { .. } | Change::AddScore { .. }
@@ -131,9 +128,43 @@ impl Session {
         Ok(json!({}))
     }
 
+    /// Watches keys of one slot, and executes the commands that `prepare` returns unless one of the
+    /// keys changes meanwhile.
+    pub(super) fn transaction(
+        &mut self,
+        keys: &[&[u8]],
+        prepare: impl FnOnce(&mut Session) -> Result<Vec<Command>, Error>,
+    ) -> Result<Vec<Reply>, Error> {
+        if !TRANSACTION.iter().all(|command| self.permits(command)) {
+            let message = "NOPERM an edit is a transaction; give this user +@transaction";
+            return Err(Error::Forbidden(message.into()));
+        }
+        self.store.enter_owner(keys[0])?;
+        let watched = self.store.call(&[&[&b"WATCH"[..]], keys].concat());
+        self.undo_on_error(watched, b"UNWATCH")?;
+        // MULTI has its own round trip: if it failed, the commands would run unconditionally.
+        let commands = prepare(self).and_then(|it| self.store.call(&[b"MULTI"]).map(|_| it));
+        let commands = self.undo_on_error(commands, b"UNWATCH")?;
+        let queued = commands.iter().try_for_each(|command| {
+            self.store.call(&Vec::from_iter(command.iter().map(Vec::as_slice))).map(drop)
+        });
+        self.undo_on_error(queued, b"DISCARD")?;
+        match self.store.call(&[b"EXEC"]) {
+            Ok(Reply::Array(replies)) => replies.into_iter().map(Reply::ok).collect(),
+            Ok(_) => Err(Error::Conflict),
+            Err(Error::Unreachable(cause)) => {
+                Err(Error::InDoubt(format!("the change may or may not have been applied: {cause}")))
+            }
+            Err(error) => Err(error),
+        }
+    }
+
     fn undo_on_error<T>(&mut self, result: Result<T, Error>, undo: &[u8]) -> Result<T, Error> {
-        if result.as_ref().is_err_and(|error| *error != Error::Disconnected) {
-            self.node.call(&[undo])?;
+        if result
+            .as_ref()
+            .is_err_and(|error| !matches!(error, Error::Disconnected | Error::Unreachable(_)))
+        {
+            self.store.call(&[undo])?;
         }
         result
     }
@@ -141,7 +172,7 @@ impl Session {
     /// Checks the version of the watched key, and returns the commands of the transaction.
     fn prepare(&mut self, edit: &Edit) -> Result<Vec<Command>, Error> {
         let key = &*edit.key;
-        if self.node.call(&[b"VERSION", key])?.number() != Some(edit.version) {
+        if self.store.call(&[b"VERSION", key])?.number() != Some(edit.version) {
             return Err(Error::Conflict);
         }
         let mut commands = vec![match &edit.change {
@@ -163,7 +194,7 @@ impl Session {
             Change::SetItem { index, value } => command(&[b"LSET", key, &decimal(index), value]),
             Change::RemoveItem { index } => return self.remove_item(key, *index),
             Change::AddSlot { name, .. }
-                if !self.node.call(&[b"ARSCAN", key, name, name])?.elements().is_empty() =>
+                if !self.store.call(&[b"ARSCAN", key, name, name])?.elements().is_empty() =>
             {
                 return Err(Error::Reply("this index already has a value".into()));
             }
@@ -175,12 +206,36 @@ impl Session {
             Change::RemoveEntry { name } => command(&[b"XDEL", key, name]),
             Change::Expire { ms: Some(ms) } => command(&[b"PEXPIRE", key, &decimal(ms)]),
             Change::Expire { ms: None } => command(&[b"PERSIST", key]),
+            Change::Rename { to, replaces } => return self.rename(key, to, *replaces),
             Change::Delete => command(&[b"DEL", key]),
         }];
         if matches!(edit.change, Change::SetString { .. } | Change::Expire { .. }) {
-            commands.extend(self.reattach(key)?);
+            commands.extend(self.reattach(key, key)?);
         }
         Ok(commands)
+    }
+
+    /// Watches and checks the new name too.
+    fn rename(&mut self, key: &[u8], to: &[u8], replaces: u64) -> Result<Vec<Command>, Error> {
+        let refuse = |cause: &str| Err(Error::Reply(cause.into()));
+        if key == to {
+            return refuse("the key already has this name");
+        }
+        if self.store.is_split() && hash_slot(key) != hash_slot(to) {
+            return refuse(
+                "in a sharded store, both names need the same hash tag, such as {user:7}",
+            );
+        }
+        self.store.call(&[b"WATCH", to])?;
+        for name in [key, to] {
+            if is_lock(&self.store.call(&[b"LEASE", b"OF", name])?) {
+                return refuse("a lock cannot be renamed or overwritten; its holder would lose it");
+            }
+        }
+        if self.store.call(&[b"VERSION", to])?.number() != Some(replaces) {
+            return Err(if replaces == 0 { Error::Exists } else { Error::Conflict });
+        }
+        Ok([command(&[b"RENAME", key, to])].into_iter().chain(self.reattach(key, to)?).collect())
     }
 
     /// Returns a string with `value` in place of a range. The watch detects a change meanwhile.
@@ -188,7 +243,7 @@ impl Session {
         let mut whole = Vec::new();
         loop {
             let [first, last] = [0, STRING_BYTES_MAX - 1].map(|at| decimal(&(whole.len() + at)));
-            let part = self.node.call(&[b"GETRANGE", key, &first, &last])?;
+            let part = self.store.call(&[b"GETRANGE", key, &first, &last])?;
             whole.extend_from_slice(part.bytes());
             if part.bytes().len() < STRING_BYTES_MAX {
                 break;
@@ -202,7 +257,7 @@ impl Session {
 
     /// No command removes by index, so this marks the item, and removes it from the nearer end.
     fn remove_item(&mut self, key: &[u8], index: u64) -> Result<Vec<Command>, Error> {
-        let length = self.node.call(&[b"LLEN", key])?.number().unwrap_or_default();
+        let length = self.store.call(&[b"LLEN", key])?.number().unwrap_or_default();
         let direction: &[u8] = if index < length / 2 { b"1" } else { b"-1" };
         let mark = rand::random::<[u8; 16]>();
         let lset = command(&[b"LSET", key, &decimal(&index), &mark]);
@@ -210,19 +265,19 @@ impl Session {
     }
 
     /// Writing a key detaches it from its lease, unless it is a lock. Returns the command that
-    /// attaches it again.
-    fn reattach(&mut self, key: &[u8]) -> Result<Option<Command>, Error> {
-        let lease = self.node.call(&[b"LEASE", b"OF", key])?;
+    /// attaches it again under `name`.
+    fn reattach(&mut self, key: &[u8], name: &[u8]) -> Result<Option<Command>, Error> {
+        let lease = self.store.call(&[b"LEASE", b"OF", key])?;
         let Some(id) = lease.at(0).number().filter(|_| lease.at(1).number() == Some(0)) else {
             return Ok(None);
         };
         // A transaction continues after an error, so the permission must be checked before it.
-        self.node.call(&[b"LEASE", b"INFO", &decimal(&id)]).map_err(|error| match error {
+        self.store.call(&[b"LEASE", b"INFO", &decimal(&id)]).map_err(|error| match error {
             Error::Reply(cause) if cause.starts_with("NOPERM") => Error::Forbidden(format!(
                 "the change would detach the key from lease {id}: {cause}"
             )),
             error => error,
         })?;
-        Ok(Some(command(&[b"LEASE", b"ATTACH", &decimal(&id), key])))
+        Ok(Some(command(&[b"LEASE", b"ATTACH", &decimal(&id), name])))
     }
 }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use super::Session;
 use super::bytes::{Key, encode};
+use super::groups::Page;
 use super::scan::SLICE;
 use crate::console::error::Error;
 use crate::console::reply::Reply;
@@ -63,9 +64,13 @@ impl Session {
         for (number, prefix) in prefixes.iter().enumerate() {
             let mut command = vec![&b"LOCKS"[..], prefix];
             command.extend(request.after.iter().flat_map(|after| [&b"AFTER"[..], after]));
-            let reply = self.node.call(&command)?;
-            locks.extend(reply.at(1).elements().iter().map(lock));
-            let has_more = reply.at(0).number() == Some(1);
+            let Page { rows, has_more } = Page::merge(self.each_group(|session, _| {
+                let reply = session.store.call(&command)?;
+                let rows = reply.at(1).elements().iter();
+                let rows = rows.map(|map| (map.field("key").bytes().to_vec(), lock(map)));
+                Ok(Page { rows: rows.collect(), has_more: reply.at(0).number() == Some(1) })
+            })?);
+            locks.extend(rows.into_iter().map(|(_, lock)| lock));
             if has_more || locks.len() >= LOCKS_SOFT && number + 1 < prefixes.len() {
                 let after = locks.last().map(|last| last["name"].clone());
                 return Ok(json!({ "rows": locks, "after": after }));
@@ -79,7 +84,7 @@ impl Session {
         let (mut after, deadline) = (request.after, Instant::now() + SLICE);
         loop {
             let start = after.unwrap_or_default().to_string();
-            let reply = self.node.call(&[b"LEASE", b"LIST", b"AFTER", start.as_bytes()])?;
+            let reply = self.store.call(&[b"LEASE", b"LIST", b"AFTER", start.as_bytes()])?;
             after = reply.at(0).number().filter(|id| *id > 0);
             let leases = Vec::from_iter(reply.at(1).elements().iter().map(lease));
             if !leases.is_empty() || after.is_none() || Instant::now() >= deadline {

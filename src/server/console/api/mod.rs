@@ -2,12 +2,19 @@
 //! Keys and values are in base64. The API is private to the page, and may change in any release.
 
 mod bytes;
+mod clients;
+mod command;
+mod delete;
 mod edit;
+mod etcd;
+mod groups;
 mod locks;
 mod scan;
+mod streams;
 mod tree;
 mod value;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_commands::Observed;
@@ -15,16 +22,15 @@ use kvorum_commands::acl::User;
 use kvorum_http::Request;
 use kvorum_protocol::limits::KEY_BYTES_MAX;
 use kvorum_protocol::resp::Args;
-use kvorum_protocol::shards::{Map, Message as _, parse_moved};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 
 use super::error::Error;
-use super::node::{Node, SHARD_AWARE};
 use super::reply::Reply;
+use super::store::{Group, Store};
 use super::watch::{Subscription, Watches};
-use crate::auth::Profile;
+use crate::auth::{Profile, PublishedUsers};
 use bytes::{Bytes, Key, encode};
 
 /// The most prefixes that the page shows and watches for one user.
@@ -36,18 +42,21 @@ pub struct Session {
     pub name: String,
     /// The user's rules, which do not change during a session.
     pub profile: Arc<Profile>,
-    /// The connection for commands.
-    pub node: Node,
-    /// The connection for watches.
-    pub watches: Watches,
-    /// The node's group, once the node has reported that other groups have keys too.
-    pub group: Option<u32>,
+    users: PublishedUsers,
+    store: Store,
+    watches: Watches,
+    /// The groups that have failed during the current request.
+    missing: BTreeMap<Group, Error>,
+    /// Empty until the user has authenticated to etcd's API.
+    etcd_token: String,
 }
 
 #[derive(Deserialize)]
 struct Target {
     #[serde(default)]
     database: u8,
+    /// The group for a request that describes only one.
+    group: Group,
 }
 
 #[derive(Deserialize)]
@@ -77,51 +86,50 @@ fn arguments<'a>(words: impl Iterator<Item = &'a [u8]>) -> Args {
     args
 }
 
-/// Whether an error rejects a command that would cover only a part of the store.
-fn is_sharded(error: &str) -> bool {
-    error.trim_start_matches("ERR ").starts_with("SHARDED ")
-}
-
 /// Returns the start of a glob pattern, up to its first special character.
 fn literal_prefix(pattern: &[u8]) -> &[u8] {
     pattern.split(|byte| b"*?[\\".contains(byte)).next().unwrap_or_default()
 }
 
 impl Session {
-    /// Executes a request. A result that covers only one group of a store names it in `group`.
+    /// Creates the session of a user that has authenticated on both connections.
+    pub fn new(
+        name: &str,
+        profile: Arc<Profile>,
+        users: PublishedUsers,
+        store: Store,
+        watches: Watches,
+    ) -> Session {
+        let (missing, etcd_token) = Default::default();
+        Session { name: name.to_owned(), profile, users, store, watches, missing, etcd_token }
+    }
+
+    /// Executes a request. A result that lacks the keys of some groups lists those in `missing`.
     pub fn execute(&mut self, request: &Request) -> Result<Value, Error> {
-        let mut result = match self.dispatch(request) {
-            Err(Error::Reply(error)) if self.group.is_none() && is_sharded(&error) => {
-                self.narrow_to_group()?;
-                self.dispatch(request)
-            }
-            result => result,
-        };
-        match (&mut result, self.group) {
-            (Ok(Value::Object(fields)), Some(group)) => {
-                _ = fields.insert("group".into(), group.into())
-            }
-            (Err(Error::Reply(error)), _) => {
-                if let Some((_, leader)) = parse_moved(error) {
-                    *error = format!("the key belongs to another group, whose leader is {leader}");
-                }
-            }
-            _ => {}
+        let Target { database, group } = parse(&request.body)?;
+        self.missing.clear();
+        self.store.begin(database)?;
+        if let Some(group) = group
+            && self.store.map.as_ref().is_none_or(|map| map.group(group).is_none())
+        {
+            return Err(Error::Invalid(format!("there is no group {group}; reload the page")));
         }
-        result
+        let mut result = self.dispatch(request, group)?;
+        if result.is_object() && !self.missing.is_empty() {
+            let missing = self.missing.iter();
+            let missing =
+                missing.map(|(group, it)| json!({ "group": group, "error": it.message() }));
+            result["missing"] = missing.collect();
+        }
+        Ok(result)
     }
 
-    /// Lets both connections list and watch the keys of this group alone.
-    fn narrow_to_group(&mut self) -> Result<(), Error> {
-        let map = Map::decode(self.node.call(&[b"SHARD", b"MAP"])?.bytes());
-        self.group = Some(map.map_err(|_| Error::Disconnected)?.own);
-        self.node.call(&SHARD_AWARE)?;
-        self.watches.narrow_to_group()
+    fn in_group(&mut self, group: Group) -> Result<&mut Session, Error> {
+        self.store.enter(group).map(|()| self)
     }
 
-    fn dispatch(&mut self, request: &Request) -> Result<Value, Error> {
+    fn dispatch(&mut self, request: &Request, group: Group) -> Result<Value, Error> {
         let body = &request.body;
-        self.node.select(parse::<Target>(body)?.database)?;
         match request.path.trim_start_matches("/api/") {
             "session" => Ok(self.describe()),
             "databases" => self.databases(),
@@ -132,9 +140,21 @@ impl Session {
             "key" => self.key(&parse(body)?),
             "edit" => self.edit(&parse(body)?),
             "locks" => self.locks(parse(body)?),
-            "leases" => self.leases(&parse(body)?),
-            "hot" => self.hot_keys(),
-            "slow" => self.slow_commands(),
+            "preview" => self.preview(&parse(body)?),
+            "delete" => self.delete(&parse(body)?),
+            "stream-groups" => self.stream_groups(&parse(body)?),
+            "stream-consumers" => self.stream_consumers(&parse(body)?),
+            "stream-pending" => self.stream_pending(&parse(body)?),
+            "commands" => Ok(self.commands()),
+            "command" => self.command(&parse(body)?),
+            "etcd-keys" => self.etcd_keys(&parse(body)?),
+            "etcd-key" => self.etcd_key(&parse(body)?),
+            "groups" => Ok(self.groups()),
+            "leases" => self.in_group(group)?.leases(&parse(body)?),
+            "hot" => self.in_group(group)?.hot_keys(),
+            "slow" => self.in_group(group)?.slow_commands(),
+            "clients" => self.in_group(group)?.clients(&parse(body)?),
+            "disconnect" => self.in_group(group)?.disconnect(&parse(body)?),
             _ => Err(Error::Invalid("unknown request; reload the page".into())),
         }
     }
@@ -145,7 +165,7 @@ impl Session {
 
     /// Executes a command that the page can do without. Returns null if the user may not run it.
     fn call_if_permitted(&mut self, command: &[&[u8]]) -> Result<Reply, Error> {
-        if self.permits(command) { self.node.call(command) } else { Ok(Reply::Null) }
+        if self.permits(command) { self.store.call(command) } else { Ok(Reply::Null) }
     }
 
     /// Returns the prefixes for which the user may run `command`, sorted and without overlaps.
@@ -168,6 +188,7 @@ impl Session {
             "needs_password": !self.profile.is_open,
             "prefixes": prefixes,
             "patterns": patterns,
+            "etcd": self.store.network.etcd.is_some(),
         })
     }
 
@@ -176,19 +197,26 @@ impl Session {
         if self.prefixes(b"LIST") != [b""] || !self.permits(&[b"INFO", b"keyspace"]) {
             return Ok(Value::Null);
         }
-        let info = self.node.call(&[b"INFO", b"keyspace"])?.text();
-        let counts = info.lines().filter_map(|line| {
+        let infos = self.each_group(|it, _| Ok(it.store.call(&[b"INFO", b"keyspace"])?.text()))?;
+        let counts = infos.iter().flat_map(|info| info.lines()).filter_map(|line| {
             let (database, rest) = line.strip_prefix("db")?.split_once(":keys=")?;
-            Some((database.to_owned(), json!(rest.split(',').next()?.parse::<u64>().ok()?)))
+            Some((database, rest.split(',').next()?.parse::<u64>().ok()?))
         });
-        Ok(Value::Object(counts.collect()))
+        let mut sums = BTreeMap::new();
+        counts.for_each(|(database, count)| *sums.entry(database).or_insert(0) += count);
+        Ok(json!(self.missing.is_empty().then_some(sums)))
     }
 
     /// Returns the keys that have changed since the last poll, or null for a reset.
     fn changes(&mut self, poll: Poll) -> Result<Value, Error> {
+        if self.store.is_split() {
+            // The watches would cover only one group, so the page must keep reloading.
+            self.watches.poll(Subscription::default(), poll.cursor)?;
+            return Ok(json!({ "cursor": self.watches.cursor, "live": true, "keys": null }));
+        }
         let prefixes = if poll.tree { self.prefixes(b"LIST") } else { Vec::new() };
         let key = poll.key.map(|Key(Bytes(key))| key).filter(|key| self.permits(&[b"GET", key]));
-        let wanted = Subscription { database: self.node.database, prefixes, key };
+        let wanted = Subscription { database: self.store.database(), prefixes, key };
         let changes = self.watches.poll(wanted, poll.cursor)?.map(|changes| {
             let changes = changes.iter().map(|(key, it)| json!({ "key": encode(key), "type": it }));
             Vec::from_iter(changes)
@@ -207,7 +235,7 @@ const ACTIVITY_COUNT: &[u8] = b"100";
 
 impl Session {
     fn hot_keys(&mut self) -> Result<Value, Error> {
-        let reply = self.node.call(&[b"HOTKEYS", ACTIVITY_COUNT])?;
+        let reply = self.store.call(&[b"HOTKEYS", ACTIVITY_COUNT])?;
         let keys =
             reply.elements().iter().filter(|it| self.profile.user.may_read(it.at(0).bytes()));
         let keys = keys.map(|hot| {
@@ -218,7 +246,7 @@ impl Session {
     }
 
     fn slow_commands(&mut self) -> Result<Value, Error> {
-        let reply = self.node.call(&[b"SLOWLOG", b"GET", ACTIVITY_COUNT])?;
+        let reply = self.store.call(&[b"SLOWLOG", b"GET", ACTIVITY_COUNT])?;
         let entries = reply.elements().iter().map(|entry| {
             json!({
                 "at": entry.at(1).number(),

@@ -24,7 +24,7 @@ pub const SLICE: Duration = Duration::from_millis(150);
 const PAGE_KEYS: usize = 512;
 
 /// The most matches in one response.
-const MATCHES_MAX: usize = 200;
+pub const MATCHES_MAX: usize = 200;
 
 /// The longest pattern. Matching takes time proportional to the pattern times the key.
 const PATTERN_BYTES_MAX: usize = 1024;
@@ -32,8 +32,10 @@ const PATTERN_BYTES_MAX: usize = 1024;
 /// The number of largest keys in one response.
 const LARGEST_MAX: usize = 30;
 
-/// A reply of `LIST`.
-pub struct Page(Reply);
+const TYPES: [&str; 7] = ["string", "hash", "list", "set", "zset", "stream", "array"];
+
+/// Keys with their types and sizes.
+pub type Page = super::groups::Page<(String, u64)>;
 
 /// A key of a [`Page`].
 pub struct Listed<'a> {
@@ -43,29 +45,37 @@ pub struct Listed<'a> {
 }
 
 impl Page {
-    pub fn has_more(&self) -> bool {
-        self.0.at(0).number() == Some(1)
+    fn of_list(reply: &Reply) -> Page {
+        let rows = reply.elements().get(2..).unwrap_or_default().chunks_exact(3).map(|words| {
+            (words[0].bytes().to_vec(), (words[1].text(), words[2].number().unwrap_or_default()))
+        });
+        Page { rows: rows.collect(), has_more: reply.at(0).number() == Some(1) }
     }
 
     pub fn keys(&self) -> impl Iterator<Item = Listed<'_>> {
-        self.0.elements().get(2..).unwrap_or_default().chunks_exact(3).map(|words| Listed {
-            key: words[0].bytes(),
-            kind: str::from_utf8(words[1].bytes()).unwrap_or_default(),
-            size: words[2].number().unwrap_or_default(),
-        })
+        self.rows.iter().map(|(key, (kind, size))| Listed { key, kind, size: *size })
     }
 }
 
 #[derive(Deserialize)]
 pub struct Scan {
     #[serde(default)]
-    pattern: Bytes,
+    pub pattern: Bytes,
+    #[serde(rename = "type")]
+    kind: Option<String>,
     /// The last key that the previous request has visited.
     after: Option<Key>,
 }
 
+impl Scan {
+    /// Whether a type passes the filter.
+    pub fn includes(&self, kind: &str) -> bool {
+        self.kind.as_ref().is_none_or(|wanted| wanted == kind)
+    }
+}
+
 impl Session {
-    /// Reads one page of keys.
+    /// Reads one page, with up to `limit` keys of each group.
     pub(super) fn list(
         &mut self,
         prefix: &[u8],
@@ -76,7 +86,7 @@ impl Session {
         let mut list =
             vec![b"LIST", prefix, b"WITHTYPES", b"WITHSIZES", b"LIMIT", limit.as_bytes()];
         list.extend(after.into_iter().flat_map(|after| [b"AFTER", after]));
-        self.node.call(&list).map(Page)
+        self.each_group(|it, _| Ok(Page::of_list(&it.store.call(&list)?))).map(Page::merge)
     }
 
     /// Visits the keys that the user may list and that the pattern's prefix allows, until the slice
@@ -86,6 +96,9 @@ impl Session {
         scan: &Scan,
         mut visit: impl FnMut(&Listed<'_>) -> ControlFlow<()>,
     ) -> Result<Value, Error> {
+        if !TYPES.iter().any(|kind| scan.includes(kind)) {
+            return Err(Error::Invalid(format!("the type must be one of {}", TYPES.join(", "))));
+        }
         let (wanted, deadline) = (literal_prefix(&scan.pattern), Instant::now() + SLICE);
         let (mut after, mut scanned) = (scan.after.as_ref().map(|after| after.to_vec()), 0);
         for prefix in self.prefixes(b"LIST") {
@@ -93,9 +106,9 @@ impl Session {
             let mut has_more = prefix.starts_with(wanted);
             while has_more {
                 let page = self.list(prefix, after.as_deref(), PAGE_KEYS)?;
-                has_more = page.has_more();
+                has_more = page.has_more;
                 let mut keys = page.keys().inspect(|_| scanned += 1);
-                let stop = keys.find(|listed| visit(listed).is_break());
+                let stop = keys.find(|it| scan.includes(it.kind) && visit(it).is_break());
                 let last = stop.as_ref().map(|it| it.key).or(page.keys().last().map(|it| it.key));
                 if stop.is_some() || has_more && Instant::now() >= deadline {
                     return Ok(json!({ "scanned": scanned, "after": last.map(encode) }));
@@ -108,20 +121,32 @@ impl Session {
 
     /// Returns the next keys that match a glob pattern.
     pub(super) fn search(&mut self, scan: Scan) -> Result<Value, Error> {
-        if scan.pattern.len() > PATTERN_BYTES_MAX {
-            return Err(Error::Invalid(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
-        }
-        let (mut found, mut bytes) = (Vec::new(), 0);
-        let mut result = self.scan(&scan, |listed| {
-            if kvorum_commands::matches(&scan.pattern, listed.key) {
-                bytes += listed.key.len();
-                found.push(json!({ "name": encode(listed.key), "type": listed.kind }));
-            }
-            let is_full = found.len() == MATCHES_MAX || bytes >= PAGE_BYTES_MAX;
-            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        let mut found = Vec::new();
+        let mut result = self.find(&scan, |listed| {
+            found.push(json!({ "name": encode(listed.key), "type": listed.kind }));
         })?;
         result["keys"] = found.into();
         Ok(result)
+    }
+
+    /// Like [`scan`](Session::scan), but visits only matches, and as many as fit in a response.
+    pub(super) fn find(
+        &mut self,
+        scan: &Scan,
+        mut visit: impl FnMut(&Listed<'_>),
+    ) -> Result<Value, Error> {
+        if scan.pattern.len() > PATTERN_BYTES_MAX {
+            return Err(Error::Invalid(format!("a pattern has at most {PATTERN_BYTES_MAX} bytes")));
+        }
+        let (mut count, mut bytes) = (0, 0);
+        self.scan(scan, |listed| {
+            if kvorum_commands::matches(&scan.pattern, listed.key) {
+                (count, bytes) = (count + 1, bytes + listed.key.len());
+                visit(listed);
+            }
+            let is_full = count == MATCHES_MAX || bytes >= PAGE_BYTES_MAX;
+            if is_full { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+        })
     }
 
     /// Returns the largest of the next keys. The page merges the responses.

@@ -55,15 +55,15 @@ impl Session {
         let mut after = level.after.as_ref().map(|entry| entry.to_vec());
         let (mut entries, mut bytes) = (Vec::new(), 0);
         loop {
-            let page = self.page_after(prefix, after.as_deref())?;
+            let page = self.page_after(prefix, after.as_deref())?.limit(PAGE_KEYS);
             let keys: Vec<_> = page.keys().collect();
             let folder = |key| folder_of(prefix, key);
             let groups =
                 keys.chunk_by(|a, b| folder(a.key).is_some() && folder(a.key) == folder(b.key));
             let mut groups: Vec<_> = groups.collect();
             // The last folder may continue, so the next page counts it from its start.
-            let is_cut = page.has_more() && groups.len() == 1;
-            if page.has_more() && !is_cut {
+            let is_cut = page.has_more && groups.len() == 1;
+            if page.has_more && !is_cut {
                 groups.pop_if(|last| folder(last[0].key).is_some());
             }
             for group in &groups {
@@ -77,12 +77,12 @@ impl Session {
                 });
             }
             let is_full = entries.len() >= ENTRIES_SOFT || bytes >= PAGE_BYTES_MAX;
-            let last = groups.last().filter(|_| page.has_more());
+            let last = groups.last().filter(|_| page.has_more);
             match last {
                 Some(last) if !is_full && Instant::now() < deadline => {
                     after = Some(last[0].key.to_vec());
                 }
-                _ => return Ok(json!({ "entries": entries, "more": page.has_more() })),
+                _ => return Ok(json!({ "entries": entries, "more": page.has_more })),
             }
         }
     }

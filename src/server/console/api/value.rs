@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use super::Session;
 use super::bytes::{Key, encode, encode_start};
-use super::edit::TRANSACTION;
+use super::edit::{TRANSACTION, is_lock};
 use crate::console::error::Error;
 use crate::console::reply::{Reply, STRING_BYTES_MAX};
 
@@ -55,16 +55,17 @@ impl Session {
     /// Describes a key. Returns null if it still has the known version.
     pub(super) fn key(&mut self, view: &View) -> Result<Value, Error> {
         let key = &*view.key;
+        self.store.enter_owner(key)?;
         let version = self.call_if_permitted(&[b"VERSION", key])?.number();
         if version.is_some() && version == view.known {
             return Ok(Value::Null);
         }
-        let kind = self.node.call(&[b"TYPE", key])?.text();
+        let kind = self.store.call(&[b"TYPE", key])?.text();
         if kind == "none" {
             return Ok(json!({ "type": kind, "version": 0 }));
         }
         let (measure, change) = commands_of(&kind, key);
-        let length = self.node.call(&[measure, key])?.number().unwrap_or_default();
+        let length = self.store.call(&[measure, key])?.number().unwrap_or_default();
         let size = self.call_if_permitted(&[b"MEMORY", b"USAGE", key])?.number();
         let ttl_ms = self.call_if_permitted(&[b"PTTL", key])?.number();
         let lease = self.call_if_permitted(&[b"LEASE", b"OF", key])?;
@@ -87,12 +88,14 @@ impl Session {
             "size": size,
             "ttl_ms": ttl_ms,
             "lease": lease.at(0).number(),
-            "is_lock": lease.at(1).number() == Some(1),
+            "is_lock": is_lock(&lease),
+            "in_group": self.store.owner(key),
             "rows": rows,
             "next": next,
             "may": {
                 "edit": may(&change),
                 "expire": may(&[b"PEXPIRE", key, b"1"]),
+                "rename": may(&[b"RENAME", key, key]),
                 "delete": may(&[b"DEL", key]),
             },
         }))
@@ -101,7 +104,8 @@ impl Session {
     fn string_page(&mut self, view: &View, length: u64) -> Result<Page, Error> {
         let start = view.position()?;
         let [first, last] = [start, start + STRING_BYTES_MAX as u64 - 1].map(|at| at.to_string());
-        let reply = self.node.call(&[b"GETRANGE", &view.key, first.as_bytes(), last.as_bytes()])?;
+        let reply =
+            self.store.call(&[b"GETRANGE", &view.key, first.as_bytes(), last.as_bytes()])?;
         let mut bytes = reply.bytes();
         let has_more = |bytes: &[u8]| start + (bytes.len() as u64) < length;
         // End a page of text between two characters.
@@ -123,7 +127,7 @@ impl Session {
         width: usize,
     ) -> Result<Page, Error> {
         let (cursor, count) = (view.cursor_or("0"), count.to_string());
-        let reply = self.node.call(&[scan, &view.key, cursor, b"COUNT", count.as_bytes()])?;
+        let reply = self.store.call(&[scan, &view.key, cursor, b"COUNT", count.as_bytes()])?;
         Ok((rows(reply.at(1), width), Some(reply.at(0).text()).filter(|next| next != "0")))
     }
 
@@ -139,8 +143,8 @@ impl Session {
         let [first, last] = [start, start + count - 1].map(|rank| rank.to_string());
         let (first, last) = (first.as_bytes(), last.as_bytes());
         let rows = match is_scored {
-            true => rows(&self.node.call(&[b"ZRANGE", key, first, last, b"WITHSCORES"])?, 2),
-            false => rows(&self.node.call(&[b"LRANGE", key, first, last])?, 1),
+            true => rows(&self.store.call(&[b"ZRANGE", key, first, last, b"WITHSCORES"])?, 2),
+            false => rows(&self.store.call(&[b"LRANGE", key, first, last])?, 1),
         };
         Ok((rows, (start + count < length).then(|| (start + count).to_string())))
     }
@@ -149,7 +153,7 @@ impl Session {
     fn array_page(&mut self, view: &View, count: u64) -> Result<Page, Error> {
         let [last, limit] = [ARRAY_INDEX_MAX, count + 1].map(|number| number.to_string());
         let (first, last, limit) = (view.cursor_or("0"), last.as_bytes(), limit.as_bytes());
-        let reply = self.node.call(&[b"ARSCAN", &view.key, first, last, b"LIMIT", limit])?;
+        let reply = self.store.call(&[b"ARSCAN", &view.key, first, last, b"LIMIT", limit])?;
         let index =
             |pair: &Reply| pair.at(0).number().map_or(pair.at(0).text(), |it| it.to_string());
         let mut pairs = reply.elements().iter();
@@ -165,7 +169,7 @@ impl Session {
     fn stream_page(&mut self, view: &View, count: u64) -> Result<Page, Error> {
         let (start, limit) = (view.cursor_or("-"), (count + 1).to_string());
         let reply =
-            self.node.call(&[b"XRANGE", &view.key, start, b"+", b"COUNT", limit.as_bytes()])?;
+            self.store.call(&[b"XRANGE", &view.key, start, b"+", b"COUNT", limit.as_bytes()])?;
         let mut entries = reply.elements().iter();
         let rows = (0..count).map_while(|_| entries.next()).map(|entry| {
             let words = entry.at(1).elements().iter().take(ENTRY_WORDS_MAX);

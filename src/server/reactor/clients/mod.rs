@@ -116,7 +116,11 @@ impl Clients {
             acceptor: Acceptor::new(listeners, registry)?,
             connections: Connections::new(server.admission.connections_max, registry.try_clone()?),
             links: Links::new(tls_of(&server.config), Arc::clone(poller.waker())),
-            verifier: Verifier::new(tls_of(&server.config), Arc::clone(poller.waker())),
+            verifier: Verifier::new(
+                tls_of(&server.config),
+                Arc::clone(poller.waker()),
+                server.shards.published.clone(),
+            ),
             server,
             backlog: RetryQueue::new(BACKLOG_RETRY),
             rate_limited: RetryQueue::new(RATE_LIMIT_PAUSE),
@@ -193,7 +197,7 @@ impl Clients {
         port: Port,
         now: Instant,
     ) -> io::Result<()> {
-        if !matches!(port, Port::Local) && stream.set_nodelay(true).is_err() {
+        if !port.is_local() && stream.set_nodelay(true).is_err() {
             // The client has already disconnected, as health probes do.
             return Ok(());
         }

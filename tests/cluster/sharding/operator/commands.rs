@@ -79,19 +79,19 @@ fn the_commands_cover_all_groups() {
 }
 
 #[test]
-fn the_console_shows_one_group_and_states_that() {
+fn the_console_shows_all_groups() {
     let (mut store, console) = (Store::launch(&[], &[]), free_address());
     store.push(Group::launch(1, &["--console-listen", &console]));
     store.push(Group::launch(1, &FAST));
     store.join(2);
     store.move_slots(UPPER, 2);
     let client = client(store.root());
-    let [own, foreign] = ["0-8191", UPPER].map(|slots| keys_in(slots, "key").next().unwrap());
-    [&own, &foreign].iter().for_each(|key| _ = client.set(key, "v").unwrap());
+    let mut keys = ["0-8191", UPPER].map(|slots| keys_in(slots, "key").next().unwrap());
+    keys.sort();
+    keys.iter().for_each(|key| _ = client.set(key, "v").unwrap());
     let mut browser = Browser::open(&console);
     let names = "[...document.querySelectorAll('[role=treeitem] .name')].map(it => it.textContent)";
-    browser.wait_for(&format!("{names}.join() == '{own}'"));
-    assert!(browser.text("group").contains("only group 1 is shown"));
+    browser.wait_for(&format!("{names}.join() == '{}'", keys.join(",")));
     browser.wait_for("document.getElementById('live').textContent == 'live'");
     browser.value("document.querySelector('[data-view=cluster]').click()");
     browser.wait_for(&format!("document.getElementById('groups').innerText.includes('{UPPER}')"));

@@ -1,0 +1,71 @@
+//! The connections in a node's `CLIENT LIST`.
+
+use serde::Deserialize;
+use serde_json::{Value, json};
+
+use super::Session;
+use crate::console::error::Error;
+use crate::console::reply::Budget;
+
+/// The most clients in a response.
+const ROWS_MAX: usize = 500;
+
+/// The part of `CLIENT LIST` that is searched. It has about 50,000 clients.
+const LIST_BYTES_MAX: usize = 16 << 20;
+
+const NOT_FOUND: &str = "this node has no such client: it has disconnected, or it is connected to \
+    another node, whose console can disconnect it";
+
+#[derive(Deserialize)]
+pub struct Clients {
+    /// A text that a client's line must contain.
+    #[serde(default)]
+    filter: String,
+}
+
+#[derive(Deserialize)]
+pub struct Client {
+    id: String,
+    /// A node that has restarted reuses ids, so the address must match too.
+    address: String,
+}
+
+fn row(line: &str, is_own: bool) -> Value {
+    let text = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
+    let number = |name| text(name).parse::<u64>().ok();
+    json!({
+        "id": text("id="),
+        "address": text("addr="),
+        "name": text("name="),
+        "user": text("user="),
+        "database": number("db="),
+        "age_s": number("age="),
+        "idle_s": number("idle="),
+        "command": text("cmd="),
+        "library": text("lib-name="),
+        "is_own": is_own,
+    })
+}
+
+impl Session {
+    pub(super) fn clients(&mut self, request: &Clients) -> Result<Value, Error> {
+        let budget = &mut Budget { string_bytes: LIST_BYTES_MAX, ..Budget::default() };
+        let list = self.store.with_node(|node| node.call_within(&[b"CLIENT", b"LIST"], budget))?;
+        let list = list.text();
+        let (whole_lines, _) = list.rsplit_once('\n').unwrap_or_default();
+        let lines = whole_lines.lines().enumerate().filter(|(_, it)| it.contains(&request.filter));
+        let total = lines.clone().count();
+        // A node lists the requesting connection first.
+        let rows = Vec::from_iter(lines.take(ROWS_MAX).map(|(at, line)| row(line, at == 0)));
+        let has_more = total > ROWS_MAX || list.len() >= LIST_BYTES_MAX;
+        Ok(json!({ "rows": rows, "total": total, "more": has_more }))
+    }
+
+    pub(super) fn disconnect(&mut self, client: &Client) -> Result<Value, Error> {
+        let (id, address) = (client.id.as_bytes(), client.address.as_bytes());
+        match self.store.call(&[b"CLIENT", b"KILL", b"ID", id, b"ADDR", address])?.number() {
+            Some(1..) => Ok(json!({})),
+            _ => Err(Error::Reply(NOT_FOUND.into())),
+        }
+    }
+}
