@@ -48,6 +48,10 @@ const PAIRS: &[Argument] = &[many(argument(
     Kind::Block(&[argument("parameter", Kind::String), argument("value", Kind::String)]),
 ))];
 
+/// The settings of Redis and Valkey that hold a password.
+const PASSWORDS: &[&str] =
+    &["requirepass", "masterauth", "primaryauth", "tls-key-file-pass", "tls-client-key-file-pass"];
+
 const SUBCOMMANDS: &[CommandSpec] = &[
     row("config|get", -3, Handler::Barrier(get), ADMIN)
         .summary("Returns the settings whose names match a pattern.")
@@ -57,7 +61,7 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .arguments(&[many(argument("parameter", Kind::Pattern))]),
     row("config|set", -4, Handler::Barrier(set), ADMIN)
         .summary("Changes replicated settings, or those of this node until it restarts.")
-        .secrets(Secrets::After { word: b"requirepass", count: 1 })
+        .secrets(Secrets::After { words: PASSWORDS, count: 1 })
         .targets(Targets::PairNames)
         .since("2.0.0")
         .complexity("O(N) where N is the number of settings")

@@ -88,7 +88,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
                 optional(token("SETNAME", "clientname", Kind::String)),
             ]),
         ))])
-        .secrets(Secrets::After { word: b"AUTH", count: 2 }),
+        .secrets(Secrets::After { words: &["AUTH"], count: 2 }),
     row("auth", -2, Handler::Barrier(auth), FOR_ALL)
         .summary("Authenticates the connection.")
         .arguments(&[

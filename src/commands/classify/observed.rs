@@ -11,6 +11,7 @@ use crate::spec::{CommandSpec, Handler, Secrets, StateHandler};
 use crate::stats::slow_log::{SlowCommand, SlowLog};
 use crate::table::spelled::Spelled;
 use crate::table::{NUMBERED, NUMBERS, resolve};
+use crate::words::is;
 
 /// The placeholder for a password, as in Redis.
 const REDACTED: &[u8] = b"(redacted)";
@@ -140,8 +141,9 @@ impl<'a> Observed<'a> {
             None => false,
             Some(Secrets::All) => at > 0,
             Some(Secrets::From(first)) => at >= first,
-            Some(Secrets::After { word, count }) => (at.saturating_sub(count)..at)
-                .any(|before| before > 0 && self.args.get(before).eq_ignore_ascii_case(word)),
+            Some(Secrets::After { words, count }) => (at.saturating_sub(count)..at).any(|before| {
+                before > 0 && words.iter().any(|word| is(self.args.get(before), word))
+            }),
         }
     }
 
@@ -300,6 +302,13 @@ mod tests {
         assert_eq!(line(&[b"CONFIG", b"SET", b"port", b"1"]), "");
         let long = line(&[b"SET", b"k", &[b'x'; MONITORED_BYTES_MAX + 2]]);
         assert!(long.ends_with("x... (2 more bytes)\""), "{long}");
+    }
+
+    #[test]
+    fn the_passwords_of_settings_are_redacted() {
+        let words: [&[u8]; 6] = [b"CONFIG", b"SET", b"MasterAuth", b"pw", b"hz", b"1"];
+        let shown = observe(&words, |seen| seen.arguments().collect::<Vec<_>>().join(&b' '));
+        assert_eq!(shown, b"CONFIG SET MasterAuth (redacted) hz 1");
     }
 
     #[test]

@@ -190,8 +190,8 @@ pub(crate) enum Secrets {
     All,
     /// All from this one on.
     From(usize),
-    /// The `count` arguments after `word`.
-    After { word: &'static [u8], count: usize },
+    /// The `count` arguments after one of the `words`.
+    After { words: &'static [&'static str], count: usize },
 }
 
 /// One argument, as redis-cli shows it while a command is typed.
