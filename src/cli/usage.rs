@@ -246,7 +246,10 @@ mod tests {
     #[test]
     fn every_command_has_examples_that_parse() {
         for command in Cli::command().get_subcommands().filter(|it| !it.is_hide_set()) {
-            let examples = command.get_after_long_help().expect(command.get_name()).to_string();
+            let examples = command
+                .get_after_long_help()
+                .unwrap_or_else(|| panic!("{command} has no example"))
+                .to_string();
             for line in examples.lines().skip(1) {
                 assert!(line.len() <= 80, "a terminal would wrap {line}");
                 let arguments = line.trim_start_matches("  kvorum ").split(" >").next().unwrap();
