@@ -113,6 +113,10 @@ impl Browser {
 
     /// Replaces the text of the field that has the focus.
     pub fn fill(&mut self, text: &str) {
+        // Inserting text sends no key events, so it would not reveal a handler that cancels them.
+        let event = "new KeyboardEvent('keydown', { key: 'x', bubbles: true, cancelable: true })";
+        let is_typed = self.value(&format!("document.activeElement.dispatchEvent({event})"));
+        assert_eq!(is_typed, true, "the field ignores typing");
         self.value("document.activeElement.select()");
         self.call("Input.insertText", json!({ "text": text }));
     }

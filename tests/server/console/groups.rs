@@ -50,6 +50,8 @@ fn a_session_browses_and_changes_all_groups() {
         session.call("key", json!({ "key": encode(remote), "database": 1 }))["type"],
         "none"
     );
+    let both = session.call("command", line(&format!("MGET {}", keys.join(" "))));
+    assert!(both["reply"]["error"].as_str().unwrap().starts_with("CROSSSLOT"), "{both}");
     for (to, status) in [("app:other".to_owned(), 422), (format!("app:{{{remote}}}"), 200)] {
         let rename = json!({ "action": "rename", "to": encode(to) });
         assert_eq!(session.edit(remote, rename).status, status);

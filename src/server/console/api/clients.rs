@@ -36,6 +36,7 @@ fn row(line: &str, is_own: bool) -> Value {
     json!({
         "id": text("id="),
         "address": text("addr="),
+        "node": text("laddr="),
         "name": text("name="),
         "user": text("user="),
         "database": number("db="),

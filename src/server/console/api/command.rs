@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use kvorum_commands::Observed;
+use kvorum_protocol::shards::CROSS_SLOT;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -30,7 +31,7 @@ pub struct Line {
 fn alternative_to(name: &str) -> Option<&'static str> {
     Some(match name {
         "auth" | "hello" | "quit" | "reset" => "log out to change the user",
-        "select" => "choose the database in the page",
+        "select" => "choose a database from 0 to 15 in the page",
         "multi" | "exec" | "discard" | "watch" | "unwatch" => "use EVAL or redis-cli",
         "backup" | "export" => "use `kvorum backup` or `kvorum export`",
         "subscribe" | "psubscribe" | "ssubscribe" | "unsubscribe" | "punsubscribe"
@@ -87,6 +88,9 @@ impl Session {
                  command; {alternative}",
                 title(name)
             )),
+            None if command.keys().iter().any(|key| self.store.owner(key) != group) => {
+                Reply::Error(format!("{CROSS_SLOT}; give them a common hash tag, such as {{a}}"))
+            }
             None => self.run_alone(group, &words, &mut budget)?,
         };
         Ok(json!({

@@ -10,7 +10,7 @@ import { showName } from "./text.js";
 import { button, duration, empty, number, plural, table } from "./widgets.js";
 
 /**
- * @typedef {Record<"id" | "address" | "name" | "user" | "command" | "library", string>
+ * @typedef {Record<"id" | "address" | "node" | "name" | "user" | "command" | "library", string>
  *   & {database: number, age_s: number, idle_s: number, is_own: boolean}} Client
  */
 
@@ -19,6 +19,7 @@ const LIST_POLLS = 5;
 
 const COLUMNS = [
   "Address",
+  "Connected to",
   "Name",
   "User",
   "Database.position",
@@ -45,6 +46,7 @@ async function disconnect({ id, address, name }) {
 /** @param {Client} client */
 const row = client => [
   showText(client.address),
+  showText(client.node),
   [showText(client.name), " ", make("span.detail", showText(client.library))],
   showText(client.user),
   client.database,

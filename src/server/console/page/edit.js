@@ -67,6 +67,15 @@ function parseDuration(text) {
   throw new Error("expected a duration above zero, such as 90 s or 2 d 12 h");
 }
 
+// A sharded store reports no single changes, so the page reports its own removals to the search.
+const removing = (page, next) => ({
+  ...page,
+  saved() {
+    dispatchEvent(new CustomEvent("keyremoved", { detail: page.key }));
+    next();
+  },
+});
+
 export function renameKey(page) {
   const { database } = page;
   const field = lineField("New name", page.key);
@@ -89,7 +98,7 @@ export function renameKey(page) {
   }
   openForm({
     title: "Rename key",
-    page: { ...page, saved: () => go({ database, key }) },
+    page: removing(page, () => go({ database, key })),
     content: field.element,
     confirm: "Rename",
     change,
@@ -110,7 +119,7 @@ export function deleteKey(page) {
   const change = () => ({ action: "delete" });
   openForm({
     title: "Delete key",
-    page,
+    page: removing(page, page.saved),
     content,
     confirm: "Delete",
     style: "danger",

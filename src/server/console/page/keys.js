@@ -39,6 +39,7 @@ export function keysView(session) {
       unrevealed = null;
     }
     put($("tree-status"), source.status() || permissionNote(session));
+    $("tree-status").classList.toggle("failure", !!search?.isIncomplete());
     $("search-stop").hidden = !search?.isRunning;
   }
 
@@ -59,7 +60,9 @@ export function keysView(session) {
     clearTimeout(typing);
     typing = setTimeout(startSearch, TYPING_MS);
   };
-  $("pattern").onkeydown = event => event.key === "ArrowDown" && $("tree").focus();
+  $("pattern").onkeydown = event => {
+    if (event.key === "ArrowDown") $("tree").focus();
+  };
   $("search").onsubmit = event => {
     event.preventDefault();
     startSearch();
@@ -74,6 +77,7 @@ export function keysView(session) {
   };
   $("search-stop").onclick = () => search.stop();
   $("new-key").onclick = () => createKey(levels.database, prefixes[0] ?? "", key => go({ key }));
+  addEventListener("keyremoved", ({ detail: key }) => search?.update([{ key }]));
   addEventListener("keydown", event => {
     if (event.key !== "/" || event.target.closest("input, dialog") || $("keys-view").hidden) return;
     event.preventDefault();

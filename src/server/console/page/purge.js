@@ -57,7 +57,8 @@ class Purge {
    */
   async preview(text, type) {
     let [scanned, bytes, isComplete] = [0, 0, false];
-    const progress = () => `${plural(this.found, "match", "matches")} in ${plural(scanned, "key")}`;
+    const progress = () =>
+      `${plural(this.found, "match", "matches")} in ${plural(scanned, "scanned key")}`;
     this.phase = "scanning";
     try {
       const pattern = btoa(unescape(text, { isPattern: true }));

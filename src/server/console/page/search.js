@@ -54,6 +54,17 @@ export class Search {
     this.onchange();
   }
 
+  #repeat() {
+    if (this.#isWaiting) return;
+    [this.#found, this.#scanned, this.#after, this.#isDone] = [[], 0, null, false];
+    this.#missing = "";
+    this.run();
+  }
+
+  isIncomplete() {
+    return !!(this.#error || this.#missing);
+  }
+
   stop() {
     this.isRunning = false;
   }
@@ -65,11 +76,15 @@ export class Search {
     this.onchange();
   }
 
-  // Returns the rows of the tree. The first one opens a key by name, which needs no scan.
+  // Returns the rows of the tree. One of them opens a key by name, which needs no scan.
   rows(keyRow) {
     const rows = this.#found.map(entry => keyRow(entry, 0, 0));
     if (!this.isPattern && !this.#found.some(({ name }) => name === this.exact)) {
-      rows.unshift({ ...keyRow({ name: this.exact }, 0, 0), text: "Open" });
+      const open = { ...keyRow({ name: this.exact }, 0, 0), text: "Open" };
+      rows.splice(this.#isDone ? rows.length : 0, 0, open);
+    }
+    if (!this.isRunning && this.#missing) {
+      rows.unshift({ id: "again", depth: 0, text: "Search again", activate: () => this.#repeat() });
     }
     if (!this.isRunning && !this.#isDone) {
       rows.push({ id: "more", depth: 0, text: "Continue the search…", activate: () => this.run() });
