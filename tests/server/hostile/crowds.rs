@@ -14,7 +14,7 @@ use crate::support::resources::{
     cpu_time, open_files, open_sockets, resident_bytes, resident_bytes_max,
 };
 use crate::support::server::Server;
-use crate::support::{PATIENCE, deadline};
+use crate::support::{PATIENCE, deadline, until};
 
 #[test]
 fn a_connection_flood_is_rejected_and_the_server_recovers() {
@@ -208,5 +208,8 @@ fn resets_during_replies_leak_nothing() {
     while open_sockets(server.pid()) > sockets {
         assert!(Instant::now() < deadline, "descriptors leak");
     }
-    assert!(resident_bytes(server.pid()) < before + 2 * SLACK_BYTES);
+    // A background thread returns freed memory to the kernel once the node is idle.
+    until("the replies are freed", || {
+        (resident_bytes(server.pid()) < before + 2 * SLACK_BYTES).then_some(())
+    });
 }
