@@ -27,9 +27,6 @@ pub mod package;
 pub mod ports;
 pub mod process;
 pub mod production;
-#[path = "../../src/commands/tests/beside_redis/programs.rs"]
-mod programs;
-#[path = "../../src/commands/tests/beside_redis/server.rs"]
 pub mod redis;
 pub mod register;
 pub mod replica;
@@ -43,12 +40,12 @@ pub mod terminal;
 pub mod witnesses;
 
 use std::io::Write as _;
+use std::path::Path;
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use self::process::Run as _;
-pub use self::programs::program;
 
 /// The timeout of every wait. It is generous even for a busy machine, since no test measures speed.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -92,6 +89,18 @@ fn is_allowed(attempt: Result<(), String>) -> bool {
     let Err(reason) = attempt else { return true };
     skipped(std::thread::current().name().unwrap_or("a test"), &reason);
     false
+}
+
+/// Returns the path of the executable `name` in the conda-forge environment `prefix`, such as
+/// `program("redis8", "redis-server")`. If it is missing, reports the test as skipped.
+pub fn program(prefix: &str, name: &str) -> Option<String> {
+    let directory = std::env::var_os("TEST_PROGRAMS");
+    let path = directory.map(|it| Path::new(&it).join(prefix).join("bin").join(name));
+    let found = path.filter(|path| path.exists()).map(|path| path.display().to_string());
+    if found.is_none() {
+        is_allowed(Err(format!("it lacks {prefix}, which tests/run installs with micromamba")));
+    }
+    found
 }
 
 /// Runs a system tool, and panics with its standard error if it fails.

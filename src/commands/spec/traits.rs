@@ -90,7 +90,7 @@ pub(crate) enum Targets {
     None,
 }
 
-/// What a blocking command waits for.
+/// The timeout and the wake-up condition of a blocking command.
 #[derive(Clone, Copy, Debug)]
 pub struct Blocking<'a> {
     /// The longest wait, in milliseconds. `None` waits indefinitely.

@@ -1,13 +1,13 @@
 //! Arrays, beside Redis 8.8.
 
 use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_test_support::program;
 use rand::RngExt as _;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom as _;
 
 use crate::draw::Command;
 use crate::node::Node;
-use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, compare_at, words};

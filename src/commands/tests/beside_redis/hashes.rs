@@ -1,11 +1,11 @@
 //! Hashes, and the placeholders and normalization that they share with sets.
 
+use kvorum_test_support::program;
 use rand::RngExt;
 use rand::rngs::SmallRng;
 use rand::seq::IndexedRandom;
 
 use crate::draw::Command;
-use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, compare_at, compare_with, words};

@@ -15,11 +15,9 @@ mod lists;
 mod model;
 mod newest;
 mod node;
-mod programs;
 mod redis;
 #[path = "../resp_support/mod.rs"]
 mod resp_support;
-mod server;
 mod sets;
 mod streams;
 mod table;
@@ -31,10 +29,11 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::time::{Instant, SystemTime, UNIX_EPOCH};
 
-use draw::Command;
-use node::Node;
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
+
+use draw::Command;
+use node::Node;
 use redis::Redis;
 use resp_support::{Value, is_answered, read_reply};
 

@@ -1,11 +1,11 @@
 //! The commands and options of cluster version 9, beside Redis 8.8 and Valkey 9.1.
 
 use kvorum_protocol::cluster_version::SHARDS;
+use kvorum_test_support::program;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 
 use crate::node::Node;
-use crate::programs::program;
 use crate::redis::Redis;
 use crate::{Hooks, compare_at, compare_with, difference, shown, words};
 

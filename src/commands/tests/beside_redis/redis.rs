@@ -4,9 +4,10 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
+use kvorum_test_support::redis as server;
+
 use crate::node::encoded;
 use crate::resp_support::read_reply;
-use crate::server;
 
 /// Far longer than any command takes.
 const PATIENCE: Duration = Duration::from_secs(30);

@@ -111,7 +111,7 @@ fn collections_are_described_as_in_redis() {
 
 #[test]
 fn arrays_are_described_as_in_redis() {
-    let Some(program) = crate::programs::program("redis8", "redis-server") else { return };
+    let Some(program) = kvorum_test_support::program("redis8", "redis-server") else { return };
     let (mut redis, mut node) = (Redis::start_program(&program), Node::new());
     let mut theirs = names(&redis.ask(&words("ACL CAT array")));
     theirs.sort();

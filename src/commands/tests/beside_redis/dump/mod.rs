@@ -4,11 +4,11 @@ mod invalid;
 mod streams;
 
 use crc::{CRC_64_REDIS, Crc};
+use kvorum_test_support::program;
 
 use crate::draw::Command;
 use crate::hashes::filled;
 use crate::node::Node;
-use crate::programs::program;
 use crate::redis::Redis;
 use crate::resp_support::{Value, read_reply};
 use crate::{Hooks, difference, now, words};
