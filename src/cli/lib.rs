@@ -198,6 +198,9 @@ enum Command {
     /// which is not a failure. A missing leader is reported on standard error, and does not change
     /// the exit code.
     ///
+    /// A running server is also `silent` if authentication or the TLS handshake fails. Standard
+    /// error has the cause.
+    ///
     /// The column `version` shows the release and the cluster version, such as 0.1.3/9.
     #[command(after_long_help = examples(&[
         "status -u db1,db2,db3 --tls-ca-cert-file ca.crt --user admin",

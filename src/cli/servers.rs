@@ -136,7 +136,7 @@ impl ClientError {
             Cause::NoServer(Failure::Preface(_) | Failure::Closed) => {
                 "check that --servers is the --listen address of a kvorum node"
             }
-            Cause::NoServer(Failure::Tls(message)) if message.ends_with("not using TLS") => {
+            Cause::NoServer(Failure::Tls(message)) if message == kvorum_tls::NO_TLS => {
                 "enable TLS on the server, or connect with --tls=false and without rediss://"
             }
             Cause::NoLeader => "`kvorum status` shows which members are reachable",

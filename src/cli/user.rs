@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use clap::Subcommand;
 use clap::builder::{OsStringValueParser, TypedValueParser as _};
 use kvorum_client::Value;
+use kvorum_commands::acl::LOCAL_PASSWORD;
 use serde_json::json;
 
 use crate::Error;
@@ -31,9 +32,9 @@ pub(super) enum UserCommand {
     Add(AddFlags),
     /// List the users and their ACL rules
     ///
-    /// A password is shown as `#...`. That includes the servers' --password-file, which ACL LIST
-    /// omits, if every member responds and has one. A node with --require-login accepts no password
-    /// for a `nopass` user. --json prints an array of objects with `name` and `rules`.
+    /// A password is shown as `#...`. That includes the servers' --password-file, if every member
+    /// responds and has one. A node with --require-login accepts no password for a `nopass` user.
+    /// --json prints an array of objects with `name` and `rules`.
     List(ListFlags),
     /// Change a user with the rules of ACL SETUSER, such as +@read ~app:*
     ///
@@ -75,7 +76,7 @@ pub(super) struct AddFlags {
 pub(super) struct SetFlags {
     #[command(flatten)]
     client: ClientFlags,
-    /// File that contains an additional password for the user
+    /// File that contains an additional password; with the rule `resetpass`, the only one
     #[arg(long, value_name = "FILE")]
     new_password_file: Option<PathBuf>,
     /// The user name
@@ -126,18 +127,25 @@ fn call(flags: &ClientFlags, words: &[&[u8]]) -> Result<Value, Error> {
 fn list(flags: &ListFlags) -> Result<(), Error> {
     let Value::Array(users) = call(&flags.client, &[b"ACL", b"LIST"])? else { return Ok(()) };
     let lines = users.iter().filter_map(Value::as_bytes).map(String::from_utf8_lossy);
-    let mut lines: Vec<String> = lines.map(|line| hide_hashes(&line)).collect();
-    // `ACL LIST` returns the replicated rules, whose `nopass` a node's password file overrides.
-    if let Some(line) = lines.iter_mut().find(|line| line.starts_with("default on nopass "))
-        && has_password_file(&flags.client).unwrap_or(false)
-    {
-        *line = line.replacen("nopass", HIDDEN_HASH, 1);
-    }
+    let lines = lines.map(|line| hide_hashes(&for_all_members(&line, &flags.client)));
+    let lines: Vec<String> = lines.collect();
     let users = lines.iter().map(|line| {
         let (name, rules) = line.split_once(' ').unwrap_or((line, ""));
         json!({ "name": name, "rules": rules })
     });
     Ok(flags.json.print(lines.join("\n"), &users.collect())?)
+}
+
+/// Makes a line of `ACL LIST`, which describes one node, true for the cluster: `default` has
+/// `nopass` unless every member overrides that with a password file.
+fn for_all_members(line: &str, flags: &ClientFlags) -> String {
+    let mut words: Vec<&str> = line.split(' ').collect();
+    if let ["user", "default", _, password, ..] = &mut words[..]
+        && (*password == "nopass" || password.strip_prefix('#') == Some(LOCAL_PASSWORD))
+    {
+        *password = if has_password_file(flags).unwrap_or(false) { HIDDEN_HASH } else { "nopass" };
+    }
+    words.join(" ")
 }
 
 /// Whether every member of every group reports that it runs with `--password-file`.
@@ -198,10 +206,17 @@ fn set(flags: &SetFlags) -> Result<(), Error> {
     let password = flags.new_password_file.as_ref().map(|file| password(Some(file), &flags.name));
     let password = password.transpose()?;
     let password = password.map(|password| format!(">{password}"));
+    let mut rules: Vec<&[u8]> = flags.rules.iter().map(|rule| rule.as_bytes()).collect();
+    if let Some(password) = &password {
+        // Rules apply in order, so a later reset would remove the new password.
+        let is_reset = |rule: &&[u8]| {
+            rule.eq_ignore_ascii_case(b"reset") || rule.eq_ignore_ascii_case(b"resetpass")
+        };
+        let at = rules.iter().rposition(is_reset).map_or(0, |at| at + 1);
+        rules.insert(at, password.as_bytes());
+    }
     let words = [b"ACL", &b"SETUSER"[..], flags.name.as_bytes()];
-    let rules = flags.rules.iter().map(|rule| rule.as_bytes());
-    let words = words.into_iter().chain(password.iter().map(String::as_bytes)).chain(rules);
-    call(&flags.client, &words.collect::<Vec<_>>())?;
+    call(&flags.client, &[&words[..], &rules].concat())?;
     Ok(())
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use rustls::client::Resumption;
 use rustls::crypto::ring::Ticketer;
-use rustls::pki_types::UnixTime;
+use rustls::pki_types::{ServerName, UnixTime};
 use rustls::server::{NoServerSessionStorage, ProducesTickets};
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
@@ -172,6 +172,18 @@ fn system_cas() -> Result<Trust, FileError> {
 }
 
 impl Identity {
+    /// Returns whether a client that trusts the certificate accepts it for `host`, which is a name
+    /// or an IP address.
+    ///
+    /// # Errors
+    /// The file is unreadable or invalid.
+    pub fn is_valid_for(&self, host: &str) -> Result<bool, FileError> {
+        let chain = files::certificates(&self.certificate)?;
+        let trust = Trust::load(&self.certificate)?;
+        let name = ServerName::try_from(host.trim_matches(['[', ']']));
+        Ok(name.is_ok_and(|name| trust.check_name(&chain[0], &name).is_ok()))
+    }
+
     /// Returns the certificate's DNS names, which may be wildcards, or else its common name.
     ///
     /// # Errors

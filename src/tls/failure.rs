@@ -8,6 +8,9 @@ use rustls::{AlertDescription, CertificateError, Error, InvalidMessage, OtherErr
 
 use super::defect::Defective;
 
+/// The message of a failure for which [`Failure::is_no_tls`] is true.
+pub const NO_TLS: &str = "the peer is not using TLS";
+
 /// A TLS protocol error, as opposed to a socket error. It converts to an [`io::Error`] of kind
 /// `InvalidData` with the same message.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,9 +57,7 @@ impl fmt::Display for Failure {
                  if its certificate is server-only or has an unsupported key",
             ),
             Error::AlertReceived(alert) => refusal(*alert, f),
-            Error::InvalidMessage(InvalidMessage::InvalidContentType) => {
-                f.write_str("the peer is not using TLS")
-            }
+            Error::InvalidMessage(InvalidMessage::InvalidContentType) => f.write_str(NO_TLS),
             Error::PeerIncompatible(reason) => {
                 write!(f, "no TLS version or cipher in common with the peer: {}", words(reason))
             }

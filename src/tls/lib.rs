@@ -41,7 +41,7 @@ mod verifier;
 pub use ca::{CertificateAuthority, Certified, SigningError, Subject, days_from_now, is_host};
 pub use certificate::{Concern, Validity, user_of};
 pub use config::{ClientFiles, Identity, ServerFiles};
-pub use failure::Failure;
+pub use failure::{Failure, NO_TLS};
 pub use files::{FileError, FileStamp, stamps};
 pub use handshakes::Handshakes;
 pub use members::MemberConfigs;

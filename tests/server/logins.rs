@@ -108,3 +108,23 @@ fn a_trailing_newline_is_not_part_of_a_password() {
     // Clients that follow a failover ask each node for its role.
     assert!(one(&mut ada, &["ROLE"]).contains("master"));
 }
+
+#[test]
+fn acl_commands_show_neither_nopass_nor_the_hash_of_a_password_file() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, "open sesame").unwrap();
+    let server = Server::start(&["--password-file", file.path().to_str().unwrap()]);
+    let mut resp = Resp::connect(server.address());
+    assert_eq!(one(&mut resp, &["AUTH", "open sesame"]), "+OK ");
+    for command in [&["ACL", "LIST"][..], &["ACL", "GETUSER", "default"]] {
+        let reply = one(&mut resp, command);
+        assert!(!reply.contains("nopass") && reply.contains(&"0".repeat(64)), "{reply}");
+    }
+    assert_eq!(one(&mut resp, &["ACL", "SETUSER", "app", "on", "nopass"]), "+OK ");
+    assert!(one(&mut resp, &["ACL", "GETUSER", "app"]).contains("nopass"));
+    // The reply of a log entry must be the same on every node.
+    for command in [&["MULTI"][..], &["SET", "k", "v"], &["ACL", "GETUSER", "default"]] {
+        one(&mut resp, command);
+    }
+    assert!(one(&mut resp, &["EXEC"]).contains("nopass"));
+}

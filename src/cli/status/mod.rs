@@ -8,7 +8,7 @@ pub(super) mod versions;
 use std::io::{self, IsTerminal as _, Write as _};
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Client, Connection, Options, Reply};
+use kvorum_client::{Cause, Client, Connection, Failure, Options, Reply};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::{LogIndex, MembersLine, NodeId, Request};
 use serde_json::{Map, Value};
@@ -91,10 +91,7 @@ impl Row {
             Ok(status) => (Answer::Status(status), ask_members(server, options)),
             Err(error) => {
                 let is_running = error.is_lasting() || error.message().is_some();
-                let reason = match error.message() {
-                    Some(_) => format!("{server}: {}", ClientError::Call(error)),
-                    None => format!("{server}: {}", error.cause()),
-                };
+                let reason = format!("{server}: {}", explain(error));
                 (Answer::Silent { reason, id: None, is_running }, None)
             }
         }
@@ -124,6 +121,21 @@ impl Row {
             Answer::Removed => vec![own(("role", "removed"))],
         }
     }
+}
+
+/// Explains a missing status. The role `silent` alone suggests that the server is down.
+fn explain(error: kvorum_client::Error) -> String {
+    let (cause, has_message) = (error.cause().clone(), error.message().is_some());
+    let error = ClientError::Call(error);
+    let reason = if has_message { error.to_string() } else { cause.to_string() };
+    let (problem, remedy) = match cause {
+        Cause::Denied => ("denies access", Some("check --user, --password-file and --tls")),
+        Cause::LoginRequired => ("requires authentication", None),
+        Cause::NoServer(Failure::Tls(_)) => ("the TLS handshake failed", error.remedy()),
+        _ => return reason,
+    };
+    let remedy = remedy.map(|remedy| format!("; {remedy}")).unwrap_or_default();
+    format!("{reason}{remedy} (the server is running, but {problem})")
 }
 
 /// Returns a server's member list; `None` if the request fails.

@@ -81,6 +81,8 @@ struct FailedAttempt {
     at: Arc<Pool>,
     failure: Option<Failure>,
     message: Option<String>,
+    /// The address to which the server redirected the call.
+    redirect: Option<String>,
 }
 
 impl Cluster {
@@ -200,7 +202,12 @@ impl Cluster {
                         false => retry.lost(router, node, may_have_arrived, now),
                     };
                     drop(state);
-                    let attempt = FailedAttempt { at: pool, failure: Some(failure), message: None };
+                    let attempt = FailedAttempt {
+                        at: pool,
+                        failure: Some(failure),
+                        message: None,
+                        redirect: None,
+                    };
                     match may_have_arrived {
                         true => failures.open = Some(attempt),
                         false => failures.absent(attempt),
@@ -392,16 +399,16 @@ impl FailedAttempts {
     }
 }
 
-const REDIRECT: &str = "the last redirect was to ";
-
 impl FailedAttempt {
     fn error_reply(at: Arc<Pool>, reply: Reply) -> FailedAttempt {
-        let message = match reply {
-            Reply::Error { message, .. } => Some(message),
-            Reply::NotLeader { leader } => Some(format!("{REDIRECT}{leader}")),
-            _ => None,
+        let (message, redirect) = match reply {
+            Reply::Error { message, .. } => (Some(message), None),
+            Reply::NotLeader { leader } => {
+                (Some(format!("the last redirect was to {leader}")), Some(leader))
+            }
+            _ => (None, None),
         };
-        FailedAttempt { at, failure: None, message }
+        FailedAttempt { at, failure: None, message, redirect }
     }
 
     /// Adds the reason why a redirect failed, such as a certificate for another host.
@@ -409,7 +416,7 @@ impl FailedAttempt {
         if let Some(FailedAttempt { at, failure: Some(failure), .. }) = absence
             && failure.is_lasting()
             && let Some(message) = &mut self.message
-            && message.strip_prefix(REDIRECT) == Some(at.address())
+            && self.redirect.as_deref() == Some(at.address())
         {
             *message = format!("{message}: {failure}");
         }
@@ -417,7 +424,7 @@ impl FailedAttempt {
     }
 
     fn error(self, mut end: End) -> Error {
-        let FailedAttempt { at, failure, message } = self;
+        let FailedAttempt { at, failure, message, .. } = self;
         // `MOVED` is the outcome of all attempts in a session, and only those are repeated.
         end.is_open &= message.as_deref().and_then(parse_moved).is_none();
         let error = Error::of(end, failure).at(at.address());

@@ -291,6 +291,11 @@ impl Machine {
         self.state.history.notices()
     }
 
+    /// Records whether this node has its own password for `default`.
+    pub fn set_local_password(&mut self, is_set: bool) {
+        self.state.has_local_password = is_set;
+    }
+
     /// Sets this node's own `notify-keyspace-events`, unless the cluster has the setting.
     pub fn set_notices(&mut self, default: Notices) {
         let notices = settings::keyspace_events(&self.state.store).unwrap_or(default);

@@ -94,6 +94,7 @@ impl Machine {
         let mut rest = State::with_metadata(*metadata, store.secret(), SessionBounds::default());
         rest.history = self.state.history.restarted();
         rest.scripts.inherit(&mut self.state.scripts);
+        rest.has_local_password = self.state.has_local_password;
         self.raft.log_mut().begin_loading();
         let former = std::mem::replace(&mut self.state, rest);
         inject_bug!(self, HistorySurvivesInstall, former = self.with_history_of(former));
@@ -107,6 +108,7 @@ impl Machine {
     pub fn loaded(&mut self, mut state: State) {
         self.raft.log_mut().end_loading();
         state.scripts.inherit(&mut self.state.scripts);
+        state.has_local_password = self.state.has_local_password;
         state.history = std::mem::take(&mut self.state.history);
         // All nodes must order their keys identically, so that a SCAN can resume on any of them.
         state.store.rekey(self.state.store.secret());

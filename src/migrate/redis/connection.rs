@@ -32,6 +32,9 @@ const DEPTH_MAX: usize = 8;
 /// The most memory that one reply may take.
 const REPLY_BYTES_MAX: usize = 2 << 30;
 
+/// Part of the error with which a Redis or Valkey without a password refuses remote clients.
+const PROTECTED_MODE: &str = "in protected mode";
+
 /// The errors with which a healthy Redis refuses a command for a while, or after a failover.
 const TRANSIENT_CODES: [&str; 8] = [
     "LOADING",
@@ -83,6 +86,15 @@ impl Endpoint {
         };
         let pong = connection.call(&["PING"]).map_err(explain)?;
         match (&self.login, pong) {
+            // In this mode, Redis has no password and closes the connection before any `AUTH`.
+            (_, Value::Error(text)) if text.contains(PROTECTED_MODE) => {
+                return Err(Error::fatal(format!(
+                    "Redis at {address} refused the connection: DENIED it has no password, so \
+                     protected mode accepts only loopback clients; run this command on its \
+                     machine with a loopback address, or set requirepass there, which its other \
+                     clients then need too, and use --remote-password-file"
+                )));
+            }
             (_, Value::Error(text)) if text.starts_with("DENIED") => {
                 return Err(connection.refusal("the connection", &text));
             }

@@ -255,7 +255,7 @@ pub struct ServeFlags {
     /// File with the password of the `default` user on this node, like Redis's `requirepass`
     ///
     /// The password is not replicated, so give the file to every node. It overrides the rule
-    /// `nopass`, which ACL LIST still shows.
+    /// `nopass`, in whose place ACL LIST shows a hash of zeros.
     #[arg(long, value_name = "FILE", help_heading = "Security")]
     pub password_file: Option<String>,
 

@@ -88,6 +88,7 @@ impl Prepared {
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
         node.machine_mut().set_notices(config.notices);
+        node.machine_mut().set_local_password(credentials.password.is_some());
         node.machine_mut().time_writes(clock::monotonic);
         let snapshots = snapshots_config(&config, &*disk, data.snapshots, data.log_bytes);
         let (identity, retention) = (*data.writer.identity(), config.archive_retention);
@@ -110,7 +111,11 @@ impl Prepared {
         server.discovery.own = advertised;
         server.tls = credentials.tls.clients.map(|tls| ClientTls::new(tls, is_tls_required));
         if let Some(certificates) = credentials.certificates {
-            certificates.watch(shared.read_certificates, shared.control_sender);
+            certificates.watch(
+                server.address.clone(),
+                shared.read_certificates,
+                shared.control_sender,
+            );
         }
         let is_shared = server.config.cluster_port.is_some() && ports.cluster.is_none();
         let main = if is_shared { Port::MainInClusterMode } else { Port::Main };

@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 
 use kvorum_tls::{Concern, FileError, FileStamp, Identity, ServerFiles, Validity, stamps};
 
-use crate::config::{Config, TlsMode};
+use crate::config::{Config, TlsMode, is_wildcard};
 use crate::console::ConsoleTls;
 use crate::peer;
 use crate::service_manager::Reload;
@@ -77,8 +77,15 @@ impl Certificates {
     }
 
     /// Watches the files on a separate thread, which may block on the disk. A message on
-    /// `reload_requests` forces a reload. The thread ends when that channel closes.
-    pub fn watch(mut self, reload_requests: Receiver<Reload>, node: ControlSender) {
+    /// `reload_requests` forces a reload. The thread ends when that channel closes. `address` is
+    /// the advertised client address, which each certificate should match.
+    pub fn watch(
+        mut self,
+        address: String,
+        reload_requests: Receiver<Reload>,
+        node: ControlSender,
+    ) {
+        self.warn_about_host(&address);
         let watch = move || loop {
             self.warn_about_validity(SystemTime::now());
             let request = match reload_requests.recv_timeout(CHECK_INTERVAL) {
@@ -87,6 +94,7 @@ impl Certificates {
                 Err(RecvTimeoutError::Disconnected) => return,
             };
             if let Some(loaded) = self.reload_if_changed(request.is_some()) {
+                self.warn_about_host(&address);
                 node.send(Control::UseCertificates(loaded));
             }
         };
@@ -101,6 +109,22 @@ impl Certificates {
             return None;
         }
         self.load().map_err(|error| log::error!("{error}; keeping the current certificate")).ok()
+    }
+
+    /// Warns if clients would reject the certificate at `address`. Peers check no host name.
+    fn warn_about_host(&self, address: &str) {
+        let Some((host, _)) = address.rsplit_once(':') else { return };
+        if self.client_tls != TlsMode::Off
+            && !is_wildcard(address)
+            && matches!(self.files.identity.is_valid_for(host), Ok(false))
+        {
+            log::warn!(
+                "{}: the certificate is not valid for {host}, so TLS clients reject this node at \
+                 its advertised address {address}; use a certificate for that host, or set \
+                 --advertise to a host in the certificate",
+                self.files.identity.certificate.display()
+            );
+        }
     }
 
     /// Warns of the certificate's expiry, once per remaining day.

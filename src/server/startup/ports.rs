@@ -65,7 +65,7 @@ impl EarlyPorts {
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
-            clients: early_client_address(config).map(|(flag, at)| bind(flag, at)).transpose()?,
+            clients: bind_clients_early(config).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
@@ -153,15 +153,23 @@ impl Ports {
     }
 }
 
-/// Returns the flag and the address of the client port, if they are known before the log is read. A
-/// new member binds its port early, so that a wrong id fails before the data directory records it.
-fn early_client_address(config: &Config) -> Option<(&'static str, &str)> {
+/// Binds the client port, if its address is known before the log is read. A new member binds its
+/// port early, so that a wrong id fails before the data directory records it.
+fn bind_clients_early(config: &Config) -> Option<Result<Listener, ServeError>> {
     if let Some(address) = &config.listen {
-        return Some(("--listen", address));
+        return Some(bind("--listen", address));
     }
     let members = config.members.as_ref().filter(|members| members.members().len() > 1)?;
     let own = members.get(config.id).filter(|_| !config.data.join(IDENTITY_NAME).exists())?;
-    Some(("--listen, or check that --id is this machine's", &own.client))
+    let mut bound = bind("--listen", &own.client);
+    if let Err(ServeError::Listen { source, .. }) = &mut bound {
+        let cause = format!(
+            "{source}; --id {} selects this address, and may be another machine's id",
+            own.id
+        );
+        *source = io::Error::new(source.kind(), cause);
+    }
+    Some(bound)
 }
 
 /// Binds `address`, which `flag` sets. Retries while its host name does not resolve.

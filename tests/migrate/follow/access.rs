@@ -1,5 +1,9 @@
 //! Passwords, ACL users, TLS, and sources that forbid `PSYNC`.
 
+use std::io::{self, Write as _};
+use std::net::TcpListener;
+use std::thread;
+
 use super::workload::Workload;
 use super::{Importer, Source, assert_equal, cli, load_library, run};
 use crate::support::certificates::Certificates;
@@ -75,4 +79,17 @@ fn without_psync_the_keys_are_copied_with_scan_and_dump() {
     source.run("ACL SETUSER default +dump -info");
     cli(target, &format!("{import} --replace")).expect(0, "not a point-in-time snapshot");
     assert_equal(target, &source);
+}
+
+#[test]
+fn a_source_in_protected_mode_is_reported_with_the_remedy() {
+    // A real Redis accepts loopback clients in protected mode.
+    let (server, source) = (Server::start(&[]), TcpListener::bind("127.0.0.1:0").unwrap());
+    let import = format!("import --from redis://{}", source.local_addr().unwrap());
+    thread::spawn(move || {
+        let (mut client, _) = source.accept()?;
+        client.write_all(b"-DENIED Redis is running in protected mode because ...\r\n")?;
+        io::copy(&mut client, &mut io::sink())
+    });
+    cli(server.address(), &import).expect(1, "--remote-password-file");
 }

@@ -292,3 +292,15 @@ fn a_port_in_use_is_reported_with_its_own_flag() {
         assert!(line.ends_with(&format!("; choose another address with {flag}")), "{line}");
     }
 }
+
+#[test]
+fn a_new_member_that_cannot_bind_its_address_names_its_id() {
+    let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+    let own = format!("1={}/{}", taken.local_addr().unwrap(), free_address());
+    let other = format!("2={}/{}", free_address(), free_address());
+    let data = tempfile::tempdir().unwrap();
+    let flags = ["--id", "1", "--member", &own, "--member", &other];
+    let exit = Server::try_start_without_listen(data.path(), &flags).err().expect("it is in use");
+    let line = exit.error_line();
+    assert!(line.contains("--id 1 selects") && line.ends_with("with --listen"), "{line}");
+}

@@ -1,5 +1,6 @@
 //! TLS on the client ports: real client programs, malicious clients and certificate renewal.
 
+mod access;
 mod expiry;
 mod handshakes;
 mod loads;

@@ -24,7 +24,7 @@ pub use requests::in_name_of;
 pub use sentinel::is_sentinel_query;
 pub use usage::Usage;
 pub(crate) use user::modifier_version;
-pub use user::{ModifierError, User};
+pub use user::{LOCAL_PASSWORD, ModifierError, User};
 
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 use kvorum_protocol::resp::Arguments;

@@ -13,6 +13,10 @@ use crate::denials::{Denial, Reason};
 use crate::spec::CommandSpec;
 use crate::table::resolve;
 
+/// The hash that is shown for a node's `--password-file`. It matches no password. The real hash
+/// must stay secret, because the node derives tokens from it.
+pub const LOCAL_PASSWORD: &str = "0000000000000000000000000000000000000000000000000000000000000000";
+
 /// The prefix of an argon2id hash. Its parameters follow.
 const ARGON2: &str = "$argon2id$";
 
@@ -229,6 +233,13 @@ impl User {
             text.extend(rule);
         }
         text
+    }
+
+    /// Replaces `nopass` with [`LOCAL_PASSWORD`].
+    pub(super) fn show_local_password(&mut self) {
+        if std::mem::take(&mut self.needs_no_password) {
+            self.passwords.push(LOCAL_PASSWORD.into());
+        }
     }
 
     pub(crate) fn flags(&self) -> Vec<&'static str> {
