@@ -2,6 +2,7 @@
 
 use std::net::SocketAddr;
 use std::process::Command;
+use std::sync::Mutex;
 
 use crate::ports::free_address;
 use crate::process::Process;
@@ -9,7 +10,8 @@ use crate::process::Process;
 /// A Redis without persistence, which is killed on drop.
 pub struct Redis {
     command: Command,
-    process: Process,
+    /// The mutex lets threads share the server.
+    process: Mutex<Process>,
     address: SocketAddr,
 }
 
@@ -27,14 +29,15 @@ impl Redis {
         // The directory of the test binary has no `dump.rdb` that Redis would load.
         let test = std::env::current_exe().expect("the test binary has a path");
         command.args(["--save", "", "--appendonly", "no", "--dir"]).arg(test.with_file_name(""));
-        let process = spawn(command.args(options));
+        let process = Mutex::new(spawn(command.args(options)));
         Redis { command, process, address }
     }
 
     /// Kills the server, and starts it again with the same port and options.
     pub fn restart(&mut self) {
-        self.process.kill();
-        self.process = spawn(&mut self.command);
+        let process = self.process.get_mut().expect("it is never locked");
+        process.kill();
+        *process = spawn(&mut self.command);
     }
 
     pub fn address(&self) -> SocketAddr {
