@@ -7,6 +7,7 @@ use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::resp::{encode_bulk, encode_number};
+use kvorum_protocol::shards::{Map, Message as _};
 use kvorum_tls::{ClientFiles, Session, Stream};
 use rustix::io::Errno;
 use rustix::net::{RecvFlags, recv};
@@ -125,6 +126,11 @@ impl Node {
             self.database = database;
         }
         Ok(())
+    }
+
+    /// Returns the map of the node's group, which is empty if its cluster is not sharded.
+    pub fn map(&mut self) -> Result<Map, Error> {
+        Ok(Map::decode(self.call(&[b"SHARD", b"MAP"])?.bytes()).unwrap_or_default())
     }
 
     /// Executes a command. An error reply is an `Err`.

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 
 use kvorum_client::Login;
 use kvorum_commands::acl::DEFAULT;
-use kvorum_protocol::shards::{Map, Message as _, hash_slot};
+use kvorum_protocol::shards::{Map, hash_slot};
 use kvorum_tls::ClientFiles;
 
 use super::error::Error;
@@ -178,7 +178,7 @@ impl Store {
         let mut node = node.map_err(|error| Error::Unreachable(error.to_string()))?;
         // Without AUTH, the connection would have the user that this node's certificate names.
         node.hello(self.credentials().or(Some((DEFAULT.as_bytes(), b""))))?;
-        let found = Map::decode(node.call(&[b"SHARD", b"MAP"])?.bytes()).unwrap_or_default();
+        let found = node.map()?;
         if self.map.as_ref().is_none_or(|map| (map.store, group) != (found.store, found.own)) {
             return Err(Error::Unreachable("another cluster responds there".into()));
         }

@@ -2,7 +2,9 @@
 
 use serde_json::{Value, json};
 
-use super::{Fixture, connect, decode, encode, line};
+use super::{Fixture, Session, connect, decode, encode, line};
+use crate::support::cluster::Cluster;
+use crate::support::ports::free_address;
 use crate::support::until;
 
 #[test]
@@ -94,4 +96,24 @@ fn only_the_listed_client_is_disconnected() {
     redis::cmd("PING").exec(&mut worker).unwrap();
     admin.call("disconnect", row.clone());
     until("the client is disconnected", || redis::cmd("PING").exec(&mut worker).err());
+}
+
+#[test]
+fn a_client_of_another_node_is_listed_with_that_node() {
+    let (mut cluster, console) = (Cluster::prepare(3, 0, &[]), free_address());
+    cluster.start_node(1);
+    cluster.start_node_with(2, &["--console-listen", &console]);
+    cluster.start_node(3);
+    cluster.leader();
+    cluster.wait_until_applied(&[2]);
+    let session = Session::log_in(&console, &json!({}));
+    for node in 1..=3 {
+        let (mut worker, name) = (connect(cluster.address(node)), format!("worker{node}"));
+        redis::cmd("CLIENT").arg("SETNAME").arg(&name).exec(&mut worker).unwrap();
+        let row = until("the client is listed", || {
+            session.call("clients", json!({ "filter": name }))["rows"].get(0).cloned()
+        });
+        assert_eq!(row["other_node"], json!((node != 2).then_some(node)));
+        assert_eq!(session.send("disconnect", row).status == 200, node == 2);
+    }
 }

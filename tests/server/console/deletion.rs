@@ -23,7 +23,9 @@ fn only_the_previewed_versions_are_deleted() {
     fixture.run("MSET c:changed 2 c:new 2");
     fixture.run("DEL c:gone");
     for (deleted, changed) in [(1, 2), (0, 3)] {
-        let outcome = json!({ "deleted": deleted, "changed": changed, "failed": 0, "error": null });
+        let outcome = json!({
+            "deleted": deleted, "changed": changed, "failed": 0, "unknown": 0, "error": null,
+        });
         assert_eq!(session.call("delete", preview.clone()), outcome);
     }
     assert_eq!(session.all_keys(), ["c:changed", "c:lock", "c:new", "c:set", "other"]);

@@ -69,7 +69,11 @@ fn a_group_that_is_silent_or_down_is_reported() {
     let keys = split(&store, &session);
     let all = json!({ "pattern": encode("*"), "prefix": "" });
     let preview = session.call("preview", all.clone());
+    let is_live =
+        |session: &Session| session.call("changes", json!({ "cursor": 0 }))["live"] == true;
+    assert!(is_live(&session));
     let assert_missing = |session: &Session| {
+        assert!(!is_live(session));
         for route in ["tree", "search", "largest", "preview", "locks"] {
             assert_eq!(session.call(route, all.clone())["missing"][0]["group"], 2, "{route}");
         }
@@ -85,6 +89,29 @@ fn a_group_that_is_silent_or_down_is_reported() {
     assert_eq!([&outcome["deleted"], &outcome["failed"]], [1, 1]);
     store.group_mut(2).start_node(1);
     until("the group is back", || (session.all_keys() == keys[1..]).then_some(()));
+    assert!(is_live(&session));
+}
+
+#[test]
+fn a_preview_during_slot_moves_is_complete_or_reports_a_gap() {
+    let (store, session) = launch(&[]);
+    let keys = split(&store, &session);
+    let is_complete = || {
+        let preview = session.call("preview", json!({ "pattern": encode("*") }));
+        assert!(names(&preview["keys"]) == keys || preview["missing"].is_array(), "{preview}");
+        preview["missing"].is_null()
+    };
+    std::thread::scope(|scope| {
+        let moves = scope.spawn(move || {
+            [1, 2, 1, 2, 1, 2].into_iter().for_each(|to| store.move_slots(UPPER, to));
+            store
+        });
+        while !moves.is_finished() {
+            is_complete();
+        }
+        let _store = moves.join().unwrap();
+        until("the preview is complete", || is_complete().then_some(()));
+    });
 }
 
 #[test]

@@ -24,6 +24,7 @@ fn the_page_browses_and_edits_keys() {
     a_pending_entry_is_claimed_and_acknowledged(&mut fixture, &mut browser);
     renaming_asks_before_it_replaces_a_key(&mut fixture, &mut browser);
     only_the_previewed_keys_are_deleted(&mut fixture, &mut browser);
+    gaps_and_unknown_outcomes_are_shown(&mut browser);
     a_client_is_disconnected(&fixture, &mut browser);
     an_etcd_key_is_shown_as_text(&etcd, &mut browser);
     every_view_fits_a_phone(&mut fixture, &mut browser);
@@ -167,6 +168,8 @@ fn commands_are_completed_confirmed_and_recalled(fixture: &mut Fixture, browser:
     let kept = "(document.body.textContent + JSON.stringify(sessionStorage)).includes('s3cret')";
     assert_eq!(browser.value(kept), false);
     browser.press("ArrowUp");
+    assert_eq!(browser.value("document.activeElement.value"), "ATUH s3cret");
+    browser.press("ArrowUp");
     assert_eq!(browser.value("document.activeElement.value"), "GET \"my key\" ");
 
     // A second Enter cancels.
@@ -177,6 +180,7 @@ fn commands_are_completed_confirmed_and_recalled(fixture: &mut Fixture, browser:
     save(browser, "Run");
     wait_for_text(browser, LAST, "OK");
     assert_eq!(fixture.query::<usize>("DBSIZE"), 0);
+    assert_eq!(browser.value(kept), false, "a later command does not store the mistyped one");
 }
 
 fn a_pending_entry_is_claimed_and_acknowledged(fixture: &mut Fixture, browser: &mut Browser) {
@@ -231,6 +235,37 @@ fn only_the_previewed_keys_are_deleted(fixture: &mut Fixture, browser: &mut Brow
         .wait_for(&format!("{ROWS}.map(it => it.textContent) == 'cache:,7,later,set,jobs,other'"));
 }
 
+/// Runs a statement on the `reply` to each request of one name, in place of any earlier statement.
+fn alter_replies(browser: &mut Browser, name: &str, statement: &str) {
+    browser.value(&format!(
+        "window.realFetch ??= fetch; window.fetch = async (url, options) => {{
+            const response = await realFetch(url, options);
+            if (url != '/api/{name}') return response;
+            const reply = await response.json();
+            {statement};
+            return Response.json(reply);
+        }}"
+    ));
+}
+
+fn gaps_and_unknown_outcomes_are_shown(browser: &mut Browser) {
+    alter_replies(browser, "status.json", "reply.node.leader = null");
+    wait_for_text(browser, "#trouble", "This node has no leader.");
+    wait_for_text(browser, "#live", "not live");
+    let gap = "reply.missing = [{ group: 2, error: 'down' }]";
+    alter_replies(browser, "changes", gap);
+    wait_for_text(browser, "#trouble", "Keys of group 2 may be missing.");
+    alter_replies(browser, "preview", gap);
+    browser.activate("Delete by pattern");
+    browser.fill("other");
+    browser.press("Enter");
+    wait_for_text(browser, "dialog[open]", "The scan is incomplete");
+    alter_replies(browser, "delete", "throw new Error('lost')");
+    browser.activate("Delete 1 key");
+    wait_for_text(browser, "dialog[open]", "of 1 key. 1 key may or may not have been deleted.");
+    save(browser, "Close");
+}
+
 fn a_client_is_disconnected(fixture: &Fixture, browser: &mut Browser) {
     let mut client = connect(fixture.server.address());
     redis::cmd("CLIENT").arg(&["SETNAME", "<b>stuck"]).exec(&mut client).unwrap();
@@ -244,7 +279,10 @@ fn a_client_is_disconnected(fixture: &Fixture, browser: &mut Browser) {
     wait_for_text(browser, "#clients", "No client matches");
     assert!(redis::cmd("PING").exec(&mut client).is_err());
     focus(browser, "#clients input");
+    let copy = "reply.rows.push(...reply.rows.map(it => ({ ...it, is_own: 0, other_node: 3 })))";
+    alter_replies(browser, "clients", copy);
     browser.fill("console");
+    wait_for_text(browser, "#clients", "disconnect on node 3");
 }
 
 fn an_etcd_key_is_shown_as_text(etcd: &str, browser: &mut Browser) {

@@ -92,8 +92,14 @@ impl Grant {
         if !self.is_prefix {
             return Some([&self.start[..], &[0]].concat());
         }
-        let last = self.start.iter().rposition(|byte| *byte < u8::MAX)?;
-        Some([&self.start[..last], &[self.start[last] + 1]].concat())
+        Grant::end_of_prefix(&self.start)
+    }
+
+    /// Returns the first key after all keys with a prefix, if there is one.
+    #[must_use]
+    pub fn end_of_prefix(prefix: &[u8]) -> Option<Vec<u8>> {
+        let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+        Some([&prefix[..last], &[prefix[last] + 1]].concat())
     }
 }
 

@@ -13,8 +13,10 @@ const ROWS_MAX: usize = 500;
 /// The part of `CLIENT LIST` that is searched. It has about 50,000 clients.
 const LIST_BYTES_MAX: usize = 16 << 20;
 
-const NOT_FOUND: &str = "this node has no such client: it has disconnected, or it is connected to \
-    another node, whose console can disconnect it";
+/// The bits of a client's id above these hold the id of its node, minus one.
+const CLIENT_ID_BITS: u32 = 37;
+
+const NOT_FOUND: &str = "this node has no such client; it may have disconnected already";
 
 #[derive(Deserialize)]
 pub struct Clients {
@@ -30,8 +32,17 @@ pub struct Client {
     address: String,
 }
 
-fn row(line: &str, is_own: bool) -> Value {
-    let text = |name| line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default();
+fn field<'a>(line: &'a str, name: &str) -> &'a str {
+    line.split(' ').find_map(|it| it.strip_prefix(name)).unwrap_or_default()
+}
+
+fn node_of(line: &str) -> Option<u64> {
+    field(line, "id=").parse::<u64>().ok().map(|id| (id >> CLIENT_ID_BITS) + 1)
+}
+
+/// Describes a client. `own` is the line of the requesting connection.
+fn row(line: &str, own: &str) -> Value {
+    let text = |name| field(line, name);
     let number = |name| text(name).parse::<u64>().ok();
     json!({
         "id": text("id="),
@@ -44,7 +55,9 @@ fn row(line: &str, is_own: bool) -> Value {
         "idle_s": number("idle="),
         "command": text("cmd="),
         "library": text("lib-name="),
-        "is_own": is_own,
+        "is_own": line == own,
+        // `CLIENT KILL` closes only the connections of the node that receives it.
+        "other_node": node_of(line).filter(|node| Some(*node) != node_of(own)),
     })
 }
 
@@ -54,10 +67,11 @@ impl Session {
         let list = self.store.with_node(|node| node.call_within(&[b"CLIENT", b"LIST"], budget))?;
         let list = list.text();
         let (whole_lines, _) = list.rsplit_once('\n').unwrap_or_default();
-        let lines = whole_lines.lines().enumerate().filter(|(_, it)| it.contains(&request.filter));
+        let lines = whole_lines.lines().filter(|it| it.contains(&request.filter));
         let total = lines.clone().count();
         // A node lists the requesting connection first.
-        let rows = Vec::from_iter(lines.take(ROWS_MAX).map(|(at, line)| row(line, at == 0)));
+        let own = whole_lines.lines().next().unwrap_or_default();
+        let rows = Vec::from_iter(lines.take(ROWS_MAX).map(|line| row(line, own)));
         let has_more = total > ROWS_MAX || list.len() >= LIST_BYTES_MAX;
         Ok(json!({ "rows": rows, "total": total, "more": has_more }))
     }

@@ -34,8 +34,22 @@ struct Outcome {
     deleted: usize,
     changed: usize,
     failed: usize,
+    /// The keys that may or may not have been deleted.
+    unknown: usize,
     /// The cause of a failure whose keys may have been deleted, or else of the first one.
     error: Option<String>,
+}
+
+impl Outcome {
+    fn add_error(&mut self, error: &Error, keys: usize) {
+        let message = error.message();
+        let is_in_doubt = matches!(error, Error::InDoubt(_)) || message.starts_with("INDOUBT");
+        let count = if is_in_doubt { &mut self.unknown } else { &mut self.failed };
+        *count += keys;
+        if is_in_doubt || self.error.is_none() {
+            self.error = Some(message.to_owned());
+        }
+    }
 }
 
 impl Session {
@@ -92,15 +106,7 @@ impl Session {
                 Err(Error::Conflict) if batch.len() == 1 => outcome.changed += 1,
                 Err(Error::Conflict) => batches.extend(batch.chunks(batch.len().div_ceil(2))),
                 Err(Error::Disconnected) => return Err(Error::Disconnected),
-                Err(error) => {
-                    outcome.failed += batch.len();
-                    let message = error.message();
-                    let is_in_doubt =
-                        matches!(error, Error::InDoubt(_)) || message.starts_with("INDOUBT");
-                    if is_in_doubt || outcome.error.is_none() {
-                        outcome.error = Some(message.to_owned());
-                    }
-                }
+                Err(error) => outcome.add_error(&error, batch.len()),
             }
         }
         Ok(json!(outcome))
@@ -119,5 +125,21 @@ impl Session {
         })?;
         let count = replies.first().and_then(|reply| usize::try_from(reply.number()?).ok());
         Ok(count.unwrap_or_default())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_deletion_in_doubt_is_not_counted_as_failed() {
+        let mut outcome = Outcome::default();
+        outcome.add_error(&Error::Reply("NOPERM denied".into()), 1);
+        outcome.add_error(&Error::Reply("INDOUBT no leader".into()), 2);
+        outcome.add_error(&Error::InDoubt("no reply".into()), 4);
+        outcome.add_error(&Error::Unreachable("down".into()), 8);
+        assert_eq!((outcome.failed, outcome.unknown), (9, 6));
+        assert_eq!(outcome.error.as_deref(), Some("no reply"));
     }
 }

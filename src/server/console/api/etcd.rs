@@ -42,11 +42,6 @@ fn successor(key: &[u8]) -> Vec<u8> {
     [key, &[0]].concat()
 }
 
-fn end_of_prefix(prefix: &[u8]) -> End {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX);
-    last.map_or(End::Unbounded, |at| End::Before([&prefix[..at], &[prefix[at] + 1]].concat()))
-}
-
 fn range_of(grant: &Grant) -> (Vec<u8>, End) {
     let (start, end) = grant.range();
     let end = match end[..] {
@@ -76,8 +71,9 @@ impl Session {
     pub(super) fn etcd_keys(&mut self, listing: &Listing) -> Result<Value, Error> {
         let after = listing.after.as_deref().unwrap_or_default();
         let (mut next, mut rows) = (successor(after).max(listing.prefix.to_vec()), Vec::new());
+        let prefix_end = Grant::end_of_prefix(&listing.prefix).map_or(End::Unbounded, End::Before);
         for (start, end) in self.readable_ranges()? {
-            let (start, end) = (start.max(next.clone()), end.min(end_of_prefix(&listing.prefix)));
+            let (start, end) = (start.max(next.clone()), end.min(prefix_end.clone()));
             let range_end = match &end {
                 End::Before(end) if *end <= start => continue,
                 End::Before(end) => encode(end),

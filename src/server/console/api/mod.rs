@@ -212,7 +212,9 @@ impl Session {
         if self.store.is_split() {
             // The watches would cover only one group, so the page must keep reloading.
             self.watches.poll(Subscription::default(), poll.cursor)?;
-            return Ok(json!({ "cursor": self.watches.cursor, "live": true, "keys": null }));
+            self.each_group(|_, _| Ok(()))?;
+            let is_live = self.missing.is_empty();
+            return Ok(json!({ "cursor": self.watches.cursor, "live": is_live, "keys": null }));
         }
         let prefixes = if poll.tree { self.prefixes(b"LIST") } else { Vec::new() };
         let key = poll.key.map(|Key(Bytes(key))| key).filter(|key| self.permits(&[b"GET", key]));

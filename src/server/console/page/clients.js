@@ -11,7 +11,8 @@ import { button, duration, empty, number, plural, table } from "./widgets.js";
 
 /**
  * @typedef {Record<"id" | "address" | "node" | "name" | "user" | "command" | "library", string>
- *   & {database: number, age_s: number, idle_s: number, is_own: boolean}} Client
+ *   & {database: number, age_s: number, idle_s: number, is_own: boolean,
+ *   other_node: number | null}} Client
  */
 
 // A list of many clients is costly for the node, so it is read on every this many polls.
@@ -44,6 +45,14 @@ async function disconnect({ id, address, name }) {
 }
 
 /** @param {Client} client */
+function action(client) {
+  if (client.is_own) return make("span.badge", "this session");
+  if (!client.other_node) return button("Disconnect", () => disconnect(client), "quiet");
+  const title = `Open that node's console, or send it CLIENT KILL ID ${client.id}`;
+  return make("span.detail", { title }, `disconnect on node ${client.other_node}`);
+}
+
+/** @param {Client} client */
 const row = client => [
   showText(client.address),
   showText(client.node),
@@ -53,9 +62,7 @@ const row = client => [
   showText(client.command),
   duration(client.age_s * 1000),
   duration(client.idle_s * 1000),
-  client.is_own
-    ? make("span.badge", "this session")
-    : button("Disconnect", () => disconnect(client), "quiet"),
+  action(client),
 ];
 
 /** @param {{rows: Client[], total: number, more: boolean}} page */

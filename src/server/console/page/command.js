@@ -80,6 +80,11 @@ class History {
   // The number of steps back from the line that is being typed.
   #steps = 0;
   #draft = "";
+  /**
+   * The lines that may contain a password, and therefore stay out of the storage.
+   * @type {string[]}
+   */
+  #unstored = [];
 
   /** @param {string} user */
   constructor(user) {
@@ -89,11 +94,18 @@ class History {
     this.lines = stored.user === user ? stored.lines : [];
   }
 
-  /** @param {string} line */
-  add(line) {
+  /**
+   * @param {string} line
+   * @param {boolean} isSecret
+   */
+  add(line, isSecret) {
     if (line.length > HISTORY_LINE_MAX) return;
     this.lines = [line, ...this.lines.filter(other => other !== line)].slice(0, HISTORY_MAX);
-    sessionStorage.history = JSON.stringify(this);
+    this.#unstored = this.lines.filter(it =>
+      it === line ? isSecret : this.#unstored.includes(it),
+    );
+    const lines = this.lines.filter(it => !this.#unstored.includes(it));
+    sessionStorage.history = JSON.stringify({ user: this.user, lines });
   }
 
   rewind() {
@@ -123,7 +135,8 @@ const echo = (words, isSecret) =>
 const place = (database, group) => `db ${database}${group ? `, group ${group}` : ""}`;
 
 /**
- * Runs a command and shows its reply. Returns whether the history may keep it.
+ * Runs a command and shows its reply. Returns whether it may contain a password, and whether the
+ * node has not recognized it.
  * @param {string[]} words
  * @param {{database: number, group?: number}} target
  * @param {boolean} isListed Whether the completion has this command.
@@ -138,7 +151,7 @@ async function run(words, target, isListed) {
     reply: { error: sentence(writeFailure(error)) },
   }));
   // An unknown command may be a mistyped AUTH, and its error repeats the arguments.
-  const isUnknown = reply?.error?.startsWith("ERR unknown command");
+  const isUnknown = /^ERR unknown (sub)?command '/.test(reply?.error ?? "");
   if (isUnknown) [reply.error] = reply.error.split(", with args");
   const isSecret = (secret ?? !isListed) || isUnknown || looksSecret(words);
   const where = make("span.detail", place(target.database, in_group));
@@ -148,7 +161,7 @@ async function run(words, target, isListed) {
     cut ? make("p.absent", "The reply is too long to show in full.") : "",
   );
   result.scrollIntoView();
-  return !isSecret;
+  return { isSecret, isUnknown };
 }
 
 /** @param {{user: string}} session */
@@ -176,7 +189,10 @@ export function commandView({ user }) {
     const database = Number(/^SELECT (\d+) $/.exec(text)?.[1]);
     if (database < DATABASES) go({ view: "command", database });
     else if (text === "CLEAR ") log.replaceChildren();
-    else if (await run(words, target, isListed)) history.add(line);
+    else {
+      const { isSecret, isUnknown } = await run(words, target, isListed);
+      if (isUnknown || !isSecret) history.add(line, isSecret);
+    }
   }
 
   form.onsubmit = async event => {

@@ -17,7 +17,8 @@ function show() {
   let status = "Scans the keys in small slices, so other clients are not delayed.";
   if (error) status = sentence(error);
   else if (scan.keys) {
-    const verb = isRunning ? "Scanning:" : isDone ? "Scanned all" : "Stopped after";
+    const done = scan.missing ? "Scanned" : "Scanned all";
+    const verb = isRunning ? "Scanning:" : isDone ? done : "Stopped after";
     status = `${verb} ${plural(scanned, "key")}, ${bytes(size)}`;
     if (scan.missing) status += `. ${scan.missing}`;
   }

@@ -1,7 +1,7 @@
 // Deletion by pattern. A preview collects the matching keys with their versions, and only those
 // versions are deleted: a key that is created or written afterwards stays.
 
-import { call } from "./api.js";
+import { call, isTemporary } from "./api.js";
 import { unescape } from "./bytes.js";
 import { writeFailure } from "./confirm.js";
 import { open } from "./dialog.js";
@@ -26,6 +26,18 @@ const BYTES_MAX = 128 << 20;
 const SHOWN_MAX = 100;
 
 /** @typedef {{name: string, type: string, version: number}} Key */
+
+/**
+ * @param {number} database
+ * @param {Key[]} keys
+ * @returns {Promise<Record<"deleted" | "changed" | "failed" | "unknown", number>
+ *   & {error: string | null}>}
+ */
+const deleteKeys = (database, keys) =>
+  call("delete", { database, keys }).catch(error => {
+    const [failed, unknown] = isTemporary(error) ? [0, keys.length] : [keys.length, 0];
+    return { deleted: 0, changed: 0, failed, unknown, error: writeFailure(error) };
+  });
 
 class Purge {
   /**
@@ -80,29 +92,26 @@ class Purge {
     this.phase = "previewed";
     this.#report(
       `${progress()}.`,
-      !isComplete && "The scan has not finished, so more keys may match.",
+      (!isComplete || !!this.warning) && "The scan is incomplete, so more keys may match.",
       this.found > SHOWN_MAX && `The first ${SHOWN_MAX} are shown.`,
     );
   }
 
   async delete() {
-    let [deleted, changed, failed] = [0, 0, 0];
+    let [deleted, changed, failed, unknown] = [0, 0, 0, 0];
     const progress = () => `Deleted ${number(deleted)} of ${plural(this.found, "key")}.`;
     let cause = "";
     [this.phase, this.isStopped, this.shown] = ["deleting", false, []];
-    try {
-      for (const batch of this.#batches.splice(0)) {
-        if (this.isStopped) break;
-        this.#report(progress());
-        const result = await call("delete", { database: this.database, keys: JSON.parse(batch) });
-        deleted += result.deleted;
-        changed += result.changed;
-        failed += result.failed;
-        cause ||= result.error;
-        this.isStopped ||= result.deleted + result.changed === 0;
-      }
-    } catch (error) {
-      cause = writeFailure(error);
+    for (const batch of this.#batches.splice(0)) {
+      if (this.isStopped) break;
+      this.#report(progress());
+      const result = await deleteKeys(this.database, JSON.parse(batch));
+      deleted += result.deleted;
+      changed += result.changed;
+      failed += result.failed;
+      unknown += result.unknown;
+      if (result.error && (result.unknown || !cause)) cause = result.error;
+      this.isStopped ||= result.deleted + result.changed === 0;
     }
     this.warning = [cause, this.warning].filter(Boolean).map(sentence).join(" ");
     this.phase = "done";
@@ -110,6 +119,7 @@ class Purge {
       progress(),
       changed > 0 && `Skipped ${number(changed)} that changed after the preview.`,
       failed > 0 && `Failed to delete ${number(failed)}.`,
+      unknown > 0 && `${plural(unknown, "key")} may or may not have been deleted.`,
       "Preview again to see what remains.",
     );
   }

@@ -39,7 +39,7 @@ export function sentence(error) {
 
 // Names the groups of a sharded store that a response lacks, or returns an empty text.
 export const missingNote = ({ missing = [] }) =>
-  missing.map(it => `Group ${it.group} is not shown. ${sentence(it.error)}`).join(" ");
+  missing.map(it => `Keys of group ${it.group} may be missing. ${sentence(it.error)}`).join(" ");
 
 // Shows an error in an alert, or hides the alert if there is none.
 export function showError(node, error) {
