@@ -25,7 +25,7 @@ pub use catch_up::{CatchUp, Step};
 pub use cluster::{is_node_command, shard_status};
 pub use context::{GroupContext, ServerContext};
 pub use control::{Baseline, apply_effect, collect_script_calls};
-pub use execute::{ClientState, Outcome, RequestOptions};
+pub use execute::{CLIENT_ID_BITS, ClientState, Outcome, RequestOptions};
 pub use lookahead::DecodedCommand;
 pub use observation::observe_request;
 pub use permissions::{Login, PasswordCheck, Unhashed, is_group_login, refusal_response};

@@ -6,15 +6,13 @@ use serde_json::{Value, json};
 use super::Session;
 use crate::console::error::Error;
 use crate::console::reply::Budget;
+use crate::request::CLIENT_ID_BITS;
 
 /// The most clients in a response.
 const ROWS_MAX: usize = 500;
 
 /// The part of `CLIENT LIST` that is searched. It has about 50,000 clients.
 const LIST_BYTES_MAX: usize = 16 << 20;
-
-/// The bits of a client's id above these hold the id of its node, minus one.
-const CLIENT_ID_BITS: u32 = 37;
 
 const NOT_FOUND: &str = "this node has no such client; it may have disconnected already";
 

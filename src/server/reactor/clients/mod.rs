@@ -32,7 +32,7 @@ use crate::frontends::{Frontend, Port};
 use crate::listener::Listener;
 use crate::output::OutboxPool;
 use crate::pubsub::PubSub;
-use crate::request::{ClientState, ServerContext, Turn, collect_script_calls};
+use crate::request::{CLIENT_ID_BITS, ClientState, ServerContext, Turn, collect_script_calls};
 use crate::service::ServiceHandle;
 use crate::shards::{Links, Verifier, refusal_response, tls_of};
 use crate::stats::latencies::reason_of;
@@ -67,10 +67,6 @@ const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// An evicted client with more unread output than this is dropped without its final error reply.
 const EVICTED_BYTES_MAX: usize = 4 << 20;
-
-/// The node's id is above these bits of a `CLIENT ID`, so that an id that reaches another node
-/// through a load balancer names no connection there. An id stays below 2^53.
-const CLIENT_ID_BITS: u32 = 37;
 
 /// All client connections, and the state that they share.
 pub struct Clients {
