@@ -15,7 +15,7 @@ pub enum Error {
     Unauthenticated(&'static str),
     /// The console refuses the request.
     Forbidden(String),
-    /// The key no longer has the version that the page has shown.
+    /// The key no longer has the stamp that the page has shown.
     Conflict,
     /// Another key has the new name of a key.
     Exists,

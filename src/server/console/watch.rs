@@ -1,8 +1,8 @@
-//! A session's watches, on a connection in the binary protocol.
+//! A session's connection in the binary protocol: its watches, and the queries that RESP lacks.
 //!
-//! The page polls, and only a poll reads the connection. Meanwhile the node buffers a bounded
-//! number of events. If a poll finds too many, it starts new watches and reports a *reset*, after
-//! which the page reloads what it shows. A busy prefix therefore costs a fixed amount per poll.
+//! Only a request of the page reads the connection. Meanwhile the node buffers a bounded number of
+//! events. If a poll finds too many, it starts new watches and reports a *reset*, after which the
+//! page reloads what it shows. A busy prefix therefore costs a fixed amount per request.
 
 use std::collections::BTreeMap;
 use std::io::{ErrorKind, Read as _, Write as _};
@@ -13,10 +13,13 @@ use std::os::unix::net::UnixStream;
 use kvorum_protocol::binary::{
     CONNECTION_ID, PREFACE, RequestHead, ResponseFrame, decode_response, encode_request,
 };
-use kvorum_protocol::{ChangeKind, Password, Quorum, Request, Response, Watch};
+use kvorum_protocol::command::Call;
+use kvorum_protocol::resp::{self, Shape, Version};
+use kvorum_protocol::{ChangeKind, Password, Quorum, Read, Request, Response, Watch};
 
 use super::error::Error;
 use super::node::open_socket;
+use super::reply::{Budget, Reply};
 use crate::listener::LocalConnector;
 
 /// The most keys, and bytes of events, that one poll reports or reads without a reset.
@@ -25,6 +28,10 @@ const BYTES_MAX: usize = 128 << 10;
 
 /// The size of one read, and of the buffer between polls.
 const READ_BYTES: usize = 32 << 10;
+
+/// The most bytes of calls in one write, unless one call is longer. They must fit into the socket's
+/// buffer, because the node stops reading while too many events are unread.
+const WRITE_BYTES_MAX: usize = 32 << 10;
 
 /// The keys to watch.
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -50,6 +57,8 @@ pub struct Watches {
     ids: Range<u32>,
     /// Whether the node has accepted all of them.
     pub is_live: bool,
+    /// The changes since the last poll, or `None` if there are too many, or some are lost.
+    changes: Option<Changes>,
     /// The number of polls. The page returns it, which reveals a lost response.
     pub cursor: u64,
 }
@@ -75,6 +84,7 @@ impl Watches {
             subscription: Subscription::default(),
             ids: 0..0,
             is_live: true,
+            changes: Some(Changes::new()),
             cursor: 0,
         };
         let login = credentials.map(|(user, it)| Request::Auth { user, password: Password(it) });
@@ -94,8 +104,40 @@ impl Watches {
         if changes.is_none() {
             self.subscribe(wanted)?;
         }
+        self.changes = Some(Changes::new());
         self.inbox.shrink_to(READ_BYTES);
         Ok(changes)
+    }
+
+    /// Whether the node has a leader. Every user may send this query.
+    pub fn has_leader(&mut self) -> Result<bool, Error> {
+        let mut has_leader = false;
+        self.exchange([Request::WhoIsLeader], |frame| {
+            has_leader |= matches!(frame.response, Response::Leader(Some(_)));
+        })?;
+        Ok(has_leader)
+    }
+
+    /// Returns the stamp that `WATCH` records for each key, from this node's own state.
+    pub fn stamps(&mut self, database: u8, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
+        let calls = Vec::from_iter(keys.iter().map(|key| {
+            let mut call = Vec::new();
+            Call::encode(database, [&b"WATCH"[..], key].into_iter(), &mut call);
+            call
+        }));
+        let longest = calls.iter().map(Vec::len).max().unwrap_or(1);
+        let (first, mut replies) = (self.next_id, vec![Vec::new(); keys.len()]);
+        for calls in calls.chunks((WRITE_BYTES_MAX / longest).max(1)) {
+            let requests = calls.iter().map(|call| Request::Read(Read::Call(Call::written(call))));
+            self.exchange(requests, |frame| {
+                let at = frame.id.checked_sub(first);
+                if let Some(reply) = at.and_then(|at| replies.get_mut(at as usize)) {
+                    resp::encode(reply, Version::Resp2, Shape::Read, &frame.response);
+                }
+            })?;
+        }
+        let replies = replies.iter().map(|it| Reply::read(&mut &it[..], &mut Budget::default()));
+        replies.map(|reply| Ok(reply?.ok()?.at(0).number())).collect()
     }
 
     /// Reads the events that have arrived. Returns `None` if there are too many, or some are lost.
@@ -103,20 +145,9 @@ impl Watches {
         self.socket.set_nonblocking(true)?;
         while self.inbox.len() <= BYTES_MAX && self.fill()? {}
         self.socket.set_nonblocking(false)?;
-        let (mut changes, mut is_complete) = (Changes::new(), self.inbox.len() <= BYTES_MAX);
-        self.each_frame(|frame| match frame.response {
-            Response::Changed(change) => {
-                let kind = if frame.is_collection { change.value } else { b"string" };
-                let kind = (change.kind == ChangeKind::Set).then(|| String::from_utf8_lossy(kind));
-                changes.insert(change.key.to_vec(), kind.map(Into::into));
-            }
-            // A move of slots sends a reply or ends the watch, and has no event for its keys.
-            Response::Behind { .. } | Response::Reply { .. } | Response::Error { .. } => {
-                is_complete = false;
-            }
-            _ => {}
-        })?;
-        Ok((is_complete && changes.len() <= KEYS_MAX).then_some(changes))
+        let is_complete = self.inbox.len() <= BYTES_MAX;
+        self.each_frame(|_| {})?;
+        Ok(self.changes.take().filter(|_| is_complete))
     }
 
     /// Replaces the watches. The reset covers the events that arrive meanwhile.
@@ -133,12 +164,27 @@ impl Watches {
         Ok(())
     }
 
-    /// Sends requests, and waits for the first response to each. Returns an error's message.
+    /// Executes requests that have no result. Returns an error's message.
     fn execute<'a>(
         &mut self,
         requests: impl Iterator<Item = Request<'a>>,
     ) -> Result<Option<String>, Error> {
-        let (mut out, mut pending, mut failure) = (Vec::new(), Vec::new(), None);
+        let mut failure = None;
+        self.exchange(requests, |frame| {
+            if let Response::Error { message, .. } = frame.response {
+                failure = Some(message.to_owned());
+            }
+        })?;
+        Ok(failure)
+    }
+
+    /// Sends requests, and passes all frames to `each` until every request has a response.
+    fn exchange<'a>(
+        &mut self,
+        requests: impl IntoIterator<Item = Request<'a>>,
+        mut each: impl FnMut(&ResponseFrame<'_>),
+    ) -> Result<(), Error> {
+        let (mut out, mut pending) = (Vec::new(), Vec::new());
         for request in requests {
             let (id, with_collections) = (self.next_id, matches!(request, Request::Watch(_)));
             if id == CONNECTION_ID {
@@ -156,12 +202,10 @@ impl Watches {
             }
             self.each_frame(|frame| {
                 pending.retain(|id| *id != frame.id);
-                if let Response::Error { message, .. } = frame.response {
-                    failure = Some(message.to_owned());
-                }
+                each(frame);
             })?;
         }
-        Ok(failure)
+        Ok(())
     }
 
     /// Reads once. Returns false if that would block or has timed out.
@@ -176,16 +220,35 @@ impl Watches {
         Ok(true)
     }
 
-    /// Removes the complete frames from the inbox.
+    /// Removes the complete frames from the inbox, and keeps their events for the next poll.
     fn each_frame(&mut self, mut each: impl FnMut(&ResponseFrame<'_>)) -> Result<(), Error> {
         let mut start = 0;
         while let Some((frame, length)) =
             decode_response(&self.inbox[start..]).map_err(|_| Error::Disconnected)?
         {
+            if self.ids.contains(&frame.id) {
+                self.changes = self.changes.take().and_then(|it| with_event(it, &frame));
+            }
             each(&frame);
             start += length;
         }
         self.inbox.drain(..start);
         Ok(())
     }
+}
+
+/// Adds the event of a watch to the changes. Returns `None` if it requires a reset.
+fn with_event(mut changes: Changes, frame: &ResponseFrame<'_>) -> Option<Changes> {
+    match frame.response {
+        Response::Changed(change) => {
+            let kind = if frame.is_collection { change.value } else { b"string" };
+            let kind = (change.kind == ChangeKind::Set).then(|| String::from_utf8_lossy(kind));
+            changes.insert(change.key.to_vec(), kind.map(Into::into));
+        }
+        // A move of slots sends a reply or ends the watch, and has no event for its keys.
+        Response::Behind { .. } | Response::Reply { .. } | Response::Error { .. } => return None,
+        _ => {}
+    }
+    let bytes: usize = changes.keys().map(Vec::len).sum();
+    (changes.len() <= KEYS_MAX && bytes <= BYTES_MAX).then_some(changes)
 }

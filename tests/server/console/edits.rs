@@ -1,4 +1,4 @@
-//! Edits are conditional on the version, and change nothing else.
+//! Edits are conditional on the stamp, and change nothing else.
 
 use serde_json::{Value, json};
 
@@ -31,13 +31,13 @@ fn every_change_needs_the_current_version() {
     ] {
         fixture.run("DEL k");
         fixture.run(setup);
-        let version = session.key("k")["version"].take();
-        for stale in [0, version.as_u64().unwrap() - 1] {
+        let stamp = session.key("k")["stamp"].take();
+        for stale in [0, stamp.as_u64().unwrap() - 1] {
             assert_eq!(session.edit_at("k", &json!(stale), change.clone()).status, 409, "{change}");
         }
-        assert_eq!(session.key("k")["version"], version);
-        assert_eq!(session.edit_at("k", &version, change.clone()).status, 200, "{change}");
-        assert_ne!(session.key("k")["version"], version);
+        assert_eq!(session.key("k")["stamp"], stamp);
+        assert_eq!(session.edit_at("k", &stamp, change.clone()).status, 200, "{change}");
+        assert_ne!(session.key("k")["stamp"], stamp);
         assert_eq!(fixture.query::<Vec<String>>(read).join(" "), expected, "{change}");
     }
     fixture.run("XADD s 1-1 a b");
@@ -51,7 +51,7 @@ fn invalid_changes_leave_the_key_and_the_session_intact() {
     let mut fixture = Fixture::start(&[]);
     let session = fixture.session();
     fixture.run("ZADD k 1 a");
-    let version = session.key("k")["version"].take();
+    let stamp = session.key("k")["stamp"].take();
     for (change, status) in [
         (change("set_score", "a", "many"), 422),
         (change("add_score", "a", "2"), 422),
@@ -61,7 +61,7 @@ fn invalid_changes_leave_the_key_and_the_session_intact() {
         (json!({ "action": "set_string", "value": "not base64" }), 400),
     ] {
         assert_eq!(session.edit("k", change.clone()).status, status, "{change}");
-        assert_eq!(session.key("k")["version"], version, "{change}");
+        assert_eq!(session.key("k")["stamp"], stamp, "{change}");
     }
     let long = json!({ "key": encode([0; 65_536]), "cursor": 0 });
     assert_eq!(session.send("changes", long).status, 400);
@@ -120,11 +120,36 @@ fn a_rename_overwrites_only_the_version_that_was_confirmed() {
     assert_eq!(session.edit("a:lock", rename("a:3")).status, 422);
     assert_eq!(session.edit("a:1", rename("a:3")).status, 200);
     let mut overwrite = rename("a:2");
-    overwrite["replaces"] = session.key("a:2")["version"].take();
+    overwrite["replaces"] = session.key("a:2")["stamp"].take();
     fixture.run("SET a:2 newer");
     assert_eq!(session.edit("a:3", overwrite.clone()).status, 409);
-    overwrite["replaces"] = session.key("a:2")["version"].take();
+    overwrite["replaces"] = session.key("a:2")["stamp"].take();
     assert_eq!(session.edit("a:3", overwrite).status, 200);
     assert_eq!(fixture.query::<String>("GET a:2"), "one");
     assert_eq!(session.key("a:2")["lease"], lease);
+}
+
+#[test]
+fn a_swapped_key_with_the_same_version_is_not_changed() {
+    let mut fixture = Fixture::start(&[]);
+    for line in ["MULTI", "SELECT 1", "SET k unseen", "SELECT 0", "SET k shown", "EXEC"] {
+        fixture.run(line);
+    }
+    let session = fixture.session();
+    let shown = session.key("k");
+    let preview = session.call("preview", json!({ "pattern": encode("k") }));
+    fixture.run("SWAPDB 0 1");
+    fixture.run("SET source v");
+
+    assert_eq!(session.call("delete", preview)["changed"], 1);
+    for change in [set_string("new"), json!({ "action": "rename", "to": encode("free") })] {
+        assert_eq!(session.edit_at("k", &shown["stamp"], change).status, 409);
+    }
+    let overwrite = json!({ "action": "rename", "to": encode("k"), "replaces": shown["stamp"] });
+    assert_eq!(session.edit("source", overwrite).status, 409);
+
+    let newer = session.call("key", json!({ "key": encode("k"), "known": shown["stamp"] }));
+    assert_eq!(newer["version"], shown["version"]);
+    assert_eq!(newer["rows"][0][0]["bytes"], encode("unseen"));
+    assert_eq!(session.edit_at("k", &newer["stamp"], set_string("new")).status, 200);
 }

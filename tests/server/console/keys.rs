@@ -151,6 +151,8 @@ fn changes_are_reported_and_a_flood_becomes_a_reset() {
     assert_eq!(poll(&session, &mut cursor), Value::Null, "a new watch starts with a reset");
     for (command, kind) in [("HSET k a b", json!("hash")), ("DEL k", Value::Null)] {
         fixture.run(command);
+        // This request uses the connection of the watches, and must not discard their events.
+        session.key("k");
         let expected = json!([{ "key": encode("k"), "type": kind }]);
         assert_eq!(next_change(&session, &mut cursor), expected);
     }
@@ -179,4 +181,26 @@ fn a_session_on_a_follower_survives_a_failover() {
     assert_eq!(cluster.text(next).ask("GET k"), "VALUE after");
     assert_eq!(next_change(&session, &mut cursor)[0]["key"], encode("k"));
     assert_eq!(session.call("status.json", json!({}))["node"]["id"], follower);
+}
+
+#[test]
+fn a_poll_reports_a_missing_leader_to_a_user_without_info() {
+    let (mut cluster, console) = (Cluster::prepare(2, 0, &["--fsync", "never"]), Place::free());
+    cluster.start_node_with(1, &["--console-listen", &console.client]);
+    cluster.start_node_with(2, &[]);
+    cluster.leader();
+    Session::log_in(&console.client, &json!({})).reply("ACL SETUSER reader on >pw ~* +@read");
+    let reader = Session::log_in(&console.client, &json!({ "user": "reader", "password": "pw" }));
+    assert_eq!(reader.send("status.json", json!({})).status, 403);
+    let await_leader = |expected: bool| {
+        until("the poll reports whether there is a leader", || {
+            let reply = reader.call("changes", json!({ "tree": true, "cursor": 0 }));
+            (reply["has_leader"] == expected && reply["live"] == expected).then_some(())
+        });
+    };
+    await_leader(true);
+    cluster.kill(2);
+    await_leader(false);
+    cluster.start_node_with(2, &[]);
+    await_leader(true);
 }

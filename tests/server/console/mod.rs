@@ -165,14 +165,14 @@ impl Session {
         self.call("key", json!({ "key": encode(key) }))
     }
 
-    /// Changes a key on the condition that it has this version.
-    fn edit_at(&self, key: &str, version: &Value, change: Value) -> Answer {
-        self.send("edit", json!({ "key": encode(key), "version": version, "change": change }))
+    /// Changes a key on the condition that it has this stamp.
+    fn edit_at(&self, key: &str, stamp: &Value, change: Value) -> Answer {
+        self.send("edit", json!({ "key": encode(key), "stamp": stamp, "change": change }))
     }
 
-    /// Changes a key at its current version.
+    /// Changes a key at its current stamp.
     fn edit(&self, key: &str, change: Value) -> Answer {
-        self.edit_at(key, &self.key(key)["version"], change)
+        self.edit_at(key, &self.key(key)["stamp"], change)
     }
 }
 

@@ -249,7 +249,7 @@ fn alter_replies(browser: &mut Browser, name: &str, statement: &str) {
 }
 
 fn gaps_and_unknown_outcomes_are_shown(browser: &mut Browser) {
-    alter_replies(browser, "status.json", "reply.node.leader = null");
+    alter_replies(browser, "changes", "reply.has_leader = false");
     wait_for_text(browser, "#trouble", "This node has no leader.");
     wait_for_text(browser, "#live", "not live");
     let gap = "reply.missing = [{ group: 2, error: 'down' }]";

@@ -1,4 +1,4 @@
-//! Deletion by pattern. The preview returns keys with their versions, and the deletion takes that
+//! Deletion by pattern. The preview returns keys with their stamps, and the deletion takes that
 //! list instead of the pattern. A key that was created or changed after the preview is kept.
 
 use std::collections::BTreeMap;
@@ -26,7 +26,7 @@ pub struct Deletion {
 #[derive(Deserialize)]
 struct Previewed {
     name: Key,
-    version: u64,
+    stamp: u64,
 }
 
 #[derive(Default, Serialize)]
@@ -53,25 +53,26 @@ impl Outcome {
 }
 
 impl Session {
-    /// Returns the next keys that match a pattern, with their versions. Omits locks.
+    /// Returns the next keys that match a pattern, with their stamps. Omits locks.
     pub(super) fn preview(&mut self, scan: &Scan) -> Result<Value, Error> {
         if scan.pattern.is_empty() {
             return Err(Error::Invalid("enter a pattern, such as cache:*".into()));
         }
         let mut found = Vec::new();
         let mut result = self.find(scan, |listed| found.push(listed.key.to_vec()))?;
-        let pages = self.each_group(|Session { store, .. }, group| {
-            let keys = found.iter().map(Vec::as_slice).filter(|key| store.owner(key) == group);
+        let pages = self.each_group(|session, group| {
+            let keys =
+                found.iter().map(Vec::as_slice).filter(|it| session.store.owner(it) == group);
             let keys = Vec::from_iter(keys);
-            let versions = store.with_node(|node| node.call_each(&[b"VERSION"], &keys))?;
-            // The type in the listing may be older than the version.
+            let stamps = session.stamps(&keys)?;
+            let store = &mut session.store;
+            // The type in the listing may be older than the stamp.
             let kinds = store.with_node(|node| node.call_each(&[b"TYPE"], &keys))?;
             let leases = store.with_node(|node| node.call_each(&[b"LEASE", b"OF"], &keys))?;
             let rows = keys.iter().enumerate().filter(|(at, _)| !is_lock(&leases[*at]));
             let rows = rows.filter_map(|(at, key)| {
                 let kind = Some(kinds[at].text()).filter(|it| it != "none" && scan.includes(it))?;
-                let version = versions[at].number();
-                let row = json!({ "name": encode(key), "type": kind, "version": version });
+                let row = json!({ "name": encode(key), "type": kind, "stamp": stamps[at] });
                 Some((key.to_vec(), row))
             });
             Ok(Page { rows: rows.collect(), has_more: false })
@@ -80,7 +81,7 @@ impl Session {
         Ok(result)
     }
 
-    /// Deletes the keys that still have their versions.
+    /// Deletes the keys that still have their stamps.
     pub(super) fn delete(&mut self, deletion: &Deletion) -> Result<Value, Error> {
         if deletion.keys.len() > MATCHES_MAX {
             return Err(Error::Invalid(format!("a request deletes at most {MATCHES_MAX} keys")));
@@ -116,9 +117,8 @@ impl Session {
     fn delete_unchanged(&mut self, batch: &[&Previewed]) -> Result<usize, Error> {
         let keys = Vec::from_iter(batch.iter().map(|key| &*key.name));
         let replies = self.transaction(&keys, |session| {
-            let versions = session.store.with_node(|node| node.call_each(&[b"VERSION"], &keys))?;
-            let same =
-                batch.iter().zip(versions).filter(|(it, now)| now.number() == Some(it.version));
+            let stamps = session.stamps(&keys)?;
+            let same = batch.iter().zip(stamps).filter(|(it, now)| *now == Some(it.stamp));
             let mut del = command(&[b"DEL"]);
             del.extend(same.map(|(key, _)| key.name.to_vec()));
             Ok(Vec::from_iter((del.len() > 1).then_some(del)))

@@ -1,4 +1,4 @@
-//! Changes of a key. Each is a transaction that succeeds only if the key has the version that the
+//! Changes of a key. Each is a transaction that succeeds only if the key has the stamp that the
 //! page has shown, and that leaves everything else as it is: TTLs, the lease and the other bytes.
 
 use kvorum_protocol::shards::hash_slot;
@@ -18,7 +18,7 @@ pub const TRANSACTION: [&[&[u8]]; 4] = [&[b"MULTI"], &[b"EXEC"], &[b"DISCARD"], 
 pub struct Edit {
     key: Key,
     /// 0 if the key must not exist.
-    version: u64,
+    stamp: u64,
     change: Change,
 }
 
@@ -92,7 +92,7 @@ enum Change {
     },
     Rename {
         to: Key,
-        /// The version of the key to overwrite, or 0 if the name must be free.
+        /// The stamp of the key to overwrite, or 0 if the name must be free.
         #[serde(default)]
         replaces: u64,
     },
@@ -126,6 +126,25 @@ impl Session {
             return Err(Error::Reply("this field or member already exists".into()));
         }
         Ok(json!({}))
+    }
+
+    /// Returns the stamps of keys in the current group, with 0 for a missing key. Unlike a version,
+    /// a stamp also changes with `SWAPDB`. It stays below 2^53, so it is exact in JavaScript.
+    ///
+    /// The version serves as the stamp in a split store, which refuses `SWAPDB`, and for a key that
+    /// the user may not watch, and therefore cannot edit.
+    pub(super) fn stamps(&mut self, keys: &[&[u8]]) -> Result<Vec<Option<u64>>, Error> {
+        // This read also waits until the node is up to date, which the local read below needs.
+        let versions = self.store.with_node(|node| node.call_each(&[b"VERSION"], keys))?;
+        let mut stamps = Vec::from_iter(versions.iter().map(Reply::number));
+        if !self.store.is_split() {
+            let pairs = keys.iter().copied().zip(&mut stamps);
+            let (keys, targets): (Vec<_>, Vec<_>) =
+                pairs.filter(|(key, _)| self.permits(&[b"WATCH", key])).unzip();
+            let watched = self.watches.stamps(self.store.database(), &keys)?;
+            targets.into_iter().zip(watched).for_each(|(target, stamp)| *target = stamp);
+        }
+        Ok(stamps)
     }
 
     /// Watches keys of one slot, and executes the commands that `prepare` returns unless one of the
@@ -169,10 +188,10 @@ impl Session {
         result
     }
 
-    /// Checks the version of the watched key, and returns the commands of the transaction.
+    /// Checks the stamp of the watched key, and returns the commands of the transaction.
     fn prepare(&mut self, edit: &Edit) -> Result<Vec<Command>, Error> {
         let key = &*edit.key;
-        if self.store.call(&[b"VERSION", key])?.number() != Some(edit.version) {
+        if self.stamps(&[key])? != [Some(edit.stamp)] {
             return Err(Error::Conflict);
         }
         let mut commands = vec![match &edit.change {
@@ -232,7 +251,7 @@ impl Session {
                 return refuse("a lock cannot be renamed or overwritten; its holder would lose it");
             }
         }
-        if self.store.call(&[b"VERSION", to])?.number() != Some(replaces) {
+        if self.stamps(&[to])? != [Some(replaces)] {
             return Err(if replaces == 0 { Error::Exists } else { Error::Conflict });
         }
         Ok([command(&[b"RENAME", key, to])].into_iter().chain(self.reattach(key, to)?).collect())

@@ -209,21 +209,28 @@ impl Session {
 
     /// Returns the keys that have changed since the last poll, or null for a reset.
     fn changes(&mut self, poll: Poll) -> Result<Value, Error> {
-        if self.store.is_split() {
+        let (changes, is_live) = if self.store.is_split() {
             // The watches would cover only one group, so the page must keep reloading.
             self.watches.poll(Subscription::default(), poll.cursor)?;
             self.each_group(|_, _| Ok(()))?;
-            let is_live = self.missing.is_empty();
-            return Ok(json!({ "cursor": self.watches.cursor, "live": is_live, "keys": null }));
-        }
-        let prefixes = if poll.tree { self.prefixes(b"LIST") } else { Vec::new() };
-        let key = poll.key.map(|Key(Bytes(key))| key).filter(|key| self.permits(&[b"GET", key]));
-        let wanted = Subscription { database: self.store.database(), prefixes, key };
-        let changes = self.watches.poll(wanted, poll.cursor)?.map(|changes| {
+            (None, self.missing.is_empty())
+        } else {
+            let prefixes = if poll.tree { self.prefixes(b"LIST") } else { Vec::new() };
+            let key = poll.key.map(|Key(Bytes(it))| it).filter(|key| self.permits(&[b"GET", key]));
+            let wanted = Subscription { database: self.store.database(), prefixes, key };
+            (self.watches.poll(wanted, poll.cursor)?, self.watches.is_live)
+        };
+        let keys = changes.map(|changes| {
             let changes = changes.iter().map(|(key, it)| json!({ "key": encode(key), "type": it }));
             Vec::from_iter(changes)
         });
-        Ok(json!({ "cursor": self.watches.cursor, "live": self.watches.is_live, "keys": changes }))
+        let has_leader = self.watches.has_leader()?;
+        Ok(json!({
+            "cursor": self.watches.cursor,
+            "has_leader": has_leader,
+            "live": is_live && has_leader,
+            "keys": keys,
+        }))
     }
 }
 

@@ -1,7 +1,7 @@
 //! A key's attributes, and one page of its value.
 //!
-//! The version is read first. The rest can only be newer, so an edit that is conditional on this
-//! version never overwrites a change that the page has not shown.
+//! The stamp is read first. The rest can only be newer, so an edit that is conditional on this
+//! stamp never overwrites a change that the page has not shown.
 
 use kvorum_collections::ARRAY_INDEX_MAX;
 use serde::Deserialize;
@@ -27,7 +27,7 @@ pub struct View {
     /// the first.
     #[serde(default)]
     cursor: String,
-    /// The version that the page already shows.
+    /// The stamp that the page already shows.
     known: Option<u64>,
 }
 
@@ -52,17 +52,18 @@ fn rows(words: &Reply, width: usize) -> Vec<Value> {
 }
 
 impl Session {
-    /// Describes a key. Returns null if it still has the known version.
+    /// Describes a key. Returns null if it still has the known stamp.
     pub(super) fn key(&mut self, view: &View) -> Result<Value, Error> {
         let key = &*view.key;
         self.store.enter_owner(key)?;
-        let version = self.call_if_permitted(&[b"VERSION", key])?.number();
-        if version.is_some() && version == view.known {
+        let stamp = if self.permits(&[b"VERSION", key]) { self.stamps(&[key])?[0] } else { None };
+        if stamp.is_some() && stamp == view.known {
             return Ok(Value::Null);
         }
+        let version = self.call_if_permitted(&[b"VERSION", key])?.number();
         let kind = self.store.call(&[b"TYPE", key])?.text();
         if kind == "none" {
-            return Ok(json!({ "type": kind, "version": 0 }));
+            return Ok(json!({ "type": kind, "version": 0, "stamp": 0 }));
         }
         let (measure, change) = commands_of(&kind, key);
         let length = self.store.call(&[measure, key])?.number().unwrap_or_default();
@@ -79,11 +80,12 @@ impl Session {
             "stream" => self.stream_page(view, count)?,
             kind => self.ranked_page(kind == "zset", view, count, length)?,
         };
-        let may_write = version.is_some() && TRANSACTION.iter().all(|it| self.permits(it));
+        let may_write = stamp.is_some() && TRANSACTION.iter().all(|it| self.permits(it));
         let may = |command: &[&[u8]]| may_write && self.permits(command);
         Ok(json!({
             "type": kind,
             "version": version,
+            "stamp": stamp,
             "length": length,
             "size": size,
             "ttl_ms": ttl_ms,

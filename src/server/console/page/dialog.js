@@ -40,7 +40,7 @@ export function openForm({
   current,
   target,
 }) {
-  let { version } = page;
+  let { version, stamp } = page;
   const alert = make("p.alert", { role: "alert", hidden: "" });
   const conflict = make("div.conflict", { role: "alert", hidden: "" });
   const submit = make(`button.${style}`, confirm);
@@ -49,12 +49,14 @@ export function openForm({
   async function showConflict() {
     if (target) throw new Error("a key with this name already exists");
     const newer = await page.read();
-    if (newer.version === version) throw new Error("the target has changed; nothing was saved");
+    if (newer.stamp === stamp) throw new Error("the target has changed; nothing was saved");
     const replaced = newer.type === page.type && current(newer);
     const cause =
       newer.type === "none"
         ? "The key has been deleted."
-        : `The key has changed from version ${version} to ${newer.version}.`;
+        : newer.version === version
+          ? "The key may have been replaced by SWAPDB."
+          : `The key has changed from version ${version} to ${newer.version}.`;
     const advice = make("p", "Close this form, and start again from the current value.");
     conflict.replaceChildren(
       make("div", make("p", make("strong", "Nothing was saved. "), cause), replaced || advice),
@@ -62,7 +64,7 @@ export function openForm({
     conflict.hidden = false;
     submit.hidden = !replaced;
     put(submit, `${confirm} anyway`);
-    version = newer.version;
+    ({ version, stamp } = newer);
     cancel.focus();
   }
 
@@ -73,7 +75,7 @@ export function openForm({
     showError(alert, null);
     try {
       const key = target ? target() : page.key;
-      const request = { database: page.database, key: btoa(key), version, change: await change() };
+      const request = { database: page.database, key: btoa(key), stamp, change: await change() };
       if (!dialog.open) return;
       await call("edit", request);
       dialog.close();

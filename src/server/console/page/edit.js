@@ -92,7 +92,7 @@ export function renameKey(page) {
       summary(other),
     ];
     if (await confirm("Replace key", warning, "Replace")) {
-      return { ...rename, replaces: other.version };
+      return { ...rename, replaces: other.stamp };
     }
     throw new Error("a key with this name already exists");
   }
@@ -161,7 +161,7 @@ export function createKey(database, prefix, saved) {
   type.onchange();
   openForm({
     title: "New key",
-    page: { database, version: 0, saved },
+    page: { database, stamp: 0, saved },
     content: [name.element, make("label", "Type", type), fields],
     confirm: "Create",
     target: name.read,

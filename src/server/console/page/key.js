@@ -57,7 +57,7 @@ async function load(cursors = selection?.cursors) {
   if (!own) return;
   const request = ++own.requests;
   const isCurrent = () => own === selection && request === own.requests;
-  const known = cursors === own.cursors ? own.page?.version : null;
+  const known = cursors === own.cursors ? own.page?.stamp : null;
   Object.assign(own, { isStale: false, isLoading: true });
   try {
     const page = (await read(own.database, own.key, cursors.at(-1), known)) ?? own.page;

@@ -4,7 +4,7 @@
 // keys to watch. `changes` lists the changed keys, or is null if any key may have changed.
 
 import { activityView } from "./activity.js";
-import { call, isTemporary, read } from "./api.js";
+import { call, isTemporary } from "./api.js";
 import { clientsView } from "./clients.js";
 import { commandView } from "./command.js";
 import { $, make, put, render } from "./dom.js";
@@ -82,22 +82,19 @@ function showLive(state, text) {
   put($("live"), text);
 }
 
-// Whether this node has no leader. The result is false for a user that may not read the status.
-const isLeaderless = async () =>
-  (await read("status.json").catch(() => null))?.node?.leader === null;
-
 // A hidden page cancels its watches and stops polling, so that its session can expire.
 async function poll() {
   for (let polls = 0, cursor = 0; ; polls++) {
     const [polled, isHidden, { database }] = [view, document.hidden, route()];
     try {
+      const watched = isHidden ? {} : polled.watched?.();
+      const reply = await call("changes", { database, cursor, ...watched });
       // Without a leader, watches stay silent, and reads would delay the views that need none.
-      if (!isHidden && (await isLeaderless())) {
+      // The cursor stays, so that the view is reloaded once there is a leader.
+      if (!isHidden && !reply.has_leader) {
         if ([clusterView, clientsView, activityView].includes(view)) await view.update(null);
         throw Object.assign(new Error("this node has no leader"), { status: 503 });
       }
-      const watched = isHidden ? {} : polled.watched?.();
-      const reply = await call("changes", { database, cursor, ...watched });
       cursor = reply.cursor;
       showLive(reply.live ? "on" : "off", reply.live ? "live" : "not live");
       showError($("trouble"), missingNote(reply));

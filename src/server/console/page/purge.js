@@ -1,4 +1,4 @@
-// Deletion by pattern. A preview collects the matching keys with their versions, and only those
+// Deletion by pattern. A preview collects the matching keys with their stamps, and only those
 // versions are deleted: a key that is created or written afterwards stays.
 
 import { call, isTemporary } from "./api.js";
@@ -25,7 +25,7 @@ const BYTES_MAX = 128 << 20;
 
 const SHOWN_MAX = 100;
 
-/** @typedef {{name: string, type: string, version: number}} Key */
+/** @typedef {{name: string, type: string, stamp: number}} Key */
 
 /**
  * @param {number} database
