@@ -8,6 +8,7 @@ use crate::request::{Outcome, Pause};
 
 /// The capacity that an empty queue retains.
 const KEPT_SLOTS: usize = 256;
+const KEPT_BYTES: usize = 1 << 10;
 
 /// A connection's pending replies, in request order.
 ///
@@ -19,7 +20,11 @@ pub struct ReplyQueue<S> {
     first_tag: u32,
     /// Invariant: the front is `Waiting`, or the queue is empty.
     queue: VecDeque<Slot<S>>,
-    /// The total length of the `Ready` replies.
+    /// The `Immediate` replies, in order, from `immediate_start` on. One buffer saves an allocation
+    /// for each `QUEUED` of a pipelined transaction.
+    immediate: Vec<u8>,
+    immediate_start: usize,
+    /// The total length of the encoded replies.
     ready_bytes: usize,
 }
 
@@ -29,12 +34,20 @@ enum Slot<S> {
     Waiting(S, CommandNumber),
     /// Encoded, but an earlier request is still unanswered.
     Ready(Box<[u8]>),
+    /// Like `Ready`, for an immediate reply: its length in `ReplyQueue::immediate`.
+    Immediate(usize),
 }
 
 impl<S: Copy> ReplyQueue<S> {
     /// Creates an empty queue.
     pub fn new() -> ReplyQueue<S> {
-        ReplyQueue { first_tag: 0, queue: VecDeque::new(), ready_bytes: 0 }
+        ReplyQueue {
+            first_tag: 0,
+            queue: VecDeque::new(),
+            immediate: Vec::new(),
+            immediate_start: 0,
+            ready_bytes: 0,
+        }
     }
 
     /// Returns the tag that the next waiting request will have.
@@ -87,10 +100,11 @@ impl<S: Copy> ReplyQueue<S> {
         if self.queue.is_empty() {
             return emit(out);
         }
-        let mut reply = Vec::new();
-        emit(&mut reply);
-        self.ready_bytes += reply.len();
-        self.queue.push_back(Slot::Ready(reply.into()));
+        let start = self.immediate.len();
+        emit(&mut self.immediate);
+        let length = self.immediate.len() - start;
+        self.ready_bytes += length;
+        self.queue.push_back(Slot::Immediate(length));
     }
 
     /// Completes the request that waits under `tag`.
@@ -107,10 +121,29 @@ impl<S: Copy> ReplyQueue<S> {
         }
         emit(shape, out);
         self.pop();
-        while let Some(Slot::Ready(reply)) = self.queue.front() {
+        if !matches!(self.queue.front(), Some(Slot::Waiting(..))) {
+            self.release(out);
+        }
+    }
+
+    /// Moves the encoded replies at the front to the output.
+    fn release(&mut self, out: &mut Vec<u8>) {
+        loop {
+            let reply = match self.queue.front() {
+                Some(Slot::Ready(reply)) => reply,
+                Some(Slot::Immediate(length)) => {
+                    self.immediate_start += length;
+                    &self.immediate[self.immediate_start - length..self.immediate_start]
+                }
+                Some(Slot::Waiting(..)) | None => break,
+            };
             out.extend_from_slice(reply);
             self.ready_bytes -= reply.len();
             self.pop();
+        }
+        if self.immediate_start > self.immediate.len() / 2 {
+            self.immediate.drain(..std::mem::take(&mut self.immediate_start));
+            self.immediate.shrink_to(KEPT_BYTES);
         }
         if self.queue.is_empty() && self.queue.capacity() > KEPT_SLOTS {
             self.queue = VecDeque::new();
@@ -134,7 +167,7 @@ impl<S: Copy> ReplyQueue<S> {
     pub fn oldest(&self) -> Option<S> {
         match self.queue.front()? {
             Slot::Waiting(shape, _) => Some(*shape),
-            Slot::Ready(_) => None,
+            Slot::Ready(_) | Slot::Immediate(_) => None,
         }
     }
 
@@ -143,6 +176,7 @@ impl<S: Copy> ReplyQueue<S> {
         self.queue.back().map(|slot| match slot {
             Slot::Waiting(..) => None,
             Slot::Ready(reply) => Some(&**reply),
+            Slot::Immediate(length) => Some(&self.immediate[self.immediate.len() - length..]),
         })
     }
 
@@ -168,6 +202,22 @@ impl<S: Copy> ReplyQueue<S> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_queue_that_never_empties_keeps_few_bytes() {
+        let (mut queue, mut out, mut expected) = (ReplyQueue::new(), Vec::new(), String::new());
+        for tag in (0..2000_u32).step_by(2) {
+            queue.settle(Outcome::Waiting, ()).unwrap();
+            queue.reply(&mut out, |out| out.extend(tag.to_string().bytes()));
+            if let Some(oldest) = tag.checked_sub(10) {
+                queue.complete(oldest, &mut out, |(), out| out.push(b','));
+                expected += &format!(",{oldest}");
+            }
+            assert_eq!(queue.newest(), Some(Some(tag.to_string().as_bytes())));
+            assert!(queue.immediate.len() <= 2 * queue.ready_bytes());
+        }
+        assert_eq!(out, expected.as_bytes());
+    }
 
     #[test]
     fn replies_leave_in_request_order() {
