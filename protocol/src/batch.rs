@@ -201,7 +201,8 @@ pub fn entries(
 pub fn entry_at(bytes: &[u8], offset: usize) -> (Command<'_>, usize) {
     let (entry, rest) =
         take_entry(&bytes[offset..]).expect("batches are checked when they are made");
-    let command = Command::decode(entry).expect("batches are checked when they are made");
+    let command =
+        Command::decode_with(entry, true).expect("batches are checked when they are made");
     (command, bytes.len() - rest.len())
 }
 

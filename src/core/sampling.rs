@@ -77,8 +77,10 @@ impl Stopwatch {
 
     /// Marks an operation to be timed.
     pub fn mark(&mut self, number: u64) {
-        // A woken pop is marked before the push that precedes it in the log.
-        if let Err(position) = self.marked.binary_search(&number) {
+        if self.marked.back().is_none_or(|last| *last < number) {
+            self.marked.push_back(number);
+        } else if let Err(position) = self.marked.binary_search(&number) {
+            // A woken pop is marked before the push that precedes it in the log.
             self.marked.insert(position, number);
         }
         self.next = self.next.min(number);

@@ -115,7 +115,7 @@ impl<'a> Call<'a> {
     #[inline]
     #[must_use]
     pub fn trusted(bytes: &'a [u8]) -> Call<'a> {
-        debug_assert!(Call::decode(bytes).is_ok());
+        debug_assert!(Call::decode_entry(bytes).is_ok());
         Call { bytes }
     }
 

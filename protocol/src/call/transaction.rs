@@ -46,6 +46,8 @@ pub enum Expected<'a> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Transaction<'a> {
     bytes: &'a [u8],
+    /// The offsets of the two lists of commands.
+    branches: [u32; 2],
 }
 
 impl<'a> Transaction<'a> {
@@ -74,7 +76,25 @@ impl<'a> Transaction<'a> {
                 Call::decode(call)?;
             }
         }
-        if rest.is_empty() { Ok(Transaction { bytes }) } else { Err(DecodeError::TrailingBytes) }
+        if rest.is_empty() {
+            Ok(Transaction::trusted(bytes))
+        } else {
+            Err(DecodeError::TrailingBytes)
+        }
+    }
+
+    /// Wraps a transaction that was encoded or checked before.
+    ///
+    /// # Panics
+    /// If it is invalid, here or in an accessor.
+    #[must_use]
+    pub fn trusted(bytes: &'a [u8]) -> Transaction<'a> {
+        let offset = |rest: &[u8]| u32::try_from(bytes.len() - rest.len()).expect("it is bounded");
+        let (checks, rest) = take_count(bytes).expect(VALIDATED);
+        let calls = (0..checks).fold(rest, |rest, _| take_check(rest).expect(VALIDATED).1);
+        let (count, rest) = take_count(calls).expect(VALIDATED);
+        let otherwise = (0..count).fold(rest, |rest, _| take_call(rest).expect(VALIDATED).1);
+        Transaction { bytes, branches: [offset(calls), offset(otherwise)] }
     }
 
     /// The encoded transaction.
@@ -103,19 +123,10 @@ impl<'a> Transaction<'a> {
     }
 
     /// The commands that run when all checks hold, or else (`holds` is false) the others.
+    #[inline]
     pub fn calls(&self, holds: bool) -> impl ExactSizeIterator<Item = Call<'a>> + use<'a> {
-        let (checks, mut rest) = take_count(self.bytes).expect(VALIDATED);
-        for _ in 0..checks {
-            (_, rest) = take_check(rest).expect(VALIDATED);
-        }
-        let mut count;
-        (count, rest) = take_count(rest).expect(VALIDATED);
-        if !holds {
-            for _ in 0..count {
-                (_, rest) = take_call(rest).expect(VALIDATED);
-            }
-            (count, rest) = take_count(rest).expect(VALIDATED);
-        }
+        let branch = &self.bytes[self.branches[usize::from(!holds)] as usize..];
+        let (count, mut rest) = take_count(branch).expect(VALIDATED);
         (0..count).map(move |_| {
             let call;
             (call, rest) = take_call(rest).expect(VALIDATED);
@@ -126,11 +137,13 @@ impl<'a> Transaction<'a> {
 
 const VALIDATED: &str = "validated when it was made";
 
+#[inline]
 fn take_count(bytes: &[u8]) -> Result<(usize, &[u8]), DecodeError> {
     let (count, rest) = bytes.split_first_chunk().ok_or(DecodeError::Truncated)?;
     Ok((u32::from_le_bytes(*count) as usize, rest))
 }
 
+#[inline]
 fn take_call(bytes: &[u8]) -> Result<(&[u8], &[u8]), DecodeError> {
     let (length, rest) = take_count(bytes)?;
     rest.split_at_checked(length).ok_or(DecodeError::Truncated)

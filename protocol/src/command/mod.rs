@@ -161,6 +161,15 @@ impl<'a> Command<'a> {
     /// [`VALUE_BYTES_MAX`].
     #[inline(always)]
     pub fn decode(bytes: &'a [u8]) -> Result<Command<'a>, DecodeError> {
+        Command::decode_with(bytes, false)
+    }
+
+    /// Like `decode`. If the bytes `are_checked`, the arguments of calls are not checked again.
+    #[inline(always)]
+    pub(crate) fn decode_with(
+        bytes: &'a [u8],
+        are_checked: bool,
+    ) -> Result<Command<'a>, DecodeError> {
         let (&[opcode, flags, low, high], rest) =
             bytes.split_first_chunk::<COMMAND_HEADER_BYTES>().ok_or(DecodeError::Truncated)?;
         let (session, rest) = match flags {
@@ -184,7 +193,9 @@ impl<'a> Command<'a> {
             _ if key_length != 0 => return Err(DecodeError::Invalid("key_length")),
             opcode::SET_MANY => Op::SetMany(PairList::decode(rest)?),
             opcode::DELETE_MANY => Op::DeleteMany(KeyList::decode(rest)?),
+            opcode::CALL if are_checked => Op::Call(Call::trusted(rest)),
             opcode::CALL => Op::Call(Call::decode_entry(rest)?),
+            opcode::TRANSACTION if are_checked => Op::Transaction(Transaction::trusted(rest)),
             opcode::TRANSACTION => Op::Transaction(Transaction::decode(rest)?),
             _ if session.is_some() => return Err(no_session_has(opcode)),
             opcode::OPEN_SESSION => Op::OpenSession { window: decode_window(rest)? },

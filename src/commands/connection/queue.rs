@@ -48,6 +48,10 @@ impl TransactionLimits {
                               when others have ended, or raise a memory limit that applies: \
                               --memory-per-user-max, --memory-per-address-max, or the container's \
                               beyond --memory-max";
+        let fits = bytes <= self.bytes_max.min(self.memory_bytes);
+        if fits && calls <= LARGE_TRANSACTION_CALLS_MAX && !self.has_old_members {
+            return Ok(());
+        }
         let old = |limit| if self.has_old_members { limit } else { usize::MAX };
         let limits = [
             (bytes, self.bytes_max, "bytes", "split it, or raise --transaction-bytes-max"),
@@ -258,7 +262,7 @@ impl Queue {
         }
         out.clear();
         transaction.encode(out);
-        let transaction = Transaction::decode(out).expect("its parts were counted");
+        let transaction = Transaction::trusted(out);
         Ok(match commands.writes {
             true => Exec::Write(transaction),
             false => Exec::Read(transaction),

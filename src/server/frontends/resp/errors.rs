@@ -33,6 +33,7 @@ impl Errors {
         response: &Response<'_>,
     ) {
         match *response {
+            Response::Reply { reply, .. } if shape == Shape::Exec && !reply.contains(&b'-') => {}
             Response::Reply { reply, .. } if shape == Shape::Exec => {
                 let errors =
                     elements(reply).into_iter().flatten().filter(|it| it.starts_with(b"-"));
