@@ -304,6 +304,7 @@ impl Limits {
 
     /// The most bytes of one request in any protocol: the largest SET, or as much in a SET_MANY.
     /// At least 1 MiB, so that small values still come many to a request.
+    #[inline]
     #[must_use]
     pub fn request_bytes_max(&self) -> usize {
         (self.key_bytes_max + self.value_bytes_max + 64).max(1 << 20)

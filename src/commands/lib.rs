@@ -104,8 +104,9 @@ pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::slow_log::{SlowCommand, SlowLog};
 pub use stats::topology::{MemberFacts, Topology};
 pub use table::acl;
+pub use table::plain::PlainCommand;
 pub use table::spelled::{Spelled, command_of};
 pub use table::{
-    cluster_version_of, data_commands, first_key, is_command, likely_element, likely_read,
-    reports_leader, role_of,
+    cluster_version_of, data_commands, first_key, is_command, likely_element, reports_leader,
+    role_of,
 };

@@ -6,6 +6,7 @@
 use kvorum_protocol::command::{Call, Check, Expected, Transaction};
 use kvorum_protocol::limits::{DATABASES, REPLY_BYTES_MAX};
 use kvorum_protocol::resp::{Args, Arguments, Reply, SharedLongReply, Slice};
+use kvorum_protocol::resp::{Version, convert_neutral};
 use kvorum_protocol::types::LogIndex;
 
 use crate::admin::config::sets_valid_settings;
@@ -15,6 +16,7 @@ use crate::data::transactions::watch_stamp;
 use crate::keyspace::{Keyspace, KeyspaceMut};
 use crate::spec::traits::Role;
 use crate::spec::{Handler, StateHandler};
+use crate::table::plain::PlainCommand;
 use crate::table::{resolve, resolve_in, role_of};
 
 /// Whether a call publishes a message, and does nothing else.
@@ -58,6 +60,41 @@ pub fn run_long_read(
     long
 }
 
+impl PlainCommand {
+    /// Runs a read, and appends its reply in a connection's RESP version. Returns false, and
+    /// appends nothing, if the reply is long or the command has a request of its own.
+    #[inline]
+    pub fn read(
+        &self,
+        keys: &impl Keyspace,
+        args: Arguments<'_>,
+        version: Version,
+        scratch: &mut Vec<u8>,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let run = match self.row.run {
+            Handler::Read(run) => run,
+            Handler::FastPath(_, StateHandler::Read(run)) if keys.database() != 0 => run,
+            _ => return false,
+        };
+        let (start, end) = (out.len(), out.len() + REPLY_BYTES_MAX);
+        let (mut long, mut is_neutral) = (None, true);
+        answer(out, end, |reply| {
+            let mut reply = Reply::neutral(reply.out, end);
+            (reply.long, reply.final_version) = (Some(&mut long), Some(version));
+            run(args, keys, &mut reply).map(|()| is_neutral = reply.final_version.is_some())
+        });
+        if long.is_some() || out.len() > end {
+            out.truncate(start);
+            return false;
+        }
+        if is_neutral {
+            convert_neutral(out, start, version, scratch);
+        }
+        true
+    }
+}
+
 fn read_up_to(end: usize, keys: &dyn Keyspace, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let arguments = args.load(call);
     answer(out, end, |reply| read_row(keys, arguments, reply));
@@ -77,21 +114,11 @@ fn read_row<'a>(
 }
 
 /// Runs any call on the state, and appends its neutral reply. A command that fails changes nothing.
+#[inline]
 pub fn run(keys: &mut dyn KeyspaceMut, call: Call<'_>, args: &mut Args, out: &mut Vec<u8>) {
     let end = out.len() + REPLY_BYTES_MAX;
-    run_up_to(end, Handler::state_alone, keys, call, args, out);
-}
-
-fn run_up_to(
-    end: usize,
-    state: fn(&Handler) -> Option<StateHandler>,
-    keys: &mut dyn KeyspaceMut,
-    call: Call<'_>,
-    args: &mut Args,
-    out: &mut Vec<u8>,
-) {
     let arguments = args.load(call);
-    answer(out, end, |reply| run_row(state, keys, arguments, reply));
+    answer(out, end, |reply| run_row(Handler::state_alone, keys, arguments, reply));
 }
 
 /// Like [`run`], but executes only the next slice. While the call [is midway](Slice::is_midway),
@@ -113,15 +140,25 @@ pub fn run_slice(
     }
 }
 
-#[inline]
+#[inline(always)]
 fn run_row<'a>(
     state: fn(&Handler) -> Option<StateHandler>,
     keys: &mut dyn KeyspaceMut,
     arguments: Arguments<'a>,
     reply: &mut Reply<'_>,
 ) -> Result<(), CommandError<'a>> {
+    run_handler(state(&resolve_in(arguments, keys.cluster_version())?.run), keys, arguments, reply)
+}
+
+#[inline(always)]
+fn run_handler<'a>(
+    handler: Option<StateHandler>,
+    keys: &mut dyn KeyspaceMut,
+    arguments: Arguments<'a>,
+    reply: &mut Reply<'_>,
+) -> Result<(), CommandError<'a>> {
     reply.cluster_version = keys.cluster_version();
-    match state(&resolve_in(arguments, reply.cluster_version)?.run) {
+    match handler {
         Some(StateHandler::Write(run)) => run(arguments, keys, reply),
         Some(StateHandler::Read(run)) => run(arguments, keys, reply),
         Some(StateHandler::Answer(run)) => run(arguments, reply),
@@ -129,6 +166,7 @@ fn run_row<'a>(
     }
 }
 
+#[inline(always)]
 fn answer<'a>(
     out: &mut Vec<u8>,
     end: usize,
@@ -160,13 +198,14 @@ pub fn run_transaction(
     let mut scan_capacity = REPLY_BYTES_MAX;
     for call in calls {
         keys.select(call.database());
-        if call.iter().next().is_some_and(|name| role_of(name) == Role::Scans) {
-            let start = out.len();
-            run_up_to(start + scan_capacity, Handler::state, keys, call, args, out);
+        let (arguments, start) = (args.load(call), out.len());
+        let row = resolve_in(arguments, keys.cluster_version());
+        let role = row.as_ref().map_or_else(|_| role_of(arguments.get(0)), |row| row.about.role);
+        let limit = if role == Role::Scans { start + scan_capacity } else { end };
+        answer(out, limit, |reply| run_handler(row?.run.state(), keys, arguments, reply));
+        if role == Role::Scans {
             scan_capacity = scan_capacity.saturating_sub(out.len() - start);
             end += out.len() - start;
-        } else {
-            run_up_to(end, Handler::state, keys, call, args, out);
         }
     }
 }

@@ -124,7 +124,7 @@ impl Decoder {
     /// # Errors
     /// The input is malformed, or declares a length over `limits`. Lengths are rejected before
     /// their bytes arrive.
-    #[inline]
+    #[inline(always)]
     pub fn decode(
         &mut self,
         input: &[u8],
@@ -230,6 +230,7 @@ impl Decoder {
         Ok(Some(Decoded::Skip { consumed }))
     }
 
+    #[inline(never)]
     fn decode_inline(&mut self, input: &[u8], args: &mut Args) -> Result<Decoded, ProtocolError> {
         let Some(line_end) = input[self.scanned..].iter().position(|byte| *byte == b'\n') else {
             self.scanned = input.len();
@@ -260,7 +261,7 @@ impl Decoder {
 
 /// Collects the arguments of the array at the front of `input`, and returns its length. Returns
 /// `None` unless it is a complete command within the limits.
-#[inline]
+#[inline(always)]
 fn collect(input: &[u8], limits: &Limits, args: &mut Args) -> Option<usize> {
     args.clear();
     let (count, mut rest) = split_header(input, b'*')?;
@@ -274,7 +275,8 @@ fn collect(input: &[u8], limits: &Limits, args: &mut Args) -> Option<usize> {
         args.push(input.len() - content.len(), length);
     }
     let consumed = input.len() - rest.len();
-    (consumed <= limits.resp_command_bytes_max(count)).then_some(consumed)
+    (consumed <= RESP_BULK_BYTES_MIN || consumed <= limits.resp_command_bytes_max(count))
+        .then_some(consumed)
 }
 
 /// Returns the number in the header line of an array or a bulk string, and the bytes after that

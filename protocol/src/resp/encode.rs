@@ -147,10 +147,29 @@ pub struct Reply<'o> {
     /// Where a read may leave a long reply instead of appending it. `None` in entries, scripts and
     /// transactions.
     pub long: Option<&'o mut Option<SharedLongReply>>,
+    /// The version to which a neutral reply will be converted, if it is known. A handler that takes
+    /// it writes the whole reply in that version.
+    pub final_version: Option<Version>,
 }
 
 /// The most bytes around a bulk string: `$`, the digits of a `u64` and two line ends.
 const BULK_FRAMING_BYTES_MAX: usize = 25;
+
+/// For each small number: a byte for the type, its digits, a line end, and in the last byte the
+/// length of all these.
+static SHORT_HEADS: [u64; 1000] = {
+    let (mut heads, mut number) = ([0; 1000], 0);
+    while number < heads.len() {
+        let (mut line, mut length, mut rest) = (u16::from_le_bytes(*b"\r\n") as u64, 3, number);
+        while length == 3 || rest > 0 {
+            line = line << 8 | (b'0' as u64 + rest as u64 % 10);
+            (length, rest) = (length + 1, rest / 10);
+        }
+        heads[number] = length << 56 | line << 8;
+        number += 1;
+    }
+    heads
+};
 
 impl<'o> Reply<'o> {
     /// Creates a writer without a size limit, for replies that are bounded by other means.
@@ -164,7 +183,16 @@ impl<'o> Reply<'o> {
     pub fn neutral(out: &'o mut Vec<u8>, end: usize) -> Reply<'o> {
         let (version, cluster_version) = (Version::Resp3, crate::cluster_version::NEWEST);
         let (work_left, slice) = (usize::MAX, Slice::WHOLE);
-        Reply { out, version, end, work_left, slice, cluster_version, long: None }
+        Reply {
+            out,
+            version,
+            end,
+            work_left,
+            slice,
+            cluster_version,
+            long: None,
+            final_version: None,
+        }
     }
 
     /// Charges upcoming work to the budget. Returns false if the budget is exhausted.
@@ -199,6 +227,7 @@ impl<'o> Reply<'o> {
     }
 
     /// `:number`.
+    #[inline]
     pub fn signed(&mut self, number: i64) {
         match u64::try_from(number) {
             Ok(number) => self.unsigned(number),
@@ -263,6 +292,7 @@ impl<'o> Reply<'o> {
     }
 
     /// The head of an array, before its `count` elements.
+    #[inline]
     pub fn array(&mut self, count: usize) {
         self.head(b'*', count as u64);
     }
@@ -365,18 +395,14 @@ impl<'o> Reply<'o> {
 
     /// The kind, a number in decimal, and a line end.
     #[inline(always)]
-    #[expect(clippy::cast_possible_truncation, reason = "only numbers below 1000 are cast")]
     fn head(&mut self, kind: u8, number: u64) {
         // Most lengths are small, and a write of a fixed size is several times faster.
-        let digit = |power: u16| b'0' + (number as u16 / power % 10) as u8;
-        match number {
-            0..10 => self.out.extend_from_slice(&[kind, digit(1), b'\r', b'\n']),
-            10..100 => self.out.extend_from_slice(&[kind, digit(10), digit(1), b'\r', b'\n']),
-            100..1000 => {
-                self.out.extend_from_slice(&[kind, digit(100), digit(10), digit(1), b'\r', b'\n']);
-            }
-            _ => self.long_head(kind, number),
-        }
+        let Some(head) = usize::try_from(number).ok().and_then(|at| SHORT_HEADS.get(at)) else {
+            return self.long_head(kind, number);
+        };
+        let end = self.out.len() + (head >> 56) as usize;
+        self.out.extend_from_slice(&(head | u64::from(kind)).to_le_bytes());
+        self.out.truncate(end);
     }
 
     #[inline(never)]

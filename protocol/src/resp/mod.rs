@@ -22,6 +22,6 @@ pub use encode::{
     WRONG_TYPE, encode, encode_bulk, encode_bulk_head,
 };
 pub use inline::split as split_inline;
-pub use neutral::elements;
+pub use neutral::{convert_neutral, elements};
 pub use slice::Slice;
 pub use tokenizer::{Token, Tokenizer, pair_count};

@@ -15,11 +15,26 @@ use super::tokenizer::{Token, Tokenizer};
 /// Appends a neutral reply (see `run`) in the given RESP version.
 #[inline]
 pub(super) fn print(out: &mut Vec<u8>, version: Version, reply: &[u8]) {
-    match (version, reply) {
-        (_, [b'+' | b'-' | b':' | b'$', ..]) => out.extend_from_slice(reply),
-        (Version::Resp2, _) => print_resp2(out, reply),
-        (Version::Resp3, _) => print_resp3(out, reply),
+    match version {
+        _ if is_same_in_both(reply) => out.extend_from_slice(reply),
+        Version::Resp2 => print_resp2(out, reply),
+        Version::Resp3 => print_resp3(out, reply),
     }
+}
+
+/// Converts the neutral reply that `out` has from `start` on to the given RESP version.
+#[inline]
+pub fn convert_neutral(out: &mut Vec<u8>, start: usize, version: Version, scratch: &mut Vec<u8>) {
+    if !is_same_in_both(&out[start..]) {
+        out[start..].clone_into(scratch);
+        out.truncate(start);
+        print(out, version, scratch);
+    }
+}
+
+#[inline]
+fn is_same_in_both(reply: &[u8]) -> bool {
+    matches!(reply, [b'+' | b'-' | b':' | b'$', ..])
 }
 
 /// Returns the elements of a neutral reply that is an array, such as that of a transaction.

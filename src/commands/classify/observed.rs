@@ -242,12 +242,7 @@ static IS_FAST: [bool; NUMBERS] = {
     let (rows, mut is_fast, mut number) = (NUMBERED, [false; NUMBERS], 0);
     while number < NUMBERS {
         if let Some(row) = rows[number] {
-            is_fast[number] = matches!(row.run, Handler::FastPath(..));
-            let mut at = 0;
-            while at < row.about.flags.len() {
-                is_fast[number] |= matches!(row.about.flags[at], Flag::Fast);
-                at += 1;
-            }
+            is_fast[number] = matches!(row.run, Handler::FastPath(..)) || row.has(Flag::Fast);
         }
         number += 1;
     }

@@ -114,6 +114,17 @@ impl ConnectionState {
         self.command = command;
     }
 
+    /// Whether the connection is in no mode that changes how a plain command is executed.
+    #[inline]
+    #[must_use]
+    pub fn is_plain(&self) -> bool {
+        self.mode == Mode::Standalone
+            && self.reply_mode == ReplyMode::All
+            && self.queue.is_none()
+            && self.subscriptions.is_none()
+            && self.tracking.is_none()
+    }
+
     /// Returns the current command.
     #[inline]
     #[must_use]

@@ -62,8 +62,10 @@ impl Listing {
     }
 
     fn put_now(&self, reply: &mut Reply<'_>, collection: CollectionRef<'_>) -> Checked {
+        let final_version = reply.final_version.take();
+        reply.version = final_version.unwrap_or(reply.version);
         match self.form {
-            Form::Scored => reply.pairs(self.ranks.len()),
+            Form::Scored if final_version.is_none() => reply.pairs(self.ranks.len()),
             _ => self.put_header(reply),
         }
         let mut elements = self.from.walk(collection.range(self.ranks.clone()));

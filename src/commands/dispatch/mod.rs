@@ -12,6 +12,7 @@ use kvorum_protocol::resp::{Args, Arguments, Reply, Shape, Version};
 use crate::admin::config::sets_replicated;
 use crate::admin::publish::check_channel;
 use crate::command_error::CommandError;
+use crate::connection::CommandNumber;
 use crate::connection::ConnectionState;
 use crate::connection::queue::Queued;
 use crate::denials::Refusal;
@@ -20,6 +21,7 @@ use crate::spec::flag::Flag;
 use crate::spec::traits::Role;
 use crate::spec::{CommandContext, CommandSpec, Handler, StateHandler};
 use crate::stats::facts::Facts;
+use crate::table::plain::PlainCommand;
 use crate::table::{number_of_arguments, resolve, resolve_numbered};
 use crate::words::database;
 
@@ -73,19 +75,12 @@ fn begin<'a>(
 ) -> Result<Action<'a>, CommandError<'a>> {
     let version = session.version();
     match row.run {
-        Handler::FastPath(fast_path, _)
-            if session.database() == 0 && (fast_path.fits)(args.len()) =>
-        {
-            (fast_path.request)(args, limits, scratch)
+        Handler::FastPath(..) | Handler::Read(_) | Handler::Write(_) | Handler::Alone(_) => {
+            request(session, row, args, limits, scratch)
         }
-        Handler::FastPath(_, state) => call(session, state, args, limits, scratch),
-        Handler::Read(run) => call(session, StateHandler::Read(run), args, limits, scratch),
-        Handler::Write(run) | Handler::Alone(run) => {
-            call(session, StateHandler::Write(run), args, limits, scratch)
-        }
-        Handler::Publish(run) => {
+        Handler::Publish(_) => {
             check_channel(args.get(1))?;
-            let action = call(session, StateHandler::Write(run), args, limits, scratch)?;
+            let action = request(session, row, args, limits, scratch)?;
             let Action::Request { request, .. } = action else { return Ok(action) };
             // The node fills in the number of receivers.
             Ok(Action::Request { request, shape: Shape::Receivers(0) })
@@ -101,23 +96,52 @@ fn begin<'a>(
     }
 }
 
-/// Wraps the command, unchanged, in a request that runs on the keyspace.
-fn call<'a>(
+impl PlainCommand {
+    /// Makes it the connection's current command, and returns its number.
+    #[inline]
+    pub fn begin(&self, session: &mut ConnectionState) -> CommandNumber {
+        session.begin_command(self.number);
+        self.number
+    }
+
+    /// Returns the action for a [plain](ConnectionState::is_plain) connection, or `None` if
+    /// [`dispatch`] would refuse the command.
+    #[inline(always)]
+    pub fn action<'a>(
+        &self,
+        session: &ConnectionState,
+        args: Arguments<'a>,
+        limits: &Limits,
+        scratch: &'a mut Vec<u8>,
+    ) -> Option<Action<'a>> {
+        request(session, self.row, args, limits, scratch).ok()
+    }
+}
+
+/// Returns the request that runs a command on the keyspace.
+#[inline(always)]
+fn request<'a>(
     session: &ConnectionState,
-    state: StateHandler,
+    row: &CommandSpec,
     args: Arguments<'a>,
     limits: &Limits,
     scratch: &'a mut Vec<u8>,
 ) -> Result<Action<'a>, CommandError<'a>> {
+    if let Handler::FastPath(fast_path, _) = row.run
+        && session.database() == 0
+        && (fast_path.fits)(args.len())
+    {
+        return (fast_path.request)(args, limits, scratch);
+    }
     scratch.clear();
     Call::encode(session.database(), args.from(0), scratch);
     let call = Call::trusted(scratch);
     check_call(call, limits).map_err(CommandError::OverLimit)?;
-    let (request, shape) = match state {
-        StateHandler::Write(_) => (Request::Write(Command::new(Op::Call(call))), Shape::Written),
-        StateHandler::Read(_) | StateHandler::Answer(_) => {
-            (Request::Read(Read::Call(call)), Shape::Read)
+    let (request, shape) = match row.run.state_alone() {
+        Some(StateHandler::Write(_)) => {
+            (Request::Write(Command::new(Op::Call(call))), Shape::Written)
         }
+        _ => (Request::Read(Read::Call(call)), Shape::Read),
     };
     Ok(Action::Request { request, shape })
 }

@@ -233,8 +233,15 @@ impl Argument {
 impl CommandSpec {
     /// Whether the command has a flag.
     #[inline]
-    pub(crate) fn has(&self, flag: Flag) -> bool {
-        self.about.flags.contains(&flag)
+    pub(crate) const fn has(&self, flag: Flag) -> bool {
+        let mut flags = self.about.flags;
+        while let [first, rest @ ..] = flags {
+            if *first as u8 == flag as u8 {
+                return true;
+            }
+            flags = rest;
+        }
+        false
     }
 
     /// Whether the command exists under a cluster version. Reads need no log entry, so the commands

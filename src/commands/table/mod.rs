@@ -10,6 +10,7 @@ pub(crate) mod absent;
 pub mod acl;
 pub(crate) mod command;
 pub(crate) mod legacy;
+pub(crate) mod plain;
 pub(crate) mod spelled;
 
 use kvorum_protocol::cluster_version::{NEWEST, RELEASE_0_1_3};
@@ -19,7 +20,7 @@ use kvorum_protocol::resp::{Args, Arguments};
 use crate::command_error::CommandError;
 use crate::connection::CommandNumber;
 use crate::spec::traits::Role;
-use crate::spec::{CommandSpec, Handler, StateHandler};
+use crate::spec::{CommandSpec, Handler};
 use crate::stats::commands::CommandStats;
 use crate::{admin, data};
 
@@ -131,6 +132,9 @@ const COUNT: usize = {
 
 const HEAD_BYTES: usize = size_of::<u64>();
 
+/// The bit of each byte in which the two cases of a letter differ.
+const CASE_BITS: u64 = u64::from_le_bytes([0x20; HEAD_BYTES]);
+
 /// The load factor is at most one quarter, so most lookups need one probe.
 const SLOTS: usize = (4 * COUNT).next_power_of_two();
 
@@ -161,12 +165,11 @@ static INDEX: [Option<(u64, u16, &CommandSpec)>; SLOTS] = {
     index
 };
 
-/// Returns the first bytes of a name in lower case, as one word, so that most names are compared in
-/// one step. Two names of the same length, up to [`HEAD_BYTES`], have different words.
+/// Returns the first bytes of a name as one word, so that most names are compared in one step.
+/// Two names of the same length, up to [`HEAD_BYTES`], have different words.
 #[inline]
 const fn head(name: &[u8]) -> u64 {
-    const ONES: u64 = u64::MAX / 0xff;
-    let word = match *name {
+    match *name {
         [a, b, c, d, e, f, g, h, ..] => u64::from_le_bytes([a, b, c, d, e, f, g, h]),
         [a, b, c, d, ..] => {
             let [.., e, f, g, h] = *name else { unreachable!() };
@@ -175,18 +178,13 @@ const fn head(name: &[u8]) -> u64 {
         [a, .., c] => u64::from_le_bytes([a, name[1], c, 0, 0, 0, 0, 0]),
         [a] => a as u64,
         [] => 0,
-    };
-    // The top bit of each byte in `capitals` is set if the byte is in `A..=Z`.
-    let low = word & (0x7f * ONES);
-    let (from_a, after_z) = (low + (0x80 - b'A' as u64) * ONES, low + (0x7f - b'Z' as u64) * ONES);
-    let capitals = from_a & !after_z & !word & (0x80 * ONES);
-    word | capitals >> 2
+    }
 }
 
-/// Returns the first slot to probe for this head, by Fibonacci hashing.
+/// Returns the first slot to probe for this head in either case, by Fibonacci hashing.
 #[inline]
 const fn slot(head: u64) -> usize {
-    ((head.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize * SLOTS) >> 16
+    (((head | CASE_BITS).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 48) as usize * SLOTS) >> 16
 }
 
 /// All commands, without their subcommands.
@@ -284,16 +282,6 @@ pub fn first_key(args: Arguments<'_>) -> Option<&[u8]> {
     resolve(args).ok()?.keys(args).next().map(|(at, _)| args.get(at))
 }
 
-/// Returns the first argument of a read-only command, which is usually its key, and the position of
-/// a field or member that it probably reads.
-#[inline]
-#[must_use]
-pub fn likely_read(args: Arguments<'_>) -> Option<(&[u8], Option<usize>)> {
-    let row = command(args.get(0))?;
-    let reads = matches!(row.run.state()?, StateHandler::Read(_)) && args.len() > 1;
-    reads.then(|| (args.get(1), row.element_position(args.len())))
-}
-
 /// Returns a field or member that a call probably uses.
 #[inline]
 #[must_use]
@@ -322,7 +310,8 @@ fn numbered(name: &[u8]) -> Option<(u16, &'static CommandSpec)> {
     let mut slot = slot(head);
     loop {
         let (known, number, row) = INDEX[slot]?;
-        if known == head
+        // Among the characters of command names, only letters have both bits 5 and 6.
+        if known == head | (known & (known >> 1) & CASE_BITS)
             && row.name.len() == name.len()
             && (name.len() <= HEAD_BYTES || row.name.as_bytes().eq_ignore_ascii_case(name))
         {

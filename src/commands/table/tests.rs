@@ -40,6 +40,42 @@ fn every_row_is_found_by_its_name_in_any_case() {
     }
 }
 
+#[test]
+fn only_the_case_of_letters_is_ignored() {
+    for row in rows() {
+        for (at, byte) in row.name.bytes().enumerate() {
+            let mut name = row.name.as_bytes().to_vec();
+            name[at] ^= 0x20;
+            assert_eq!(is_command(&name), byte.is_ascii_alphabetic(), "{}", name.escape_ascii());
+        }
+    }
+}
+
+#[test]
+fn only_commands_on_named_keys_are_plain() {
+    let is_plain = |line: &str| {
+        let words: Vec<_> = line.split(' ').map(str::as_bytes).collect();
+        with_args(&words, |args| plain::PlainCommand::of(args).is_some())
+    };
+    for line in ["GET k", "SET k v EX 1", "HGET k f", "ZUNION 2 a b", "DEL a b"] {
+        assert!(is_plain(line), "{line}");
+    }
+    for line in [
+        "GET a b",
+        "BLPOP k 0",
+        "EVAL_RO s 1 k",
+        "FCALL f 1 k",
+        "SORT_RO k",
+        "LIST p",
+        "LOCK k 1 v",
+        "WATCH k",
+        "SPUBLISH c m",
+    ] {
+        assert!(!is_plain(line), "{line}");
+    }
+    assert!(!rows().any(|row| is_plain(row.name)), "a plain command has a first argument");
+}
+
 /// A subcommand is two words, although COMMAND DOCS prints it as one.
 #[test]
 fn the_full_name_of_a_subcommand_is_no_command() {

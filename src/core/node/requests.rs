@@ -1,6 +1,8 @@
 //! The interface for client requests.
 
+use kvorum_protocol::Quorum;
 use kvorum_protocol::{Command, Copies, LogIndex, Read};
+use kvorum_state::store::{Item, KeyHash};
 
 use crate::node::Node;
 use crate::options::{Options, ReadContext, ReadOutcome, WriteOutcome};
@@ -8,6 +10,7 @@ use crate::output::{Output, ReplyTo};
 use crate::refusal::Refusal;
 use crate::requests::admission::write_capacity_bytes;
 use crate::requests::authorization::Principal;
+use crate::requests::lookup::as_string;
 use crate::requests::replica_wait::Wait;
 use crate::time::Now;
 
@@ -89,6 +92,26 @@ impl Node {
     #[must_use]
     pub fn has_queued_writes(&self) -> bool {
         self.requests.has_queued_writes(&self.machine)
+    }
+
+    /// Whether the caller may execute a read of named keys on the [state](Node::state) itself,
+    /// because [`read`](Node::read) would do so at once.
+    #[inline]
+    #[must_use]
+    pub fn may_read_now(&self, quorum: Option<Quorum>, after: LogIndex) -> bool {
+        !self.shards.checks_slots(&self.machine)
+            && self.requests.may_read_now(&self.machine, quorum, after)
+    }
+
+    /// Executes a GET that [need not wait](Node::may_read_now).
+    ///
+    /// # Errors
+    /// The key holds a collection.
+    #[inline]
+    pub fn get_now(&mut self, hash: KeyHash, key: &[u8]) -> Result<Option<&Item>, Refusal> {
+        let found = as_string(self.machine.state.found(hash, key))?;
+        self.requests.read_counts.count(found.is_some());
+        Ok(found)
     }
 
     /// Answers a read, or defers it until its quorum is reached and [`ReadContext::after`] is

@@ -11,7 +11,7 @@
 pub(crate) mod admission;
 pub(crate) mod authorization;
 pub(crate) mod forwarding;
-mod lookup;
+pub(crate) mod lookup;
 mod read_index;
 mod read_queue;
 mod read_rounds;

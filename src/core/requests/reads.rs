@@ -77,7 +77,8 @@ impl Requests {
         if shards.checks_slots(machine) && !shards.admit_read_to_slots(machine, read)? {
             return Ok(ReadOutcome::Later);
         }
-        if !self.is_plain_get(machine, context, read)
+        let is_immediate = self.may_read_now(machine, context.options.quorum, context.after);
+        if !(is_immediate && machine.has_order_for(read))
             && let Some(deferred) = self.defer(machine, now, context, read)
         {
             return deferred;
@@ -121,26 +122,27 @@ impl Requests {
             && !machine.is_loading()
     }
 
-    /// Whether a read is a GET that need not wait. The fast path around `defer`.
+    /// Whether a read that must see entry `after` need not wait. The fast path around `defer`.
     #[inline]
-    fn is_plain_get(&self, machine: &Machine, context: &ReadContext, read: &Read<'_>) -> bool {
-        let is_local = match context.options.quorum.unwrap_or(machine.config.read_quorum) {
+    pub(crate) fn may_read_now(
+        &self,
+        machine: &Machine,
+        quorum: Option<Quorum>,
+        after: LogIndex,
+    ) -> bool {
+        let expiry = machine.state.store.expiry();
+        let is_local = match quorum.unwrap_or(machine.config.read_quorum) {
             Quorum::Count(1) => !machine.raft.voters().is_empty(),
             Quorum::Majority => {
                 machine.raft.election().is_lone_voter()
                     && machine.is_ready()
-                    && !machine.state.store.expiry().has_deadlines()
+                    && !(expiry.has_deadlines() && expiry.ends_by(machine.state.read_time))
             }
             Quorum::All | Quorum::Count(_) => false,
         };
-        let is_applied = context.after.max(machine.first_readable())
-            <= machine.raft.log().applied()
+        let is_applied = after.max(machine.first_readable()) <= machine.raft.log().applied()
             && !machine.applying.is_paused();
-        matches!(read, Read::Get(_))
-            && is_local
-            && is_applied
-            && !machine.is_loading()
-            && self.forwarding.is_idle()
+        is_local && is_applied && !machine.is_loading() && self.forwarding.is_idle()
     }
 
     /// Defers or rejects a read. Returns `None` if it can be answered now.

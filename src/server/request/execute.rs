@@ -181,7 +181,7 @@ impl ClientState {
         options: &RequestOptions,
         emit: impl FnOnce(&Response<'_>, Option<&Item>),
     ) -> Outcome {
-        if self.access.is_checked || uses_leases(request) && self.user() != DEFAULT {
+        if self.access.is_checked || self.user() != DEFAULT && uses_leases(request) {
             return self.check_and_execute(turn, tag, request, options, emit);
         }
         self.execute_authorized(turn, tag, request, options, emit)
@@ -512,6 +512,13 @@ impl ClientState {
         }
         self.admission_deadline = None;
         outcome
+    }
+
+    /// Whether an authorized read of named keys may run on the state, without a request. The first
+    /// one may not, because its request marks the connection as a user of the data.
+    #[inline]
+    pub fn may_read_now(&self, turn: &Turn<'_>, level: Option<Quorum>) -> bool {
+        self.has_used_data && turn.node.may_read_now(level.or(self.read_quorum), self.last_write)
     }
 
     /// Whether the connection's R is 1. `default` is the node's read quorum.

@@ -1,7 +1,7 @@
 //! Decodes pipelined RESP commands ahead of execution, so that the cache misses of their keys
 //! overlap.
 
-use kvorum_commands::likely_read;
+use kvorum_commands::PlainCommand;
 use kvorum_protocol::resp::{Args, Decoded, Decoder};
 use kvorum_state::store::{KeyHash, Store};
 
@@ -32,7 +32,9 @@ pub struct DecodedCommand {
     pub args: Args,
     /// Its length in the input.
     pub length: usize,
-    /// The hash of its first argument as a key of database 0, if it is a read.
+    /// Its command, if that is plain and no argument can be over a limit.
+    pub plain: Option<&'static PlainCommand>,
+    /// The hash of its first argument as a key of database 0, if it is a plain read.
     pub hash: Option<KeyHash>,
     /// The position of a field or member that it reads.
     element: Option<usize>,
@@ -58,12 +60,17 @@ impl Lookahead {
     /// and elements of reads. Those of writes are prefetched when their entries are applied.
     #[inline]
     pub fn prefetch(&mut self, turn: &Turn<'_>, input: &[u8]) {
-        if self.next < self.end {
-            return;
+        if self.next == self.end && !input.is_empty() {
+            self.fill(turn, input);
         }
+    }
+
+    #[inline(never)]
+    fn fill(&mut self, turn: &Turn<'_>, input: &[u8]) {
         self.clear();
         self.commands.resize_with(COMMANDS_MAX, DecodedCommand::default);
         let (limits, store) = (turn.server.limits(), turn.node.store());
+        let plain_bytes_max = limits.key_bytes_max.min(limits.value_bytes_max);
         let (mut offset, mut has_elements) = (0, false);
         for next in &mut self.commands {
             let rest = &input[offset..];
@@ -71,14 +78,22 @@ impl Lookahead {
             let decoded = Decoder::default().decode(rest, &limits, &mut next.args);
             // Leave incomplete or invalid input to the main decoder.
             let Ok(Decoded::Command { consumed }) = decoded else { break };
-            (next.hash, next.element) = match likely_read(next.args.of(rest)) {
-                Some((key, element)) => (Some(store.table.announce(0, key)), element),
+            let args = next.args.of(rest);
+            next.plain = PlainCommand::of(args).filter(|_| consumed <= plain_bytes_max);
+            (next.hash, next.element) = match next.plain.filter(|it| it.reads()) {
+                Some(read) => {
+                    (Some(store.table.announce(0, args.get(1))), read.element_position(args.len()))
+                }
                 None => (None, None),
             };
             next.length = consumed;
             has_elements |= next.element.is_some();
             offset += consumed;
             self.end += 1;
+        }
+        // A single command has no other to overlap with.
+        if self.end < 2 {
+            return;
         }
         store.table.prefetch(self.commands[..self.end].iter().filter_map(|next| next.hash));
         if has_elements {

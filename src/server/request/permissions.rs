@@ -89,16 +89,18 @@ impl ClientState {
         args: Arguments<'_>,
         is_queued: bool,
     ) -> Option<Refusal> {
-        if !self.access.is_restricted {
-            return None;
-        }
-        let user = self.access.rules();
-        let refusal = acl::authorize(user, args);
+        let refusal = self.refusal_of(args);
         if let Some(Refusal::Denied(denial)) = &refusal {
             let context = if is_queued { Context::Multi } else { Context::TopLevel };
             self.note_denial(turn, self.user(), denial, context);
         }
         refusal
+    }
+
+    /// Like `authorize`, without an entry in `ACL LOG`.
+    #[inline]
+    pub fn refusal_of(&self, args: Arguments<'_>) -> Option<Refusal> {
+        if self.access.is_restricted { acl::authorize(self.access.rules(), args) } else { None }
     }
 
     /// Whether a command is a subscription that the user may make on a Sentinel port.

@@ -2,7 +2,7 @@
 
 use kvorum_commands::keyspace::{Keyspace, KeyspaceMut};
 use kvorum_commands::{
-    Action, ConnectionState, dispatch, execute, run, run_read, run_read_transaction,
+    Action, ConnectionState, PlainCommand, dispatch, execute, run, run_read, run_read_transaction,
     run_transaction,
 };
 use kvorum_protocol::resp::{Args, Decoded, Decoder, Shape, WRONG_TYPE, encode};
@@ -35,6 +35,16 @@ impl Node {
         let decoded = Decoder::default().decode(&input, &Limits::MAX, &mut args);
         assert_eq!(decoded, Ok(Decoded::Command { consumed: input.len() }));
         let (args, mut scratch, mut out) = (args.of(&input), Vec::new(), Vec::new());
+        // Every other read takes the path of one that need not wait.
+        let (keys, version) = (&mut self.model, self.session.version());
+        keys.select(self.session.database());
+        if keys.version.0.is_multiple_of(2)
+            && self.session.is_plain()
+            && PlainCommand::of(args)
+                .is_some_and(|it| it.read(keys, args, version, &mut scratch, &mut out))
+        {
+            return out;
+        }
         match dispatch(&mut self.session, args, None, &Limits::MAX, &mut scratch, &mut out) {
             Action::Reply => {}
             Action::Barrier => {

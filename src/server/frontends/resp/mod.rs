@@ -5,6 +5,7 @@ mod barrier;
 mod errors;
 mod modes;
 mod observation;
+mod plain;
 mod transaction;
 
 use std::collections::VecDeque;
@@ -97,20 +98,18 @@ impl Protocol for RespFrontend {
         let mut ahead = std::mem::take(&mut turn.server.scratch.lookahead);
         let pause = loop {
             let rest = &input[consumed..];
-            // Skip this for the first command, which is usually the only one.
-            if consumed > 0 && self.decoder.is_at_start() {
-                ahead.prefetch(turn, rest);
-            }
             let (owed, ready_bytes) = (self.replies.len(), self.replies.ready_bytes());
             if let Some(pause) = client.must_pause(turn, out, owed, ready_bytes) {
                 break pause;
             }
-            let limits = turn.server.limits();
-            let (decoded, args, hash) = match ahead.take() {
-                Some(DecodedCommand { args, length, hash, .. }) => {
-                    (Ok(Decoded::Command { consumed: *length }), args, *hash)
+            if self.decoder.is_at_start() {
+                ahead.prefetch(turn, rest);
+            }
+            let (decoded, args, hash, plain) = match ahead.take() {
+                Some(DecodedCommand { args, length, hash, plain, .. }) => {
+                    (Ok(Decoded::Command { consumed: *length }), args, *hash, *plain)
                 }
-                None => (self.decode(rest, &limits, &mut args), &args, None),
+                None => (self.decode(rest, &turn.server.limits(), &mut args), &args, None, None),
             };
             match decoded {
                 Ok(Decoded::NeedMore { at_least }) => break Pause::NeedMore { at_least },
@@ -118,7 +117,9 @@ impl Protocol for RespFrontend {
                 Ok(Decoded::Command { consumed: length }) => {
                     out.is_last = rest.len() == length;
                     self.input_bytes = rest.len();
-                    match self.command(client, turn, args.of(rest), hash, out) {
+                    let args = args.of(rest);
+                    let done = plain.and_then(|it| self.plain(client, turn, (it, args), hash, out));
+                    match done.unwrap_or_else(|| self.command(client, turn, args, hash, out)) {
                         Ok(()) => consumed += length,
                         Err(Pause::Close) => {
                             consumed = input.len();
@@ -326,7 +327,7 @@ impl RespFrontend {
     }
 
     /// Executes one command, or returns why it must wait. `hash` is the key's hash, if known.
-    #[inline]
+    #[inline(never)]
     fn command(
         &mut self,
         client: &mut ClientState,

@@ -1,0 +1,100 @@
+//! Executes [plain commands](PlainCommand) on a connection without special modes.
+//!
+//! Such a command needs no dispatch. If it is a read that need not wait, it needs no request
+//! either: its handler takes the decoded arguments, and writes to the connection's output.
+
+use kvorum_commands::{Action, CommandNumber, PlainCommand};
+use kvorum_protocol::resp::{Arguments, Reply, Shape};
+use kvorum_protocol::{LogIndex, Quorum, Response};
+use kvorum_state::store::KeyHash;
+
+use super::{RespFrontend, send_bulk};
+use crate::clock;
+use crate::output::Replies;
+use crate::request::{ClientState, Pause, Turn};
+use crate::stats::latencies::Group;
+
+const GET: CommandNumber = CommandNumber::of("get");
+
+impl RespFrontend {
+    /// Executes a command, or returns why it must wait. Returns `None` if it has to be dispatched,
+    /// which also reports all refusals. `hash` belongs to the first argument of a read.
+    #[inline]
+    pub(super) fn plain(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        (command, args): (&PlainCommand, Arguments<'_>),
+        hash: Option<KeyHash>,
+        out: &mut Replies<'_>,
+    ) -> Option<Result<(), Pause>> {
+        if self.exec.is_some()
+            || turn.server.control.is_paused(turn.now.monotonic)
+            || !self.state.is_plain()
+            || client.refusal_of(args).is_some()
+        {
+            return None;
+        }
+        let (number, start) = (command.begin(&mut self.state), out.len());
+        let is_timed = turn.server.control.slow_log.times(number, args.len());
+        let began = (is_timed && command.reads()).then(clock::monotonic);
+        if hash.is_some_and(|hash| self.read_now(client, turn, (command, args), hash, out)) {
+            client.admission_deadline = None;
+            turn.server.latencies.answer(Group::Read);
+        } else {
+            let (last_write, mut lists) =
+                (client.last_write, std::mem::take(&mut turn.server.scratch.lists));
+            let action = command.action(&self.state, args, &turn.server.limits(), &mut lists);
+            let Some(Action::Request { request, shape }) = &action else { return None };
+            let done = self.request(client, turn, request, hash, *shape, out);
+            turn.server.scratch.lists = lists;
+            if done.is_err() {
+                return Some(done);
+            }
+            if client.last_write != last_write {
+                self.note_write(client.id, turn, client.last_write, is_timed);
+            }
+        }
+        turn.server.scratch.reply.clear();
+        self.end_command(client, turn, args, &out[start..]);
+        if let Some(began) = began {
+            self.note_duration(turn, number, began, args);
+        }
+        Some(Ok(()))
+    }
+
+    /// Appends the reply to a read. Returns false, and appends nothing, if it needs a request.
+    #[inline]
+    fn read_now(
+        &mut self,
+        client: &ClientState,
+        turn: &mut Turn<'_>,
+        (command, args): (&PlainCommand, Arguments<'_>),
+        hash: KeyHash,
+        out: &mut Replies<'_>,
+    ) -> bool {
+        let level = self.state.is_read_only().then_some(Quorum::Count(1));
+        if !self.replies.is_empty() || !client.may_read_now(turn, level) {
+            return false;
+        }
+        let (version, database) = (self.state.version(), self.state.database());
+        // GET is counted as a hit or a miss, and sends a large value without copying it.
+        if self.state.command() == GET && database == 0 {
+            match turn.node.get_now(hash, args.get(1)) {
+                Ok(Some(item)) if out.sends(item.value().len()) => send_bulk(out, item),
+                Ok(Some(item)) => Reply::new(out, version).bulk(item.value()),
+                Ok(None) => Reply::new(out, version).null(),
+                Err(_) => return false,
+            }
+            return true;
+        }
+        let (mut view, start) = (turn.node.state().view(database), out.len());
+        view.announced = Some((args.get(1), hash));
+        let is_answered = command.read(&view, args, version, turn.scratch, out);
+        if let reply @ [b'-', ..] = &out[start..] {
+            let response = Response::Reply { version: LogIndex(0), reply };
+            self.errors.note_response(self.state.command(), Shape::Read, &response);
+        }
+        is_answered
+    }
+}
