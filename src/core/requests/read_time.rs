@@ -5,8 +5,11 @@
 //! clock waits for an entry with a later log time, as it would for its own write. An idle cluster
 //! without TTLs writes nothing.
 
+use kvorum_commands::PlainCommand;
 use kvorum_crash::inject_bug;
+use kvorum_protocol::resp::Args;
 use kvorum_protocol::{LogIndex, Read};
+use kvorum_state::State;
 use kvorum_state::store::{Item, KeyHash};
 
 use crate::machine::Machine;
@@ -30,9 +33,24 @@ pub(super) fn time_for(
             let deadline = machine.state.item_hashed(hash, key).and_then(Item::deadline);
             deadline.is_some_and(|deadline| deadline <= time)
         }
-        _ => store.expiry().ends_by(time),
+        _ if !store.expiry().ends_by(time) => false,
+        Read::GetMany(keys) | Read::Exists(keys) => has_expired(&machine.state, 0, keys.iter()),
+        Read::Call(call) => {
+            let mut args = Args::new();
+            let args = args.load(*call);
+            PlainCommand::of(args)
+                .is_none_or(|it| has_expired(&machine.state, call.database(), it.keys(args)))
+        }
+        Read::Transaction(_) => true,
     };
     entry_for_time(machine, sees_expired)
+}
+
+/// Whether one of the keys exists at log time, but has expired by the leader's clock.
+fn has_expired<'k>(state: &State, database: u8, keys: impl Iterator<Item = &'k [u8]>) -> bool {
+    let db_index = state.metadata.db_index(database);
+    keys.filter_map(|key| state.store.item(db_index, key)?.deadline())
+        .any(|deadline| deadline <= state.read_time)
 }
 
 /// Like `time_for`, for reads on followers, which may access any key.
