@@ -82,7 +82,7 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 14] = [
+const UNSAFE: [&str; 15] = [
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
     "src/state/zero_copy.rs",
@@ -96,6 +96,7 @@ const UNSAFE: [&str; 14] = [
     "src/scripting/lua/places.rs",
     "src/scripting/lua/poison.rs",
     "src/storage/disk/map.rs",
+    "src/storage/disk/shrink.rs",
     "tests/allocations/counting.rs",
 ];
 

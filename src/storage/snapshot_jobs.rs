@@ -11,7 +11,7 @@ use kvorum_protocol::peer::SnapshotChunk;
 use kvorum_protocol::{ClusterId, LogIndex, NodeId};
 
 use super::hash_secret;
-use crate::disk::Disk;
+use crate::disk::{Disk, Throttle};
 use crate::snapshot::{self, SnapshotError, SnapshotInfo, SnapshotReceiver, SnapshotWriter};
 
 /// Disk space to leave free for the log. Small, because only a snapshot lets the log shrink.
@@ -92,6 +92,7 @@ pub struct SnapshotWork {
     /// The index and writer of the local snapshot in progress.
     writer: Option<(LogIndex, SnapshotWriter)>,
     receiver: SnapshotReceiver,
+    throttle: Arc<Throttle>,
 }
 
 impl SnapshotWork {
@@ -99,7 +100,14 @@ impl SnapshotWork {
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, cluster: ClusterId, sessions: SessionBounds) -> SnapshotWork {
         let receiver = SnapshotReceiver::new(Arc::clone(&disk));
-        SnapshotWork { disk, cluster, sessions, writer: None, receiver }
+        SnapshotWork { disk, cluster, sessions, writer: None, receiver, throttle: Arc::default() }
+    }
+
+    /// Returns the throttle for writing and deleting local snapshots; see
+    /// [`Snapshots::should_throttle`](super::Snapshots::should_throttle).
+    #[must_use]
+    pub fn throttle(&self) -> Arc<Throttle> {
+        Arc::clone(&self.throttle)
     }
 
     /// Executes a job, and passes its results to `send`.
@@ -149,7 +157,9 @@ impl SnapshotWork {
                 send(SnapshotDone::Loaded(info.index, loaded.map(Box::new)));
             }
             SnapshotJob::Remove(snapshot) => {
-                if let Err(error) = snapshot::remove(&*self.disk, &snapshot) {
+                if let Err(error) =
+                    snapshot::remove_gradually(&*self.disk, &snapshot, &self.throttle)
+                {
                     log::warn!("{error}");
                 }
             }
@@ -161,7 +171,8 @@ impl SnapshotWork {
 
     fn begin(&self, head: &SnapshotHead, bytes: u64) -> Result<SnapshotWriter, SnapshotError> {
         self.check_space(bytes)?;
-        SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)
+        let writer = SnapshotWriter::create(Arc::clone(&self.disk), self.cluster, head)?;
+        Ok(writer.with_throttle(self.throttle()))
     }
 
     /// Checks for free space. A snapshot that fills the disk would block writes before it fails,

@@ -14,7 +14,7 @@ use rustix::io::Errno;
 use super::BLOCK_BYTES;
 
 /// `BTRFS_SUPER_MAGIC` of statfs(2).
-const BTRFS: FsWord = 0x9123_683e;
+pub(super) const BTRFS: FsWord = 0x9123_683e;
 
 /// Returns whether the error means that the file system does not support the operation.
 pub(super) fn is_unknown_operation(error: &io::Error) -> bool {

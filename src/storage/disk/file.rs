@@ -11,7 +11,11 @@ use super::fallbacks::{
     disable_copy_on_write, is_locking_unsupported, open_direct, read, read_around_faults,
     sync_directory, write_all,
 };
-use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, advice};
+use super::shrink::shrink;
+use super::{AlignedBuffer, Contents, Disk, DiskFile, ReadFile, Throttle, advice};
+
+/// With less free space, a removed file is freed at once.
+const AMPLE_FREE_BYTES: u64 = 1 << 30;
 
 /// A data directory, opened either exclusively or read-only.
 pub struct FileDisk {
@@ -231,6 +235,21 @@ impl Disk for FileDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         self.direct_io()?;
         fs::remove_file(self.path(name))
+    }
+
+    fn remove_gradually(&self, name: &str, throttle: &Throttle) -> io::Result<()> {
+        let may_wait =
+            || throttle.is_on() && self.free_bytes().is_ok_and(|free| free >= AMPLE_FREE_BYTES);
+        let file = may_wait().then(|| options().open(self.path(name)));
+        self.remove(name)?;
+        if let Some(Ok(file)) = file {
+            // A power failure must not bring back the name with a truncated file.
+            self.sync_dir()?;
+            if let Err(error) = shrink(&file, throttle, may_wait) {
+                log::debug!("cannot truncate the removed file {name}: {error}");
+            }
+        }
+        Ok(())
     }
 
     fn free_bytes(&self) -> io::Result<u64> {

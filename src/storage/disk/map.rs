@@ -51,8 +51,8 @@ impl Contents {
         // does so under a shared lock. Within this process, the only
         // writers are `DiskFile`s; the log reads a segment before it opens it for writing, and
         // drops the contents first (`settle` in `wal::recovery`); a snapshot is never written once
-        // it has the name under which it is read. An administrator who edits a
-        // live log as root is outside of what any program can prove.
+        // it has the name under which it is read, and `shrink` skips a mapped file. An
+        // administrator who edits a live log as root is outside of what a program can prove.
         #[allow(unsafe_code)]
         let map = unsafe { Mmap::map(file) };
         let Ok(map) = map else { return read_whole(file).map(Contents::from) };

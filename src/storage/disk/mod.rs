@@ -13,6 +13,8 @@ mod aligned;
 mod fallbacks;
 mod file;
 mod map;
+mod shrink;
+mod throttle;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -22,6 +24,8 @@ pub use aligned::AlignedBuffer;
 pub use fallbacks::{is_locking_unsupported, sync_directory};
 pub use file::{DiskError, FileDisk};
 pub use map::Contents;
+pub(crate) use throttle::PIECE_BYTES;
+pub use throttle::Throttle;
 
 /// The unit of writes: the file system's block size and the alignment for direct I/O.
 pub const BLOCK_BYTES: usize = 4096;
@@ -82,6 +86,15 @@ pub trait Disk: Send + Sync {
     /// # Errors
     /// Any I/O error. The file may then still exist.
     fn remove(&self, name: &str) -> io::Result<()>;
+
+    /// Removes a large file. While `throttle` is on and the disk has enough space, it frees the
+    /// blocks in steps. Readers and other links of the file keep its full contents.
+    ///
+    /// # Errors
+    /// Any I/O error. The file may then still exist.
+    fn remove_gradually(&self, name: &str, _throttle: &Throttle) -> io::Result<()> {
+        self.remove(name)
+    }
 
     /// Returns the free space in bytes. Other processes may use it first, and a quota may allow
     /// less.

@@ -45,7 +45,7 @@ pub use reader::{Chunk, Reader, Summary, verify};
 pub use receiver::{Incoming, SnapshotReceiver};
 pub use writer::{SnapshotWriter, write};
 
-use crate::disk::Disk;
+use crate::disk::{Disk, Throttle};
 use layout::snapshot_index;
 
 /// The magic number at the start of every snapshot.
@@ -95,8 +95,17 @@ pub fn list(disk: &dyn Disk) -> Result<Vec<SnapshotInfo>, SnapshotError> {
 /// # Errors
 /// The file cannot be removed.
 pub fn remove(disk: &dyn Disk, info: &SnapshotInfo) -> Result<(), SnapshotError> {
+    remove_gradually(disk, info, &Throttle::default())
+}
+
+/// Like [`remove`], but frees the space [in steps](Disk::remove_gradually).
+pub(crate) fn remove_gradually(
+    disk: &dyn Disk,
+    info: &SnapshotInfo,
+    throttle: &Throttle,
+) -> Result<(), SnapshotError> {
     let name = snapshot_name(info.index);
-    disk.remove(&name).map_err(|source| io_error(disk, "remove", &name, source))
+    disk.remove_gradually(&name, throttle).map_err(|source| io_error(disk, "remove", &name, source))
 }
 
 /// Renames a damaged snapshot with the suffix `.damaged`, so that it is not used again.

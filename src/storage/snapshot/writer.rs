@@ -15,7 +15,7 @@ use super::layout::{
 };
 use super::sequence::padded_bytes;
 use super::{SNAPSHOT_TMP_NAME, SnapshotInfo};
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES, Throttle};
 
 /// The number of bytes between syncs; small enough not to delay the log's syncs for long.
 const SYNC_BYTES: u64 = 8 << 20;
@@ -33,6 +33,7 @@ pub struct SnapshotWriter {
     prev: u32,
     totals: Totals,
     unsynced_bytes: u64,
+    throttle: Arc<Throttle>,
 }
 
 /// A chunk being filled. The buffer starts with space for the header.
@@ -60,6 +61,7 @@ impl SnapshotWriter {
             prev: 0,
             totals: Totals::default(),
             unsynced_bytes: 0,
+            throttle: Arc::default(),
         };
         let mut body = Vec::new();
         HeadBody::encode(cluster, head, &mut body);
@@ -67,6 +69,11 @@ impl SnapshotWriter {
         chunk.append(&body, 0);
         writer.write(&mut chunk)?;
         Ok(writer)
+    }
+
+    /// Makes the writer pause between short writes while `throttle` is on.
+    pub(crate) fn with_throttle(self, throttle: Arc<Throttle>) -> SnapshotWriter {
+        SnapshotWriter { throttle, ..self }
     }
 
     /// Adds `count` sessions, encoded by `Sessions::walk`: at most 4 MiB plus one session.
@@ -160,7 +167,10 @@ impl SnapshotWriter {
     fn write(&mut self, chunk: &mut Chunk) -> Result<(), SnapshotError> {
         self.prev = chunk.seal(self.prev);
         self.totals.chunks += 1;
-        self.file.write(chunk.buffer.as_slice())?;
+        let piece_bytes = if self.throttle.is_on() { PIECE_BYTES } else { chunk.buffer.len() };
+        for piece in chunk.buffer.as_slice().chunks(piece_bytes) {
+            self.throttle.run(|| self.file.write(piece))?;
+        }
         self.unsynced_bytes += chunk.buffer.len() as u64;
         if self.unsynced_bytes >= SYNC_BYTES {
             self.unsynced_bytes = 0;

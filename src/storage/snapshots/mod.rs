@@ -27,6 +27,18 @@ const CHUNKS_MAX: usize = 4;
 /// Under load, the pause after a slice is this multiple of the slice's duration.
 const PAUSE_FACTOR: u32 = 5;
 
+/// Disk jobs are throttled for this long after a write to the log.
+const THROTTLE_AFTER_WRITE: Duration = Duration::from_millis(500);
+
+/// A snapshot runs at full speed once the log has grown by 1/N of its growth between snapshots.
+const THROTTLED_GROWTH_ONE_IN: u64 = 4;
+
+/// It also runs at full speed while this many bytes of overwritten items wait for the disk.
+const THROTTLED_STRAY_BYTES_MAX: usize = STRAY_BYTES_MAX / 8;
+
+/// It also runs at full speed after this long, so that a waiting backup does not time out.
+const THROTTLED_TIME_MAX: Duration = Duration::from_secs(120);
+
 /// Delay before retrying a failed snapshot.
 const RETRY_PAUSE: Duration = Duration::from_secs(20);
 
@@ -175,6 +187,9 @@ pub struct Snapshots {
     begun_at_bytes: u64,
     /// Length of the whole log, covered or not.
     log_bytes: u64,
+    /// `appended_bytes` at the last check of the throttle, and when the log counts as idle.
+    checked_bytes: u64,
+    log_idle_at: Instant,
     retry_at: Instant,
     compact_at: Instant,
     /// The log is released up to this index.
@@ -208,6 +223,8 @@ impl Snapshots {
             covered_bytes: 0,
             begun_at_bytes: 0,
             log_bytes,
+            checked_bytes: 0,
+            log_idle_at: Instant::default(),
             retry_at: Instant::default(),
             compact_at: Instant::default(),
             released: LogIndex(0),
@@ -287,6 +304,23 @@ impl Snapshots {
     /// Whether the walk can continue, so that the next turn must not sleep.
     pub fn has_work(&self) -> bool {
         matches!(self.phase, Phase::Walking(_)) && self.chunks < CHUNKS_MAX
+    }
+
+    /// Whether the disk jobs should leave most of the disk's time to the log: clients are writing,
+    /// but not so fast that a slow snapshot would cost much disk space or memory. Call it in every
+    /// turn.
+    pub fn should_throttle(&mut self, now: &Now, node: &Node) -> bool {
+        if std::mem::replace(&mut self.checked_bytes, self.appended_bytes) < self.appended_bytes {
+            self.log_idle_at = now.monotonic.after(THROTTLE_AFTER_WRITE);
+        }
+        let lags = || {
+            let growth = self.appended_bytes - self.begun_at_bytes;
+            let queued = node.machine().stray_bytes() + self.chunks * self.sizes.chunk_bytes;
+            growth > self.log_bytes_max(node) / THROTTLED_GROWTH_ONE_IN
+                || queued > THROTTLED_STRAY_BYTES_MAX
+                || now.monotonic.since(self.begun_at) > THROTTLED_TIME_MAX
+        };
+        now.monotonic < self.log_idle_at && !(self.is_taking() && lags())
     }
 
     /// Returns the next timer deadline.

@@ -168,3 +168,27 @@ fn the_log_is_kept_for_the_archive_until_it_is_too_long_or_a_snapshot_fails() {
     stage.send(failed(5));
     assert_eq!(limit(&stage), u64::MAX);
 }
+
+#[test]
+fn a_snapshot_is_throttled_only_while_the_log_grows_slowly() {
+    let mut stage = Stage::new();
+    let is_throttled = |stage: &mut Stage, ms, appended_bytes| {
+        let monotonic = Instant::default().after(Duration::from_millis(ms));
+        stage.snapshots.note_log(appended_bytes, 0);
+        stage.snapshots.should_throttle(&Now { monotonic, ..Now::default() }, &stage.node)
+    };
+    stage.finishing(5);
+    assert!(!is_throttled(&mut stage, 0, 0));
+    assert!(is_throttled(&mut stage, 1, 4096) && is_throttled(&mut stage, 500, 4096));
+    assert!(!is_throttled(&mut stage, 501, 4096), "the log is idle");
+    assert!(is_throttled(&mut stage, 600, 256 << 20));
+    stage.snapshots.chunks = 200;
+    assert!(!is_throttled(&mut stage, 600, 256 << 20), "overwritten items pile up");
+    stage.snapshots.chunks = 0;
+    assert!(!is_throttled(&mut stage, 601, 257 << 20), "the snapshot lags");
+    stage.send(SnapshotDone::Written(info(5)));
+    assert!(is_throttled(&mut stage, 602, 258 << 20), "deleting the older one is not urgent");
+    stage.finishing(6);
+    assert!(is_throttled(&mut stage, 120_000, 259 << 20));
+    assert!(!is_throttled(&mut stage, 120_001, 259 << 20), "it has taken too long");
+}

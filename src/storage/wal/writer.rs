@@ -20,8 +20,7 @@ use super::record::{KIND_REPAIR, KIND_STATE, STATE_BYTES, encode_body, encode_st
 use super::scan::Position;
 use super::spare::{Released, Spare, Spares};
 use super::state::LogState;
-use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile};
-use crate::wal::zeros::PIECE_BYTES;
+use crate::disk::{AlignedBuffer, BLOCK_BYTES, Disk, DiskFile, PIECE_BYTES};
 
 /// Appends to the log.
 ///

@@ -3,27 +3,14 @@
 use std::io;
 use std::ops::Range;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::thread;
-use std::time::{Duration, Instant};
 
-use crate::disk::{AlignedBuffer, DiskFile};
-
-/// Zeros are written in pieces of this size: large enough for full speed with direct
-/// I/O, small enough that the log's own writes get between them.
-pub const PIECE_BYTES: usize = 256 << 10;
-
-/// The pause after each piece, as a multiple of the piece's write time. Without pauses, the syncs
-/// of client writes would queue up.
-const PAUSE_FACTOR: u32 = 4;
-
-/// Caps the measured write time, so that a disk stall does not cause a long pause.
-const PIECE_TIME_MAX: Duration = Duration::from_millis(5);
+use crate::disk::{AlignedBuffer, DiskFile, PIECE_BYTES, Throttle};
 
 /// Signals from the writer to the thread that prepares the next segment.
 #[derive(Default)]
 pub struct Demand {
-    /// The writer needs the segment soon. Setting this also unparks the thread.
-    pub is_urgent: AtomicBool,
+    /// Off while the writer needs the segment soon.
+    pub throttle: Throttle,
     /// Its last groups were [large](super::WalConfig::large_group_bytes).
     pub has_large_groups: AtomicBool,
 }
@@ -33,7 +20,7 @@ pub struct Demand {
 pub enum Pace<'a> {
     /// At full speed, because the caller waits.
     Full,
-    /// Concurrently with log writes, pausing between pieces unless `is_urgent` is set.
+    /// Concurrently with log writes, and throttled.
     Background(&'a Demand),
 }
 
@@ -43,12 +30,11 @@ impl Pace<'_> {
         matches!(self, Pace::Background(demand) if demand.has_large_groups.load(Ordering::Relaxed))
     }
 
-    /// Yields the disk to the log after a piece whose write time was `took`.
-    fn pause(self, took: Duration) {
-        if let Pace::Background(Demand { is_urgent, .. }) = self
-            && !is_urgent.load(Ordering::Relaxed)
-        {
-            thread::park_timeout(took.min(PIECE_TIME_MAX) * PAUSE_FACTOR);
+    /// Runs a short disk operation at this pace.
+    fn run<T>(self, operation: impl FnOnce() -> T) -> T {
+        match self {
+            Pace::Full => operation(),
+            Pace::Background(demand) => demand.throttle.run(operation),
         }
     }
 }
@@ -69,12 +55,8 @@ pub fn write_zeros(file: &dyn DiskFile, stretch: Range<u64>, pace: Pace<'_>) -> 
         }
         let rest = usize::try_from(stretch.end - offset).unwrap_or(usize::MAX);
         let piece = &zeros.as_slice()[..rest.min(PIECE_BYTES)];
-        let began = Instant::now();
-        file.write_at(offset, piece)?;
+        pace.run(|| file.write_at(offset, piece))?;
         offset += piece.len() as u64;
-        if offset < stretch.end {
-            pace.pause(began.elapsed());
-        }
     }
     Ok(offset)
 }

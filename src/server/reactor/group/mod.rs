@@ -271,6 +271,7 @@ impl RaftGroup {
 
     /// Starts the snapshot jobs, and advances the clients' backups and exports.
     pub fn advance_snapshots(&mut self, now: &Now, clients: &mut Clients) {
+        self.snapshots.update_throttle(now, &mut self.replica, self.is_disk_full);
         self.snapshots.advance(now, &mut self.replica, &mut self.context, clients);
     }
 

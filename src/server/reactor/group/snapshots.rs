@@ -69,6 +69,12 @@ impl SnapshotDriver {
         }
     }
 
+    /// Throttles the jobs while they compete with the log. A full disk needs them to finish.
+    pub fn update_throttle(&self, now: &Now, replica: &mut Replica, is_disk_full: bool) {
+        let should_throttle = replica.snapshots.should_throttle(now, &replica.node);
+        self.thread.set_throttled(should_throttle && !is_disk_full);
+    }
+
     /// Starts the replica's jobs, and queues the replies that are ready.
     pub fn advance(
         &mut self,

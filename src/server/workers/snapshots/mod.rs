@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::{io, thread};
 
+use kvorum_storage::disk::Throttle;
 use kvorum_storage::{SnapshotDone, SnapshotJob, SnapshotWork};
 use mio::Waker;
 
@@ -26,6 +27,7 @@ const NICENESS: i32 = 5;
 pub struct SnapshotThread {
     jobs: Sender<SnapshotJob>,
     results: Receiver<SnapshotDone>,
+    throttle: Arc<Throttle>,
 }
 
 impl SnapshotThread {
@@ -36,6 +38,7 @@ impl SnapshotThread {
     pub fn start(mut work: SnapshotWork, waker: Arc<Waker>) -> io::Result<SnapshotThread> {
         let (jobs, waiting) = channel();
         let (done, results) = channel();
+        let throttle = work.throttle();
         let run = move || {
             // On Linux this affects only this thread. A failure is harmless.
             if let Err(error) = rustix::process::nice(NICENESS) {
@@ -52,7 +55,12 @@ impl SnapshotThread {
             }
         };
         thread::Builder::new().name("kvorum-snapshot".into()).spawn(run)?;
-        Ok(SnapshotThread { jobs, results })
+        Ok(SnapshotThread { jobs, results, throttle })
+    }
+
+    /// Sets whether the jobs pause between disk operations, starting with the current job.
+    pub fn set_throttled(&self, is_throttled: bool) {
+        self.throttle.set(is_throttled);
     }
 
     /// Queues a job. Jobs run in order.
@@ -63,5 +71,12 @@ impl SnapshotThread {
     /// Returns the results since the last call.
     pub fn take_results(&self) -> impl Iterator<Item = SnapshotDone> + '_ {
         self.results.try_iter()
+    }
+}
+
+impl Drop for SnapshotThread {
+    /// Lets the queued jobs finish quickly, because they keep the data directory locked.
+    fn drop(&mut self) {
+        self.throttle.set(false);
     }
 }

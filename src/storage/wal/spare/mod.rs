@@ -39,7 +39,7 @@ struct Failure {
 pub(super) struct Spares {
     disk: Arc<dyn Disk>,
     worker: Option<Worker>,
-    /// Without a worker, `is_urgent` is always set, because the writer waits for each job.
+    /// Without a worker, its throttle is always off, because the writer waits for each job.
     demand: Arc<Demand>,
     job_in_flight: bool,
     ready: Option<Spare>,
@@ -63,7 +63,6 @@ impl Spares {
         let demand = Arc::new(Demand::default());
         let spawn = || Worker::spawn(Arc::clone(&disk), Arc::clone(&demand));
         let worker = in_background.then(spawn).flatten();
-        demand.is_urgent.store(worker.is_none(), Relaxed);
         let released = VecDeque::new();
         Spares {
             disk,
@@ -120,8 +119,8 @@ impl Spares {
         is_urgent: bool,
     ) -> Option<Instant> {
         self.maintained_at = Some(now);
-        self.set_urgent(is_urgent);
         self.collect();
+        self.set_urgent(is_urgent && self.ready(bytes).is_none() || self.has_failed());
         loop {
             if self.job_in_flight {
                 return Some(now + POLL_INTERVAL);

@@ -64,7 +64,7 @@ fn make(
         Some(file) => (file, bytes),
         None => {
             // Remove a spare that was too short, to free space for its replacement.
-            remove_if_there(disk, &segment_name(sequence))?;
+            ignore_missing(disk.remove(&segment_name(sequence)))?;
             check_space(disk, bytes, 0)?;
             let file = disk.create_zeroed(SPARE_TMP_NAME, SEGMENT_HEADER_BYTES as u64)?;
             let filled = write_zeros(&*file, SEGMENT_HEADER_BYTES as u64..bytes, pace)?;
@@ -109,9 +109,9 @@ fn reopen(disk: &dyn Disk, released: Released) -> io::Result<Option<Box<dyn Disk
     Ok(Some(file))
 }
 
-/// Removes a file, if it exists.
-pub fn remove_if_there(disk: &dyn Disk, name: &str) -> io::Result<()> {
-    match disk.remove(name) {
+/// Treats the removal of a missing file as a success.
+pub fn ignore_missing(removed: io::Result<()>) -> io::Result<()> {
+    match removed {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
     }

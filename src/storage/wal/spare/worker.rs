@@ -2,11 +2,10 @@
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::sync::mpsc::{Receiver, Sender, TryRecvError, channel};
 use std::thread::{self, JoinHandle};
 
-use super::prepare::{Released, Spare, prepare, remove_if_there};
+use super::prepare::{Released, Spare, ignore_missing, prepare};
 use crate::disk::Disk;
 use crate::wal::layout::segment_name;
 use crate::wal::zeros::{Demand, Pace};
@@ -55,8 +54,9 @@ impl Worker {
 
     /// Sets whether the segment is urgent, and wakes a paused worker if so.
     pub fn set_urgent(&self, is_urgent: bool) {
-        let did = self.demand.is_urgent.swap(is_urgent, Ordering::Relaxed);
-        if let Some(thread) = self.thread.as_ref().filter(|_| is_urgent && !did) {
+        let was_throttled = self.demand.throttle.is_on();
+        self.demand.throttle.set(!is_urgent);
+        if let Some(thread) = self.thread.as_ref().filter(|_| is_urgent && was_throttled) {
             thread.thread().unpark();
         }
     }
@@ -99,7 +99,11 @@ pub fn execute(disk: &dyn Disk, job: &Job, pace: Pace<'_>) -> io::Result<Option<
             prepare(disk, *sequence, *bytes, *recycle, pace).map(Some)
         }
         Job::Remove(released) => {
-            remove_if_there(disk, &segment_name(released.sequence))?;
+            let name = segment_name(released.sequence);
+            ignore_missing(match pace {
+                Pace::Full => disk.remove(&name),
+                Pace::Background(demand) => disk.remove_gradually(&name, &demand.throttle),
+            })?;
             // Sync each removal separately, so that a crash cannot leave a gap.
             disk.sync_dir()?;
             Ok(None)
