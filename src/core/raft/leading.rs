@@ -220,8 +220,11 @@ impl Leading {
     fn announce_awaited_commits(&mut self, local: &mut Local) {
         let (term, commit) = (local.election.term(), local.log.committed());
         let round = self.round;
+        // The Append of the open batch will carry the commit index soon enough for watchers.
+        let is_idle = local.log.open_entries() == 0;
         for member in &mut self.members {
-            if member.sent_commit.max(self.sent_commit) < commit.min(member.awaited) {
+            let awaited = if member.has_watchers && is_idle { commit } else { member.awaited };
+            if member.sent_commit.max(self.sent_commit) < commit.min(awaited) {
                 member.sent_commit = commit;
                 local.send(member.id, Message::Heartbeat { term, commit, round });
             }
@@ -423,6 +426,14 @@ impl Raft {
         let Some(leading) = &mut self.leading else { return };
         if leading.sent_commit < self.local.log.committed() {
             leading.send_heartbeats(&mut self.local);
+        }
+    }
+
+    /// On a leader, sets which members have clients that wait for any commit, such as watchers and
+    /// subscribers. These members receive each commit index at once. A new leader has none.
+    pub fn set_watching_members(&mut self, has_watchers: impl Fn(NodeId) -> bool) {
+        for member in self.leading.iter_mut().flat_map(|leading| &mut leading.members) {
+            member.has_watchers = has_watchers(member.id);
         }
     }
 

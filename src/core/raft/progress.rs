@@ -75,6 +75,8 @@ pub struct Progress {
     pub id: NodeId,
     /// The last entry whose commit the member's clients wait for.
     pub awaited: LogIndex,
+    /// Whether the member has clients that wait for any commit, such as watchers.
+    pub has_watchers: bool,
     /// Whether the member counts towards quorums.
     pub is_voter: bool,
     /// The last index at which its log matches the leader's.
@@ -114,6 +116,7 @@ impl Progress {
         Progress {
             id,
             awaited: LogIndex(0),
+            has_watchers: false,
             is_voter,
             matched: LogIndex(0),
             durable: LogIndex(0),

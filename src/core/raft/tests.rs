@@ -172,3 +172,21 @@ fn a_transfer_makes_its_target_the_leader() {
     cluster.run();
     cluster.assert_converged(target);
 }
+
+#[test]
+fn only_a_follower_with_watchers_receives_a_commit_at_once() {
+    let mut cluster = Cluster::elected();
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    for watching in [Some(followers[0]), Some(followers[1]), None] {
+        cluster.member(leader).set_watching_members(|id| Some(id) == watching);
+        let index = cluster.propose(leader);
+        // The clock stands still, so no timer sends the commit index.
+        IDS.repeat(5).into_iter().for_each(|id| cluster.turn(id));
+        for id in IDS {
+            let is_committed = cluster.member(id).log().committed() == index;
+            assert_eq!(is_committed, id == leader || Some(id) == watching);
+        }
+        cluster.member(leader).replicate();
+        assert_eq!(cluster.member(leader).ready().messages, [], "it is sent once");
+    }
+}

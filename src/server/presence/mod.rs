@@ -36,15 +36,18 @@ pub enum Topic {
     Subscribers(SubscriptionKind),
     /// The ticket of the oldest client that is blocked on a queue.
     Queue,
+    /// One row without a name, while the node has watches or clients with client-side caching.
+    Watchers,
 }
 
 impl Topic {
     /// All topics, by their number in a frame.
-    const ALL: [Topic; 4] = [
+    const ALL: [Topic; 5] = [
         Topic::Subscribers(SubscriptionKind::Channel),
         Topic::Subscribers(SubscriptionKind::Pattern),
         Topic::Subscribers(SubscriptionKind::ShardChannel),
         Topic::Queue,
+        Topic::Watchers,
     ];
 
     fn index(self) -> usize {
@@ -153,7 +156,20 @@ impl Presence {
 
     /// Whether any node has a subscriber.
     pub fn has_subscribers(&self) -> bool {
-        self.tables(true).any(|table| table.len() > table.of(Topic::Queue).len())
+        let other_rows = |it: &Table| it.of(Topic::Queue).len() + it.of(Topic::Watchers).len();
+        self.tables(true).any(|table| table.len() > other_rows(table))
+    }
+
+    /// Sets this node's row of [`Topic::Watchers`].
+    pub fn set_has_watchers(&mut self, has_watchers: bool) {
+        if self.own.of(Topic::Watchers).is_empty() == has_watchers {
+            self.set(Topic::Watchers, &Arc::default(), has_watchers.into());
+        }
+    }
+
+    /// Whether a member has clients that wait for commits, as those of every topic do.
+    pub fn has_waiting_clients(&self, id: NodeId) -> bool {
+        self.members.get(&id).and_then(Member::table).is_some_and(|table| table.len() > 0)
     }
 
     /// Returns the named clients that the other members have last listed.

@@ -57,6 +57,9 @@ pub trait Service {
     /// Finds the requests that wait for the entries applied in this turn.
     fn on_applied(&mut self, node: &Node);
 
+    /// Whether any request waits for changes. The leader then announces each commit at once.
+    fn has_watchers(&self) -> bool;
+
     /// Checks the permissions of its waiting requests again. The server closes no connection of a
     /// service for that reason.
     fn on_users_changed(&mut self);

@@ -188,6 +188,10 @@ impl Service for Etcd {
         });
     }
 
+    fn has_watchers(&self) -> bool {
+        self.shared.watches.len() > 0
+    }
+
     fn on_users_changed(&mut self) {
         self.wake_all();
     }

@@ -20,6 +20,7 @@ impl Clients {
             return;
         }
         presence.receive(now.monotonic, &group.replica.node, group.peers.as_mut());
+        group.replica.node.raft_mut().set_watching_members(|id| presence.has_waiting_clients(id));
         presence
             .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));
         while let Some((id, round)) = presence.end_round(now.monotonic) {
@@ -33,7 +34,11 @@ impl Clients {
         if group.peers.is_none() {
             return group.replica.waiters.forget_changed_tickets();
         }
+        let has_watchers = !group.replica.watchers.is_empty()
+            || !self.pubsub.trackers.is_empty()
+            || self.services().any(|service| service.has_watchers());
         let presence = &mut self.pubsub.subscribers.presence;
+        presence.set_has_watchers(has_watchers);
         let waiters = &mut group.replica.waiters;
         waiters.take_changed_tickets(|name, ticket| presence.set(Topic::Queue, name, ticket));
         let (mut clients, mut bytes) = (Vec::new(), 0);
