@@ -72,6 +72,12 @@ impl<C: Credentials> Replica<C> {
         self.log.is_busy() || self.node.writers().waiting > 0
     }
 
+    /// Whether a new status of the log needs a turn of its own. Otherwise it can wait for the turn
+    /// of the next acknowledgement or heartbeat.
+    pub fn awaits_log(&self) -> bool {
+        !self.node.awaits_only_acks() || self.log.has_waiting()
+    }
+
     /// Takes the log writer's status. If a group has become durable, calls `sync_time` for its disk
     /// time, and returns the new end of the durable log.
     pub fn on_log_status(

@@ -139,10 +139,16 @@ impl LogQueue {
         self.durable < self.grouped
     }
 
+    /// Whether records wait for the next group.
+    #[must_use]
+    pub fn has_waiting(&self) -> bool {
+        !self.waiting.is_empty()
+    }
+
     /// Whether any record is queued or being written.
     #[must_use]
     pub fn is_busy(&self) -> bool {
-        self.is_writing() || !self.waiting.is_empty()
+        self.is_writing() || self.has_waiting()
     }
 }
 

@@ -91,6 +91,14 @@ impl Node {
         Writers { waiting: self.requests.writes.count(), open, open_bytes }
     }
 
+    /// Whether no write can proceed before another member's acknowledgement, even if the local log
+    /// becomes durable.
+    #[must_use]
+    pub fn awaits_only_acks(&self) -> bool {
+        let raft = &self.machine.raft;
+        raft.awaits_first_ack() && !raft.has_records() && !self.requests.writes.has_others()
+    }
+
     /// Returns the configuration.
     #[must_use]
     pub fn config(&self) -> &NodeConfig {

@@ -380,6 +380,17 @@ impl Raft {
         reached_by(voters, others.chain(own)).unwrap_or_default()
     }
 
+    /// Whether this leader is writing entries that no other member has acknowledged, so that its
+    /// own sync cannot commit them.
+    pub(crate) fn awaits_first_ack(&self) -> bool {
+        let own = self.local.log.durable();
+        self.leading.as_ref().is_some_and(|leading| {
+            leading.members.iter().any(|member| member.is_voter)
+                && leading.members.iter().all(|member| member.durable <= own)
+                && own < self.local.log.end().index
+        })
+    }
+
     /// Commits the entries that are durable on a majority. Replicas are counted only for entries of
     /// the leader's own term (Raft paper, section 5.4.2).
     pub(super) fn advance_commit(&mut self) {

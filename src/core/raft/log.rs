@@ -463,7 +463,13 @@ impl Log {
 
     /// Returns the position in `tail` of the batch that contains `index`.
     fn position(&self, index: LogIndex) -> Option<usize> {
-        let after = self.tail.partition_point(|batch| batch.header().first_index <= index);
+        // Most lookups are for the last batches, and a binary search misses the cache at each step.
+        const RECENT_BATCHES: usize = 4;
+        let has_begun = |batch: &Batch| batch.header().first_index <= index;
+        let after = match self.tail.iter().rev().take(RECENT_BATCHES).position(has_begun) {
+            Some(later) => self.tail.len() - later,
+            None => self.tail.partition_point(has_begun),
+        };
         let at = after.checked_sub(1)?;
         (self.tail[at].header().last_index() >= index).then_some(at)
     }

@@ -190,3 +190,18 @@ fn only_a_follower_with_watchers_receives_a_commit_at_once() {
         assert_eq!(cluster.member(leader).ready().messages, [], "it is sent once");
     }
 }
+
+#[test]
+fn the_sync_of_a_leader_matters_once_a_follower_has_acknowledged() {
+    let mut cluster = Cluster::elected();
+    let (leader, follower) = (cluster.leader(), cluster.followers()[0]);
+    assert!(!cluster.member(leader).awaits_first_ack());
+    cluster.stalled = vec![leader];
+    cluster.propose(leader);
+    cluster.turn(leader);
+    assert!(cluster.member(leader).awaits_first_ack());
+    assert!(!cluster.member(follower).awaits_first_ack());
+    cluster.turn(follower);
+    cluster.turn(follower);
+    assert!(!cluster.member(leader).awaits_first_ack());
+}

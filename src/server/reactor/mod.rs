@@ -187,9 +187,12 @@ impl Reactor {
     fn turn(&mut self) -> Result<(), Fatal> {
         let has_writes = self.group.replica.has_writes_in_flight();
         let window = self.poller.busy_poll_window(has_writes, self.group.busy_poll_window);
+        let awaits_log = self.group.replica.awaits_log() || self.clients.has_backlog();
+        let has_log_status = awaits_log && !self.group.log.request_wake();
+        let window = window.filter(|_| !has_log_status);
         let window = window.map(|window| window.min(self.timeout().unwrap_or(Duration::MAX)));
         if !self.poller.busy_poll(&mut self.events, window)? {
-            let timeout = self.timeout();
+            let timeout = if has_log_status { Some(Duration::ZERO) } else { self.timeout() };
             self.poller.wait(
                 &mut self.events,
                 timeout,
@@ -199,7 +202,7 @@ impl Reactor {
         self.group.activity.begin_turn();
         let now = clock::now();
         self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
-        let is_idle = self.events.is_empty();
+        let is_idle = self.events.is_empty() && !has_log_status;
         self.dispatch_events(&now);
         if self.group.replica.has_expired_timer(&now)
             && !self.group.replica.node.raft().membership().is_alone()

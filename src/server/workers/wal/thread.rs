@@ -3,6 +3,9 @@
 //! It owns only the [`GroupWriter`]. The reactor submits a turn's records ([`LogThread::submit`])
 //! and reads the result from [`LogThread::status`]. At most one group is in flight, and the next
 //! one grows meanwhile, so batches grow with the disk's latency.
+//!
+//! Linux AIO cannot replace the thread: `io_submit` blocks while the file system is frozen for a
+//! volume snapshot, even with `RWF_NOWAIT`.
 
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -41,6 +44,8 @@ struct Mailbox {
     timing: SyncTiming,
     /// The thread sleeps on `group_signal`.
     thread_waits: bool,
+    /// The reactor must be woken for the next status.
+    reactor_waits: bool,
     stop: bool,
 }
 
@@ -57,10 +62,13 @@ impl Shared {
         self.mailbox.lock().expect(NO_PANIC)
     }
 
-    /// Leaves a message for the reactor.
-    fn post(&self, waker: &Waker, change: impl FnOnce(&mut Mailbox)) {
-        change(&mut self.lock());
-        if let Err(error) = waker.wake() {
+    /// Leaves a status for the reactor. An error always wakes it.
+    fn post(&self, waker: &Waker, status: Result<LogStatus, WalError>) {
+        let mut mailbox = self.lock();
+        let wakes = std::mem::take(&mut mailbox.reactor_waits) || status.is_err();
+        mailbox.status = Some(status);
+        drop(mailbox);
+        if wakes && let Err(error) = waker.wake() {
             log::error!("cannot wake the reactor: {error}");
         }
     }
@@ -75,7 +83,7 @@ pub struct LogThread {
 }
 
 impl LogThread {
-    /// Starts the thread. `waker` interrupts the reactor's poll when the log's status changes.
+    /// Starts the thread. `waker` interrupts the reactor's poll [on request](Self::request_wake).
     /// `window_max` limits the [polling window](SyncTiming::window).
     ///
     /// # Errors
@@ -137,12 +145,22 @@ impl LogThread {
         }
     }
 
-    /// Returns the log's status, if it has changed.
+    /// Requests a wake-up for the next status, before the reactor sleeps. Returns false if a status
+    /// is ready, so that the reactor must not sleep.
+    pub fn request_wake(&mut self) -> bool {
+        let mut mailbox = self.shared.lock();
+        mailbox.reactor_waits = mailbox.status.is_none();
+        mailbox.reactor_waits
+    }
+
+    /// Returns the log's status, if it has changed. Cancels a requested wake-up.
     ///
     /// # Errors
     /// A fatal log error: the process must stop.
     pub fn status(&mut self) -> Result<Option<LogStatus>, WalError> {
-        self.shared.lock().status.take().transpose()
+        let mut mailbox = self.shared.lock();
+        mailbox.reactor_waits = false;
+        mailbox.status.take().transpose()
     }
 
     /// Returns the timing of the last group.
@@ -205,7 +223,7 @@ impl LogLoop {
         let served = self.serve();
         let ended = served.and_then(|()| self.log.close());
         if let Err(error) = ended {
-            self.shared.post(&self.waker, |mailbox| mailbox.status = Some(Err(error)));
+            self.shared.post(&self.waker, Err(error));
         }
     }
 
@@ -264,7 +282,7 @@ impl LogLoop {
         let status = self.log.status();
         if self.reported != Some(status) {
             self.reported = Some(status);
-            self.shared.post(&self.waker, |mailbox| mailbox.status = Some(Ok(status)));
+            self.shared.post(&self.waker, Ok(status));
         }
     }
 
@@ -389,7 +407,10 @@ mod tests {
             let deadline = Instant::now() + PATIENCE;
             let mut durable = Lsn(0);
             while durable == Lsn(0) && Instant::now() < deadline {
-                poll.poll(&mut events, Some(PATIENCE)).unwrap();
+                if log.request_wake() {
+                    poll.poll(&mut events, Some(PATIENCE)).unwrap();
+                    assert!(!events.is_empty(), "the thread wakes the reactor");
+                }
                 durable = log.status().unwrap().map_or(durable, |status| status.durable);
             }
             assert_eq!(durable, Lsn(1), "with {fsync}");
