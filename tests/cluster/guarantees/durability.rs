@@ -87,6 +87,11 @@ fn the_log_grows_with_writes_and_reads_never_touch_it() {
     }
     let after = server.status_number("last");
     assert_eq!(after, before + 20);
+    until("the idle log has marked its end", || {
+        let mut dump = Vec::new();
+        kvorum::wal::dump(server.data(), &mut dump).ok()?;
+        String::from_utf8(dump).unwrap().rsplit_once(" BATCH ")?.1.contains(" MARK ").then_some(())
+    });
     let file = tempfile::NamedTempFile::new().unwrap();
     let calls = format!("{},{}", DISK_WRITES, DISK_SYNCS);
     let recorder = Strace::record(server.pid(), &calls, file.path());
