@@ -22,10 +22,11 @@ const PURE: [&str; 10] = [
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
 /// test, the reference count of shared values, the tables that hash clients' keys with a random
 /// seed, and the modules that access files and own threads.
-const EXEMPT: [&str; 8] = [
+const EXEMPT: [&str; 9] = [
     "src/replica/watch/index.rs",
     "src/replica/watch/watchers.rs",
     "src/commands/table/catalog.rs",
+    "src/state/store/buffer.rs",
     "src/state/zero_copy.rs",
     "src/scripting/build.rs",
     "src/storage/disk/",
@@ -85,6 +86,7 @@ const NOT_STEPWISE: [&str; 16] = [
 const UNSAFE: [&str; 15] = [
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
+    "src/state/store/buffer.rs",
     "src/state/zero_copy.rs",
     "src/crash/lib.rs",
     "src/crash/signals.rs",

@@ -4,8 +4,10 @@
 //! accounting, expiry or snapshots. A command's inputs are the same on every node: keys, log time,
 //! arguments, and random numbers that are seeded from the log.
 
+use std::any::Any;
 use std::borrow::Cow;
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Deref};
+use std::sync::Arc;
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_protocol::notices::Class;
@@ -122,11 +124,28 @@ impl<'a> Value<'a> {
     }
 }
 
+/// The representation of a [`SharedString`], which the store chooses.
+pub trait SharedBytes: AsRef<[u8]> + Any + Send + Sync + std::fmt::Debug {}
+
+/// A long string that shares its memory with the store. Later writes leave it unchanged.
+#[derive(Clone, Debug)]
+pub struct SharedString(pub Arc<dyn SharedBytes>);
+
+impl Deref for SharedString {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        (*self.0).as_ref()
+    }
+}
+
 /// A [`Value`] that is independent of the keyspace.
 #[derive(Clone, Debug)]
 pub enum OwnedValue {
     /// A string.
     String(Vec<u8>),
+    /// A long string that was not copied.
+    Shared(SharedString),
     /// A hash, set, sorted set, list, array or stream.
     Collection(Collection),
 }
@@ -137,6 +156,7 @@ impl OwnedValue {
     pub fn as_ref(&self) -> Value<'_> {
         match self {
             OwnedValue::String(bytes) => Value::String(bytes),
+            OwnedValue::Shared(bytes) => Value::String(bytes),
             OwnedValue::Collection(collection) => Value::Collection(collection.as_ref()),
         }
     }
@@ -145,6 +165,7 @@ impl OwnedValue {
     pub fn store(self, keys: &mut dyn KeyspaceMut, key: &[u8], deadline: Option<LogTimeMs>) {
         match self {
             OwnedValue::String(bytes) => keys.set(key, &bytes, deadline),
+            OwnedValue::Shared(bytes) => keys.set_shared(key, &bytes, deadline),
             OwnedValue::Collection(collection) => keys.put(key, collection, deadline),
         }
     }
@@ -248,6 +269,12 @@ pub trait Keyspace {
 
     /// A key, if it exists.
     fn find(&self, key: &[u8]) -> Option<Found<'_>>;
+
+    /// Returns the string at `key` in constant time, if it is long enough to be shared.
+    fn share(&self, key: &[u8]) -> Option<SharedString> {
+        let _ = key;
+        None
+    }
 
     /// Returns the key counts of a database.
     fn count(&self, database: u8) -> KeyCount;
@@ -365,6 +392,11 @@ pub trait KeyspaceMut: Keyspace {
     /// Stores a value with an optional expiry time.
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
 
+    /// Like [`set`](Self::set), without copying the value.
+    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
+        self.set(key, value, deadline);
+    }
+
     /// Changes the collection at `key`, which must be absent or of this kind. An absent one starts
     /// empty. The key gets a new version, so call this only to change something. Keeps the expiry
     /// time, and removes the key if the collection ends up [empty](CollectionRef::is_empty).
@@ -377,6 +409,21 @@ pub trait KeyspaceMut: Keyspace {
     /// Overwrites a string from offset `at`, padding it with zeros as needed. A missing key counts
     /// as an empty value. Keeps the expiry time.
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]);
+
+    /// Applies several [patches](Self::patch) and sets the expiry time, as one change.
+    fn patch_all(&mut self, key: &[u8], patches: &[(usize, &[u8])], deadline: Option<LogTimeMs>) {
+        patches.iter().for_each(|(at, bytes)| self.patch(key, *at, bytes));
+        self.set_deadline(key, deadline);
+    }
+
+    /// Truncates a long string or extends it with zeros to `len`, and returns its bytes for a
+    /// tentative change that only [`find`](Keyspace::find) shows. The caller must restore the bytes
+    /// and the length before any other write. Returns `None` for a string that is not
+    /// [shareable](Keyspace::share).
+    fn draft(&mut self, key: &[u8], len: usize) -> Option<&mut [u8]> {
+        let _ = (key, len);
+        None
+    }
 
     /// Sets or clears a key's expiry time. Returns false if the key does not exist.
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool;

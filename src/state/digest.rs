@@ -134,7 +134,12 @@ fn short(bytes: &[u8]) -> (u64, u64) {
             (u32::from_le_bytes(*first).into(), u32::from_le_bytes(*last).into())
         }
         _ => {
-            let number = bytes.iter().fold(0, |number, byte| number << 8 | u64::from(*byte));
+            let number = u64::from(u32::from_be_bytes(match *bytes {
+                [a, b, c] => [0, a, b, c],
+                [a, b] => [0, 0, a, b],
+                [a] => [0, 0, 0, a],
+                _ => [0; 4],
+            }));
             (number, number)
         }
     }

@@ -4,13 +4,11 @@
 //! The kernel references spliced pages until the client has read them, and does not report when
 //! that happens. The pages are therefore never written again: before the memory is freed,
 //! [`SpliceState::recall`] maps fresh pages at its addresses and leaves the old ones to the kernel.
-//!
-//! A pending reply also borrows a value, but releases it explicitly: see [`RefCount`].
 
 use std::ops::Range;
 use std::os::fd::BorrowedFd;
-use std::sync::atomic::Ordering::{AcqRel, Acquire, Relaxed};
-use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32};
+use std::sync::atomic::Ordering::Relaxed;
+use std::sync::atomic::{AtomicBool, AtomicU8};
 
 use rustix::mm::{Advice, madvise};
 use rustix::pipe::{IoSliceRaw, SpliceFlags, vmsplice};
@@ -31,34 +29,6 @@ static HAS_FAILED: AtomicBool = AtomicBool::new(false);
 #[derive(Debug, Default)]
 #[repr(transparent)]
 pub struct SpliceState(AtomicU8);
-
-/// Reference count of a value, minus one. Atomic because another thread may drop a whole store.
-#[derive(Debug, Default)]
-pub struct RefCount(AtomicU32);
-
-impl RefCount {
-    /// Adds a reference.
-    ///
-    /// # Panics
-    /// At two billion references, far more than the number of reads that can be pending.
-    pub fn join(&self) {
-        assert!(self.0.fetch_add(1, Relaxed) < u32::MAX / 2, "the count is about to wrap");
-    }
-
-    /// Drops a reference. Returns true for the last one, which synchronizes with all others, as in
-    /// `Arc`.
-    #[must_use]
-    pub fn leave(&self) -> bool {
-        self.0.fetch_sub(1, AcqRel) == 0
-    }
-
-    /// Whether another reference exists.
-    #[inline]
-    #[must_use]
-    pub fn has_others(&self) -> bool {
-        self.0.load(Acquire) > 0
-    }
-}
 
 /// A value whose whole pages stay unchanged for as long as the kernel references them.
 #[derive(Debug)]

@@ -7,6 +7,7 @@ mod features;
 mod golden;
 mod leases;
 mod linearizability;
+mod long_strings;
 mod memory;
 mod model;
 mod one_state;

@@ -129,9 +129,11 @@ fn kind(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Chec
     Ok(())
 }
 
-/// Returns a copy of a key's value, and its expiry time.
+/// Returns a copy of a key's value, and its expiry time. A large value is shared.
 pub(crate) fn copied(key: &[u8], keys: &dyn Keyspace) -> Option<(OwnedValue, Option<LogTimeMs>)> {
-    keys.find(key).map(|found| (found.value.to_owned(), found.deadline))
+    let found = keys.find(key)?;
+    let value = keys.share(key).map_or_else(|| found.value.to_owned(), OwnedValue::Shared);
+    Some((value, found.deadline))
 }
 
 /// `COPY source destination [DB database] [REPLACE]`.

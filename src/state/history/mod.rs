@@ -9,11 +9,12 @@
 
 mod notes;
 
+use std::cell::Cell;
 use std::collections::VecDeque;
 
 use kvorum_protocol::{Batch, Class, Command, Event, LogIndex, Notices, Op, What, batch};
 
-use crate::store::{Item, SharedItem};
+use crate::store::{Buffer, Item};
 
 use notes::{Kind, Note, Queue, Stored};
 
@@ -27,6 +28,14 @@ const COPIED_BYTES_MAX: usize = 4096;
 /// much, so that a reader that keeps up rarely finds a gap.
 const VALUES_BYTES_MIN: usize = 1 << 20;
 
+/// A shared value up to this length is copied when it is changed in place, so that the history
+/// keeps its earlier versions.
+const COPIED_ON_WRITE_BYTES_MAX: usize = 64 << 10;
+
+/// The budget of a [reduced](History::reduce) history. It covers the time from a client's read to
+/// its first watch.
+const REDUCED_BYTES_MAX: usize = 4 << 20;
+
 /// The most recent entries and their effects.
 #[derive(Default)]
 pub struct History {
@@ -36,10 +45,12 @@ pub struct History {
     /// Total size of the segments.
     bytes: usize,
     /// Long values, shared with the store until their keys change.
-    items: Queue<SharedItem>,
+    items: Queue<Buffer>,
     /// Long messages of scripts, until the reader that holds the history has passed them.
     messages: Queue<Box<[u8]>>,
     bytes_max: usize,
+    /// See [`History::reduce`].
+    is_reduced: Cell<bool>,
     /// The segments from this number on are kept beyond the budget, for a reader that must not miss
     /// anything.
     held: Option<u64>,
@@ -163,6 +174,18 @@ impl History {
         self.drop_surplus();
     }
 
+    /// Keeps only a small history until [`expect_watches`](History::expect_watches) is called. All
+    /// readers but watches catch up after each batch.
+    pub fn reduce(&self) {
+        self.is_reduced.set(true);
+    }
+
+    /// Lets the history grow to its size limit from now on.
+    #[inline]
+    pub fn expect_watches(&self) {
+        self.is_reduced.set(false);
+    }
+
     /// Sets which keyspace notifications are recorded.
     pub fn set_notices(&mut self, notices: Notices) {
         self.notices = notices;
@@ -229,15 +252,19 @@ impl History {
     }
 
     fn drop_surplus(&mut self) {
+        let bytes_max = match self.is_reduced.get() {
+            true => self.bytes_max.min(REDUCED_BYTES_MAX),
+            false => self.bytes_max,
+        };
         // Items go first while they take more than half: without them only watches of their keys
         // have a gap.
-        let items_max = (self.bytes_max / 2).max(VALUES_BYTES_MIN);
-        while self.bytes() > self.bytes_max && self.items.bytes > items_max {
+        let items_max = (bytes_max / 2).max(VALUES_BYTES_MIN);
+        while self.bytes() > bytes_max && self.items.bytes > items_max {
             self.items.pop();
         }
         while self.segments.len() > 1
             && self.held.is_none_or(|held| held > self.first_number)
-            && (self.bytes() > self.bytes_max || self.is_outdated())
+            && (self.bytes() > bytes_max || self.is_outdated())
         {
             let oldest = self.segments.pop_front().expect("there are two");
             self.bytes -= oldest.bytes();
@@ -276,6 +303,34 @@ impl History {
         self.write(&Note { version, kind: Kind::Collection, database, key, value });
     }
 
+    /// Records that a collection has changed, or has lost its last element.
+    pub(crate) fn note_collection(
+        &mut self,
+        version: LogIndex,
+        database: u8,
+        key: &[u8],
+        collection: kvorum_collections::Kind,
+        exists: bool,
+    ) {
+        let kind = if exists { Kind::Set } else { Kind::Deleted };
+        let value = Stored::Inline(&[collection as u8, kind as u8]);
+        self.write(&Note { version, kind: Kind::Collection, database, key, value });
+    }
+
+    /// Whether any value may be shared with the store.
+    #[inline]
+    pub(crate) fn has_shared_values(&self) -> bool {
+        self.items.bytes > 0
+    }
+
+    /// Drops the earlier versions of a very long value, so that it can be changed without a copy. A
+    /// watch of its key that has yet to read them finds a gap.
+    pub(crate) fn release(&mut self, value: &Buffer) {
+        if value.as_ref().len() > COPIED_ON_WRITE_BYTES_MAX {
+            self.items.drop_while(|| value.is_shared(), |it| it.shares_with(value));
+        }
+    }
+
     /// Records that a key has `value` now. If that is long, the history shares the item that `item`
     /// returns. Without one, a reader finds the value in the state or else a gap.
     #[inline]
@@ -289,8 +344,8 @@ impl History {
     ) {
         let Some(segment) = self.segments.back() else { return };
         let value = segment.store(value, self.bytes_max).unwrap_or_else(|| {
-            let Some(item) = item().and_then(Item::share) else { return Stored::Absent };
-            let stored = self.items.push(version, item.bytes(), item);
+            let Some(buffer) = item().and_then(Item::buffer) else { return Stored::Absent };
+            let stored = self.items.push(version, buffer.heap_bytes(), buffer.clone());
             self.drop_surplus();
             stored
         });
@@ -336,7 +391,7 @@ impl History {
         self.write(&Note { version, kind, database: 0, key: &[], value });
     }
 
-    #[inline]
+    #[inline(always)]
     fn write(&mut self, note: &Note<'_>) {
         // There is no batch, and no reader, while the log is recovered.
         let Some(segment) = self.segments.back_mut() else { return };
@@ -463,7 +518,7 @@ impl History {
                 Some(&segment.batch.bytes()[start as usize..][..len as usize])
             }
             Stored::Queued(number) if kind == Kind::Set => {
-                self.items.get(number).map(|it| it.value())
+                self.items.get(number).map(Buffer::as_ref)
             }
             Stored::Queued(number) => self.messages.get(number).map(|message| &**message),
             Stored::Absent => None,

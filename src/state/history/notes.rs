@@ -68,7 +68,7 @@ pub(super) struct Note<'a> {
 
 impl<'a> Note<'a> {
     /// Appends the note.
-    #[inline]
+    #[inline(always)]
     pub fn encode(&self, notes: &mut Vec<u8>) {
         let word;
         let (storage, value): (u8, &[u8]) = match self.value {
@@ -85,7 +85,6 @@ impl<'a> Note<'a> {
         };
         let key_len = u16::try_from(self.key.len()).expect("bounded by KEY_BYTES_MAX");
         let value_len = u32::try_from(value.len()).expect("bounded by VALUE_BYTES_MAX");
-        notes.reserve(HEADER_BYTES + self.key.len() + value.len());
         let mut header = [0; HEADER_BYTES];
         header[..8].copy_from_slice(&self.version.0.to_le_bytes());
         header[8..10].copy_from_slice(&[self.kind as u8 | storage << 4, self.database]);
@@ -122,7 +121,7 @@ impl<'a> Note<'a> {
 /// Long values that notes refer to by number, so that they can be dropped before the notes.
 pub(super) struct Queue<T> {
     /// Each with the index of its entry and its size.
-    values: VecDeque<(LogIndex, usize, T)>,
+    values: VecDeque<(LogIndex, usize, Option<T>)>,
     first_number: u64,
     /// The size of all values.
     pub bytes: usize,
@@ -136,14 +135,25 @@ impl<T> Default for Queue<T> {
 
 impl<T> Queue<T> {
     pub fn push(&mut self, version: LogIndex, bytes: usize, value: T) -> Stored<'static> {
-        self.values.push_back((version, bytes, value));
+        self.values.push_back((version, bytes, Some(value)));
         self.bytes += bytes;
         Stored::Queued(self.first_number + self.values.len() as u64 - 1)
     }
 
     pub fn get(&self, number: u64) -> Option<&T> {
         let at = usize::try_from(number.checked_sub(self.first_number)?).ok()?;
-        self.values.get(at).map(|(_, _, value)| value)
+        self.values.get(at)?.2.as_ref()
+    }
+
+    /// Drops the values that satisfy `is_it`, newest first, while `goes_on` holds.
+    pub fn drop_while(&mut self, goes_on: impl Fn() -> bool, is_it: impl Fn(&T) -> bool) {
+        for (_, bytes, value) in self.values.iter_mut().rev().take_while(|_| goes_on()) {
+            if value.take_if(|value| is_it(value)).is_some() {
+                // Its place in the queue remains.
+                let place = size_of::<(LogIndex, usize, Option<T>)>();
+                self.bytes = self.bytes + place - std::mem::replace(bytes, place);
+            }
+        }
     }
 
     /// Drops the oldest value.

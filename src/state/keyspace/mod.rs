@@ -7,6 +7,7 @@ mod locks;
 mod reader;
 mod steps;
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
@@ -14,6 +15,7 @@ use std::ops::ControlFlow;
 use kvorum_collections::{Collection, Kind};
 use kvorum_commands::keyspace::{
     Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
+    SharedString,
 };
 use kvorum_commands::{HELD_HASH_SUFFIX, IMPORT_RECORD};
 use kvorum_protocol::hash::mix;
@@ -26,10 +28,10 @@ use crate::history::History;
 use crate::import::{is_holding, is_read_only};
 use crate::metadata::StateMetadata;
 use crate::settings;
-use crate::store::{KeyHash, Store};
+use crate::store::{Buffer, Item, KeyHash, Store};
 
 pub use reader::KeyspaceReader;
-use reader::{Announced, found, hash_of, next_random};
+use reader::{Announced, announced_hash, found, next_random, shared};
 pub use steps::Steps;
 
 /// Write access for the commands of one entry. The table's order differs between nodes, so methods
@@ -80,11 +82,8 @@ impl<'a> KeyspaceWriter<'a> {
     /// Records an event for watchers: a new string, or the removal that the store has just made.
     fn note(&mut self, database: u8, what: What<'_>) {
         let is_removal = matches!(what, What::Deleted(_) | What::Expired(_) | What::Evicted(_));
-        self.note_typed(database, what, self.store.removed_kind.filter(|_| is_removal));
-    }
-
-    /// Records an event about a string or a collection. Internal databases cannot be watched.
-    fn note_typed(&mut self, database: u8, what: What<'_>, collection: Option<Kind>) {
+        let collection = self.store.removed_kind.filter(|_| is_removal);
+        // Internal databases cannot be watched.
         if database < DATABASES {
             self.history.note(&Event { version: self.version, database, what }, collection);
         }
@@ -92,8 +91,9 @@ impl<'a> KeyspaceWriter<'a> {
 
     /// Records that the collection at `key` has changed, or has lost its last element.
     fn note_collection(&mut self, key: &[u8], kind: Kind, exists: bool) {
-        let what = if exists { What::Set { key, value: &[] } } else { What::Deleted(key) };
-        self.note_typed(self.database, what, Some(kind));
+        if self.database < DATABASES {
+            self.history.note_collection(self.version, self.database, key, kind, exists);
+        }
     }
 
     /// Removes the hash fields that have expired at the entry's log time.
@@ -121,7 +121,7 @@ impl<'a> KeyspaceWriter<'a> {
     /// further one, such as every SETBIT on a large bitmap.
     pub(super) fn note_item(&mut self, key: &[u8], may_share: bool) {
         // A TTL in the past has already hidden the key; its expiry is recorded later.
-        if let Some(item) = self.store.item(self.db_index(), key) {
+        if let Some(item) = self.store.item_hashed(self.hash(key), self.db_index(), key) {
             if let Some(kind) = item.form().kind() {
                 return self.note_collection(key, kind, true);
             }
@@ -175,7 +175,7 @@ impl<'a> KeyspaceWriter<'a> {
     #[inline]
     pub(super) fn write(&mut self, key: &[u8], change: impl FnOnce(&mut Store, LogIndex, u8)) {
         let db_index = self.db_index();
-        let is_new = self.names(Class::New) && self.store.item(db_index, key).is_none();
+        let is_new = self.names(Class::New) && self.item(key).is_none();
         self.has_written = true;
         change(self.store, self.version, db_index);
         self.note_lapse(key);
@@ -191,7 +191,57 @@ impl<'a> KeyspaceWriter<'a> {
     /// Returns the hash of a key in the selected database.
     #[inline]
     fn hash(&self, key: &[u8]) -> KeyHash {
-        hash_of(self.store, self.announced, self.db_index(), key)
+        announced_hash(self.announced, self.db_index(), key)
+            .unwrap_or_else(|| self.store.table.hash_for_write(self.db_index(), key))
+    }
+
+    /// Returns the item of a key in the selected database.
+    fn item(&self, key: &[u8]) -> Option<&Item> {
+        self.store.item_hashed(self.hash(key), self.db_index(), key)
+    }
+
+    /// Stores `value`, or shares the `buffer` that holds it.
+    #[inline(always)]
+    fn set_string(
+        &mut self,
+        key: &[u8],
+        (value, buffer): (&[u8], Option<&Buffer>),
+        deadline: Option<LogTimeMs>,
+    ) {
+        let hash = self.hash(key);
+        self.write(key, |store, version, db_index| {
+            store.put_hashed(hash, version, (db_index, key), deadline, (value, buffer));
+        });
+        if self.database < DATABASES {
+            let db_index = self.db_index();
+            let item = || self.store.item_hashed(hash, db_index, key);
+            self.history.note_set(self.version, self.database, key, value, item);
+        }
+    }
+
+    /// Applies patches as [`Store::patch`] does. The caller records the event.
+    fn patch_string(
+        &mut self,
+        key: &[u8],
+        patches: &[(usize, &[u8])],
+        retime: &dyn Fn(Option<LogTimeMs>) -> Option<LogTimeMs>,
+    ) -> bool {
+        let (hash, mut has_grown) = (self.hash(key), false);
+        self.unshare(hash, key, patches.iter().map(|(at, _)| *at).min().unwrap_or(usize::MAX));
+        self.write(key, |store, version, db_index| {
+            has_grown = store.patch(hash, version, (db_index, key), patches, retime);
+        });
+        has_grown
+    }
+
+    /// Takes a string out of the history if a write from offset `from` on would have to copy it.
+    fn unshare(&mut self, hash: KeyHash, key: &[u8], from: usize) {
+        if self.history.has_shared_values()
+            && let Some(item) = self.store.item_hashed(hash, self.db_index(), key)
+            && let Some(buffer) = item.buffer().filter(|_| from < item.value().len())
+        {
+            self.history.release(buffer);
+        }
     }
 
     /// Returns a read-only view. It has no random number generator.
@@ -238,9 +288,13 @@ impl Keyspace for KeyspaceWriter<'_> {
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         let hash = self.hash(key);
-        let item = self.store.item_hashed(hash, self.db_index(), key)?;
+        let item = self.store.item_for_write(hash, self.db_index(), key)?;
         self.store.note_use(hash);
         Some(found(item))
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedString> {
+        shared(self.item(key)?)
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -333,15 +387,12 @@ impl Keyspace for KeyspaceWriter<'_> {
 
 impl KeyspaceMut for KeyspaceWriter<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        let hash = self.hash(key);
-        self.write(key, |store, version, db_index| {
-            store.put_hashed(hash, version, (db_index, key), deadline, value);
-        });
-        if self.database < DATABASES {
-            let db_index = self.db_index();
-            let item = || self.store.item_hashed(hash, db_index, key);
-            self.history.note_set(self.version, self.database, key, value, item);
-        }
+        self.set_string(key, (value, None), deadline);
+    }
+
+    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
+        let bytes: &dyn Any = &*value.0;
+        self.set_string(key, (value, bytes.downcast_ref()), deadline);
     }
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
@@ -366,11 +417,19 @@ impl KeyspaceMut for KeyspaceWriter<'_> {
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
-        let mut has_grown = false;
-        self.write(key, |store, version, db_index| {
-            has_grown = store.patch(version, db_index, key, at, bytes);
-        });
+        let has_grown = self.patch_string(key, &[(at, bytes)], &|deadline| deadline);
         self.note_item(key, has_grown);
+    }
+
+    fn patch_all(&mut self, key: &[u8], patches: &[(usize, &[u8])], deadline: Option<LogTimeMs>) {
+        self.patch_string(key, patches, &|_| deadline);
+        self.note_item(key, true);
+    }
+
+    fn draft(&mut self, key: &[u8], len: usize) -> Option<&mut [u8]> {
+        let hash = self.hash(key);
+        self.unshare(hash, key, 0);
+        self.store.draft(hash, (self.db_index(), key), len)
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {

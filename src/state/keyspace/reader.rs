@@ -3,10 +3,11 @@
 use std::borrow::Cow;
 use std::cell::Cell;
 use std::ops::ControlFlow;
+use std::sync::Arc;
 
 use kvorum_commands::keyspace::{
     ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory,
-    LeaseOwner, RoundEnd, Script, ShardGroup, Value,
+    LeaseOwner, RoundEnd, Script, ShardGroup, SharedString, Value,
 };
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::{LogIndex, LogTimeMs};
@@ -37,18 +38,20 @@ pub struct KeyspaceReader<'a> {
 /// A key whose hash, for store index 0, was computed during the prefetch.
 pub(crate) type Announced<'a> = Option<(&'a [u8], KeyHash)>;
 
-/// Returns the hash of a key at a store index.
-#[inline]
-pub(super) fn hash_of(
-    store: &Store,
+/// Returns the hash of a key at a store index, if it is the announced key.
+#[inline(always)]
+pub(super) fn announced_hash(
     announced: Announced<'_>,
     db_index: u8,
     key: &[u8],
-) -> KeyHash {
-    match (announced, db_index) {
-        (Some((announced, hash)), 0) if std::ptr::eq(announced, key) || announced == key => hash,
-        _ => store.table.hash_in(db_index, key),
-    }
+) -> Option<KeyHash> {
+    let (announced, hash) = announced?;
+    (std::ptr::eq(announced, key) || announced == key).then(|| hash.in_database(db_index))
+}
+
+/// Returns the value of an item if it is a long string.
+pub(super) fn shared(item: &Item) -> Option<SharedString> {
+    Some(SharedString(Arc::new(item.buffer().filter(|_| item.is_string())?.clone())))
 }
 
 impl<'a> KeyspaceReader<'a> {
@@ -79,9 +82,10 @@ impl<'a> KeyspaceReader<'a> {
     }
 }
 
+#[inline]
 pub(super) fn found(item: &Item) -> Found<'_> {
     let (version, created, deadline) = (item.version(), item.created(), item.deadline());
-    let value = item.collection().map_or(Value::String(item.value()), Value::Collection);
+    let value = item.collection().map_or_else(|| Value::String(item.value()), Value::Collection);
     Found { value, version, created, deadline }
 }
 
@@ -113,8 +117,13 @@ impl Keyspace for KeyspaceReader<'_> {
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
-        let hash = hash_of(self.store, self.announced, self.db_index(), key);
+        let hash = announced_hash(self.announced, self.db_index(), key)
+            .unwrap_or_else(|| self.store.table.hash_in(self.db_index(), key));
         self.store.read(hash, self.db_index(), key).map(found)
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedString> {
+        shared(self.store.item(self.db_index(), key)?)
     }
 
     fn count(&self, database: u8) -> KeyCount {

@@ -61,6 +61,19 @@ fn tag_of(hash: KeyHash) -> u8 {
     hash.0.to_be_bytes()[0].max(EMPTY + 1)
 }
 
+#[inline]
+fn first_group(hash: KeyHash) -> usize {
+    (hash.0 & 0xffff_ffff) as usize
+}
+
+#[inline]
+fn stride(hash: KeyHash) -> usize {
+    2 * usize::from(tag_of(hash)) + 1
+}
+
+/// The number of a group, and of a cell within it.
+pub(super) type Position = (usize, usize);
+
 /// Items by the hashes of their keys.
 #[derive(Default)]
 pub(super) struct Bucket {
@@ -117,27 +130,48 @@ impl Bucket {
     /// Returns the probe sequence of a hash. The stride is odd, so each group occurs once.
     #[inline]
     fn probe(&self, hash: KeyHash) -> impl Iterator<Item = usize> + use<> {
-        let (first, stride) = ((hash.0 & 0xffff_ffff) as usize, 2 * usize::from(tag_of(hash)) + 1);
+        let (first, stride) = (first_group(hash), stride(hash));
         let count = self.groups.len();
         (0..count).map(move |step| first.wrapping_add(step.wrapping_mul(stride)) & (count - 1))
     }
 
-    /// Returns the group and cell of the first item with the tag of `hash` that satisfies
-    /// `is_it`.
-    #[inline]
-    fn locate(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<(usize, usize)> {
-        for number in self.probe(hash) {
+    /// Returns the first item with the tag of `hash` that satisfies `is_it`, and its position.
+    #[inline(always)]
+    pub(super) fn locate(
+        &self,
+        hash: KeyHash,
+        is_it: impl Fn(&Item) -> bool,
+    ) -> Option<(Position, &Item)> {
+        // This follows `probe`, but computes the stride only after a miss in the first group.
+        let (mask, tag) = (self.groups.len().checked_sub(1)?, tag_of(hash));
+        let first = first_group(hash) & mask;
+        let mut number = first;
+        loop {
             let group = &self.groups[number];
-            for cell in group.tagged(tag_of(hash)) {
-                if group.items[cell].as_ref().is_some_and(&is_it) {
-                    return Some((number, cell));
+            for cell in group.tagged(tag) {
+                if let Some(item) = &group.items[cell]
+                    && is_it(item)
+                {
+                    return Some(((number, cell), item));
                 }
             }
-            if group.overflow == 0 {
-                break;
+            number = number.wrapping_add(stride(hash)) & mask;
+            if group.overflow == 0 || number == first {
+                return None;
             }
         }
-        None
+    }
+
+    /// Returns the item at a position.
+    #[inline]
+    pub(super) fn get(&self, (group, cell): Position) -> Option<&Item> {
+        self.groups[group].items[cell].as_ref()
+    }
+
+    /// Like `get`, to change anything but the key.
+    #[inline]
+    pub(super) fn get_mut(&mut self, (group, cell): Position) -> Option<&mut Item> {
+        self.groups[group].items[cell].as_mut()
     }
 
     /// Prefetches the first group of a hash.
@@ -149,10 +183,9 @@ impl Bucket {
     }
 
     /// Returns the first item that may have this hash and satisfies `is_it`.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<&Item> {
-        let (group, cell) = self.locate(hash, is_it)?;
-        self.groups[group].items[cell].as_ref()
+        Some(self.locate(hash, is_it)?.1)
     }
 
     /// As [`find`](Bucket::find), to change anything but the key.
@@ -162,13 +195,12 @@ impl Bucket {
         hash: KeyHash,
         is_it: impl Fn(&Item) -> bool,
     ) -> Option<&mut Item> {
-        let (group, cell) = self.locate(hash, is_it)?;
-        self.groups[group].items[cell].as_mut()
+        self.get_mut(self.locate(hash, is_it)?.0)
     }
 
     /// Returns the cell of the item that [`find`](Bucket::find) returns.
     pub(super) fn find_cell(&self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<usize> {
-        self.locate(hash, is_it).map(|(group, cell)| group * GROUP_CELLS + cell)
+        self.locate(hash, is_it).map(|((group, cell), _)| group * GROUP_CELLS + cell)
     }
 
     /// All items that may have this hash.
@@ -184,7 +216,7 @@ impl Bucket {
 
     /// Removes the item with this hash that satisfies `is_it`.
     pub(super) fn remove(&mut self, hash: KeyHash, is_it: impl Fn(&Item) -> bool) -> Option<Item> {
-        let (number, cell) = self.locate(hash, is_it)?;
+        let (number, cell) = self.locate(hash, is_it)?.0;
         for passed in self.probe(hash).take_while(|passed| *passed != number) {
             let overflow = &mut self.groups[passed].overflow;
             *overflow -= u8::from(*overflow < u8::MAX);

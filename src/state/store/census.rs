@@ -11,15 +11,16 @@ use super::slots::{SlotState, slot_of};
 use super::{Item, KeyHash, bucket_of};
 
 /// The counts of some items of one database.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Count {
     pub(super) items: usize,
     pub(super) deadlines: usize,
-    bytes: u64,
+    pub(super) bytes: u64,
 }
 
 impl Count {
-    fn of(item: &Item) -> Count {
+    #[inline(always)]
+    pub(super) fn of(item: &Item) -> Count {
         let deadlines = usize::from(item.deadline().is_some());
         Count { items: 1, deadlines, bytes: data_bytes_of(item) }
     }
@@ -126,11 +127,15 @@ impl Census {
         }
     }
 
-    /// Accounts for an item whose value has changed in size from `before` to `after`.
+    /// Accounts for a change of an item, whose count was `before`.
     #[inline(never)]
-    pub(super) fn resize(&mut self, hash: KeyHash, item: &Item, before: u64, after: u64) {
+    pub(super) fn replace(&mut self, hash: KeyHash, item: &Item, before: Count) {
+        let after = Count::of(item);
         if before != after && bucket_of(hash) < self.counted {
-            self.update(item, |count| count.bytes = count.bytes + after - before);
+            self.update(item, |count| {
+                count.add(after);
+                count.subtract(before);
+            });
         }
     }
 

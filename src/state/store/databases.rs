@@ -2,20 +2,20 @@
 
 use std::ops::{Index, IndexMut};
 
-use kvorum_collections::Summary;
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::{DATABASES, DB_SLOTS, LEASES};
 
+use super::census::Count;
 use super::item::Item;
-use super::{Bucket, Store};
-use crate::digest::{self, Sum};
+use super::{Fields, Store};
+use crate::digest::{KeyPrint, Sum};
 
 /// What a key and its TTL each count in [`Databases::data_bytes`] beyond the name and the value.
 /// The outcome of log entries depends on it, so it can only change with a cluster version.
 const OVERHEAD_BYTES: usize = 32;
 
 /// Returns an item's part of [`Databases::data_bytes`].
-#[inline]
+#[inline(always)]
 pub(super) fn data_bytes_of(item: &Item) -> u64 {
     let overhead = OVERHEAD_BYTES * (1 + usize::from(item.deadline().is_some()));
     let value = item.large().map_or(item.value().len() as u64, |large| large.summary().bytes);
@@ -54,27 +54,25 @@ impl Database {
         self.digest.subtract(item.term());
     }
 
-    /// Accounts for replacing the value of `item` with `value`.
+    /// Accounts for an item whose size has changed, or that has gained or lost its deadline.
     #[inline]
-    pub(super) fn resize(&mut self, item: &Item, value: &[u8]) {
-        self.data_bytes = self.data_bytes + value.len() as u64 - item.value().len() as u64;
+    pub(super) fn resize(&mut self, before: Count, after: Count) {
+        self.data_bytes = self.data_bytes + after.bytes - before.bytes;
+        self.deadlines = self.deadlines + after.deadlines - before.deadlines;
     }
 
-    /// Accounts for a change of only the version and the elements of a large collection.
-    #[inline]
-    pub(super) fn update_large(
+    /// Replaces the term of an item's fields in the state hash.
+    #[inline(always)]
+    pub(super) fn replace_fields(
         &mut self,
-        key: &[u8],
-        from: (LogIndex, Summary),
-        to: (LogIndex, Summary),
+        key: KeyPrint,
+        (former_version, former): (LogIndex, &Fields),
+        (version, fields): (LogIndex, &Fields),
     ) {
-        let key = digest::key(key);
-        let term = |(version, summary): (LogIndex, Summary)| {
-            digest::item(key, version, &[]).wrapping_add(digest::elements(key, summary.digest))
-        };
-        self.digest.subtract(term(from));
-        self.digest.add(term(to));
-        self.data_bytes = self.data_bytes + to.1.bytes - from.1.bytes;
+        if former != fields || former.created >= former_version {
+            self.digest.subtract(former.term(key, former_version));
+            self.digest.add(fields.term(key, version));
+        }
     }
 
     /// Adds the counters of another part of the same database.
@@ -160,7 +158,8 @@ impl Store {
     pub fn flush(&mut self, version: LogIndex, database: u8, has_written: bool) {
         if has_written || self.field_expiry.last_entry == version {
             let is_new = |item: &&Item| item.database() == database && item.version() == version;
-            let items = self.table.buckets.iter().flat_map(Bucket::iter).filter(is_new);
+            let items = self.databases.has_items(database).then(|| self.table.items());
+            let items = items.into_iter().flatten().filter(is_new);
             let keys: Vec<Box<[u8]>> = items.map(|item| item.key().into()).collect();
             for key in keys {
                 self.take(self.table.hash_in(database, &key), database, &key);

@@ -65,12 +65,30 @@ impl Clock {
     }
 }
 
+/// A deadline and a key hash as one number, which compares without a branch. The latest deadline
+/// sorts first: a B-tree node is searched from its start, and most new deadlines are the latest.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Entry(u128);
+
+impl Entry {
+    #[inline]
+    fn new((deadline, hash): (LogTimeMs, KeyHash)) -> Entry {
+        Entry(!(u128::from(deadline.0) << u64::BITS | u128::from(hash.0)))
+    }
+
+    #[inline]
+    #[expect(clippy::cast_possible_truncation, reason = "it takes each half")]
+    fn parts(&self) -> (LogTimeMs, KeyHash) {
+        (LogTimeMs((!self.0 >> u64::BITS) as u64), KeyHash(!self.0 as u64))
+    }
+}
+
 /// The deadlines of all items, sorted. Items are identified by key hash, so two keys with the same
 /// hash and deadline share an entry, and the second is only removed when it is written again. It
 /// still expires on time, because every access checks the deadline.
 #[derive(Debug, Default)]
 pub struct Deadlines {
-    entries: BTreeSet<(LogTimeMs, KeyHash)>,
+    entries: BTreeSet<Entry>,
     /// The entries up to this one are those of frozen items, which must not be removed.
     skipped: Option<(LogTimeMs, KeyHash)>,
     /// Number of insertions since the counter was last taken.
@@ -80,7 +98,7 @@ pub struct Deadlines {
 impl Deadlines {
     pub(super) fn insert(&mut self, deadline: LogTimeMs, hash: KeyHash) {
         self.inserted += 1;
-        self.entries.insert((deadline, hash));
+        self.entries.insert(Entry::new((deadline, hash)));
         self.skipped.take_if(|(last, _)| deadline <= *last);
     }
 
@@ -96,8 +114,8 @@ impl Deadlines {
 
     /// Like [`due`](Deadlines::due), without the skipped entries.
     pub(super) fn unskipped(&self, time: LogTimeMs) -> impl Iterator<Item = (LogTimeMs, KeyHash)> {
-        let start = self.skipped.map_or(Bound::Unbounded, Bound::Excluded);
-        let entries = self.entries.range((start, Bound::Unbounded)).copied();
+        let end = self.skipped.map(Entry::new).map_or(Bound::Unbounded, Bound::Excluded);
+        let entries = self.entries.range((Bound::Unbounded, end)).rev().map(Entry::parts);
         entries.take_while(move |(deadline, _)| *deadline <= time)
     }
 
@@ -111,11 +129,25 @@ impl Deadlines {
     }
 
     pub(super) fn remove(&mut self, deadline: LogTimeMs, hash: KeyHash) {
-        self.entries.remove(&(deadline, hash));
+        self.entries.remove(&Entry::new((deadline, hash)));
+    }
+
+    /// Moves, adds or removes the entry of a key whose deadline was `former`.
+    #[inline(always)]
+    pub(super) fn replace(
+        &mut self,
+        hash: KeyHash,
+        former: Option<LogTimeMs>,
+        deadline: Option<LogTimeMs>,
+    ) {
+        if former != deadline {
+            former.into_iter().for_each(|former| self.remove(former, hash));
+            deadline.into_iter().for_each(|deadline| self.insert(deadline, hash));
+        }
     }
 
     pub(super) fn extend(&mut self, others: impl IntoIterator<Item = (LogTimeMs, KeyHash)>) {
-        self.entries.extend(others);
+        self.entries.extend(others.into_iter().map(Entry::new));
     }
 
     pub(super) fn take_in(&mut self, others: Deadlines) {
@@ -130,7 +162,7 @@ impl Deadlines {
     /// Returns the earliest deadline.
     #[inline]
     pub fn first(&self) -> Option<LogTimeMs> {
-        self.entries.first().map(|(deadline, _)| *deadline)
+        self.entries.last().map(|entry| entry.parts().0)
     }
 
     /// Returns the earliest deadline after `time`.
@@ -142,12 +174,13 @@ impl Deadlines {
             return Some(first);
         }
         let later = (LogTimeMs(time.0.saturating_add(1)), KeyHash(0));
-        self.entries.range(later..).next().map(|(deadline, _)| *deadline)
+        self.entries.range(..=Entry::new(later)).next_back().map(|entry| entry.parts().0)
     }
 
     /// Returns the entries that have expired at `time`, earliest first.
     pub(super) fn due(&self, time: LogTimeMs) -> impl Iterator<Item = (LogTimeMs, KeyHash)> {
-        self.entries.iter().copied().take_while(move |(deadline, _)| *deadline <= time)
+        let entries = self.entries.iter().rev().map(Entry::parts);
+        entries.take_while(move |(deadline, _)| *deadline <= time)
     }
 
     /// Returns the approximate allocated bytes.

@@ -24,7 +24,7 @@ use kvorum_collections::{Piece, Summary, check_packed};
 use kvorum_protocol::limits::{DATABASES, ETCD, LEASES, VALUE_BYTES_MAX};
 use kvorum_protocol::{DecodeError, LogIndex, LogTimeMs};
 
-use crate::digest;
+use crate::digest::{self, KeyPrint};
 use crate::store::fields::{Fields, Flags, Form};
 use crate::store::item::Item;
 use crate::store::leases::are_sound;
@@ -45,12 +45,18 @@ pub struct EncodedItem<'a> {
 }
 
 impl<'a> EncodedItem<'a> {
+    /// Returns the size of the encoding.
+    #[inline]
+    pub(super) fn bytes(&self) -> usize {
+        HEADER_BYTES + self.fields.flags(self.version).bytes() + self.key.len() + self.value.len()
+    }
+
     /// Appends the item in the layout above.
     #[inline]
     pub fn encode(&self, out: &mut Vec<u8>) {
         let flags = self.fields.flags(self.version);
         let word = self.version.0 << 16 | self.key.len() as u64;
-        out.reserve(HEADER_BYTES + flags.bytes() + self.key.len() + self.value.len());
+        out.reserve(self.bytes());
         out.extend_from_slice(&word.to_le_bytes());
         out.extend_from_slice(&flags.word(self.value.len()).to_le_bytes());
         self.fields.encode(flags, |field| out.extend_from_slice(field));
@@ -185,9 +191,17 @@ impl Item {
     /// The term of the item in the state hash.
     #[inline]
     pub(super) fn term(&self) -> u64 {
+        let key = digest::key(self.key());
+        self.value_term(key).wrapping_add(self.fields().term(key, self.version()))
+    }
+
+    /// The part of the term that depends on the version and the value.
+    #[inline(always)]
+    pub(super) fn value_term(&self, key: KeyPrint) -> u64 {
         match self.large() {
-            Some(large) => self.encoded().term_of_large(large.summary()),
-            None => self.encoded().term_of_bytes(self.value()),
+            Some(large) => digest::item(key, self.version(), &[])
+                .wrapping_add(digest::elements(key, large.summary().digest)),
+            None => digest::item(key, self.version(), self.value()),
         }
     }
 

@@ -28,8 +28,8 @@ pub struct FieldExpiry {
     pub(super) last_entry: LogIndex,
 }
 
-#[inline]
-fn first_deadline(item: &Item) -> Option<u64> {
+#[inline(always)]
+pub(super) fn first_deadline(item: &Item) -> Option<u64> {
     item.collection()?.first_deadline()
 }
 

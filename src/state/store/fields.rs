@@ -1,4 +1,4 @@
-//! The metadata of a key, and the flags that say which parts of it an item stores.
+//! The metadata of a key, and the flags that say which parts of it a snapshot stores.
 
 use kvorum_collections::Kind;
 use kvorum_protocol::hash::mix;
@@ -26,9 +26,9 @@ pub enum Form {
 
 impl Form {
     const PACKED: u8 = 0x10;
-    pub(super) const LARGE: u8 = 0x20;
+    const LARGE: u8 = 0x20;
     const CONTINUATION: u8 = 0x30;
-    pub(super) const REPRESENTATION: u8 = 0xf0;
+    const REPRESENTATION: u8 = 0xf0;
 
     /// Returns the byte that stores the form: 0 for a string, and otherwise the representation in
     /// the upper half and the type in the lower half.
@@ -123,32 +123,11 @@ impl Flags {
         self.0 & Flags::DATABASE != 0
     }
 
-    /// Whether no field but the creating entry is present.
-    #[inline]
-    pub(super) fn are_plain(self) -> bool {
-        self.0 & !Flags::CREATED == 0
-    }
-
     /// How many bytes the fields take.
     #[inline]
     pub(super) fn bytes(self) -> usize {
         const BYTES: [usize; 16] = [0, 8, 8, 16, 4, 12, 12, 20, 8, 16, 16, 24, 12, 20, 20, 28];
         BYTES[(self.0 & Flags::ALL) as usize]
-    }
-
-    #[inline]
-    pub(super) fn created_at(self) -> usize {
-        if self.has_deadline() { 8 } else { 0 }
-    }
-
-    #[inline]
-    pub(super) fn lease_at(self) -> usize {
-        self.created_at() + if self.has_created() { 8 } else { 0 }
-    }
-
-    #[inline]
-    pub(super) fn database_at(self) -> usize {
-        self.bytes() - 4
     }
 }
 
@@ -164,7 +143,7 @@ pub struct Fields {
     pub lease: Option<LogIndex>,
     /// The store index of the key's database.
     pub database: u8,
-    /// The type and the representation of the value. It shares a word with the database.
+    /// The type and the representation of the value.
     pub form: Form,
 }
 
@@ -204,7 +183,7 @@ impl Fields {
 
     /// Returns their term in the state hash, or 0 for a plain item. It does not change when only
     /// the version and value do.
-    #[inline]
+    #[inline(always)]
     pub(super) fn term(&self, key: KeyPrint, version: LogIndex) -> u64 {
         if *self == Fields::plain(version) {
             return 0;

@@ -27,6 +27,13 @@ impl From<u64> for HashSecret {
 pub struct KeyHash(pub(super) u64);
 
 impl KeyHash {
+    /// Converts the hash of a key in database 0 to its hash in another one.
+    #[inline]
+    pub(crate) fn in_database(self, database: u8) -> KeyHash {
+        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+        KeyHash(self.0 ^ u64::from(database).wrapping_mul(GOLDEN_RATIO))
+    }
+
     /// Returns the hash as a number that clients cannot predict.
     #[inline]
     #[must_use]
@@ -69,7 +76,6 @@ impl KeyHasher {
     /// Hashes a key so that it gets a different position in each database.
     #[inline]
     pub(super) fn hash_in(&self, database: u8, key: &[u8]) -> KeyHash {
-        const GOLDEN_RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
-        KeyHash(self.sip.hash(key) ^ u64::from(database).wrapping_mul(GOLDEN_RATIO))
+        self.hash(key).in_database(database)
     }
 }

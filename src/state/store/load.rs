@@ -40,6 +40,7 @@ impl Store {
     /// When the store is not empty.
     pub fn loaders(&mut self, count: usize, keys: usize) -> Vec<BucketLoader<'_>> {
         assert!(self.is_empty() && self.orders.is_empty(), "only an empty store is loaded");
+        self.table.recent.take();
         let each = BUCKETS.div_ceil(count.clamp(1, BUCKETS));
         let firsts = (0..).step_by(each);
         let parts = firsts.zip(self.table.buckets.chunks_mut(each));

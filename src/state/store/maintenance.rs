@@ -71,7 +71,10 @@ impl Store {
             if item.value().len() <= DEFRAGMENTED_BYTES_MAX {
                 work += item.value().len() / 256;
                 self.item_bytes -= item.bytes();
-                *item = item.with_fields(item.version(), &item.fields());
+                *item = match item.large() {
+                    Some(_) => item.with_fields(item.version(), &item.fields()),
+                    None => Item::new(item.version(), &item.fields(), item.key(), item.value()),
+                };
                 self.item_bytes += item.bytes();
             }
         }
@@ -84,6 +87,7 @@ impl Store {
             return;
         }
         let (former, hasher) = (std::mem::take(&mut self.table.buckets[bucket]), self.table.hasher);
+        self.table.recent.take();
         self.table.bytes -= former.bytes();
         let (gone, kept): (Vec<_>, Vec<_>) =
             former.into_items().partition(|item| self.databases.is_flushed(item));
@@ -122,6 +126,7 @@ impl Store {
         self.tracking.end();
         // Finish any earlier rehashing first. The secret changes only once in a cluster's lifetime.
         self.settle();
+        self.table.recent.take();
         let hasher = std::mem::replace(&mut self.table.hasher, KeyHasher::new(secret));
         if self.item_bytes == 0 {
             return;

@@ -10,12 +10,13 @@
 //! *flushed* with its database is invisible too, and is removed in the background
 //! ([`maintenance`]).
 
-use kvorum_collections::{Kind, Large};
+use kvorum_collections::Kind;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::digest::{self, Sum};
+use crate::digest::Sum;
 
+pub(crate) use buffer::Buffer;
 pub use databases::Databases;
 pub use deadlines::{Clock, Deadlines, Expiry};
 pub use encoded::EncodedItem;
@@ -40,8 +41,10 @@ use order::Orders;
 use published::Published;
 use table::bucket_of;
 use walk::Walk;
+use writes::Scratch;
 
 mod bucket;
+mod buffer;
 mod census;
 mod databases;
 mod deadlines;
@@ -86,10 +89,7 @@ pub struct Store {
     pub discarded: Discarded,
     /// The type of the key that was removed or replaced last, or `None` for a string.
     pub(super) removed_kind: Option<Kind>,
-    /// A buffer for changing packed collections.
-    packed: Vec<u8>,
-    /// Stands in for a large collection in its item while the collection is changed.
-    placeholder: Option<Large>,
+    scratch: Scratch,
     /// Ordered indexes of the databases whose keys have been listed.
     orders: Orders,
     /// The indexes of leases and locks.
@@ -138,8 +138,7 @@ impl Store {
             field_expiry: FieldExpiry::default(),
             discarded: Discarded::default(),
             removed_kind: None,
-            packed: Vec::new(),
-            placeholder: None,
+            scratch: Scratch::default(),
             orders: Orders::default(),
             leases: Leases::default(),
             etcd: kvorum_etcd::Keyspace::default(),
@@ -289,7 +288,23 @@ impl Store {
     #[inline]
     #[must_use]
     pub fn item_hashed(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
-        let found = self.table.find(hash, database, key);
+        self.existing(self.table.find(hash, database, key), database, key)
+    }
+
+    /// Like [`item_hashed`](Store::item_hashed), and saves the lookup of a following write.
+    #[inline(always)]
+    pub(crate) fn item_for_write(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
+        self.existing(self.table.find_for_write(hash, database, key), database, key)
+    }
+
+    /// Completes a lookup whose result in the current table is `found`.
+    #[inline(always)]
+    fn existing<'a>(
+        &'a self,
+        found: Option<&'a Item>,
+        database: u8,
+        key: &[u8],
+    ) -> Option<&'a Item> {
         let item = match found {
             None if !self.table.is_settled() => self.table.find_in_former(database, key)?,
             found => found?,
@@ -313,39 +328,7 @@ impl Store {
     /// As [`set`](Store::set), with the hash that was computed for the prefetch.
     #[inline]
     pub fn set_hashed(&mut self, hash: KeyHash, version: LogIndex, key: &[u8], value: &[u8]) {
-        self.note_use(hash);
-        if self.watches_changes() {
-            self.before_change(hash, 0, key);
-        }
-        let Some(item) = self.table.find_mut(hash, 0, key) else {
-            self.insert(hash, Item::new(version, &Fields::plain(version), key, value));
-            return;
-        };
-        let database = &mut self.databases[0];
-        if item.version() < database.flushed || !item.is_plain() {
-            // `before_change` has already saved the pre-image, which must not be saved twice.
-            let before = self.take_out(hash, 0, key);
-            let fields = self.fields(version, 0, before.as_ref(), None);
-            self.insert(hash, Item::new(version, &fields, key, value));
-            return;
-        }
-        let print = digest::key(key);
-        database.digest.subtract(digest::item(print, item.version(), item.value()));
-        database.digest.add(digest::item(print, version, value));
-        if item.has_creation() == self.keeps_creation && item.rewrite(version, value) {
-            return;
-        }
-        let created = if self.keeps_creation { item.created() } else { version };
-        let fields = Fields { created, ..Fields::plain(version) };
-        database.digest.subtract(item.fields().term(print, item.version()));
-        database.digest.add(fields.term(print, version));
-        database.resize(item, value);
-        if let Some(sharding) = &mut self.slots.sharding {
-            sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
-        }
-        self.item_bytes -= item.bytes();
-        *item = Item::new(version, &fields, key, value);
-        self.item_bytes += item.bytes();
+        self.put_string(hash, version, (0, key), None, (value, None));
     }
 
     /// Removes a key, and gives its item back if it existed.
@@ -445,6 +428,7 @@ impl Store {
         if item.has_to_do_with_leases() {
             self.leases.insert(hash, &item);
         }
+        self.table.recent.take();
         let number = bucket_of(hash);
         let bucket = &mut self.table.buckets[number];
         let grows = bucket.len() == bucket.capacity();
@@ -485,9 +469,24 @@ impl Store {
 
 impl Item {
     /// Whether this is the item of the given key.
-    #[inline]
+    #[inline(always)]
     fn is(&self, database: u8, key: &[u8]) -> bool {
-        self.key() == key && self.database() == database
+        are_equal(self.key(), key) && self.database() == database
+    }
+}
+
+/// Compares two keys. The common lengths need no call of `memcmp`.
+#[inline(always)]
+fn are_equal(one: &[u8], other: &[u8]) -> bool {
+    #[inline(always)]
+    fn have_equal_ends<const N: usize>(one: &[u8], other: &[u8]) -> bool {
+        one.first_chunk::<N>() == other.first_chunk() && one.last_chunk::<N>() == other.last_chunk()
+    }
+    match one.len() {
+        len if len != other.len() => false,
+        8..=16 => have_equal_ends::<8>(one, other),
+        17..=32 => have_equal_ends::<16>(one, other),
+        _ => one == other,
     }
 }
 

@@ -169,8 +169,9 @@ impl Receiver<'_> {
         let Some(mut item) = self.store.take(hash, database, key) else { return false };
         let fields = item.fields();
         let fits = item.is_string() && at + bytes.len() <= item.value().len();
-        if fits && !item.patch(self.version, &fields, at, bytes) {
-            item = super::writes::longer(&item, self.version, &fields, at, bytes);
+        if fits {
+            item.patch(at, bytes);
+            item.set_fields(self.version, &fields);
         }
         self.store.insert(hash, item);
         fits

@@ -62,6 +62,12 @@ impl<'a> DatabaseView<'a> {
         while position < END && found < count {
             let number = usize::try_from(position >> BUCKET_BITS).expect("below BUCKETS");
             let bucket = &self.store.table.buckets[number];
+            if bucket.is_empty() {
+                let rest = self.store.table.buckets[number..].iter();
+                let next = number + rest.take_while(|bucket| bucket.is_empty()).count();
+                position = (next as u64) << BUCKET_BITS;
+                continue;
+            }
             let parts = (bucket.len() / count.max(1)).next_power_of_two().min(PARTS_MAX);
             let part = (1 << BUCKET_BITS) / parts as u64;
             let end = (position / part + 1) * part;
@@ -97,7 +103,9 @@ impl<'a> DatabaseView<'a> {
         }
         let exists = |item: &&Item| self.contains(item);
         let former = self.store.table.former_buckets();
-        for bucket in self.store.table.buckets_from(random).chain(former) {
+        for bucket in
+            self.store.table.buckets_from(random).chain(former).filter(|it| !it.is_empty())
+        {
             let there = bucket.iter().filter(exists).count();
             if there > 0 {
                 let which = usize::try_from((random >> 16) % there as u64).expect("below a count");

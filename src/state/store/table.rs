@@ -9,9 +9,11 @@
 //! One lookup waits for several cache misses in a row. The `prefetch` methods take a group of
 //! lookups through each of those misses together, so that the waits overlap.
 
+use std::cell::Cell;
+
 use kvorum_collections::Descent;
 
-use super::bucket::Bucket;
+use super::bucket::{Bucket, Position};
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
 use super::item::{Item, prefetch};
 
@@ -29,6 +31,9 @@ pub struct Table {
     pub(super) former: Option<Box<Former>>,
     /// Sum of `bytes` of all buckets.
     pub(super) bytes: usize,
+    /// The hash and the position of the item that a write has last looked up. It must be cleared
+    /// before an item is inserted or moved.
+    pub(super) recent: Cell<Option<(KeyHash, Position)>>,
 }
 
 /// The buckets of the previous secret.
@@ -43,7 +48,8 @@ pub(super) struct Former {
 
 impl Table {
     pub(super) fn new(secret: HashSecret) -> Table {
-        Table { buckets: empty_buckets(), hasher: KeyHasher::new(secret), former: None, bytes: 0 }
+        let (buckets, hasher) = (empty_buckets(), KeyHasher::new(secret));
+        Table { buckets, hasher, former: None, bytes: 0, recent: Cell::new(None) }
     }
 
     /// Returns the item of a key, unless it has yet to be rehashed.
@@ -52,15 +58,43 @@ impl Table {
         self.buckets[bucket_of(hash)].find(hash, |item| item.is(database, key))
     }
 
+    /// Like `find`, and remembers the position for the write that usually follows.
+    #[inline(always)]
+    pub(super) fn find_for_write(&self, hash: KeyHash, database: u8, key: &[u8]) -> Option<&Item> {
+        let bucket = &self.buckets[bucket_of(hash)];
+        let (position, item) = bucket.locate(hash, |item| item.is(database, key))?;
+        self.recent.set(Some((hash, position)));
+        Some(item)
+    }
+
+    /// Like [`hash_in`](Table::hash_in), but reuses the hash of the last lookup for a write.
+    #[inline(never)]
+    pub(crate) fn hash_for_write(&self, database: u8, key: &[u8]) -> KeyHash {
+        let recent = self.recent.get().filter(|(hash, position)| {
+            self.buckets[bucket_of(*hash)].get(*position).is_some_and(|it| it.is(database, key))
+        });
+        recent.map_or_else(|| self.hash_in(database, key), |(hash, _)| hash)
+    }
+
     /// Like `find`, to change anything but the key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn find_mut(
         &mut self,
         hash: KeyHash,
         database: u8,
         key: &[u8],
     ) -> Option<&mut Item> {
-        self.buckets[bucket_of(hash)].find_mut(hash, |item| item.is(database, key))
+        let bucket = &mut self.buckets[bucket_of(hash)];
+        let position = match *self.recent.get_mut() {
+            Some((recent, position))
+                if recent == hash
+                    && bucket.get(position).is_some_and(|it| it.is(database, key)) =>
+            {
+                position
+            }
+            _ => bucket.locate(hash, |item| item.is(database, key))?.0,
+        };
+        bucket.get_mut(position)
     }
 
     /// Removes the item that `find` returns.
@@ -71,7 +105,8 @@ impl Table {
 
     /// Returns all items, including those that have yet to be rehashed.
     pub(super) fn items(&self) -> impl Iterator<Item = &Item> {
-        self.buckets.iter().chain(self.former_buckets()).flat_map(Bucket::iter)
+        let buckets = self.buckets.iter().chain(self.former_buckets());
+        buckets.filter(|bucket| !bucket.is_empty()).flat_map(Bucket::iter)
     }
 
     pub(super) fn former_buckets(&self) -> impl Iterator<Item = &Bucket> {

@@ -58,3 +58,30 @@ fn growth_keeps_every_key() {
     let tables: usize = store.table.buckets.iter().map(Bucket::bytes).sum();
     assert_eq!(store.table.bytes, tables);
 }
+
+#[test]
+fn keys_that_differ_in_any_byte_are_not_equal() {
+    for len in 0..40 {
+        let key = vec![0; len];
+        assert!(are_equal(&key, &key.clone()) && !are_equal(&key, &vec![0; len + 1]));
+        for at in 0..len {
+            let mut other = key.clone();
+            other[at] = 1;
+            assert!(!are_equal(&key, &other));
+        }
+    }
+}
+
+#[test]
+fn a_remembered_hash_does_not_pass_to_the_next_key_in_its_cell() {
+    let mut store = Store::new(1);
+    let hash = store.table.hash(b"first");
+    let mut keys = (0..u32::MAX).map(u32::to_le_bytes);
+    let next = keys.find(|key| bucket_of(store.table.hash(key)) == bucket_of(hash)).unwrap();
+    store.set(LogIndex(1), b"first", b"v");
+    assert!(store.item_for_write(hash, 0, b"first").is_some());
+    assert_eq!(store.table.hash_for_write(0, b"first"), hash);
+    store.delete(b"first");
+    store.set(LogIndex(2), &next, b"v");
+    assert_eq!(store.table.hash_for_write(0, &next), store.table.hash(&next));
+}

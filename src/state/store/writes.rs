@@ -5,8 +5,62 @@ use kvorum_collections::{Collection, CollectionRef, Kind, Large};
 use kvorum_protocol::limits::LEASES;
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
+use super::census::Count;
+use super::field_expiry::first_deadline;
 use super::hasher::KeyHash;
-use super::{Fields, Form, Item, Store};
+use super::{Buffer, Fields, Form, Item, Store};
+use crate::digest;
+
+/// Reusable memory for changing collections.
+#[derive(Default)]
+pub(super) struct Scratch {
+    /// Empty between changes.
+    packed: Vec<u8>,
+    /// Stands in for a large collection in its item while the collection is changed.
+    placeholder: Option<Large>,
+}
+
+impl Scratch {
+    /// Applies `change` to the collection in `packed`, and passes the result to `store`, unless
+    /// it is empty.
+    #[inline(always)]
+    fn change_packed<T>(
+        &mut self,
+        kind: Kind,
+        change: &mut dyn FnMut(&mut Collection),
+        store: impl FnOnce(CollectionRef<'_>) -> T,
+    ) -> Option<T> {
+        let mut collection = Collection::Packed(kind, std::mem::take(&mut self.packed));
+        change(&mut collection);
+        let stored = Some(collection.as_ref()).filter(|it| !it.is_empty()).map(store);
+        if let Collection::Packed(_, mut bytes) = collection {
+            bytes.clear();
+            self.packed = bytes;
+        }
+        stored
+    }
+
+    /// Applies `change` to a large collection, and returns whether anything is left of it.
+    #[inline(always)]
+    fn change_large(&mut self, slot: &mut Large, change: &mut dyn FnMut(&mut Collection)) -> bool {
+        let placeholder = self.placeholder.take().unwrap_or_else(|| Large::new(slot.kind()));
+        let mut collection = Collection::Large(std::mem::replace(slot, placeholder));
+        change(&mut collection);
+        let Collection::Large(large) = collection else { unreachable!("it stays large") };
+        self.placeholder = Some(std::mem::replace(slot, large));
+        !CollectionRef::Large(slot).is_empty()
+    }
+}
+
+/// The bytes of a string, and the buffer to share instead of copying them, if any.
+type Source<'a> = (&'a [u8], Option<&'a Buffer>);
+
+fn string_item(version: LogIndex, fields: &Fields, key: &[u8], source: Source<'_>) -> Item {
+    match source {
+        (_, Some(buffer)) => Item::of_buffer(version, fields, key, buffer.clone()),
+        (value, None) => Item::new(version, fields, key, value),
+    }
+}
 
 impl Store {
     /// Stores a value in any database, with or without a deadline.
@@ -18,88 +72,139 @@ impl Store {
         deadline: Option<LogTimeMs>,
         value: &[u8],
     ) {
-        self.put_hashed(
-            self.table.hash_in(database, key),
-            version,
-            (database, key),
-            deadline,
-            value,
-        );
+        let hash = self.table.hash_in(database, key);
+        self.put_hashed(hash, version, (database, key), deadline, (value, None));
     }
 
     /// As [`put`](Store::put), with the hash that was computed for the prefetch.
     #[inline]
-    pub fn put_hashed(
+    pub(crate) fn put_hashed(
         &mut self,
         hash: KeyHash,
         version: LogIndex,
         (database, key): (u8, &[u8]),
         deadline: Option<LogTimeMs>,
-        value: &[u8],
+        source: Source<'_>,
     ) {
-        if database == 0 && deadline.is_none() {
-            // The common case, in which the value can usually be overwritten in place.
-            return self.set_hashed(hash, version, key, value);
+        match (database, deadline, source) {
+            // The same code, compiled for the common case.
+            (0, None, (value, None)) => self.set_hashed(hash, version, key, value),
+            _ => self.put_string(hash, version, (database, key), deadline, source),
         }
+    }
+
+    /// Stores a string in place of any value.
+    #[inline(always)]
+    pub(super) fn put_string(
+        &mut self,
+        hash: KeyHash,
+        version: LogIndex,
+        (database, key): (u8, &[u8]),
+        deadline: Option<LogTimeMs>,
+        source @ (value, buffer): Source<'_>,
+    ) {
         self.note_use(hash);
         if self.watches_changes() {
             self.before_change(hash, database, key);
         }
-        if self.replace(hash, version, (database, key), deadline, value) {
-            return;
+        let totals = &mut self.databases[database];
+        let item = match self.table.find_mut(hash, database, key) {
+            Some(item)
+                if item.is_string()
+                    && item.lease().is_none()
+                    && database != LEASES
+                    && item.deadline().is_some() == deadline.is_some()
+                    && item.deadline().is_none_or(|deadline| deadline > self.clock.time)
+                    && item.version() >= totals.flushed =>
+            {
+                item
+            }
+            other => {
+                let before =
+                    if other.is_some() { self.take_out(hash, database, key) } else { None };
+                let fields = self.fields(version, database, before.as_ref(), deadline);
+                return self.insert(hash, string_item(version, &fields, key, source));
+            }
+        };
+        let former_deadline = deadline.and(item.deadline());
+        let former =
+            Fields { deadline: former_deadline, database, ..Fields::plain(item.created()) };
+        let created = if self.keeps_creation { former.created } else { version };
+        let fields = Fields { created, deadline, ..former };
+        let (print, former_version) = (digest::key(key), item.version());
+        totals.digest.subtract(digest::item(print, former_version, item.value()));
+        totals.digest.add(digest::item(print, version, value));
+        totals.replace_fields(print, (former_version, &former), (version, &fields));
+        if !item.rewrite(version, &fields, value) {
+            let count = Count::of(item);
+            self.item_bytes -= item.bytes();
+            match buffer {
+                Some(_) => *item = string_item(version, &fields, key, source),
+                None => item.set_value(value),
+            }
+            item.set_fields(version, &fields);
+            self.item_bytes += item.bytes();
+            totals.resize(count, Count::of(item));
+            self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
         }
-        let before = self.take_out(hash, database, key);
-        let fields = self.fields(version, database, before.as_ref(), deadline);
-        self.insert(hash, Item::new(version, &fields, key, value));
+        self.deadlines.replace(hash, former_deadline, deadline);
     }
 
-    /// Replaces the value and the deadline of a key. Returns false, changing nothing, if the key
-    /// is absent or no string, has a lease, or gains or loses a deadline.
-    fn replace(
+    /// Changes the item of a key within its cell of the table, and updates all counters and
+    /// indexes. `change` gets the item, to change its value, and the fields that it will have.
+    /// These keep the deadline, and the lease only of a lock.
+    ///
+    /// Returns `None` if the key does not exist. The caller may then [insert](Store::insert) it.
+    #[inline(always)]
+    fn modify<T>(
         &mut self,
         hash: KeyHash,
         version: LogIndex,
         (database, key): (u8, &[u8]),
-        deadline: Option<LogTimeMs>,
-        value: &[u8],
-    ) -> bool {
-        if database == LEASES {
-            // Lease items also need their indexes updated.
-            return false;
+        change: impl FnOnce(&mut Item, &mut Fields, &mut Scratch) -> T,
+    ) -> Option<T> {
+        if self.watches_changes() {
+            self.before_change(hash, database, key);
         }
-        let Some(item) = self.table.find_mut(hash, database, key) else {
-            return false;
-        };
-        let (flushed, former) = (self.databases[database].flushed, item.deadline());
-        let exists =
-            item.version() >= flushed && former.is_none_or(|deadline| deadline > self.clock.time);
-        if !exists
-            || !item.is_string()
-            || item.lease().is_some()
-            || former.is_some() != deadline.is_some()
-        {
-            return false;
+        let item = self.table.find_mut(hash, database, key)?;
+        let (former_version, former) = (item.version(), item.fields());
+        let totals = &mut self.databases[database];
+        if former_version < totals.flushed || self.clock.is_due(item) {
+            self.take_out(hash, database, key);
+            return None;
         }
-        let created = if self.keeps_creation { item.created() } else { version };
-        let term = item.term();
-        let fields = Fields { created, deadline, lease: None, database, form: Form::String };
-        if item.value().len() != value.len() || !item.patch(version, &fields, 0, value) {
-            self.databases[database].resize(item, value);
-            if let Some(sharding) = &mut self.slots.sharding {
-                sharding.census.resize(hash, item, item.value().len() as u64, value.len() as u64);
-            }
-            self.item_bytes -= item.bytes();
-            *item = Item::new(version, &fields, key, value);
-            self.item_bytes += item.bytes();
+        let print = digest::key(key);
+        let (term, count, bytes) = (item.value_term(print), Count::of(item), item.bytes());
+        let field_deadline = first_deadline(item);
+        let created = if self.keeps_creation { former.created } else { version };
+        let mut fields = Fields { created, ..former };
+        self.has_lapsed = false;
+        self.leases.note_gone(item);
+        if former.lease.is_some() || database == LEASES {
+            fields.lease = self.leases.holder_of(item);
+            self.leases.remove(hash, item);
         }
-        let sum = &mut self.databases[database].digest;
-        sum.subtract(term);
-        sum.add(item.term());
-        if former != deadline {
-            former.into_iter().for_each(|former| self.deadlines.remove(former, hash));
-            deadline.into_iter().for_each(|deadline| self.deadlines.insert(deadline, hash));
+
+        let result = change(item, &mut fields, &mut self.scratch);
+        item.set_fields(version, &fields);
+
+        let after = (item.value_term(print), Count::of(item), item.bytes());
+        totals.digest.add(after.0.wrapping_sub(term));
+        totals.replace_fields(print, (former_version, &former), (version, &fields));
+        totals.resize(count, after.1);
+        self.item_bytes = self.item_bytes + after.2 - bytes;
+        self.slots.sharding.iter_mut().for_each(|it| it.census.replace(hash, item, count));
+        if database != LEASES {
+            self.deadlines.replace(hash, former.deadline, fields.deadline);
         }
-        true
+        if fields.lease.is_some() || database == LEASES {
+            self.leases.insert(hash, item);
+        }
+        // An expired hash, which exists while expiry is suspended, may have left the index.
+        if first_deadline(item) != field_deadline || self.clock.suspended_at().is_some() {
+            self.field_expiry.replace(item, field_deadline);
+        }
+        Some(result)
     }
 
     /// Returns the fields of a string that replaces `before`. Writing a key detaches it from its
@@ -140,59 +245,57 @@ impl Store {
         key: &[u8],
         change: impl FnOnce(&mut Fields),
     ) -> bool {
-        let hash = self.table.hash_in(database, key);
-        let Some(before) = self.take(hash, database, key) else { return false };
-        let mut fields = self.fields(version, database, Some(&before), before.deadline());
-        change(&mut fields);
-        self.insert(hash, before.with_fields(version, &fields));
-        true
+        let hash = self.table.hash_for_write(database, key);
+        self.modify(hash, version, (database, key), |_, fields, _| change(fields)).is_some()
     }
 
-    /// Overwrites a string from offset `at`, extending it with zeros as needed. An absent key
-    /// counts as an empty value. The deadline is kept. Returns whether the value is new or longer
-    /// than before.
-    pub fn patch(
+    /// Overwrites a string at some offsets, extending it with zeros as needed. An absent key counts
+    /// as an empty value. `retime` maps the former deadline to the new one. Returns whether the
+    /// value is new or longer than before.
+    pub(crate) fn patch(
         &mut self,
+        hash: KeyHash,
         version: LogIndex,
-        database: u8,
-        key: &[u8],
-        at: usize,
-        bytes: &[u8],
+        (database, key): (u8, &[u8]),
+        patches: &[(usize, &[u8])],
+        retime: &dyn Fn(Option<LogTimeMs>) -> Option<LogTimeMs>,
     ) -> bool {
-        let hash = self.table.hash_in(database, key);
         self.note_use(hash);
-        let before = self.take(hash, database, key);
-        let deadline = before.as_ref().and_then(Item::deadline);
-        let fields = self.fields(version, database, before.as_ref(), deadline);
-        if let Some(mut item) = before {
-            let grows = at + bytes.len() > item.value().len();
-            if !item.patch(version, &fields, at, bytes) {
-                item = longer(&item, version, &fields, at, bytes);
-            }
+        let apply = |item: &mut Item| patches.iter().for_each(|(at, bytes)| item.patch(*at, bytes));
+        let has_grown = self.modify(hash, version, (database, key), |item, fields, _| {
+            assert!(item.is_string(), "the caller checks the type of the key");
+            let len = item.value().len();
+            fields.deadline = retime(fields.deadline);
+            apply(item);
+            item.value().len() > len
+        });
+        has_grown.unwrap_or_else(|| {
+            let fields = self.fields(version, database, None, retime(None));
+            let mut item = Item::new(version, &fields, key, &[]);
+            apply(&mut item);
             self.insert(hash, item);
-            return grows;
-        }
-        let value = [&vec![0; at], bytes];
-        self.insert(hash, Item::of_parts(version, &fields, key, value));
-        true
+            true
+        })
     }
-}
 
-/// Returns a copy of `before` with `bytes` written at offset `at`.
-pub(super) fn longer(
-    before: &Item,
-    version: LogIndex,
-    fields: &Fields,
-    at: usize,
-    bytes: &[u8],
-) -> Item {
-    if before.value().len() == at {
-        return Item::of_parts(version, fields, before.key(), [before.value(), bytes]);
+    /// Resizes a long string and returns its bytes, without recording a change. The caller must
+    /// restore them before any other write.
+    pub(crate) fn draft(
+        &mut self,
+        hash: KeyHash,
+        (database, key): (u8, &[u8]),
+        len: usize,
+    ) -> Option<&mut [u8]> {
+        self.item_hashed(hash, database, key).filter(|item| item.is_string())?;
+        if let Some((before, item)) = self.table.remove_from_former(database, key) {
+            self.move_item(before, item);
+        }
+        let buffer = self.table.find_mut(hash, database, key)?.buffer_mut()?;
+        self.item_bytes -= buffer.heap_bytes();
+        buffer.resize(0, len);
+        self.item_bytes += buffer.heap_bytes();
+        Some(buffer.resize(0, len))
     }
-    let mut value = before.value().to_vec();
-    value.resize(value.len().max(at + bytes.len()), 0);
-    value[at..at + bytes.len()].copy_from_slice(bytes);
-    Item::new(version, fields, before.key(), &value)
 }
 
 /// Writes hashes, sets, sorted sets, lists, arrays and streams.
@@ -228,85 +331,31 @@ impl Store {
         change: &mut dyn FnMut(&mut Collection),
     ) -> bool {
         self.discarded.keep_pace();
-        if let Some(exists) = self.update_in_place(hash, version, (database, key), change) {
-            return exists;
-        }
-        let before = self.take(hash, database, key);
-        let deadline = before.as_ref().and_then(Item::deadline);
-        let lease = before.as_ref().and_then(Item::lease);
-        let fields = Fields { lease, ..self.fields(version, database, before.as_ref(), deadline) };
-        assert!(before.as_ref().is_none_or(|item| item.form().kind() == Some(kind)));
-        let mut collection = match before.as_ref().and_then(Item::large) {
-            // A large collection is changed in place only while nothing else refers to it.
-            Some(large) => {
-                self.discarded.withdraw_last();
-                Collection::Large(large.clone())
+        let exists = self.modify(hash, version, (database, key), |item, fields, scratch| {
+            assert!(fields.form.kind() == Some(kind), "the caller checks the type of the key");
+            fields.lease = item.lease();
+            if let Some(large) = item.large_mut() {
+                return scratch.change_large(large, change);
             }
-            None => {
-                let mut bytes = std::mem::take(&mut self.packed);
-                bytes.clear();
-                bytes.extend_from_slice(before.as_ref().map_or(&[], Item::value));
-                Collection::Packed(kind, bytes)
-            }
-        };
-        drop(before);
-        change(&mut collection);
-        let exists = !collection.as_ref().is_empty();
-        if exists {
-            self.insert(hash, Item::of_collection(version, &fields, key, collection.as_ref()));
+            scratch.packed.extend_from_slice(item.value());
+            let stored = scratch.change_packed(kind, change, |collection| match collection {
+                CollectionRef::Packed(_, bytes) => item.set_value(bytes),
+                CollectionRef::Large(_) => {
+                    *item = Item::of_collection(version, fields, key, collection);
+                    fields.form = item.form();
+                }
+            });
+            stored.is_some()
+        });
+        if exists == Some(false) {
+            self.take_out(hash, database, key);
         }
-        if let Collection::Packed(_, bytes) = collection {
-            self.packed = bytes;
-        }
-        exists
-    }
-
-    /// Does the same as [`Self::update_collection`] without replacing the item. Returns `None`, and
-    /// changes nothing, unless the collection is large and only its version and elements change.
-    fn update_in_place(
-        &mut self,
-        hash: KeyHash,
-        version: LogIndex,
-        (database, key): (u8, &[u8]),
-        change: &mut dyn FnMut(&mut Collection),
-    ) -> Option<bool> {
-        let needs_pre_image = self.watches_changes();
-        let item = self.table.find_mut(hash, database, key)?;
-        let large = item.large()?;
-        let totals = &mut self.databases[database];
-        let exists = item.version() >= totals.flushed
-            && item.deadline().is_none_or(|deadline| deadline > self.clock.time);
-        let keeps_fields = self.keeps_creation && item.has_creation();
-        if !exists || !keeps_fields || needs_pre_image || self.leases.may_be_lock(item) {
-            return None;
-        }
-        self.has_lapsed = false;
-        let (kind, former_version) = (large.kind(), item.version());
-        let (former_summary, former_bytes) = (large.summary(), large.heap_bytes());
-        let former_deadline = CollectionRef::Large(large).first_deadline();
-
-        let slot = item.large_mut().expect("it is large");
-        let placeholder = self.placeholder.take().unwrap_or_else(|| Large::new(kind));
-        let mut collection = Collection::Large(std::mem::replace(slot, placeholder));
-        change(&mut collection);
-        let (is_empty, deadline) =
-            (collection.as_ref().is_empty(), collection.as_ref().first_deadline());
-        let Collection::Large(large) = collection else { unreachable!("it stays large") };
-        let summary = large.summary();
-        self.item_bytes = self.item_bytes + large.heap_bytes() - former_bytes;
-        self.placeholder = Some(std::mem::replace(slot, large));
-        item.set_version(version);
-
-        totals.update_large(item.key(), (former_version, former_summary), (version, summary));
-        if let Some(sharding) = &mut self.slots.sharding {
-            sharding.census.resize(hash, item, former_summary.bytes, summary.bytes);
-        }
-        if deadline != former_deadline {
-            self.field_expiry.replace(item, former_deadline);
-        }
-        if is_empty {
-            self.take(hash, database, key);
-        }
-        Some(!is_empty)
+        exists.unwrap_or_else(|| {
+            let fields = self.fields(version, database, None, None);
+            let item = self.scratch.change_packed(kind, change, |collection| {
+                Item::of_collection(version, &fields, key, collection)
+            });
+            item.map(|item| self.insert(hash, item)).is_some()
+        })
     }
 }

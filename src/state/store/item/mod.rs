@@ -1,23 +1,25 @@
-//! A key and its value in a single allocation behind a thin pointer.
+//! A key and its value behind a thin pointer.
 //!
 //! ```text
-//!  0                 6            8               12
-//! +-----------------+------------+---------------+----------+---------+-------+----------+----
-//! | version, 48 bit | key length | value length, | deadline | created | lease | database | key,
-//! |                 |    u16     | 27 bit; flags |   u64    |   u64   |  u64  |   u32    | value
-//! +-----------------+------------+---------------+----------+---------+-------+----------+----
+//!  0       8     12
+//! +-------+-----+----------+-------+----------+------+-----+-------+
+//! | shape | age | deadline | lease | database | form | key | value |
+//! |  u64  | u32 |   u64    |  u64  |    u8    |  u8  |     |       |
+//! +-------+-----+----------+-------+----------+------+-----+-------+
 //! ```
 //!
-//! The fields from `deadline` to `database` are present only if their flag is set, so a key that
-//! was written once and has no TTL stores none of them. A large value is followed by a [`Tail`],
-//! which lets replies share it without a copy.
+//! The [`Shape`] has the version, the lengths, and flags for the optional fields from `deadline` to
+//! `form`. The age is the number of entries from the key's creation to its version, so a key does
+//! not grow when it is overwritten. If one of these numbers is too large, the header is *wide*:
+//! the creating entry (`u64`) and the high bytes of the version and the key length replace the age.
 //!
-//! The second byte of `database` is the [`Form`] of the value, so a string pays nothing for the
-//! other types. The value of a small collection is its packed bytes. The value of a large one is
-//! padding and an aligned [`Large`], which the item owns.
+//! A string or a packed collection is stored in the item if it is short. Otherwise the value is an
+//! aligned reference that the item owns: a [`Buffer`], or the [`Large`] of a large collection.
 //!
 //! A `Box<[u8]>` would avoid `unsafe`, but its fat pointer doubles the size of the table: 80 to 160
 //! MB more at ten million keys.
+
+mod shape;
 
 use std::alloc::{Layout, alloc, dealloc, handle_alloc_error};
 use std::fmt;
@@ -28,31 +30,36 @@ use kvorum_collections::{CollectionRef, Large};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use super::fields::{Fields, Flags, Form};
+use super::buffer::Buffer;
+use super::fields::{Fields, Form};
 use super::size_class::size_class;
-use crate::zero_copy::{Lent, RefCount, SpliceState};
+use crate::zero_copy::Lent;
 
-const HEADER_BYTES: usize = 12;
-const ALIGN: usize = align_of::<Large>();
+use shape::{
+    DEADLINE, INDIRECT, LEASE, LONG_VALUE_BYTES, LOW_VERSION_BITS, Shape, Storage, TYPED, WIDE,
+};
 
-const _: () = assert!(ALIGN.is_multiple_of(align_of::<Tail>()));
+const ALIGN: usize = 8;
 
-/// A shorter value has no [`Tail`], because copying it is as fast as loading the `Tail`.
-const LARGE_VALUE_BYTES: usize = 2 << 10;
+/// The offset of the age, or of the creating entry in a wide header.
+const AGE_AT: usize = 8;
 
-const VERSION_BITS: u32 = 48;
+/// The offsets of the high bytes in a wide header.
+const HIGH_VERSION_AT: usize = 16;
+const HIGH_KEY_LEN_AT: usize = 17;
 
 /// Exclusive upper bound of versions. Reaching it takes nine years at a million entries per second.
-pub const VERSION_END: LogIndex = LogIndex(1 << VERSION_BITS);
+pub const VERSION_END: LogIndex = LogIndex(1 << (LOW_VERSION_BITS + u8::BITS));
 
-const _: () = assert!(KEY_BYTES_MAX < 1 << (64 - VERSION_BITS));
+const _: () = assert!(KEY_BYTES_MAX <= u16::MAX as usize);
 
-/// Tracks the other readers of a large value. The value is immutable while there are any.
-#[derive(Default)]
-struct Tail {
-    sharers: RefCount,
-    loan: SpliceState,
-}
+/// The types by which an item refers to its value. Their sizes differ.
+trait Reference {}
+impl Reference for Buffer {}
+impl Reference for Large {}
+
+const _: () = assert!(size_of::<Buffer>() != size_of::<Large>());
+const _: () = assert!(align_of::<Buffer>() <= ALIGN && align_of::<Large>() <= ALIGN);
 
 /// An item as it was when it was [shared](Item::share), unaffected by later writes to its key.
 #[derive(Debug)]
@@ -69,33 +76,38 @@ impl Deref for SharedItem {
 
 /// An owned key and value with the version of the last change.
 pub struct Item {
-    /// Invariant: points to an allocation made by `allocate` whose header describes its size.
-    /// If its form is large, `large_slot` holds a `Large`.
-    /// Other pointers to it are counted in its `Tail`, and it is not written while there are any.
+    /// Invariant: the only pointer to an allocation whose header describes its layout, and whose
+    /// fields, key and value are initialized.
     header: NonNull<u8>,
 }
 
-// SAFETY: an `Item` owns its allocation as an `Arc<[u8]>` does, and holds nothing that is bound to
-// a thread. A `Large` is `Send` and `Sync`.
+// SAFETY: an `Item` owns its allocation as a `Box` does, and its reference is `Send`.
 unsafe impl Send for Item {}
-// SAFETY: `&Item` only reads the allocation, except for its `Tail`, which is atomic.
+// SAFETY: `&Item` only reads the allocation, and its reference is `Sync`.
 unsafe impl Sync for Item {}
 
 impl Item {
     /// Copies `key` and `value` into a new item.
-    #[inline]
-    pub fn new(version: LogIndex, fields: &Fields, key: &[u8], value: &[u8]) -> Item {
-        Item::of_parts(version, fields, key, [value, &[]])
-    }
-
-    /// Like `new`, with the value given in two parts.
     ///
     /// # Panics
     /// If the form is that of a large collection.
-    #[inline]
-    pub fn of_parts(version: LogIndex, fields: &Fields, key: &[u8], value: [&[u8]; 2]) -> Item {
+    pub fn new(version: LogIndex, fields: &Fields, key: &[u8], value: &[u8]) -> Item {
         assert!(matches!(fields.form, Form::String | Form::Packed(_)));
-        Item::allocate(version, fields, key, value)
+        if value.len() >= LONG_VALUE_BYTES {
+            assert!(value.len() <= VALUE_BYTES_MAX);
+            return Item::of_buffer(version, fields, key, Buffer::new(value));
+        }
+        // SAFETY: the value is written at once, into the space that was allocated for it.
+        unsafe {
+            let (item, start) = Item::allocate(version, fields, key, Storage::inline(value.len()));
+            start.copy_from_nonoverlapping(value.as_ptr(), value.len());
+            item
+        }
+    }
+
+    /// Creates the item of a long value without copying it.
+    pub(super) fn of_buffer(version: LogIndex, fields: &Fields, key: &[u8], value: Buffer) -> Item {
+        Item::of_reference(version, fields, key, value)
     }
 
     /// Creates the item of a collection, whose form replaces that of `fields`.
@@ -105,282 +117,285 @@ impl Item {
         key: &[u8],
         collection: CollectionRef<'_>,
     ) -> Item {
-        let large = match collection {
+        match collection {
             CollectionRef::Packed(kind, bytes) => {
-                let fields = Fields { form: Form::Packed(kind), ..*fields };
-                return Item::new(version, &fields, key, bytes);
+                Item::new(version, &Fields { form: Form::Packed(kind), ..*fields }, key, bytes)
             }
-            CollectionRef::Large(large) => large.clone(),
-        };
-        let fields = Fields { form: Form::Large(large.kind()), ..*fields };
-        let key_end = HEADER_BYTES + fields.flags(version).bytes() + key.len();
-        let padding = &[0; ALIGN][..key_end.next_multiple_of(ALIGN) - key_end];
-        let item = Item::allocate(version, &fields, key, [padding, &[0; size_of::<Large>()]]);
-        // SAFETY: the slot is aligned and within the new allocation. Nothing before this write can
-        // panic and drop the item.
-        unsafe { item.large_slot().write(large) };
-        item
+            CollectionRef::Large(large) => {
+                let fields = Fields { form: Form::Large(large.kind()), ..*fields };
+                Item::of_reference(version, &fields, key, large.clone())
+            }
+        }
     }
 
-    /// Returns an item with the same key and value, and other metadata.
+    /// Returns an item with the same key, value and form, and other metadata. It shares a long
+    /// value.
     pub fn with_fields(&self, version: LogIndex, fields: &Fields) -> Item {
-        match self.collection() {
-            Some(collection) => Item::of_collection(version, fields, self.key(), collection),
-            None => Item::new(version, fields, self.key(), self.value()),
+        let (fields, key) = (&Fields { form: self.form(), ..*fields }, self.key());
+        match (self.buffer(), self.large()) {
+            (Some(buffer), _) => Item::of_reference(version, fields, key, buffer.clone()),
+            (_, Some(large)) => Item::of_reference(version, fields, key, large.clone()),
+            _ => Item::new(version, fields, key, self.value()),
         }
     }
 
-    fn allocate(version: LogIndex, fields: &Fields, key: &[u8], value: [&[u8]; 2]) -> Item {
-        let value_len = value[0].len() + value[1].len();
-        assert!(key.len() <= KEY_BYTES_MAX && value_len <= VALUE_BYTES_MAX);
-        assert!(version < VERSION_END, "the log index outgrew its 48 bits");
-        let flags = fields.flags(version);
-        let layout = layout(flags, key.len(), value_len);
-        // SAFETY: the layout is never empty, it holds at least the header.
-        let Some(header) = NonNull::new(unsafe { alloc(layout) }) else {
-            handle_alloc_error(layout)
-        };
-        // SAFETY: the allocation holds the header, the fields, the key, the value and its tail, and
-        // is new, so it overlaps no source.
+    fn of_reference<T: Reference>(version: LogIndex, fields: &Fields, key: &[u8], it: T) -> Item {
+        // SAFETY: the reference is written at once, into the aligned space for it.
         unsafe {
-            let mut end = header.as_ptr().add(HEADER_BYTES + flags.bytes());
-            for part in [key, value[0], value[1]] {
-                std::ptr::copy_nonoverlapping(part.as_ptr(), end, part.len());
-                end = end.add(part.len());
-            }
-            if has_tail(value_len) {
-                header.add(layout.size()).cast::<Tail>().sub(1).write(Tail::default());
-            }
+            let (item, start) = Item::allocate(version, fields, key, Storage::of::<T>());
+            start.cast::<T>().write(it);
+            item
         }
-        let mut item = Item { header };
-        item.write_head(version, fields, flags, key.len(), value_len);
-        item
+    }
+
+    /// Returns a new item and the address of its value.
+    ///
+    /// # Safety
+    /// The caller must write the value before the item is read or dropped.
+    #[inline(always)]
+    unsafe fn allocate(
+        version: LogIndex,
+        fields: &Fields,
+        key: &[u8],
+        value: Storage,
+    ) -> (Item, *mut u8) {
+        assert!(key.len() <= KEY_BYTES_MAX);
+        let shape = Shape::new(version, fields, key.len(), value);
+        let layout = layout(shape, key.len());
+        // SAFETY: the layout is not empty, and is that of the shape.
+        unsafe {
+            let Some(header) = NonNull::new(alloc(layout)) else { handle_alloc_error(layout) };
+            write_header(header, shape, (version, fields), key.len());
+            let start = header.as_ptr();
+            start.add(shape.offset(INDIRECT)).copy_from_nonoverlapping(key.as_ptr(), key.len());
+            (Item { header }, start.add(value_at(shape, key.len())))
+        }
     }
 
     /// The index of the entry that last changed the key.
     #[inline]
     pub fn version(&self) -> LogIndex {
-        LogIndex(self.word() >> 16)
+        let high = u64::from(self.high_byte::<HIGH_VERSION_AT>());
+        LogIndex(high << LOW_VERSION_BITS | self.shape().low_version())
     }
 
     /// Returns the key's metadata.
-    #[inline]
+    #[inline(always)]
     pub fn fields(&self) -> Fields {
-        let (created, deadline) = (self.created(), self.deadline());
-        Fields {
-            created,
-            deadline,
-            lease: self.lease(),
-            database: self.database(),
-            form: self.form(),
-        }
+        let (created, deadline, lease) = (self.created(), self.deadline(), self.lease());
+        Fields { created, deadline, lease, database: self.database(), form: self.form() }
     }
 
     /// The log time at which the key expires.
     #[inline]
     pub fn deadline(&self) -> Option<LogTimeMs> {
-        // SAFETY: the flag says that the field is there.
-        self.flags().has_deadline().then(|| LogTimeMs(unsafe { self.field_at(0) }))
+        // SAFETY: this is the type of the field.
+        unsafe { self.field(DEADLINE) }
     }
 
     /// The entry that created the key.
     #[inline]
     pub fn created(&self) -> LogIndex {
-        let flags = self.flags();
-        if !flags.has_created() {
-            return self.version();
+        let shape = self.shape();
+        // SAFETY: the flag selects the type that `write_header` has written.
+        unsafe {
+            match shape.has(WIDE) {
+                true => self.read(AGE_AT),
+                false => {
+                    LogIndex(shape.low_version().wrapping_sub(self.read::<u32>(AGE_AT).into()))
+                }
+            }
         }
-        // SAFETY: the flag says that the field is there.
-        LogIndex(unsafe { self.field_at(flags.created_at()) })
     }
 
     /// The lease that the key is attached to.
     #[inline]
     pub fn lease(&self) -> Option<LogIndex> {
-        let flags = self.flags();
-        // SAFETY: the flag says that the field is there.
-        flags.has_lease().then(|| LogIndex(unsafe { self.field_at(flags.lease_at()) }))
+        // SAFETY: this is the type of the field.
+        unsafe { self.field(LEASE) }
     }
 
     /// The store index of the key's database.
     #[inline]
     pub fn database(&self) -> u8 {
-        let flags = self.flags();
-        if !flags.has_database() {
-            return 0;
-        }
-        // SAFETY: the flag says that the field is there; its lowest byte comes first.
-        unsafe { self.header.as_ptr().add(HEADER_BYTES + flags.database_at()).read() }
+        self.database_and_form()[0]
     }
 
     /// Returns the type and the representation of the value.
     #[inline]
     pub fn form(&self) -> Form {
-        Form::from_code(self.form_code()).expect("`write_head` stored a form")
+        Form::from_code(self.database_and_form()[1]).expect("`write_header` stored a form")
     }
 
     /// Whether the value is a string.
     #[inline]
     pub fn is_string(&self) -> bool {
-        self.form_code() == 0
-    }
-
-    #[inline(always)]
-    fn form_code(&self) -> u8 {
-        let flags = self.flags();
-        if !flags.has_database() {
-            return 0;
-        }
-        // SAFETY: the flag says that the field is there, and it has four bytes.
-        unsafe { self.header.as_ptr().add(HEADER_BYTES + flags.database_at() + 1).read() }
+        self.database_and_form()[1] == 0
     }
 
     /// Returns the value if it is a collection.
-    #[inline]
+    #[inline(always)]
     pub fn collection(&self) -> Option<CollectionRef<'_>> {
-        match self.form() {
-            Form::Packed(kind) => Some(CollectionRef::Packed(kind, self.value())),
-            _ => self.large().map(CollectionRef::Large),
+        match self.large() {
+            Some(large) => Some(CollectionRef::Large(large)),
+            None => Some(CollectionRef::Packed(self.form().kind()?, self.value())),
         }
     }
 
     /// Returns the value if it is a large collection.
     #[inline]
     pub fn large(&self) -> Option<&Large> {
-        // SAFETY: the invariant of `header`; `&self` keeps the value alive and unchanged.
-        self.is_large().then(|| unsafe { self.large_slot().as_ref() })
+        self.reference()
     }
 
     /// Like [`large`](Item::large), for changing the collection.
+    #[inline]
     pub(super) fn large_mut(&mut self) -> Option<&mut Large> {
-        // SAFETY: as in `large`. The value is too short to be shared, so `&mut self` is unique.
-        self.is_large().then(|| unsafe { self.large_slot().as_mut() })
+        self.reference_mut()
     }
 
+    /// Returns the value if it is a long string or a long packed collection.
     #[inline]
-    fn is_large(&self) -> bool {
-        self.form_code() & Form::REPRESENTATION == Form::LARGE
+    pub(crate) fn buffer(&self) -> Option<&Buffer> {
+        self.reference()
     }
 
-    /// Returns the address of the last word of the value.
+    /// Like [`buffer`](Item::buffer), for changing the bytes.
     #[inline]
-    fn large_slot(&self) -> NonNull<Large> {
-        // SAFETY: the header alone is longer than a word, so the offset is within the allocation.
-        unsafe { self.header.add(self.value_end() - size_of::<Large>()).cast() }
+    pub(super) fn buffer_mut(&mut self) -> Option<&mut Buffer> {
+        self.reference_mut()
     }
 
     /// The key.
-    #[inline]
+    #[inline(always)]
     pub fn key(&self) -> &[u8] {
-        // SAFETY: the header describes the allocation (invariant of `header`), and `&self` keeps
-        // it alive and unchanged.
-        unsafe {
-            std::slice::from_raw_parts(self.header.as_ptr().add(self.key_at()), self.key_len())
-        }
+        let at = self.shape().offset(INDIRECT);
+        // SAFETY: the invariant of `header`; `&self` keeps the allocation alive and unchanged.
+        unsafe { std::slice::from_raw_parts(self.header.as_ptr().add(at), self.key_len()) }
     }
 
-    /// The bytes of a string or of a packed collection.
+    /// The bytes of a string or of a packed collection. A large collection has none.
     #[inline(always)]
     pub fn value(&self) -> &[u8] {
-        // SAFETY: as in `key`; the value follows the key.
-        unsafe {
-            let start = self.header.as_ptr().add(self.key_at() + self.key_len());
-            std::slice::from_raw_parts(start, self.value_len())
+        if self.shape().has(INDIRECT) {
+            return self.buffer().map_or(&[], Buffer::as_ref);
         }
-    }
-
-    /// The caller must ensure that the value is not shared.
-    #[inline]
-    fn value_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `value`; `&mut self` of the only pointer leaves no other reference.
-        unsafe {
-            let start = self.header.as_ptr().add(self.key_at() + self.key_len());
-            std::slice::from_raw_parts_mut(start, self.value_len())
-        }
+        // SAFETY: as in `key`.
+        unsafe { std::slice::from_raw_parts(self.value_start(), self.shape().value_len()) }
     }
 
     /// Records a send of the value, and returns its pages if it can be sent zero-copy.
     pub fn lend(&self) -> Option<Lent<'_>> {
-        self.tail()?.loan.lend(self.value())
+        self.buffer()?.lend()
     }
 
-    /// Returns a shared reference to the item, if its value is large.
+    /// Returns a copy of the item that shares its value, if that is long.
     #[inline]
     pub fn share(&self) -> Option<SharedItem> {
-        self.tail()?.sharers.join();
-        Some(SharedItem(Item { header: self.header }))
+        self.buffer().map(|_| SharedItem(self.with_fields(self.version(), &self.fields())))
     }
 
-    #[inline]
-    fn tail(&self) -> Option<&Tail> {
-        let at = || self.value_end().next_multiple_of(ALIGN);
-        // SAFETY: for a value of this length, `allocate` wrote a `Tail` at the next aligned offset.
-        has_tail(self.value_len()).then(|| unsafe { self.header.add(at()).cast().as_ref() })
-    }
-
-    /// Whether a reply or the kernel may still read the value.
-    #[inline]
-    fn is_borrowed(&self) -> bool {
-        self.tail().is_some_and(|tail| tail.sharers.has_others() || tail.loan.is_out())
-    }
-
-    /// Whether it is a string in database 0 without a deadline or a lease.
-    #[inline]
-    pub fn is_plain(&self) -> bool {
-        self.flags().are_plain()
-    }
-
-    /// Whether it stores the creating entry separately from its version.
-    #[inline]
-    pub fn has_creation(&self) -> bool {
-        self.flags().has_created()
-    }
-
-    /// Overwrites the value in place and keeps the fields. Returns false, changing nothing, if the
-    /// length differs, or the value is shared or no string.
-    #[inline]
-    pub fn rewrite(&mut self, version: LogIndex, value: &[u8]) -> bool {
-        if value.len() != self.value_len() || !self.is_string() || self.is_borrowed() {
-            return false;
+    /// Overwrites the version, the fields and a short value. Returns false, changing nothing, if
+    /// the item would need another layout.
+    #[inline(always)]
+    pub(super) fn rewrite(&mut self, version: LogIndex, fields: &Fields, value: &[u8]) -> bool {
+        let start = self.value_start();
+        let fits = value.len() < LONG_VALUE_BYTES
+            && self.rewrite_header(version, fields, Storage::inline(value.len()));
+        if fits {
+            // SAFETY: the item holds a value of this length, and `&mut self` rules out an overlap.
+            unsafe { start.copy_from_nonoverlapping(value.as_ptr(), value.len()) }
         }
-        self.set_version(version);
-        self.value_mut().copy_from_slice(value);
-        true
+        fits
     }
 
-    /// Changes the version of an item whose value is not shared.
-    #[inline]
-    pub(super) fn set_version(&mut self, version: LogIndex) {
-        assert!(version < VERSION_END, "the log index outgrew its 48 bits");
-        let word = version.0 << 16 | self.key_len() as u64;
-        // SAFETY: the allocation begins with this word.
-        unsafe { self.header.as_ptr().cast::<u64>().write_unaligned(word) };
-    }
-
-    /// Overwrites part of the value in place, from offset `at`. Returns false, changing nothing, if
-    /// the bytes do not fit, the set of fields differs, or the value is shared or no string.
-    pub fn patch(&mut self, version: LogIndex, fields: &Fields, at: usize, bytes: &[u8]) -> bool {
-        let (value_len, flags) = (self.value_len(), fields.flags(version));
-        let fits = at.checked_add(bytes.len()).is_some_and(|end| end <= value_len);
-        let are_strings = self.is_string() && fields.form == Form::String;
-        if !fits || flags != self.flags() || !are_strings || self.is_borrowed() {
-            return false;
+    /// Changes the version and the fields, which must have the item's form.
+    #[inline(always)]
+    pub(super) fn set_fields(&mut self, version: LogIndex, fields: &Fields) {
+        if !self.rewrite_header(version, fields, self.shape().storage()) {
+            *self = self.with_fields(version, fields);
         }
-        self.value_mut()[at..][..bytes.len()].copy_from_slice(bytes);
-        self.write_head(version, fields, flags, self.key_len(), value_len);
-        true
     }
 
-    #[inline]
-    pub(super) fn value_end(&self) -> usize {
-        self.key_at() + self.key_len() + self.value_len()
+    #[inline(always)]
+    fn rewrite_header(&mut self, version: LogIndex, fields: &Fields, value: Storage) -> bool {
+        let key_len = self.key_len();
+        let shape = Shape::new(version, fields, key_len, value);
+        let fits = shape.has_layout_of(self.shape());
+        if fits {
+            // SAFETY: the layout stays the same.
+            unsafe { write_header(self.header, shape, (version, fields), key_len) }
+        }
+        fits
     }
 
-    /// Returns the memory that the item takes, including the allocator's rounding.
+    /// Replaces the bytes of a string or of a packed collection, in place if their size class stays
+    /// the same.
     #[inline]
+    pub(super) fn set_value(&mut self, value: &[u8]) {
+        assert!(value.len() <= VALUE_BYTES_MAX);
+        if let Some(bytes) = self.resize_inline(value.len()) {
+            bytes.copy_from_slice(value);
+        } else if let Some(buffer) = self.buffer_mut().filter(|_| value.len() >= LONG_VALUE_BYTES) {
+            buffer.assign(value);
+        } else {
+            *self = Item::new(self.version(), &self.fields(), self.key(), value);
+        }
+    }
+
+    /// Overwrites a string from offset `at`, extending it with zeros as needed.
+    pub(super) fn patch(&mut self, at: usize, bytes: &[u8]) {
+        let end = at + bytes.len();
+        let len = self.value().len().max(end);
+        assert!(len <= VALUE_BYTES_MAX);
+        if len >= LONG_VALUE_BYTES && self.buffer().is_none() {
+            let buffer = Buffer::new(self.value());
+            *self = Item::of_buffer(self.version(), &self.fields(), self.key(), buffer);
+        }
+        if let Some(buffer) = self.buffer_mut() {
+            buffer.resize(at, len)[..bytes.len()].copy_from_slice(bytes);
+        } else if let Some(value) = self.resize_inline(len) {
+            value[at..end].copy_from_slice(bytes);
+        } else {
+            let mut value = vec![0; len];
+            value[..self.value().len()].copy_from_slice(self.value());
+            value[at..end].copy_from_slice(bytes);
+            self.set_value(&value);
+        }
+    }
+
+    /// Truncates a short value or extends it with zeros, if the allocation keeps its size.
+    #[inline]
+    fn resize_inline(&mut self, len: usize) -> Option<&mut [u8]> {
+        let (former, key_len, start) = (self.shape(), self.key_len(), self.value_start());
+        if former.has(INDIRECT) || len >= LONG_VALUE_BYTES {
+            return None;
+        }
+        let (shape, former_len) = (former.with_storage(Storage::inline(len)), former.value_len());
+        if len != former_len && allocated_bytes(shape, key_len) != allocated_bytes(former, key_len)
+        {
+            return None;
+        }
+        // SAFETY: the new shape describes the same allocation, and added bytes are initialized.
+        unsafe {
+            if len > former_len {
+                start.add(former_len).write_bytes(0, len - former_len);
+            }
+            self.header.cast().write(shape);
+            Some(std::slice::from_raw_parts_mut(start, len))
+        }
+    }
+
+    /// Returns the memory that the item takes, including the allocator's rounding. A shared value
+    /// counts in full.
+    #[inline(always)]
     pub fn bytes(&self) -> usize {
-        let own = size_class(layout(self.flags(), self.key_len(), self.value_len()).size());
-        own + self.large().map_or(0, Large::heap_bytes)
+        let own = allocated_bytes(self.shape(), self.key_len());
+        match (self.large(), self.buffer()) {
+            (Some(large), _) => own + large.heap_bytes(),
+            (_, Some(buffer)) => own + buffer.heap_bytes(),
+            _ => own,
+        }
     }
 
     /// Prefetches the header and the start of the key.
@@ -403,76 +418,67 @@ impl Item {
         self.value().iter().step_by(64).take(16).for_each(|byte| prefetch(byte));
     }
 
-    fn write_head(
-        &mut self,
-        version: LogIndex,
-        fields: &Fields,
-        flags: Flags,
-        key_len: usize,
-        value_len: usize,
-    ) {
-        assert!(version < VERSION_END, "the log index outgrew its 48 bits");
-        let word = version.0 << 16 | key_len as u64;
-        // SAFETY: every allocation starts with `HEADER_BYTES` of header; the writes need no
-        // alignment.
-        unsafe {
-            self.header.as_ptr().cast::<u64>().write_unaligned(word);
-            let value_word = self.header.as_ptr().add(8).cast::<u32>();
-            value_word.write_unaligned(flags.word(value_len));
-        }
-        if flags.bytes() == 0 {
-            return;
-        }
-        let mut at = HEADER_BYTES;
-        fields.encode(flags, |field| {
-            // SAFETY: the allocation has space after the header for the fields in `flags`, and
-            // `encode` yields exactly those.
-            unsafe {
-                let start = self.header.as_ptr().add(at);
-                std::ptr::copy_nonoverlapping(field.as_ptr(), start, field.len());
-            }
-            at += field.len();
-        });
+    #[inline(always)]
+    fn shape(&self) -> Shape {
+        // SAFETY: every allocation starts with it.
+        unsafe { self.read(0) }
     }
 
-    #[inline]
-    fn word(&self) -> u64 {
-        // SAFETY: the header was written by `write_head`.
-        unsafe { self.header.as_ptr().cast::<u64>().read_unaligned() }
+    #[inline(always)]
+    fn key_len(&self) -> usize {
+        usize::from(self.high_byte::<HIGH_KEY_LEN_AT>()) << u8::BITS | self.shape().low_key_len()
     }
 
-    #[inline]
-    fn value_word(&self) -> u32 {
-        // SAFETY: the header was written by `write_head`.
-        unsafe { self.header.as_ptr().add(8).cast::<u32>().read_unaligned() }
+    #[inline(always)]
+    fn high_byte<const AT: usize>(&self) -> u8 {
+        const { assert!(AT <= HIGH_KEY_LEN_AT) };
+        // SAFETY: a wide header has this byte.
+        if self.shape().has(WIDE) { unsafe { self.read(AT) } } else { 0 }
+    }
+
+    #[inline(always)]
+    fn database_and_form(&self) -> [u8; 2] {
+        // SAFETY: this is the type of the field.
+        unsafe { self.field(TYPED) }.unwrap_or_default()
+    }
+
+    #[inline(always)]
+    fn value_start(&self) -> *mut u8 {
+        self.header.as_ptr().wrapping_add(value_at(self.shape(), self.key_len()))
+    }
+
+    /// Returns the address of the item's reference, if it has this type.
+    #[inline(always)]
+    fn slot<T: Reference>(&self) -> Option<*mut T> {
+        (self.shape().storage() == Storage::of::<T>()).then(|| self.value_start().cast())
+    }
+
+    #[inline(always)]
+    fn reference<T: Reference>(&self) -> Option<&T> {
+        // SAFETY: the invariant of `header`; `&self` keeps the reference alive and unchanged.
+        self.slot().map(|slot| unsafe { &*slot })
+    }
+
+    #[inline(always)]
+    fn reference_mut<T: Reference>(&mut self) -> Option<&mut T> {
+        // SAFETY: as in `reference`, and `&mut self` is unique.
+        self.slot().map(|slot| unsafe { &mut *slot })
     }
 
     /// # Safety
-    /// `at` must be the offset, from the end of the header, of an 8-byte field that is present.
-    #[inline]
-    unsafe fn field_at(&self, at: usize) -> u64 {
-        // SAFETY: the caller guarantees that `at` is valid.
-        unsafe { self.header.as_ptr().add(HEADER_BYTES + at).cast::<u64>().read_unaligned() }
+    /// `T` must be the type of the field that `flag` announces.
+    #[inline(always)]
+    unsafe fn field<T: Copy>(&self, flag: u64) -> Option<T> {
+        // SAFETY: the field is present, and the caller names its type.
+        self.shape().has(flag).then(|| unsafe { self.read(self.shape().offset(flag)) })
     }
 
-    #[inline]
-    fn flags(&self) -> Flags {
-        Flags::of_word(self.value_word())
-    }
-
-    #[inline]
-    fn key_at(&self) -> usize {
-        HEADER_BYTES + self.flags().bytes()
-    }
-
-    #[inline]
-    fn key_len(&self) -> usize {
-        (self.word() & 0xffff) as usize
-    }
-
-    #[inline]
-    fn value_len(&self) -> usize {
-        Flags::value_len(self.value_word())
+    /// # Safety
+    /// The header must have a `T` at offset `at`.
+    #[inline(always)]
+    unsafe fn read<T: Copy>(&self, at: usize) -> T {
+        // SAFETY: the caller upholds the contract.
+        unsafe { self.header.add(at).cast().read_unaligned() }
     }
 }
 
@@ -485,23 +491,50 @@ impl fmt::Debug for Item {
 impl Drop for Item {
     #[inline]
     fn drop(&mut self) {
-        if let Some(tail) = self.tail() {
-            if !tail.sharers.leave() {
-                return;
+        // SAFETY: the invariant of `header`.
+        unsafe {
+            if let Some(buffer) = self.slot::<Buffer>() {
+                buffer.drop_in_place();
+            } else if let Some(large) = self.slot::<Large>() {
+                large.drop_in_place();
             }
-            if tail.loan.is_out() && !SpliceState::recall(self.value_mut()) {
-                return;
-            }
+            dealloc(self.header.as_ptr(), layout(self.shape(), self.key_len()));
         }
-        if self.is_large() {
-            // SAFETY: the invariant of `header`. The value is too short to be shared, so this is
-            // the only pointer to the allocation.
-            unsafe { self.large_slot().drop_in_place() }
+    }
+}
+
+/// Writes everything before the key.
+///
+/// # Safety
+/// `shape` must be made of the other arguments, and `header` must be writable with its layout.
+#[inline(always)]
+unsafe fn write_header(
+    header: NonNull<u8>,
+    shape: Shape,
+    (version, fields): (LogIndex, &Fields),
+    key_len: usize,
+) {
+    // SAFETY: the shape has the flag of each field that is written.
+    #[expect(clippy::cast_possible_truncation, reason = "the shape and the limits bound them")]
+    unsafe {
+        if shape.has(WIDE) {
+            assert!(version < VERSION_END, "the log index outgrew its 48 bits");
+            header.add(AGE_AT).cast().write(fields.created);
+            header.add(HIGH_VERSION_AT).write((version.0 >> LOW_VERSION_BITS) as u8);
+            header.add(HIGH_KEY_LEN_AT).write((key_len >> u8::BITS) as u8);
+        } else {
+            header.add(AGE_AT).cast().write(version.0.wrapping_sub(fields.created.0) as u32);
         }
-        let layout = layout(self.flags(), self.key_len(), self.value_len());
-        // SAFETY: made by `allocate` with this layout: neither the flags nor a length ever
-        // change.
-        unsafe { dealloc(self.header.as_ptr(), layout) }
+        header.cast().write(shape);
+        if let Some(deadline) = fields.deadline {
+            header.add(shape.offset(DEADLINE)).cast::<LogTimeMs>().write_unaligned(deadline);
+        }
+        if let Some(lease) = fields.lease {
+            header.add(shape.offset(LEASE)).cast::<LogIndex>().write_unaligned(lease);
+        }
+        if shape.has(TYPED) {
+            header.add(shape.offset(TYPED)).cast().write([fields.database, fields.form.code()]);
+        }
     }
 }
 
@@ -519,17 +552,21 @@ pub(super) fn prefetch(at: *const u8) {
     let _ = at;
 }
 
-#[inline]
-fn has_tail(value_len: usize) -> bool {
-    value_len >= LARGE_VALUE_BYTES
+#[inline(always)]
+fn value_at(shape: Shape, key_len: usize) -> usize {
+    let key_end = shape.offset(INDIRECT) + key_len;
+    if shape.has(INDIRECT) { (key_end + ALIGN - 1) & !(ALIGN - 1) } else { key_end }
 }
 
-fn layout(flags: Flags, key_len: usize, value_len: usize) -> Layout {
-    let mut bytes = HEADER_BYTES + flags.bytes() + key_len + value_len;
-    if has_tail(value_len) {
-        bytes = bytes.next_multiple_of(ALIGN) + size_of::<Tail>();
-    }
-    Layout::from_size_align(bytes, ALIGN).expect("bounded by KEY_BYTES_MAX and VALUE_BYTES_MAX")
+/// Returns the size of the allocation. It fills its size class, so a value can grow within it.
+#[inline(always)]
+fn allocated_bytes(shape: Shape, key_len: usize) -> usize {
+    size_class(value_at(shape, key_len) + shape.value_len())
+}
+
+#[inline(always)]
+fn layout(shape: Shape, key_len: usize) -> Layout {
+    Layout::from_size_align(allocated_bytes(shape, key_len), ALIGN).expect("bounded by the shape")
 }
 
 #[cfg(test)]

@@ -194,7 +194,7 @@ impl Walk {
         if !self.wants(item) || self.defers(item) {
             return;
         }
-        let bytes = item.value_end();
+        let bytes = item.encoded().bytes();
         let has_room = |(_, piece): &(u32, Vec<u8>)| piece.capacity() - piece.len() >= bytes;
         if !self.strays.back().is_some_and(has_room) {
             let piece = Vec::with_capacity(bytes.max(STRAY_PIECE_BYTES));
