@@ -4,8 +4,9 @@ use kvorum_protocol::binary::{PREFACE, RequestHead, decode_response, encode_requ
 use kvorum_protocol::{Command, Op, Request, Response, Watch};
 
 use crate::support::client::{Raw, Text};
+use crate::support::cluster::Cluster;
 use crate::support::deadline;
-use crate::support::resp::encode_text;
+use crate::support::resp::{Resp, encode_text};
 use crate::support::server::Server;
 
 /// The version in a line such as `WATCHING from=5`.
@@ -127,6 +128,37 @@ fn a_watch_ends_when_changes_cannot_be_reported() {
     again.ask(&format!("WATCH a from={from}"));
     writer.ask("SET a last");
     assert_eq!(change(&mut again), format!("SET {} a last", from + 1));
+}
+
+/// Whether a watch can start 6 MB of writes in the past.
+fn resumes_far_back(server: &Server) -> bool {
+    let (mut writer, value) = (Resp::connect(server.address()), "x".repeat(500_000));
+    let status = server.text().ask("STATUS");
+    let from = status.split(' ').find_map(|it| it.strip_prefix("applied=")).unwrap();
+    writer.ask(&["SET", "a", "1"]);
+    (0..12).for_each(|_| drop(writer.ask(&["SET", "b", &value])));
+    let mut watcher = server.text();
+    watcher.ask(&format!("WATCH a from={from}"));
+    change(&mut watcher).ends_with(" a 1")
+}
+
+#[test]
+fn a_member_keeps_its_whole_history_for_the_watches_of_other_members() {
+    let cluster = Cluster::start(2);
+    assert!(resumes_far_back(cluster.node(cluster.leader())));
+}
+
+#[test]
+fn a_single_node_keeps_its_whole_history_only_if_it_expects_watches() {
+    let resumes = |flags: &[&str], prepare: fn(&Server)| {
+        let server = Server::start(flags);
+        prepare(&server);
+        resumes_far_back(&server)
+    };
+    assert!(!resumes(&[], |_| {}));
+    assert!(resumes(&["--history-bytes", "32mb"], |_| {}));
+    assert!(resumes(&[], |server| drop(server.text().ask("WATCH x"))));
+    assert!(resumes(&[], |server| drop(Resp::connect(server.address()).ask(&["LIST", "a"]))));
 }
 
 #[test]

@@ -13,7 +13,7 @@ use kvorum_etcd::View;
 use kvorum_protocol::cluster_version::FORWARDING;
 use kvorum_protocol::command::{Call, Reason, Removal, Removed};
 use kvorum_protocol::limits::USERS;
-use kvorum_protocol::{Command, LogIndex, LogTimeMs, Notices, Op, Quorum, Read};
+use kvorum_protocol::{Batch, Command, LogIndex, LogTimeMs, Notices, Op, Quorum, Read};
 use kvorum_state::history::{Notification, Position, Step};
 use kvorum_state::sessions::Sessions;
 use kvorum_state::shards::holds_data;
@@ -211,8 +211,13 @@ fn credentials_of(store: &Store) -> (u64, u64) {
 }
 
 fn has_order_of(machine: &mut Machine, call: Call<'_>) -> bool {
-    let State { store, metadata, .. } = &mut machine.state;
-    !lists_keys(call) || store.order(metadata.db_index(call.database()))
+    if !lists_keys(call) {
+        return true;
+    }
+    let State { store, metadata, history, .. } = &mut machine.state;
+    // The client may watch from the version of this listing.
+    history.expect_watches();
+    store.order(metadata.db_index(call.database()))
 }
 
 // Access to the etcd keyspace. Its writes are ordinary writes.
@@ -250,6 +255,15 @@ impl Machine {
 // entries.
 
 impl Machine {
+    /// Starts the history's segment for a batch that is about to be applied.
+    pub(crate) fn follow(&mut self, batch: &Batch, first: LogIndex, offset: usize) {
+        // A watch that started at another member or group may resume here.
+        if !self.raft.membership().is_alone() || self.state.store.slots.is_sharded() {
+            self.state.history.expect_watches();
+        }
+        self.state.history.follow(batch, first, offset);
+    }
+
     /// Returns the history position after entry `index`, or `None` if later entries have been
     /// dropped.
     #[must_use]

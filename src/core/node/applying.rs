@@ -61,7 +61,7 @@ impl Node {
             };
             let (index, time) = (self.machine.raft.log().applied().next(), batch.header().log_time);
             let term = batch.header().term;
-            self.machine.state.history.follow(&batch, index, offset);
+            self.machine.follow(&batch, index, offset);
             if batch.is_gap() {
                 self.machine.state.store.clock.advance(batch.header().last_index(), time);
                 self.machine.raft.log_mut().pass_gap(batch.header().last_index());

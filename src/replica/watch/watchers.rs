@@ -141,6 +141,7 @@ impl Watchers {
     /// Prepares for a new watch, which sees entries applied from now on. Returns the last index
     /// sent to live watches.
     pub fn open(&mut self, node: &Node) -> LogIndex {
+        node.state().history.expect_watches();
         let live = self.live.filter(|_| !self.is_empty()).unwrap_or_else(|| node.machine().here());
         self.live = Some(live);
         live.delivered()

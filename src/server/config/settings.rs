@@ -19,6 +19,9 @@ pub struct Settings {
     pub redis: RedisSettings,
     /// The settings for etcd clients.
     pub etcd: EtcdSettings,
+    /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
+    /// `LIST`.
+    pub reduces_history: bool,
 }
 
 /// The settings for etcd clients that are newer than release 0.1.2.
@@ -109,6 +112,7 @@ impl Settings {
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
+            reduces_history: raw.get("history_bytes").is_none(),
             base,
             hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
                 .flatten(),
@@ -119,6 +123,6 @@ impl Settings {
 impl From<Config> for Settings {
     fn from(base: Config) -> Settings {
         let (redis, etcd) = Default::default();
-        Settings { base, hold_cluster_version: None, redis, etcd }
+        Settings { base, hold_cluster_version: None, redis, etcd, reduces_history: false }
     }
 }

@@ -69,7 +69,8 @@ impl Prepared {
     /// # Errors
     /// A system call fails.
     pub fn assemble(mut self, settings: Settings, shared: Shared) -> Result<Reactor, ServeError> {
-        let Settings { base: config, hold_cluster_version: held_version, redis, etcd } = settings;
+        let Settings { base: config, hold_cluster_version: held_version, redis, etcd, .. } =
+            settings;
         // A single node reports its listen address, and a member its advertised address.
         let address = match &config.advertise {
             None if !self.addresses.has_peer_address() => self
@@ -87,6 +88,9 @@ impl Prepared {
         let awaited = data.recovery.open_change_of_users();
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
+        if settings.reduces_history {
+            node.state().history.reduce();
+        }
         node.machine_mut().set_notices(config.notices);
         node.machine_mut().set_local_password(credentials.password.is_some());
         node.machine_mut().time_writes(clock::monotonic);
