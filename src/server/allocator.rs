@@ -7,6 +7,10 @@
 //! upwards, so the first use of a page makes the background thread prefault the next ones. A wrong
 //! guess only wastes a page.
 //!
+//! A huge page is resident as a whole, including the unused capacity of buffers and of size
+//! classes. That would waste some 50 MiB, so the start of the heap uses small pages. There the
+//! background thread collapses them into a huge page once nearly all of them are resident.
+//!
 //! Purging the memory of a million deleted keys takes 3 ms, which mimalloc would spend in any
 //! thread that calls `free` a second later. The background thread purges instead. It does so rarely
 //! while the process is busy, because free memory is then likely to be reused and faulted in again.
@@ -14,6 +18,7 @@
 //! All of this trades memory for latency. [`save_memory`] disables it in small containers.
 
 use std::alloc::{GlobalAlloc, Layout};
+use std::ops::RangeInclusive;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering::Relaxed};
 use std::thread::{self, Thread};
@@ -35,8 +40,17 @@ const PAGES_AHEAD: usize = 2;
 /// all existing ones, so the first page there is kept prefaulted.
 const RUN_PAGES: usize = 16;
 
-/// A smaller heap does not prefault the next run, because the extra page would be noticeable.
-const SMALL_HEAP_PAGES: usize = 8;
+/// This many pages at the start of the heap are huge only while they are full.
+const SMALL_HEAP_PAGES: usize = 16 * RUN_PAGES;
+
+/// A page counts as full if this much of it is resident.
+const FULL_PAGE_BYTES: usize = PAGE_BYTES / 32 * 31;
+
+/// The pause after a page is collapsed. Other threads cannot access the page while it is copied.
+const COLLAPSE_PAUSE: Duration = Duration::from_millis(10);
+
+/// From Linux 6.1 on. The `libc` crate does not have it for every target.
+const MADV_COLLAPSE: std::ffi::c_int = 25;
 
 /// Maximum number of yields on a busy core. The prefaulted pages would not last any longer.
 const YIELDS_MAX: usize = 6;
@@ -64,6 +78,9 @@ static USED: [AtomicU64; 1 << 13] = [const { AtomicU64::new(0) }; _];
 /// Newly used pages, or 0. Not a queue, because the allocator must neither lock nor allocate. On a
 /// collision the earlier page is lost.
 static FRESH: [AtomicUsize; 61] = [const { AtomicUsize::new(0) }; _];
+
+/// The first page that came into use, or 0.
+static BOTTOM: AtomicUsize = AtomicUsize::new(0);
 
 /// The highest page in use.
 static TOP: AtomicUsize = AtomicUsize::new(0);
@@ -126,13 +143,73 @@ fn is_used(page: usize) -> bool {
 #[cold]
 fn note_fresh(page: usize, block_bytes: usize) {
     USED[page / 64 % USED.len()].fetch_or(1 << (page % 64), Relaxed);
+    if BOTTOM.compare_exchange(0, page, Relaxed, Relaxed).is_ok() {
+        advise(page, SMALL_HEAP_PAGES, libc::MADV_NOHUGEPAGE);
+    }
     let last = page + block_bytes / PAGE_BYTES;
     TOP.fetch_max(last, Relaxed);
+    if page.wrapping_sub(BOTTOM.load(Relaxed)) < SMALL_HEAP_PAGES {
+        return;
+    }
     // A larger block may be spare capacity that is never written.
     if let Some(tender) = TENDER.get().filter(|_| last < page + PAGES_AHEAD) {
         (page..=last).for_each(|page| FRESH[page % FRESH.len()].store(page, Relaxed));
         CORE.store(sched_getcpu(), Relaxed);
         tender.unpark();
+    }
+}
+
+/// Gives the kernel advice on the size of `count` pages.
+fn advise(first: usize, count: usize, advice: std::ffi::c_int) {
+    assert!(matches!(advice, libc::MADV_HUGEPAGE | libc::MADV_NOHUGEPAGE | MADV_COLLAPSE));
+    let start = std::ptr::without_provenance_mut(first * PAGE_BYTES);
+    // SAFETY: this advice changes no data. It fails without a mapping or without huge pages.
+    unsafe { libc::madvise(start, count * PAGE_BYTES, advice) };
+}
+
+/// Whether nearly all of a page is resident.
+fn is_full(page: usize) -> bool {
+    let start = std::ptr::without_provenance_mut(page * PAGE_BYTES);
+    let mut parts = [0_u8; PAGE_BYTES / 4096];
+    // SAFETY: the call writes one byte per small page, and those have at least 4 KiB.
+    unsafe { libc::mincore(start, PAGE_BYTES, parts.as_mut_ptr()) };
+    let resident = parts.iter().filter(|part| **part & 1 != 0).count();
+    resident * rustix::param::page_size() >= FULL_PAGE_BYTES
+}
+
+/// Makes the full pages at the start of the heap huge.
+struct Collapser {
+    /// Whether each page was full at its last check.
+    were_full: [bool; SMALL_HEAP_PAGES],
+    /// The number of pages that the current pass has checked.
+    checked: usize,
+}
+
+impl Collapser {
+    /// Returns `None` if huge pages are disabled on this machine, which `MADV_COLLAPSE` ignores.
+    fn new() -> Option<Collapser> {
+        let mode = std::fs::read_to_string("/sys/kernel/mm/transparent_hugepage/enabled").ok()?;
+        (!mode.contains("[never]")).then_some(Collapser { were_full: [false; _], checked: 0 })
+    }
+
+    /// Checks the used `pages` until it has collapsed one. Returns false at the end of the pass.
+    fn step(&mut self, pages: RangeInclusive<usize>) -> bool {
+        for (page, was_full) in pages.zip(&mut self.were_full).skip(self.checked) {
+            self.checked += 1;
+            match (std::mem::replace(was_full, is_full(page)), *was_full) {
+                (false, true) => {
+                    // If the collapse fails, `khugepaged` does it later.
+                    advise(page, 1, libc::MADV_HUGEPAGE);
+                    advise(page, 1, MADV_COLLAPSE);
+                    return true;
+                }
+                // `khugepaged` would make the purged parts resident again.
+                (true, false) => advise(page, 1, libc::MADV_NOHUGEPAGE),
+                _ => {}
+            }
+        }
+        self.checked = 0;
+        false
     }
 }
 
@@ -143,7 +220,7 @@ pub fn save_memory() {
     // SAFETY: this stores one integer, and concurrent readers accept any value.
     unsafe { libmimalloc_sys::mi_option_set_default(PURGE_DELAY_OPTION, SAVING_PURGE_DELAY_MS) };
     if let Err(error) = rustix::thread::disable_transparent_huge_pages(true) {
-        log::warn!("cannot turn off huge pages: {error}; the node needs about 50 MiB more");
+        log::warn!("cannot turn off huge pages: {error}; the node needs more memory");
     }
 }
 
@@ -180,19 +257,22 @@ fn spawn(run: fn()) -> Option<Thread> {
 }
 
 fn maintain() {
-    let (mut fresh_pages, mut runs, start) = (0, None, Instant::now());
+    let (mut runs, start) = (None, Instant::now());
     let mut purges = Purges { last: start, looked: (start, cpu_time()) };
+    let (mut collapser, mut step_at) = (Collapser::new(), start);
     loop {
-        thread::park_timeout(purges.next_look().saturating_duration_since(Instant::now()));
+        thread::park_timeout(step_at.saturating_duration_since(Instant::now()));
         if purges.is_due(Instant::now(), cpu_time) {
             release_free_memory();
         }
+        if Instant::now() >= step_at {
+            let pages = BOTTOM.load(Relaxed)..=TOP.load(Relaxed);
+            let goes_on = collapser.as_mut().is_some_and(|collapser| collapser.step(pages));
+            step_at = if goes_on { Instant::now() + COLLAPSE_PAUSE } else { purges.next_look() };
+        }
         leave_core(CORE.load(Relaxed));
         for page in FRESH.iter().map(|slot| slot.swap(0, Relaxed)).filter(|page| *page != 0) {
-            fresh_pages += 1;
-            if fresh_pages == SMALL_HEAP_PAGES {
-                runs = Some(free_run());
-            }
+            runs.get_or_insert_with(free_run);
             for page in pages_behind(page, TOP.load(Relaxed), runs) {
                 if !is_used(page) && !touch(page) {
                     runs = Some(open_arena());
@@ -311,6 +391,22 @@ mod tests {
     fn the_option_is_that_of_the_purge_delay() {
         // SAFETY: it only reads. No other option of mimalloc is a second by default.
         assert_eq!(unsafe { libmimalloc_sys::mi_option_get(PURGE_DELAY_OPTION) }, 1000);
+    }
+
+    #[test]
+    fn only_full_pages_are_collapsed_and_keep_their_bytes() {
+        // So large a block is a new mapping, of which nothing is resident.
+        let mut bytes = vec![0_u8; 32 * PAGE_BYTES];
+        let first = bytes.as_ptr().addr().div_ceil(PAGE_BYTES);
+        let start = first * PAGE_BYTES - bytes.as_ptr().addr();
+        advise(first, 3, libc::MADV_NOHUGEPAGE);
+        let used = &mut bytes[start..][..PAGE_BYTES * 3 / 2];
+        used.fill(7);
+        let (used, pages) = (std::hint::black_box(used), first..=first + 2);
+        let mut collapser = Collapser { were_full: [false; _], checked: 0 };
+        assert_eq!([(); 3].map(|()| collapser.step(pages.clone())), [true, false, false]);
+        assert_eq!(pages.map(is_full).collect::<Vec<_>>(), [true, false, false]);
+        assert!(used.iter().all(|byte| *byte == 7));
     }
 
     #[test]
