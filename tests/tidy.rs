@@ -22,7 +22,8 @@ const PURE: [&str; 10] = [
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
 /// test, the reference count of shared values, the tables that hash clients' keys with a random
 /// seed, and the modules that access files and own threads.
-const EXEMPT: [&str; 9] = [
+const EXEMPT: [&str; 10] = [
+    "src/collections/cpu.rs",
     "src/replica/watch/index.rs",
     "src/replica/watch/watchers.rs",
     "src/commands/table/catalog.rs",
@@ -83,11 +84,12 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 15] = [
+const UNSAFE: [&str; 17] = [
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
     "src/state/store/buffer.rs",
     "src/state/zero_copy.rs",
+    "src/collections/cpu.rs",
     "src/crash/lib.rs",
     "src/crash/signals.rs",
     "src/scripting/build.rs",

@@ -106,12 +106,11 @@ impl ArrayMut<'_> {
     /// Replaces or removes the record at an index, and returns whether there was none.
     fn put(&mut self, index: u64, element: Option<Element<'_>>) -> bool {
         let found = self.view().search(index);
-        let (Ok(rank) | Err(rank)) = found;
-        if found.is_ok() {
-            self.0.remove_range(rank..rank + 1);
-        }
-        if let Some(element) = element {
-            self.0.insert(rank, element);
+        match (found, element) {
+            (Ok(rank), Some(element)) => self.0.replace(rank, element),
+            (Ok(rank), None) => self.0.remove_range(rank..rank + 1),
+            (Err(rank), Some(element)) => self.0.insert(rank, element),
+            (Err(_), None) => {}
         }
         found.is_err()
     }

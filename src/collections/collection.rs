@@ -44,33 +44,52 @@ impl Collection {
         self.expect_kind(Kind::Stream).make_large().stream_mut()
     }
 
+    #[inline]
     pub(crate) fn expect_kind(&mut self, kind: Kind) -> &mut Self {
         assert_eq!(self.as_ref().kind(), kind, "the caller checks the type of the key");
         self
     }
 
     /// Makes the collection large, unless it already is.
+    #[inline(always)]
     pub(crate) fn make_large(&mut self) -> &mut Large {
         match self {
             Self::Large(large) => large,
-            Self::Packed(kind, _) => {
-                let mut large = Large::new(*kind);
-                for element in self.as_ref().elements() {
-                    large.add(element);
-                }
-                *self = Self::Large(large);
-                self.make_large()
-            }
+            Self::Packed(..) => self.unpack(),
         }
     }
 
+    #[cold]
+    fn unpack(&mut self) -> &mut Large {
+        let mut large = Large::new(self.as_ref().kind());
+        for element in self.as_ref().elements() {
+            large.add(element);
+        }
+        *self = Self::Large(large);
+        self.make_large()
+    }
+
     /// Inserts an element into a list or an array.
+    #[inline(always)]
     pub(crate) fn insert(&mut self, rank: usize, element: Element<'_>) {
         match self {
             Self::Packed(_, bytes) if packed::fits(packed::len(bytes) + 1, element) => {
-                packed::insert(bytes, rank, element);
+                let at = packed::records(bytes).seek(rank.min(packed::len(bytes)));
+                packed::insert(bytes, at, element);
             }
             _ => self.make_large().insert(rank, element),
+        }
+    }
+
+    /// Replaces an existing element of a list or an array.
+    #[inline(always)]
+    pub(crate) fn replace(&mut self, rank: usize, element: Element<'_>) {
+        match self {
+            Self::Packed(_, bytes) if packed::fits(packed::len(bytes), element) => {
+                let at = packed::records(bytes).seek(rank);
+                packed::replace(bytes, at, element);
+            }
+            _ => self.make_large().replace(rank, element),
         }
     }
 
@@ -78,8 +97,8 @@ impl Collection {
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
         match self {
             Self::Packed(kind, bytes) => {
-                let Some((rank, _)) = packed::find(*kind, bytes, name) else { return false };
-                packed::remove(bytes, rank..rank + 1);
+                let (at, Some(_)) = packed::find(*kind, bytes, name) else { return false };
+                packed::remove(bytes, at.index..at.index + 1);
                 true
             }
             Self::Large(large) => large.remove(name),
@@ -150,6 +169,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Returns the earliest deadline of a field. Only a packed hash that has one is searched.
+    #[inline]
     pub fn first_deadline(self) -> Option<u64> {
         match self {
             Self::Packed(Kind::Hash, bytes) if packed::flag(bytes) => {
@@ -183,6 +203,7 @@ impl<'a> CollectionRef<'a> {
     }
 
     /// Returns the elements at `ranks`, in the order of the collection.
+    #[inline(always)]
     pub fn range(
         self,
         ranks: Range<usize>,
@@ -193,9 +214,51 @@ impl<'a> CollectionRef<'a> {
             }
             Self::Large(large) => large.ordered().range(ranks),
         };
-        records.map(move |record| self.decode(record))
+        records.map(
+            #[inline(always)]
+            move |record| self.decode(record),
+        )
     }
 
+    /// Calls `visit` with the elements at `ranks` in order, until it fails. It is faster than
+    /// [`Self::range`], because it has separate loops for the common encodings.
+    ///
+    /// # Errors
+    ///
+    /// Returns the error of `visit`.
+    #[inline(always)]
+    pub fn try_for_each<E>(
+        self,
+        ranks: Range<usize>,
+        mut visit: impl FnMut(Element<'a>) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let mut ranks = clamp(ranks, self.len());
+        while !ranks.is_empty() {
+            let records = match self {
+                Self::Packed(_, bytes) => packed::records(bytes).slice(ranks.clone()),
+                Self::Large(large) => large.ordered().run_around(ranks.start, ranks.clone()),
+            };
+            ranks.start += records.len();
+            macro_rules! visit_all {
+                ($decode:path, $kind:expr) => {
+                    for record in records {
+                        visit($decode($kind, record))?;
+                    }
+                };
+            }
+            match (self, self.kind()) {
+                (_, Kind::Stream) => break,
+                (_, Kind::List) => visit_all!(Element::decode, Kind::List),
+                (Self::Packed(..), Kind::Hash) => visit_all!(Element::decode, Kind::Hash),
+                (Self::Packed(..), kind) => visit_all!(Element::decode, kind),
+                (_, Kind::SortedSet) => visit_all!(Large::decode_ordered, Kind::SortedSet),
+                (_, kind) => visit_all!(Large::decode_ordered, kind),
+            }
+        }
+        Ok(())
+    }
+
+    #[inline]
     pub(crate) fn nth(self, rank: usize) -> Option<Element<'a>> {
         let record = match self {
             Self::Packed(_, bytes) => packed::records(bytes).get(rank),
@@ -204,10 +267,11 @@ impl<'a> CollectionRef<'a> {
         record.map(|record| self.decode(record))
     }
 
-    /// Looks up a name in a collection that is not a list or an array.
-    pub(crate) fn find(self, name: &[u8]) -> Option<Element<'a>> {
+    /// Returns the record with this name in a collection that is not a list or an array.
+    #[inline]
+    pub(crate) fn find(self, name: &[u8]) -> Option<&'a [u8]> {
         match self {
-            Self::Packed(kind, bytes) => packed::find(kind, bytes, name).map(|(_, found)| found),
+            Self::Packed(kind, bytes) => packed::find(kind, bytes, name).1,
             Self::Large(large) => large.get(name),
         }
     }

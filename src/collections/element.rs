@@ -2,6 +2,7 @@
 //!
 //! The decoders accept any bytes. Untrusted records are validated by encoding the result again.
 
+use std::cmp::Ordering;
 use std::ops::{Add, AddAssign, SubAssign};
 
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
@@ -38,6 +39,7 @@ impl<'a> Field<'a> {
 }
 
 /// Returns the member and the score in a record of a sorted set.
+#[inline]
 pub(crate) fn decode_scored(mut record: &[u8]) -> (&[u8], f64) {
     let tag = take_varint(&mut record).unwrap_or_default();
     let score = if tag == u64::from(FLOAT_SCORE) {
@@ -48,6 +50,45 @@ pub(crate) fn decode_scored(mut record: &[u8]) -> (&[u8], f64) {
         -((tag >> 2) as f64)
     };
     (record, score)
+}
+
+/// Returns the name in a valid record of a hash, set or sorted set, without decoding a score.
+#[inline(always)]
+pub(crate) fn name_in(kind: Kind, mut record: &[u8]) -> &[u8] {
+    match (kind, record) {
+        // A short name without a deadline.
+        (Kind::Hash, [tag, rest @ ..]) if tag & 0x81 == 0 => {
+            rest.get(..usize::from(tag >> 1)).unwrap_or(rest)
+        }
+        (Kind::Hash, _) => Field::decode(record).name,
+        (Kind::SortedSet, [FLOAT_SCORE, rest @ ..]) => rest.get(size_of::<f64>()..).unwrap_or(rest),
+        (Kind::SortedSet, _) => {
+            while record.split_off_first().is_some_and(|&byte| byte >= 0x80) {}
+            record
+        }
+        _ => record,
+    }
+}
+
+/// Compares names for equality. It starts at their ends, where similar names usually differ, and
+/// calls `memcmp` only for long ones.
+#[inline(always)]
+pub(crate) fn is_same(one: &[u8], other: &[u8]) -> bool {
+    one.len() == other.len()
+        && match one.len() {
+            ..8 => (0..one.len()).rev().all(|at| one[at] == other[at]),
+            len => {
+                one.last_chunk::<8>() == other.last_chunk()
+                    && one.first_chunk::<8>() == other.first_chunk()
+                    && (len <= 16 || one == other)
+            }
+        }
+}
+
+/// Orders names that are probably equal.
+#[inline(always)]
+pub(crate) fn compare_names(one: &[u8], other: &[u8]) -> Ordering {
+    if is_same(one, other) { Ordering::Equal } else { one.cmp(other) }
 }
 
 /// An element of a collection other than a stream.
@@ -98,7 +139,20 @@ impl<'a> Element<'a> {
         Ok(element)
     }
 
+    /// Returns the type of the collections that have such elements.
+    #[inline(always)]
+    pub(crate) fn kind(self) -> Kind {
+        match self {
+            Self::Field(_) => Kind::Hash,
+            Self::Member(_) => Kind::Set,
+            Self::Scored(..) => Kind::SortedSet,
+            Self::Item(_) => Kind::List,
+            Self::Indexed(..) | Self::Cursor(_) => Kind::Array,
+        }
+    }
+
     /// Returns the start of the record, which the name and the value follow.
+    #[inline(always)]
     pub(crate) fn head(self) -> Head {
         match self {
             Self::Field(Field { name, deadline, .. }) => {
@@ -140,6 +194,7 @@ impl<'a> Element<'a> {
         self.field().map_or(&[], |field| field.value)
     }
 
+    #[inline]
     pub(crate) fn field(self) -> Option<Field<'a>> {
         if let Self::Field(field) = self { Some(field) } else { None }
     }
@@ -160,24 +215,32 @@ impl<'a> Element<'a> {
     }
 
     /// Returns the deadline of a field or the bits of a score.
+    #[inline(always)]
     pub(crate) fn number(self) -> Option<u64> {
         self.field().map_or(self.score().map(f64::to_bits), |field| field.deadline)
     }
 
+    #[inline(always)]
     pub(crate) fn summary(self) -> Summary {
         let (value, number) = (self.value(), self.number().or(self.index()));
         let name = if let Self::Cursor(at) = self { &at.to_le_bytes()[..] } else { self.name() };
         let mut digest = number.map_or(0, |number| xxh3_64(&number.to_le_bytes()));
         if self.field().is_some() {
-            digest = xxh3_64_with_seed(value, digest);
+            digest = chain(value, digest);
         }
         let payload = name.len() + value.len() + number.map_or(0, |_| size_of::<u64>());
         Summary {
             len: 1,
             bytes: payload as u64 + Summary::ELEMENT_OVERHEAD,
-            digest: xxh3_64_with_seed(name, digest),
+            digest: chain(name, digest),
         }
     }
+}
+
+/// Returns the next hash in the chain of a [`Summary::digest`].
+#[inline(never)]
+fn chain(bytes: &[u8], previous: u64) -> u64 {
+    xxh3_64_with_seed(bytes, previous)
 }
 
 /// Totals over elements. They do not depend on the order, so the summaries of a collection's pieces
@@ -232,6 +295,7 @@ pub(crate) struct Head {
 }
 
 impl Head {
+    #[inline]
     pub(crate) fn varint(mut number: u64) -> Self {
         let mut head = Self::default();
         loop {
@@ -274,6 +338,7 @@ pub(crate) fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
 }
 
 /// Removes a varint length and that many bytes from the front of `bytes`.
+#[inline]
 pub(crate) fn take_sized<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let length = usize::try_from(take_varint(bytes)?).ok()?;
     bytes.split_off(..length)

@@ -30,8 +30,9 @@ impl<'a> Hash<'a> {
     }
 
     /// Returns the field with this name.
+    #[inline]
     pub fn get(self, name: &[u8]) -> Option<Field<'a>> {
-        self.0.find(name).map(field)
+        self.0.find(name).map(Field::decode)
     }
 
     /// Returns all fields.
@@ -66,16 +67,18 @@ impl HashMut<'_> {
     pub fn insert(&mut self, name: &[u8], value: &[u8], deadline: Option<u64>) -> bool {
         let element = Element::Field(Field { name, value, deadline });
         if let Collection::Packed(_, bytes) = self.0 {
-            let len = packed::len(bytes);
-            let rank = packed::find(Kind::Hash, bytes, name).map_or(len, |(rank, _)| rank);
-            if packed::fits(len.max(rank + 1), element) {
-                packed::remove(bytes, rank..rank + 1);
-                packed::insert(bytes, rank, element);
+            let (at, former) = packed::find(Kind::Hash, bytes, name);
+            let is_new = former.is_none();
+            if is_new && packed::add(bytes, element) {
+                return true;
+            }
+            if !is_new && packed::fits(packed::len(bytes), element) {
+                packed::replace(bytes, at, element);
                 match deadline {
                     Some(_) => packed::set_flag(bytes, true),
                     None => self.clear_stale_flag(),
                 }
-                return rank == len;
+                return false;
             }
         }
         self.0.make_large().put(element, |former| former.is_none())

@@ -1,15 +1,16 @@
 //! Large collections: one or two trees, and a summary that every write keeps current.
+//!
+//! The functions that take an [`Element`] are inlined, which specializes them for its kind.
 
 use std::cmp::Ordering;
 use std::fmt;
 use std::ops::{ControlFlow, Range};
-use std::sync::Arc;
 
-use xxhash_rust::xxh3::xxh3_64;
-
+use crate::cpu::Shared;
 use crate::element::Head;
+use crate::keys::{ArrayIndex, Name, Scored, indexed_name, name_hash_in};
 use crate::stream::Stream;
-use crate::tree::{Descent, Diff, Garbage, Tree, interpolate, prefix, total_len};
+use crate::tree::{Cursor, Descent, Diff, Garbage, Tree, clamp, prefix, total_len};
 use crate::{Element, Invalid, Kind, Piece, Summary};
 
 /// The smallest collection whose searches are worth prefetching. A smaller one that is in constant
@@ -19,7 +20,7 @@ const PREFETCHED_BYTES_MIN: u64 = 1 << 20;
 /// A collection that has outgrown the packed format. Cloning takes constant time, and a later write
 /// to either copy duplicates only the nodes that it changes.
 #[derive(Clone)]
-pub struct Large(Arc<Trees>);
+pub struct Large(Shared<Trees>);
 
 #[derive(Clone)]
 struct Trees {
@@ -35,20 +36,11 @@ struct Trees {
     stream: Option<Box<Stream>>,
 }
 
-/// The position of a name in the main tree. It is valid until the next write.
-#[derive(Clone, Copy)]
-struct Slot {
-    name_hash: u32,
-    rank: usize,
-    /// The length of the record that has the name, if any.
-    record_len: Option<usize>,
-}
-
 impl Large {
     /// Returns an empty collection.
     pub fn new(kind: Kind) -> Self {
         let (main, index, stream) = Default::default();
-        Self(Arc::new(Trees { kind, summary: Summary::default(), main, index, stream }))
+        Self(Shared::new(Trees { kind, summary: Summary::default(), main, index, stream }))
     }
 
     /// Returns the type of the collection.
@@ -85,7 +77,7 @@ impl Large {
         if self.0.summary.bytes < PREFETCHED_BYTES_MIN {
             return None;
         }
-        self.0.main.descend(prefix_of(name_hash_of(name)))
+        self.0.main.descend(Name::new(self.kind(), name).prefix())
     }
 
     /// Returns the current contents as a sequence of pieces. Later writes do not affect them.
@@ -113,7 +105,7 @@ impl Large {
 
     /// Drops the collection without freeing its nodes yet.
     pub fn into_garbage(self) -> Garbage {
-        match Arc::into_inner(self.0) {
+        match self.0.into_inner() {
             Some(Trees { stream: Some(stream), .. }) => Garbage::new(stream.into_trees()),
             Some(Trees { main, index, .. }) => Garbage::new([main, index]),
             None => Garbage::default(),
@@ -134,7 +126,7 @@ impl Large {
 
     /// Returns the contents of a stream, which has none until it gets its metadata.
     pub(crate) fn optional_stream_mut(&mut self) -> &mut Option<Box<Stream>> {
-        &mut Arc::make_mut(&mut self.0).stream
+        &mut self.0.make_mut().stream
     }
 
     /// Starts comparing the main trees of two collections of one kind.
@@ -169,42 +161,75 @@ impl Large {
         self.ordered().range(ranks).map(|record| Self::decode_ordered(self.kind(), record))
     }
 
-    /// Looks up a name in a collection that is not a list or an array.
-    pub(crate) fn get(&self, name: &[u8]) -> Option<Element<'_>> {
-        search(&self.0.main, self.kind(), name).1
+    /// Returns the record with this name, without its name hash. The collection is not a list or
+    /// an array.
+    pub(crate) fn get(&self, name: &[u8]) -> Option<&[u8]> {
+        self.0.main.find(Name::new(self.kind(), name)).1?.get(size_of::<u32>()..)
+    }
+
+    /// Returns all records in the form of [`Self::get`].
+    pub(crate) fn named_records(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.main.range(0..usize::MAX).map(|record| &record[size_of::<u32>()..])
     }
 
     /// Stores an element under its name. Returns the result of `inspect` for the former element.
+    #[inline(always)]
     pub(crate) fn put<R>(
         &mut self,
         element: Element<'_>,
         inspect: impl FnOnce(Option<Element<'_>>) -> R,
     ) -> R {
-        let trees = Arc::make_mut(&mut self.0);
-        let (slot, former) = find(&trees.main, trees.kind, element.name());
-        if let Some(former) = former {
-            forget(&mut trees.summary, &mut trees.index, trees.kind, former);
+        let trees = self.0.make_mut();
+        if let Element::Scored(member, score) = element {
+            trees.prefetch(Scored(score, member));
         }
-        let result = inspect(former);
-        trees.store(slot, element);
+        let (hash, cursor, record) = find(&trees.main, trees.kind, element.name());
+        let Some(record) = record else {
+            trees.store(hash, cursor, element, Tree::insert_at);
+            trees.add_to_index(element);
+            return inspect(None);
+        };
+        let former = decode_main(element.kind(), record);
+        if let Element::Scored(member, score) = former {
+            trees.prefetch(Scored(score, member));
+        }
+        trees.summary -= former.summary();
+        let (result, number) = (inspect(Some(former)), former.number());
+        trees.store(hash, cursor, element, Tree::replace_at);
+        if number != element.number() {
+            remove_from_index(&mut trees.index, trees.kind, number, element.name());
+            trees.add_to_index(element);
+        }
         result
     }
 
     /// Inserts an element into a list or an array.
+    #[inline(always)]
     pub(crate) fn insert(&mut self, rank: usize, element: Element<'_>) {
-        let trees = Arc::make_mut(&mut self.0);
+        let trees = self.0.make_mut();
         trees.main.insert(rank, &[element.head().bytes(), element.name()]);
         trees.summary += element.summary();
     }
 
+    /// Replaces an existing element of a list or an array.
+    #[inline(always)]
+    pub(crate) fn replace(&mut self, rank: usize, element: Element<'_>) {
+        let Trees { summary, main, .. } = self.0.make_mut();
+        *summary -= decode_main(element.kind(), main.get(rank).unwrap_or_default()).summary();
+        main.replace(rank, &[element.head().bytes(), element.name()]);
+        *summary += element.summary();
+    }
+
     /// Looks up the rank of an index of an array, with the result of [`slice::binary_search`].
     pub(crate) fn search_index(&self, index: u64) -> Result<usize, usize> {
-        let (rank, record) = self.0.main.search(|other| other.cmp(&index), |_| Ordering::Equal);
+        let (cursor, record) = self.0.main.find(ArrayIndex(index));
+        let rank = self.0.main.rank(cursor);
         record.map(|_| rank).ok_or(rank)
     }
 
     /// Appends to a list, or adds an element unless its name or index exists. Returns whether it
     /// was added.
+    #[inline(always)]
     pub(crate) fn add(&mut self, element: Element<'_>) -> bool {
         if let Element::Item(_) = element {
             self.insert(self.len(), element);
@@ -213,30 +238,39 @@ impl Large {
         if let Some(index) = element.index() {
             return self.search_index(index).map_err(|rank| self.insert(rank, element)).is_err();
         }
-        let (slot, None) = find(&self.0.main, self.kind(), element.name()) else { return false };
-        Arc::make_mut(&mut self.0).store(slot, element);
+        let (hash, cursor, None) = find(&self.0.main, self.kind(), element.name()) else {
+            return false;
+        };
+        let trees = self.0.make_mut();
+        trees.store(hash, cursor, element, Tree::insert_at);
+        trees.add_to_index(element);
         true
     }
 
     /// Removes the element with this name, and returns whether it existed.
     pub(crate) fn remove(&mut self, name: &[u8]) -> bool {
-        let (slot, Some(_)) = find(&self.0.main, self.kind(), name) else { return false };
-        Arc::make_mut(&mut self.0).remove_main(slot.rank..slot.rank + 1);
+        let (_, cursor, Some(_)) = find(&self.0.main, self.kind(), name) else { return false };
+        let Trees { kind, summary, main, index, .. } = self.0.make_mut();
+        main.remove_at(cursor, |record| forget(summary, index, *kind, record));
         true
     }
 
     /// Removes elements by their ranks in the order of the collection.
     pub(crate) fn remove_range(&mut self, ranks: Range<usize>) {
-        let trees = Arc::make_mut(&mut self.0);
+        let trees = self.0.make_mut();
         match trees.kind {
             Kind::SortedSet => trees.remove_indexed(ranks),
-            _ => trees.remove_main(ranks),
+            Kind::Hash => {
+                let Trees { kind, summary, main, index, .. } = trees;
+                main.drain(ranks, |record| forget(summary, index, *kind, record));
+            }
+            _ => trees.remove_unindexed(ranks),
         }
     }
 
     /// Returns the rank of a member of a sorted set, given its score.
     pub(crate) fn rank(&self, member: &[u8], score: f64) -> usize {
-        index_rank(&self.0.index, Kind::SortedSet, score.to_bits(), member)
+        self.0.index.rank(find_indexed(&self.0.index, Kind::SortedSet, score.to_bits(), member))
     }
 
     /// Returns the number of scores that `is_below` accepts. They must be the lowest ones.
@@ -257,7 +291,7 @@ impl Large {
         let (expired, _) =
             self.0.index.search(|deadline| deadline.cmp(&now_ms), |_| Ordering::Less);
         if expired > 0 {
-            Arc::make_mut(&mut self.0).remove_indexed(0..expired);
+            self.0.make_mut().remove_indexed(0..expired);
         }
     }
 
@@ -286,83 +320,83 @@ impl Large {
 }
 
 impl Trees {
-    /// Stores an element in the slot of its name. A former element must have been forgotten.
-    fn store(&mut self, slot: Slot, element: Element<'_>) {
-        let (name, head) = (element.name(), element.head());
-        let parts = [&slot.name_hash.to_be_bytes(), head.bytes(), name, element.value()];
-        if slot.record_len == Some(total_len(&parts)) {
-            self.main.overwrite(slot.rank, &parts);
-        } else {
-            if slot.record_len.is_some() {
-                self.main.remove(slot.rank..slot.rank + 1);
-            }
-            self.main.insert(slot.rank, &parts);
-        }
-        if let Some(number) = element.number() {
-            let rank = index_rank(&self.index, self.kind, number, name);
-            self.index.insert(rank, &[&number.to_be_bytes(), name]);
-        }
+    /// Adds an element to the summary, and to the main tree with `write`.
+    #[inline(always)]
+    fn store(
+        &mut self,
+        name_hash: u32,
+        cursor: Cursor,
+        element: Element<'_>,
+        write: impl FnOnce(&mut Tree, Cursor, &[&[u8]; 4]),
+    ) {
+        let (name_hash, head) = (name_hash.to_be_bytes(), element.head());
+        write(&mut self.main, cursor, &[&name_hash, head.bytes(), element.name(), element.value()]);
         self.summary += element.summary();
     }
 
-    /// Removes elements by their ranks in the main tree.
-    fn remove_main(&mut self, ranks: Range<usize>) {
-        let Self { kind, summary, main, index, .. } = self;
-        main.drain(ranks, |record| forget(summary, index, *kind, decode_main(*kind, record)));
+    #[inline(always)]
+    fn add_to_index(&mut self, element: Element<'_>) {
+        if let Some(number) = element.number() {
+            let cursor = find_indexed(&self.index, self.kind, number, element.name());
+            self.index.insert_at(cursor, &[&number.to_be_bytes(), element.name()]);
+        }
+    }
+
+    /// Starts loading a leaf of the index, so that the wait overlaps the work on the main tree.
+    #[inline]
+    fn prefetch(&self, key: Scored<'_>) {
+        if self.summary.bytes >= PREFETCHED_BYTES_MIN {
+            self.index.prefetch(key);
+        }
+    }
+
+    /// Removes elements of a collection without an index. Hashes the removed or the remaining
+    /// ones, whichever are fewer.
+    fn remove_unindexed(&mut self, ranks: Range<usize>) {
+        let Self { kind, summary, main, .. } = self;
+        let summary_of = |record: &[u8]| match kind {
+            Kind::List => Element::Item(record).summary(),
+            _ => decode_main(*kind, record).summary(),
+        };
+        if clamp(ranks.clone(), main.len()).len() <= main.len() / 2 {
+            return main.drain(ranks, |record| *summary -= summary_of(record));
+        }
+        main.remove(ranks);
+        *summary = Summary::default();
+        main.range(0..main.len()).for_each(|record| *summary += summary_of(record));
     }
 
     /// Removes elements by their ranks in the index.
     fn remove_indexed(&mut self, ranks: Range<usize>) {
         self.index.drain(ranks, |record| {
-            if let (slot, Some(element)) = find(&self.main, self.kind, indexed_name(record)) {
-                self.summary -= element.summary();
-                self.main.remove(slot.rank..slot.rank + 1);
+            if let (_, cursor, Some(record)) = find(&self.main, self.kind, indexed_name(record)) {
+                self.summary -= decode_main(self.kind, record).summary();
+                self.main.remove_at(cursor, |_| {});
             }
         });
     }
 }
 
-/// Removes an element from the summary and from the index.
-fn forget(summary: &mut Summary, index: &mut Tree, kind: Kind, element: Element<'_>) {
+/// Removes a record of the main tree from the summary and from the index.
+fn forget(summary: &mut Summary, index: &mut Tree, kind: Kind, record: &[u8]) {
+    let element = decode_main(kind, record);
     *summary -= element.summary();
-    if let Some(number) = element.number() {
-        let rank = index_rank(index, kind, number, element.name());
-        index.remove(rank..rank + 1);
+    remove_from_index(index, kind, element.number(), element.name());
+}
+
+#[inline(always)]
+fn remove_from_index(index: &mut Tree, kind: Kind, number: Option<u64>, name: &[u8]) {
+    if let Some(number) = number {
+        index.remove_at(find_indexed(index, kind, number, name), |_| {});
     }
 }
 
-/// The one copy of [`search`] that all writes share.
+/// Returns the hash of a name, its position in the main tree, and its record, if any.
 #[inline(never)]
-fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
-    search(main, kind, name)
-}
-
-#[inline(always)]
-fn search<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (Slot, Option<Element<'a>>) {
-    let name_hash = name_hash_of(name);
-    let (rank, record) = main.search_near(
-        |bounds, len| interpolate(prefix_of(name_hash), bounds, len),
-        |prefix| name_hash_in(prefix).cmp(&name_hash.into()),
-        |record| decode_main(kind, record).name().cmp(name),
-    );
-    let slot = Slot { name_hash, rank, record_len: record.map(<[u8]>::len) };
-    (slot, record.map(|record| decode_main(kind, record)))
-}
-
-/// Returns the name hash. It is uniformly distributed, so a search can interpolate.
-#[inline(always)]
-fn name_hash_of(name: &[u8]) -> u32 {
-    (xxh3_64(name) >> 32) as u32
-}
-
-/// Returns the highest prefix of a record of the main tree with this name hash.
-fn prefix_of(name_hash: u32) -> u64 {
-    u64::from(name_hash) << 32 | u64::from(u32::MAX)
-}
-
-/// Returns the name hash in the prefix of a record of the main tree.
-fn name_hash_in(prefix: u64) -> u64 {
-    prefix >> 32
+fn find<'a>(main: &'a Tree, kind: Kind, name: &[u8]) -> (u32, Cursor, Option<&'a [u8]>) {
+    let name = Name::new(kind, name);
+    let (cursor, record) = main.find(name);
+    (name.hash, cursor, record)
 }
 
 /// Returns the name hash and the name in a record of the main tree.
@@ -377,29 +411,12 @@ pub(crate) fn decode_main(kind: Kind, record: &[u8]) -> Element<'_> {
     Element::decode(kind, if has_name_hash { &record[size_of::<u32>()..] } else { record })
 }
 
-fn indexed_name(record: &[u8]) -> &[u8] {
-    &record[size_of::<u64>()..]
-}
-
-/// Returns the number of records in the index that precede `number` and `name`.
-fn index_rank(index: &Tree, kind: Kind, number: u64, name: &[u8]) -> usize {
-    let break_tie = |record| indexed_name(record).cmp(name);
-    if kind != Kind::SortedSet {
-        return index.search(|other| other.cmp(&number), break_tie).0;
+/// Returns the position of `number` and `name` in the index.
+fn find_indexed(index: &Tree, kind: Kind, number: u64, name: &[u8]) -> Cursor {
+    if kind == Kind::SortedSet {
+        return index.find(Scored(f64::from_bits(number), name)).0;
     }
-    let score = f64::from_bits(number);
-    #[expect(clippy::cast_possible_truncation, reason = "it saturates, and NaN becomes 0")]
-    let estimate = |bounds: [u64; 2], len: usize| {
-        let [first, last] = bounds.map(f64::from_bits);
-        usize::from(((score - first) / (last - first) * f64::from(len as u16)) as u16)
-    };
-    // Unlike `total_cmp`, this treats -0 and 0 as equal, as Redis does.
-    let compare = |bits| match f64::from_bits(bits) {
-        other if other < score => Ordering::Less,
-        other if other > score => Ordering::Greater,
-        _ => Ordering::Equal,
-    };
-    index.search_near(estimate, compare, break_tie).0
+    index.find(&(|other: u64| other.cmp(&number), |it: &[u8]| indexed_name(it).cmp(name))).0
 }
 
 impl PartialEq for Large {
@@ -429,11 +446,12 @@ impl Large {
             if let Some(index) = element.index() {
                 assert_eq!(self.search_index(index), Ok(rank));
             } else if *kind != Kind::List {
-                let (slot, found) = find(main, *kind, element.name());
-                assert_eq!((slot.rank, found), (rank, Some(element)));
+                let (_, cursor, found) = find(main, *kind, element.name());
+                assert_eq!((main.rank(cursor), found), (rank, Some(record)));
             }
             if let Some(number) = element.number() {
-                let record = index.get(index_rank(index, *kind, number, element.name())).unwrap();
+                let cursor = find_indexed(index, *kind, number, element.name());
+                let record = index.get(index.rank(cursor)).unwrap();
                 assert_eq!((prefix(record), indexed_name(record)), (number, element.name()));
                 indexed += 1;
             }

@@ -72,12 +72,16 @@
 //! of at most 64 bytes. Beyond these limits a collection becomes large. An empty one has no bytes.
 
 mod array;
+mod builder;
 mod changes;
 mod collection;
+mod cpu;
 mod element;
 mod hash;
+mod keys;
 mod large;
 mod list;
+mod lookup;
 mod packed;
 mod piece;
 mod set;
@@ -86,12 +90,15 @@ pub mod stream;
 mod tree;
 
 pub use array::{ARRAY_INDEX_MAX, Array, ArrayMut};
+pub use builder::Builder;
 pub use changes::{Changes, Edit};
 pub use collection::{Collection, CollectionRef};
+pub use cpu::prefetch;
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
 pub use large::{Large, Pieces};
 pub use list::{List, ListMut};
+pub use lookup::Lookup;
 pub use packed::check_packed;
 pub use piece::Piece;
 pub use set::{Set, SetMut};

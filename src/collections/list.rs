@@ -63,8 +63,7 @@ impl ListMut<'_> {
     /// Replaces the element at `rank`, if there is one.
     pub fn replace(&mut self, rank: usize, element: &[u8]) {
         if rank < self.view().len() {
-            self.remove_range(rank..rank + 1);
-            self.insert(rank, element);
+            self.0.replace(rank, Element::Item(element));
         }
     }
 

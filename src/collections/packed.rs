@@ -1,8 +1,11 @@
 //! Packed collections. The crate documentation specifies the format.
 
+use std::cmp::Ordering;
 use std::ops::Range;
 
-use crate::tree::{Records, clamp, total_len};
+use crate::element::{decode_scored, is_same, name_in};
+use crate::keys::order;
+use crate::tree::{Found, Position, Records, clamp, concat_into, resize_at, total_len};
 use crate::{Element, Field, Invalid, Kind};
 
 const HEADER_BYTES: usize = 2;
@@ -48,58 +51,135 @@ pub(crate) fn set_flag(bytes: &mut Vec<u8>, flag: bool) {
 }
 
 /// Returns the lengths and the records.
+#[inline]
 fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     bytes.get(HEADER_BYTES..)?.split_at_checked(len(bytes))
 }
 
+#[inline]
 pub(crate) fn records(bytes: &[u8]) -> Records<'_> {
     split(bytes).map(|(lengths, inline)| Records::new(lengths, inline)).unwrap_or_default()
 }
 
-/// Returns the element with this name and its rank.
-pub(crate) fn find<'a>(kind: Kind, bytes: &'a [u8], name: &[u8]) -> Option<(usize, Element<'a>)> {
-    let elements = records(bytes).map(|record| Element::decode(kind, record));
-    elements.enumerate().find(|(_, element)| element.name() == name)
+/// Looks up a name in a hash, set or sorted set.
+pub(crate) fn find<'a>(kind: Kind, bytes: &'a [u8], name: &[u8]) -> Found<'a> {
+    let records = records(bytes);
+    match kind {
+        Kind::Hash => records.scan_for(|record| is_same(name_in(Kind::Hash, record), name)),
+        Kind::SortedSet => records.scan_for(|record| {
+            let start = record.len().saturating_sub(name.len());
+            is_same(&record[start..], name) && name_in(Kind::SortedSet, record).len() == name.len()
+        }),
+        _ if !flag(bytes) => records.scan_for(|record| is_same(record, name)),
+        _ if integer(name).is_some() => records.bisect(|record| compare_integers(record, name)),
+        _ => Found::default(),
+    }
+}
+
+/// Orders integers in canonical decimal form without parsing them.
+#[inline(always)]
+fn compare_integers(one: &[u8], other: &[u8]) -> Ordering {
+    let magnitudes = one.len().cmp(&other.len()).then_with(|| {
+        let mut digits = one.iter().zip(other);
+        digits
+            .find(|(its, others)| its != others)
+            .map_or(Ordering::Equal, |(its, others)| its.cmp(others))
+    });
+    match (one, other) {
+        ([b'-', ..], [b'-', ..]) => magnitudes.reverse(),
+        ([b'-', ..], _) => Ordering::Less,
+        (_, [b'-', ..]) => Ordering::Greater,
+        _ => magnitudes,
+    }
 }
 
 /// Returns whether a packed collection of `len` elements may contain `element`.
+#[inline]
 pub(crate) fn fits(len: usize, element: Element<'_>) -> bool {
     let len_max = if matches!(element, Element::Field(_)) { FIELDS_MAX } else { LEN_MAX };
     len <= len_max && element.name().len().max(element.value().len()) <= BYTES_MAX
 }
 
 /// Returns whether a set of `len` integers may be packed.
-pub(crate) fn fits_integers(len: usize) -> bool {
+fn fits_integers(len: usize) -> bool {
     len <= INTEGERS_MAX
 }
 
 /// Parses an `i64` in canonical decimal form.
 pub(crate) fn integer(member: &[u8]) -> Option<i64> {
-    match member {
-        b"0" | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
-            str::from_utf8(member).ok()?.parse().ok()
-        }
-        _ => None,
+    let digits = member.strip_prefix(b"-").unwrap_or(member);
+    // 19 digits cannot overflow a `u64`.
+    if !matches!(digits, [b'1'..=b'9', ..]) || digits.len() > 19 {
+        return (member == b"0").then_some(0);
+    }
+    let magnitude = digits.iter().try_fold(0_u64, |sum, &digit| {
+        Some(sum.wrapping_mul(10).wrapping_add(char::from(digit).to_digit(10)?.into()))
+    })?;
+    match digits.len() < member.len() {
+        true => 0_i64.checked_sub_unsigned(magnitude),
+        false => magnitude.try_into().ok(),
+    }
+}
+
+/// Adds an element with a new name to a hash, set or sorted set. Returns false, and changes
+/// nothing, if it does not fit.
+#[inline(always)]
+pub(crate) fn add(bytes: &mut Vec<u8>, element: Element<'_>) -> bool {
+    let ((len, flag), name, records) = (header(bytes), element.name(), records(bytes));
+    let is_numeric = element.kind() == Kind::Set && (len == 0 || flag) && integer(name).is_some();
+    if !(is_numeric && fits_integers(len + 1) || fits(len + 1, element)) {
+        return false;
+    }
+    let at = match element.score() {
+        Some(score) => sorted_position(records, |record| {
+            let (member, other) = decode_scored(record);
+            order(other, score).then_with(|| member.cmp(name))
+        }),
+        None if is_numeric => sorted_position(records, |record| compare_integers(record, name)),
+        None => records.seek(len),
+    };
+    insert(bytes, at, element);
+    set_flag(bytes, element.field().map_or(is_numeric, |field| flag || field.deadline.is_some()));
+    true
+}
+
+/// Returns the position of a new key. It tries the end first, because keys often ascend.
+#[inline(always)]
+fn sorted_position(records: Records<'_>, compare: impl Fn(&[u8]) -> Ordering) -> Position {
+    match records.clone().next_back().is_none_or(|last| compare(last).is_lt()) {
+        true => records.seek(records.len()),
+        false => records.bisect(compare).0,
     }
 }
 
 /// Inserts an element that [`fits`].
-pub(crate) fn insert(bytes: &mut Vec<u8>, rank: usize, element: Element<'_>) {
+#[inline(always)]
+pub(crate) fn insert(bytes: &mut Vec<u8>, at: Position, element: Element<'_>) {
     let (len, flag) = header(bytes);
-    let rank = rank.min(len);
     let head = element.head();
     let parts = [head.bytes(), element.name(), element.value()];
-    let mut offset = HEADER_BYTES + len + records(bytes).offsets(rank).0;
+    let (length_at, offset) = (HEADER_BYTES + at.index, HEADER_BYTES + len + at.offset);
     let (added, end) = (total_len(&parts), bytes.len().max(HEADER_BYTES));
-    bytes.reserve(end + added + 1 - bytes.len());
-    bytes.resize(end + added, 0);
-    bytes.copy_within(offset..end, offset + added);
-    for part in parts {
-        bytes[offset..][..part.len()].copy_from_slice(part);
-        offset += part.len();
-    }
-    bytes.insert(HEADER_BYTES + rank, added.to_le_bytes()[0]);
+    bytes.resize(end + added + 1, 0);
+    bytes.copy_within(offset..end, offset + added + 1);
+    bytes.copy_within(length_at..offset, length_at + 1);
+    bytes[length_at] = added.to_le_bytes()[0];
+    concat_into(&mut bytes[offset + 1..], &parts);
     set_header(bytes, len + 1, flag);
+}
+
+/// Replaces an element with one that [`fits`].
+#[inline(always)]
+pub(crate) fn replace(bytes: &mut Vec<u8>, at: Position, element: Element<'_>) {
+    let head = element.head();
+    let parts = [head.bytes(), element.name(), element.value()];
+    let (offset, new) = (HEADER_BYTES + len(bytes) + at.offset, total_len(&parts));
+    let old: usize =
+        std::mem::replace(&mut bytes[HEADER_BYTES + at.index], new.to_le_bytes()[0]).into();
+    if old != new {
+        resize_at(bytes, offset, old, new);
+    }
+    concat_into(&mut bytes[offset..], &parts);
 }
 
 pub(crate) fn remove(bytes: &mut Vec<u8>, ranks: Range<usize>) {
@@ -108,7 +188,7 @@ pub(crate) fn remove(bytes: &mut Vec<u8>, ranks: Range<usize>) {
     if ranks.is_empty() {
         return;
     }
-    let offset = |rank| HEADER_BYTES + len + records(bytes).offsets(rank).0;
+    let offset = |rank| HEADER_BYTES + len + records(bytes).seek(rank).offset;
     let removed = offset(ranks.start)..offset(ranks.end);
     bytes.drain(removed);
     bytes.drain(HEADER_BYTES + ranks.start..HEADER_BYTES + ranks.end);

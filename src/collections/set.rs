@@ -1,6 +1,5 @@
 //! Sets.
 
-use crate::tree::bisect;
 use crate::{Collection, CollectionRef, Element, Kind, packed};
 
 /// A read-only set. The default is empty.
@@ -65,20 +64,10 @@ impl SetMut<'_> {
     pub fn insert(&mut self, member: &[u8]) -> bool {
         let element = Element::Member(member);
         if let Collection::Packed(_, bytes) = self.0 {
-            if packed::find(Kind::Set, bytes, member).is_some() {
+            if packed::find(Kind::Set, bytes, member).1.is_some() {
                 return false;
             }
-            let len = packed::len(bytes);
-            let integer = packed::integer(member).filter(|_| len == 0 || packed::flag(bytes));
-            let rank = if integer.is_some() && packed::fits_integers(len + 1) {
-                let records = packed::records(bytes);
-                Some(bisect(0..len, |rank| records.get(rank).and_then(packed::integer) < integer))
-            } else {
-                packed::fits(len + 1, element).then_some(len)
-            };
-            if let Some(rank) = rank {
-                packed::insert(bytes, rank, element);
-                packed::set_flag(bytes, integer.is_some());
+            if packed::add(bytes, element) {
                 return true;
             }
         }
@@ -88,6 +77,11 @@ impl SetMut<'_> {
     /// Removes a member, and returns whether it existed.
     pub fn remove(&mut self, member: &[u8]) -> bool {
         self.0.remove(member)
+    }
+
+    /// Removes the member that [`Set::nth`] returns.
+    pub fn remove_nth(&mut self, rank: usize) {
+        self.0.remove_range(rank..rank.saturating_add(1));
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use crate::element::decode_scored;
 use crate::tree::bisect;
 use crate::{Collection, CollectionRef, Element, Kind, packed};
 
@@ -35,13 +36,16 @@ impl<'a> SortedSet<'a> {
 
     /// Returns the score of a member.
     pub fn score(self, member: &[u8]) -> Option<f64> {
-        self.0.find(member)?.score()
+        Some(decode_scored(self.0.find(member)?).1)
     }
 
     /// Returns the number of members that precede `member`, if it exists.
     pub fn rank(self, member: &[u8]) -> Option<usize> {
         match self.0 {
-            CollectionRef::Packed(kind, bytes) => Some(packed::find(kind, bytes, member)?.0),
+            CollectionRef::Packed(kind, bytes) => {
+                let (at, record) = packed::find(kind, bytes, member);
+                record.map(|_| at.index)
+            }
             CollectionRef::Large(large) => Some(large.rank(member, self.score(member)?)),
         }
     }
@@ -107,15 +111,13 @@ impl SortedSetMut<'_> {
         let score = if score.is_nan() { 0.0 } else { score };
         let element = Element::Scored(member, score);
         if let Collection::Packed(kind, bytes) = self.0 {
-            let found = packed::find(*kind, bytes, member);
-            let former = found.and_then(|(_, former)| former.score());
-            if packed::fits(packed::len(bytes) + usize::from(found.is_none()), element) {
-                if let Some((rank, _)) = found {
-                    packed::remove(bytes, rank..rank + 1);
-                }
-                let others = SortedSet(CollectionRef::Packed(*kind, bytes));
-                let rank = others.partition_point(|name, other| (other, name) < (score, member));
-                packed::insert(bytes, rank, element);
+            let (at, record) = packed::find(*kind, bytes, member);
+            let former = record.map(|record| decode_scored(record).1);
+            if former.is_some() {
+                packed::remove(bytes, at.index..at.index + 1);
+            }
+            // A former member always fits again.
+            if packed::add(bytes, element) {
                 return former;
             }
         }

@@ -42,6 +42,15 @@ fn leniently(word: &[u8], parse: fn(&[u8]) -> Option<f64>) -> Option<f64> {
 
 /// Parses the whole word like C's `strtod`, but rejects NaN.
 fn strtod(word: &[u8]) -> Option<f64> {
+    // Most scores are counts or timestamps, and a double holds 15 digits exactly.
+    let add_digit = |sum: i64, digit: &u8| {
+        digit.is_ascii_digit().then(|| sum.wrapping_mul(10).wrapping_add((digit - b'0').into()))
+    };
+    if (1..=15).contains(&word.len())
+        && let Some(integer) = word.iter().try_fold(0, add_digit)
+    {
+        return Some(integer as f64);
+    }
     let word = str::from_utf8(word).ok()?;
     word.parse().ok().or_else(|| hexadecimal(word)).filter(|number| !number.is_nan())
 }
@@ -77,13 +86,26 @@ fn hexadecimal(word: &str) -> Option<f64> {
 #[inline]
 pub(crate) fn put(reply: &mut Reply<'_>, score: f64) {
     if reply.version == Version::Resp2 {
-        let mut digits = Vec::new();
-        print(&mut digits, score);
-        return reply.bulk(&digits);
+        return with_text(reply, score, |reply, text| reply.bulk(text));
     }
     reply.out.push(b',');
     print(reply.out, score);
     reply.out.extend_from_slice(b"\r\n");
+}
+
+/// Calls `put` with the text of a score. The reply's buffer serves as scratch space.
+pub(crate) fn with_text(
+    reply: &mut Reply<'_>,
+    score: f64,
+    put: impl FnOnce(&mut Reply<'_>, &[u8]),
+) {
+    // The longest text has a sign, 17 digits and 7 zeros.
+    let (start, mut buffer) = (reply.out.len(), [0; 32]);
+    print(reply.out, score);
+    let text = &mut buffer[..reply.out.len() - start];
+    text.copy_from_slice(&reply.out[start..]);
+    reply.out.truncate(start);
+    put(reply, text);
 }
 
 /// Appends the shortest digits that parse back to `score`, in the notation that Redis 7.2 and later
@@ -108,8 +130,18 @@ pub(crate) fn print(out: &mut Vec<u8>, score: f64) {
     // The power of ten of the last digit.
     let last = exponent - decimals;
     if (-6..=7).contains(&last) || last < 0 && exponent.abs() < 4 {
-        out.truncate(start);
-        write!(out, "{magnitude}").expect("appending to a vector cannot fail");
+        // Moving the point is cheaper than generating the digits again.
+        out.truncate(start + mark);
+        if decimals > 0 {
+            out.remove(start + 1);
+        }
+        match usize::try_from(exponent) {
+            Ok(exponent) if last < 0 => out.insert(start + exponent + 1, b'.'),
+            Ok(exponent) => out.resize(start + exponent + 1, b'0'),
+            Err(_) => drop(
+                out.splice(start..start, b"0.".iter().copied().chain((exponent..-1).map(|_| b'0'))),
+            ),
+        }
     } else if exponent >= 0 {
         out.insert(start + mark + 1, b'+');
     }
@@ -135,9 +167,27 @@ mod tests {
     }
 
     #[test]
+    fn plain_notation_matches_the_standard_library() {
+        for exponent in -30..30 {
+            for digits in 1..=17 {
+                let text = format!("-{}e{exponent}", &"71234567890123456"[..digits]);
+                let score: f64 = text.parse().unwrap();
+                with_text(&mut Reply::new(&mut vec![0], Version::Resp2), score, |_, printed| {
+                    assert_eq!(parse(printed), Some(score));
+                    if !printed.contains(&b'e') && !(1e15..=INTEGER_MAX).contains(&-score) {
+                        assert_eq!(printed, score.to_string().as_bytes());
+                    }
+                });
+            }
+        }
+    }
+
+    #[test]
     fn scores_are_parsed_as_in_redis() {
         let both = |word: &str| (parse(word.as_bytes()), parse_bound(word.as_bytes()));
         for (word, number) in [
+            ("007", 7.0),
+            ("999999999999999", 999_999_999_999_999.0),
             ("+1.", 1.0),
             (".5E1", 5.0),
             ("0e9", 0.0),

@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::{StreamId, Text};
-use crate::element::{take_sized, take_varint};
+use crate::element::{Head, take_sized, take_varint};
+use crate::tree::concat_into;
 use crate::{Invalid, packed};
 
 /// Maximum size of an entry, as [`entry_bytes`] counts it.
@@ -133,8 +134,11 @@ impl<'a> Block<'a> {
     /// Returns the bytes of the block without the entries from `first` to `last`, and their number.
     pub(super) fn without(self, first: StreamId, last: StreamId) -> ([&'a [u8]; 2], u8) {
         let mut cursor = self.cursor();
-        cursor.skip_while_id(|id| id < first);
+        let kept = cursor.skip_while_id(|id| id < first);
         let before = &self.0[..self.0.len() - cursor.rest.len()];
+        if self.last_id() <= last {
+            return ([before, &[]], self.0[LEN_AT] - kept);
+        }
         let count = cursor.skip_while_id(|id| id <= last);
         ([before, cursor.rest], count)
     }
@@ -289,8 +293,9 @@ fn put_varint(mut number: u64, out: &mut Vec<u8>) {
 fn insert_varint(number: u64, at: usize, out: &mut Vec<u8>) {
     let end = out.len();
     put_varint(number, out);
-    let added = out.len() - end;
-    out[at..].rotate_right(added);
+    let (head, added) = (Head::varint(number), out.len() - end);
+    out.copy_within(at..end, at + added);
+    concat_into(&mut out[at..], &[head.bytes()]);
 }
 
 fn take_length(bytes: &mut &[u8]) -> Option<usize> {

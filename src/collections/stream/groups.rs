@@ -9,7 +9,7 @@ use std::ops::{Range, RangeInclusive};
 use super::records::{Tag, id_at, number_at, numbers};
 use super::{Stream, StreamId};
 use crate::Invalid;
-use crate::tree::{Tree, prefix};
+use crate::tree::{Cursor, Tree, prefix};
 
 /// Maximum size of the name of a group or consumer. Callers check it before they create one.
 pub const NAME_BYTES_MAX: usize = 4096;
@@ -214,26 +214,26 @@ impl Stream {
     /// the one with the same id in the group, which it replaces.
     pub fn put_pending(&mut self, pending: Pending) -> Option<Pending> {
         let (Pending { id, consumer, .. }, record) = (pending, pending.encode());
-        let (rank, old) = find_id(&self.pending, consumer.group.0, id);
+        let (cursor, old) = find_id(&self.pending, consumer.group.0, id);
         let old = old.map(Pending::decode);
         self.summary += Tag::Pending.summary(&record);
         match old {
             Some(old) => {
                 self.forget_pending(old);
-                self.pending.overwrite(rank, &[&record]);
+                self.pending.replace_at(cursor, &[&record]);
             }
-            None => self.pending.insert(rank, &[&record]),
+            None => self.pending.insert_at(cursor, &[&record]),
         }
-        let (rank, _) = find_id(&self.owned, consumer.serial, id);
-        self.owned.insert(rank, &[&consumer.serial.to_be_bytes(), &id.to_bytes()]);
+        let (cursor, _) = find_id(&self.owned, consumer.serial, id);
+        self.owned.insert_at(cursor, &[&consumer.serial.to_be_bytes(), &id.to_bytes()]);
         old
     }
 
     /// Removes a pending entry, and returns whether it existed.
     pub fn remove_pending(&mut self, group: GroupKey, id: StreamId) -> bool {
-        let (rank, Some(record)) = find_id(&self.pending, group.0, id) else { return false };
+        let (cursor, Some(record)) = find_id(&self.pending, group.0, id) else { return false };
         self.forget_pending(Pending::decode(record));
-        self.pending.remove(rank..rank + 1);
+        self.pending.remove_at(cursor, |_| {});
         true
     }
 
@@ -304,7 +304,7 @@ impl Stream {
 
     /// Returns the rank for a name in `members`, and its record if it exists.
     fn find_member(&self, parent: u64, name: &[u8]) -> (usize, Option<&[u8]>) {
-        find(&self.members, parent, name, |record| &record[NAME_AT..])
+        self.members.search(|first| first.cmp(&parent), |record| record[NAME_AT..].cmp(name))
     }
 
     /// Returns the rank of the group or consumer with the name and the serial numbers of `record`.
@@ -314,7 +314,7 @@ impl Stream {
     }
 
     fn find_serial(&self, serial: u64) -> (usize, Option<&[u8]>) {
-        find(&self.serials, serial, (), |_| ())
+        self.serials.search(|first| first.cmp(&serial), |_| Ordering::Equal)
     }
 
     fn parent_of(&self, serial: u64) -> Option<u64> {
@@ -329,7 +329,8 @@ impl Stream {
         match old.map(|old| Tag::Member.summary(old)) {
             Some(old) => {
                 self.summary -= old;
-                self.summary += Tag::Member.summary(self.members.overwrite(rank, &[&head]));
+                self.members.replace(rank, &[&head, name]);
+                self.summary += Tag::Member.summary(self.members.get(rank).unwrap_or_default());
             }
             None => {
                 self.last_serial = serial;
@@ -359,8 +360,8 @@ impl Stream {
     /// Removes a pending entry from the summary and from its consumer.
     fn forget_pending(&mut self, pending: Pending) {
         self.summary -= Tag::Pending.summary(&pending.encode());
-        let (rank, _) = find_id(&self.owned, pending.consumer.serial, pending.id);
-        self.owned.remove(rank..rank + 1);
+        let (cursor, _) = find_id(&self.owned, pending.consumer.serial, pending.id);
+        self.owned.remove_at(cursor, |_| {});
     }
 }
 
@@ -379,19 +380,9 @@ pub(super) fn check_pending(record: &[u8]) -> Result<(), Invalid> {
     if record.len() == PENDING_BYTES { Ok(()) } else { Err(Invalid::LENGTH) }
 }
 
-/// Searches a tree that is ordered by the first number of its records and then by `key_of`. Returns
-/// the rank for `key`, and its record if it exists.
-fn find<'a, K: Ord>(
-    tree: &'a Tree,
-    number: u64,
-    key: K,
-    key_of: impl Fn(&'a [u8]) -> K,
-) -> (usize, Option<&'a [u8]>) {
-    tree.search(|first| first.cmp(&number), |record| key_of(record).cmp(&key))
-}
-
-fn find_id(tree: &Tree, number: u64, id: StreamId) -> (usize, Option<&[u8]>) {
-    find(tree, number, id, |record| id_at(record, 1))
+/// Searches a tree whose records start with a number and an id.
+fn find_id(tree: &Tree, number: u64, id: StreamId) -> (Cursor, Option<&[u8]>) {
+    tree.find(&(|first: u64| first.cmp(&number), |record: &[u8]| id_at(record, 1).cmp(&id)))
 }
 
 /// Returns the ranks of the records that start with `number`.
@@ -403,5 +394,5 @@ fn ranks_of(tree: &Tree, number: u64) -> Range<usize> {
 /// Returns the ranks of the records that start with `number` and one of `ids`.
 fn ranks_between(tree: &Tree, number: u64, ids: RangeInclusive<StreamId>) -> Range<usize> {
     let (end, last) = find_id(tree, number, *ids.end());
-    find_id(tree, number, *ids.start()).0..end + usize::from(last.is_some())
+    tree.rank(find_id(tree, number, *ids.start()).0)..tree.rank(end) + usize::from(last.is_some())
 }

@@ -37,9 +37,9 @@ mod changes;
 mod groups;
 mod id;
 mod records;
+mod tail;
 
 use std::ops::RangeInclusive;
-use std::sync::Arc;
 
 pub use block::{BLOCK_ENTRIES_MAX, Block, ENTRY_BYTES_MAX, Entry, Fields, entry_bytes};
 pub(crate) use changes::Phase;
@@ -51,7 +51,9 @@ pub use id::{StreamId, Text};
 pub use records::Part;
 pub(crate) use records::Record;
 use records::Tag;
+use tail::Tail;
 
+use crate::cpu::Shared;
 use crate::tree::Tree;
 use crate::{Invalid, Summary};
 
@@ -74,8 +76,8 @@ pub struct Stream {
     len: usize,
     /// All blocks but the last.
     sealed: Tree,
-    /// The last block, which grows in place, and its share of `summary`.
-    tail: Option<(Arc<Vec<u8>>, Summary)>,
+    /// The last block, which grows in place.
+    tail: Option<Shared<Tail>>,
     last_serial: u64,
     /// The records of groups and consumers, ordered by their first number and their name.
     members: Tree,
@@ -171,7 +173,7 @@ impl Stream {
             return Err(Invalid::LIMIT);
         }
         if self.last_block().is_some_and(|block| block.accepts(bytes)) {
-            self.change_tail(|tail| block::append(tail, id, fields));
+            self.change_tail(|tail| tail.append(id, fields));
         } else {
             self.push_block(block::start(id, fields));
         }
@@ -221,7 +223,10 @@ impl Stream {
         }
         // Blocks must not overlap, so the last one ends before any id that can still be added.
         if self.last_block().is_some_and(|block| block.last_id() > metadata.last_id) {
-            self.change_tail(|tail| block::set_last_id(tail, metadata.last_id));
+            self.change_tail(|tail| {
+                block::set_last_id(&mut tail.bytes, metadata.last_id);
+                *tail = Tail::new(std::mem::take(&mut tail.bytes));
+            });
         }
         self.metadata = metadata;
         Ok(())
@@ -241,7 +246,7 @@ impl Stream {
     }
 
     fn last_block(&self) -> Option<Block<'_>> {
-        self.tail.as_ref().map(|(tail, _)| Block(tail))
+        self.tail.as_ref().map(|tail| Block(&tail.bytes))
     }
 
     fn block(&self, rank: usize) -> Option<Block<'_>> {
@@ -264,29 +269,29 @@ impl Stream {
         self.sealed.search(|ms| ms.cmp(&id.ms), |block| Block(block).last_id().cmp(&id)).0
     }
 
-    fn change_tail(&mut self, change: impl FnOnce(&mut Vec<u8>)) {
-        if let Some((tail, summary)) = &mut self.tail {
-            change(Arc::make_mut(tail));
-            self.summary -= std::mem::replace(summary, Tag::Block.summary(tail));
-            self.summary += *summary;
+    fn change_tail(&mut self, change: impl FnOnce(&mut Tail)) {
+        if let Some(tail) = &mut self.tail {
+            self.summary -= tail.summary;
+            change(tail.make_mut());
+            self.summary += tail.summary;
         }
     }
 
     fn push_block(&mut self, block: Vec<u8>) {
-        let summary = Tag::Block.summary(&block);
-        self.summary += summary;
-        if let Some((full, _)) = self.tail.replace((Arc::new(block), summary)) {
-            self.sealed.insert(self.sealed.len(), &[&full]);
+        let tail = Tail::new(block);
+        self.summary += tail.summary;
+        if let Some(full) = self.tail.replace(Shared::new(tail)) {
+            self.sealed.insert(self.sealed.len(), &[&full.bytes]);
         }
     }
 
     fn replace_block(&mut self, rank: usize, block: Vec<u8>) {
-        if rank == self.sealed.len() {
-            return self.change_tail(|tail| *tail = block);
-        }
-        self.remove_block(rank);
+        let Some(former) = self.sealed.get(rank) else {
+            return self.change_tail(|tail| *tail = Tail::new(block));
+        };
+        self.summary -= Tag::Block.summary(former);
         self.summary += Tag::Block.summary(&block);
-        self.sealed.insert(rank, &[&block]);
+        self.sealed.replace(rank, &[&block]);
     }
 
     fn remove_block(&mut self, rank: usize) {
@@ -294,9 +299,9 @@ impl Stream {
             self.summary -= Tag::Block.summary(block);
             return self.sealed.remove(rank..rank + 1);
         }
-        self.summary -= self.tail.take().map(|(_, summary)| summary).unwrap_or_default();
+        self.summary -= self.tail.take().map(|tail| tail.summary).unwrap_or_default();
         if let Some(block) = self.sealed.range(0..rank).next_back() {
-            self.tail = Some((Arc::new(block.to_vec()), Tag::Block.summary(block)));
+            self.tail = Some(Shared::new(Tail::new(block.to_vec())));
             self.sealed.remove(rank - 1..rank);
         }
     }

@@ -5,7 +5,6 @@
 
 use std::cmp::Ordering;
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use super::leaf::{WEIGHT_MAX, is_spilled};
 use super::{Node, Subtree, Tree, locate};
@@ -152,7 +151,7 @@ impl Gap {
 /// Returns the length of the largest subtree, or else of the record, that comes next on both sides.
 fn shared_len(old: &Side, new: &Side) -> usize {
     let is_shared = |ours: &&Subtree| {
-        new.tree.subtrees_from(new.rank).any(|theirs| Arc::ptr_eq(&ours.node, &theirs.node))
+        new.tree.subtrees_from(new.rank).any(|theirs| ours.node.as_ptr() == theirs.node.as_ptr())
     };
     if let Some(subtree) = old.tree.subtrees_from(old.rank).find(is_shared) {
         return subtree.len;

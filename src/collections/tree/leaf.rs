@@ -3,15 +3,15 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use super::prefix;
+use super::records::{Position, Records, SPILLED, Spilled};
+
 /// Maximum [`Leaf::weight`]. Smaller leaves spend more memory on nodes, and larger ones move more
 /// bytes per write.
 pub(super) const WEIGHT_MAX: usize = 2048;
 
-/// The length byte of a record of this many bytes or more. Such a record has its own shared
-/// allocation, so that changing or cloning its leaf does not copy it.
-const SPILLED: u8 = u8::MAX;
-
-type Spilled = Arc<[u8]>;
+/// Minimum [`Leaf::weight`], except in the first and the last leaf.
+pub(super) const WEIGHT_MIN: usize = WEIGHT_MAX / 4;
 
 /// A sequence of records.
 ///
@@ -26,6 +26,16 @@ pub(super) struct Leaf {
 }
 
 impl Leaf {
+    pub(super) fn with_capacity(bytes: usize) -> Self {
+        Self { bytes: Vec::with_capacity(size_class(bytes)), ..Self::default() }
+    }
+
+    /// Returns the [`prefix`] of the first record, or 0 if there is none.
+    #[inline]
+    pub(super) fn prefix(&self) -> u64 {
+        self.records().next().map_or(0, prefix)
+    }
+
     pub(super) fn len(&self) -> usize {
         self.len
     }
@@ -45,65 +55,95 @@ impl Leaf {
         1 + if len < SPILLED.into() { len } else { size_of::<Spilled>() }
     }
 
+    #[inline(always)]
     pub(super) fn records(&self) -> Records<'_> {
-        let (inline, lengths) = self.bytes.split_at(self.bytes.len() - self.len);
+        let (inline, lengths) = self.bytes.split_at(self.bytes.len().wrapping_sub(self.len));
         Records { lengths, inline, spilled: &self.spilled }
     }
 
-    /// Overwrites the start of the record at `index`, and returns the whole record.
-    pub(super) fn overwrite(&mut self, index: usize, parts: &[&[u8]]) -> &[u8] {
-        let records = self.records();
-        let record = match (records.lengths[index], records.offsets(index)) {
-            (SPILLED, (_, spilled_before)) => Arc::make_mut(&mut self.spilled[spilled_before]),
-            (length, (offset, _)) => &mut self.bytes[offset..][..length.into()],
-        };
-        concat_into(record, parts);
-        record
+    /// Inserts the concatenation of `parts` as a record.
+    #[inline(always)]
+    pub(super) fn insert(&mut self, at: Position, parts: &[&[u8]]) {
+        let length = u8::try_from(total_len(parts)).unwrap_or(SPILLED);
+        self.open(at, length);
+        match length {
+            SPILLED => {
+                reserve(&mut self.spilled, 1);
+                self.spilled.insert(at.spilled, spill(parts));
+            }
+            _ => concat_into(&mut self.bytes[at.offset..], parts),
+        }
     }
 
-    /// Inserts the concatenation of `parts` as the record at `index`.
-    pub(super) fn insert(&mut self, index: usize, parts: &[&[u8]]) {
-        let (offset, spilled_before) = self.records().offsets(index);
-        let length = u8::try_from(total_len(parts)).unwrap_or(SPILLED);
-        let inline = if length == SPILLED {
-            self.spilled.insert(spilled_before, parts.concat().into());
-            &[]
-        } else {
-            parts
-        };
-        let (added, end) = (total_len(inline), self.bytes.len());
-        let length_at = end - self.len + index;
-        if end + added + 1 > self.bytes.capacity() {
-            self.bytes.reserve_exact(size_class(end + added + 1) - end);
-        }
+    /// Inserts a length byte, and space for the record if it is inline.
+    fn open(&mut self, at: Position, length: u8) {
+        let (added, end) = (if length == SPILLED { 0 } else { length.into() }, self.bytes.len());
+        let length_at = end - self.len + at.index;
+        reserve(&mut self.bytes, added + 1);
         self.bytes.resize(end + added + 1, 0);
-        self.bytes.copy_within(length_at..end, length_at + added + 1);
-        self.bytes.copy_within(offset..length_at, offset + added);
-        self.bytes[length_at + added] = length;
-        concat_into(&mut self.bytes[offset..], inline);
+        let bytes = &mut self.bytes[..];
+        bytes.copy_within(length_at..end, length_at + added + 1);
+        bytes.copy_within(at.offset..length_at, at.offset + added);
+        bytes[length_at + added] = length;
         self.len += 1;
+    }
+
+    /// Replaces a record with the concatenation of `parts`.
+    #[inline(always)]
+    pub(super) fn replace(&mut self, at: Position, parts: &[&[u8]]) {
+        let length_at = self.bytes.len() - self.len + at.index;
+        match (self.bytes[length_at], u8::try_from(total_len(parts)).unwrap_or(SPILLED)) {
+            (SPILLED, SPILLED) => self.spilled[at.spilled] = spill(parts),
+            (SPILLED, _) | (_, SPILLED) => {
+                self.remove(at);
+                self.insert(at, parts);
+            }
+            (old, new) => {
+                if old != new {
+                    self.bytes[length_at] = new;
+                    reserve(&mut self.bytes, new.saturating_sub(old).into());
+                    resize_at(&mut self.bytes, at.offset, old.into(), new.into());
+                }
+                concat_into(&mut self.bytes[at.offset..], parts);
+            }
+        }
+    }
+
+    pub(super) fn remove(&mut self, at: Position) {
+        self.remove_between(at, at.after(self.records().lengths[at.index]));
     }
 
     /// Removes records, and calls `visit` with each of them.
     pub(super) fn drain(&mut self, range: Range<usize>, visit: impl FnMut(&[u8])) {
         let records = self.records();
-        let ((inline, spilled), lengths_at) = (records.extent(range.clone()), records.inline.len());
-        let lengths = &records.lengths[range.clone()];
-        Records {
-            lengths,
-            inline: &self.bytes[inline.clone()],
-            spilled: &self.spilled[spilled.clone()],
+        let (start, end) = (records.seek(range.start), records.seek(range.end));
+        records.between(start, end).for_each(visit);
+        self.remove_between(start, end);
+        self.shrink();
+    }
+
+    #[inline(always)]
+    fn remove_between(&mut self, start: Position, end: Position) {
+        let bytes = &mut self.bytes[..];
+        let (lengths_at, count) = (bytes.len() - self.len, end.index - start.index);
+        let moved = end.offset..lengths_at + start.index;
+        let rest_at = start.offset + moved.len();
+        bytes.copy_within(moved, start.offset);
+        bytes.copy_within(lengths_at + end.index.., rest_at);
+        self.bytes.truncate(rest_at + self.len - end.index);
+        self.len -= count;
+        if start.spilled != end.spilled {
+            self.spilled.drain(start.spilled..end.spilled);
+            self.spilled.shrink_to(2 * self.spilled.len());
         }
-        .for_each(visit);
-        self.bytes.drain(lengths_at + range.start..lengths_at + range.end);
-        self.bytes.drain(inline);
-        self.spilled.drain(spilled);
-        self.len -= range.len();
-        // The margin keeps alternating inserts and removals from reallocating every time.
-        if self.bytes.capacity() > self.bytes.len() * 3 / 2 + 64 {
+    }
+
+    /// Frees spare capacity. A margin keeps alternating inserts and removals from reallocating.
+    #[inline(always)]
+    pub(super) fn shrink(&mut self) {
+        if self.bytes.capacity() > self.bytes.len() + self.bytes.len() / 2 + 64 {
             self.bytes.shrink_to(size_class(self.bytes.len()));
         }
-        self.spilled.shrink_to(2 * self.spilled.len());
     }
 
     /// Returns a leaf with the records of `left` and then those of `right`.
@@ -144,16 +184,52 @@ pub(super) fn is_spilled(record: &[u8]) -> bool {
 }
 
 /// Returns the length of the concatenation of `parts`.
+#[inline(always)]
 pub(crate) fn total_len(parts: &[&[u8]]) -> usize {
     parts.iter().map(|part| part.len()).sum()
 }
 
 /// Writes the concatenation of `parts` to the start of `bytes`.
-fn concat_into(bytes: &mut [u8], parts: &[&[u8]]) {
-    let mut offset = 0;
-    for part in parts.iter().filter(|part| !part.is_empty()) {
-        bytes[offset..][..part.len()].copy_from_slice(part);
-        offset += part.len();
+#[inline(always)]
+pub(crate) fn concat_into(mut bytes: &mut [u8], parts: &[&[u8]]) {
+    for part in parts {
+        let (target, rest) = bytes.split_at_mut(part.len());
+        match part {
+            [] => {}
+            [byte] => target[0] = *byte,
+            _ => target.copy_from_slice(part),
+        }
+        bytes = rest;
+    }
+}
+
+/// Turns the `old` bytes at `offset` into space for `new` bytes.
+pub(crate) fn resize_at(bytes: &mut Vec<u8>, offset: usize, old: usize, new: usize) {
+    let end = bytes.len();
+    bytes.resize(end + new.saturating_sub(old), 0);
+    bytes.copy_within(offset + old..end, offset + new);
+    bytes.truncate(end + new - old);
+}
+
+/// Allocates a long record, copying its `parts` once.
+#[inline(never)]
+fn spill(parts: &[&[u8]]) -> Spilled {
+    match *parts {
+        [whole] | [&[], whole] => whole.into(),
+        _ => {
+            let mut bytes: Spilled = std::iter::repeat_n(0, total_len(parts)).collect();
+            concat_into(Arc::make_mut(&mut bytes), parts);
+            bytes
+        }
+    }
+}
+
+/// Makes space for `added` more items, growing only to the next size class.
+#[inline(always)]
+fn reserve<T>(items: &mut Vec<T>, added: usize) {
+    let len = items.len();
+    if len + added > items.capacity() {
+        items.reserve_exact(size_class((len + added) * size_of::<T>()) / size_of::<T>() - len);
     }
 }
 
@@ -161,140 +237,6 @@ fn concat_into(bytes: &mut [u8], parts: &[&[u8]]) {
 fn size_class(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(16))
 }
-
-/// Consecutive records of a leaf or of a packed collection.
-#[derive(Clone, Default)]
-pub(crate) struct Records<'a> {
-    lengths: &'a [u8],
-    inline: &'a [u8],
-    spilled: &'a [Spilled],
-}
-
-impl<'a> Records<'a> {
-    /// Returns the records with these `lengths` in `inline`. Iteration stops at a record that
-    /// `inline` does not contain.
-    pub(crate) fn new(lengths: &'a [u8], inline: &'a [u8]) -> Self {
-        Self { lengths, inline, spilled: &[] }
-    }
-
-    /// Returns the inline bytes and the number of spilled records among some of the `lengths`.
-    #[inline(always)]
-    fn measure(&self, lengths: &[u8]) -> (usize, usize) {
-        let add_up = |bytes: &[u8]| bytes.iter().fold(0u32, |sum, &it| sum.wrapping_add(it.into()));
-        // The sum of a word's bytes is one instruction.
-        let (words, rest) = lengths.as_chunks::<8>();
-        let sum = words.iter().fold(add_up(rest), |sum, word| sum.wrapping_add(add_up(word)));
-        if self.spilled.is_empty() {
-            return (sum as usize, 0);
-        }
-        let spilled = lengths.iter().filter(|&&length| length == SPILLED).count();
-        (sum as usize - spilled * usize::from(SPILLED), spilled)
-    }
-
-    /// Returns the inline bytes and the number of spilled records before `index`.
-    #[inline]
-    pub(crate) fn offsets(&self, index: usize) -> (usize, usize) {
-        if index == 0 { (0, 0) } else { self.offsets_from_nearer_end(index) }
-    }
-
-    fn offsets_from_nearer_end(&self, index: usize) -> (usize, usize) {
-        let (before, after) = self.lengths.split_at(index);
-        if before.len() <= after.len() {
-            return self.measure(before);
-        }
-        let (inline, spilled) = self.measure(after);
-        (self.inline.len() - inline, self.spilled.len() - spilled)
-    }
-
-    /// Returns the inline bytes and the spilled records that the records in `range` occupy.
-    #[inline(always)]
-    fn extent(&self, range: Range<usize>) -> (Range<usize>, Range<usize>) {
-        let (start, size) = (self.offsets(range.start), self.measure(&self.lengths[range]));
-        (start.0..start.0 + size.0, start.1..start.1 + size.1)
-    }
-
-    #[inline]
-    pub(crate) fn slice(&self, range: Range<usize>) -> Self {
-        let (inline, spilled) = self.extent(range.clone());
-        Self {
-            lengths: &self.lengths[range],
-            inline: &self.inline[inline],
-            spilled: &self.spilled[spilled],
-        }
-    }
-
-    /// Returns a cursor at the first record.
-    pub(super) fn cursor(self) -> Cursor<'a> {
-        Cursor { records: self, index: 0, offsets: (0, 0) }
-    }
-
-    pub(crate) fn get(&self, index: usize) -> Option<&'a [u8]> {
-        self.record(*self.lengths.get(index)?, self.offsets(index))
-    }
-
-    #[inline(always)]
-    fn record(&self, length: u8, (offset, spilled_before): (usize, usize)) -> Option<&'a [u8]> {
-        match length {
-            SPILLED => self.spilled.get(spilled_before).map(|record| &**record),
-            _ => self.inline.get(offset..)?.get(..length.into()),
-        }
-    }
-}
-
-/// A position among records, from which it is cheap to reach a neighbour.
-pub(super) struct Cursor<'a> {
-    records: Records<'a>,
-    index: usize,
-    /// The [`Records::offsets`] of `index`.
-    offsets: (usize, usize),
-}
-
-impl<'a> Cursor<'a> {
-    /// Moves to the existing record at `index`, and returns it.
-    #[inline(always)]
-    pub(super) fn seek(&mut self, index: usize) -> &'a [u8] {
-        let (length, (inline, spilled)) = (self.records.lengths[index], self.offsets);
-        let size = |length| if length == SPILLED { (0, 1) } else { (usize::from(length), 0) };
-        self.offsets = if index == self.index.wrapping_add(1) {
-            let size = size(self.records.lengths[self.index]);
-            (inline.wrapping_add(size.0), spilled.wrapping_add(size.1))
-        } else if index + 1 == self.index {
-            (inline.wrapping_sub(size(length).0), spilled.wrapping_sub(size(length).1))
-        } else {
-            self.records.offsets(index)
-        };
-        self.index = index;
-        self.records.record(length, self.offsets).expect("the lengths match the records")
-    }
-}
-
-impl<'a> Iterator for Records<'a> {
-    type Item = &'a [u8];
-
-    #[inline]
-    fn next(&mut self) -> Option<&'a [u8]> {
-        match *self.lengths.split_off_first()? {
-            SPILLED => self.spilled.split_off_first().map(|record| &**record),
-            length => self.inline.split_off(..usize::from(length)),
-        }
-    }
-
-    fn size_hint(&self) -> (usize, Option<usize>) {
-        (self.lengths.len(), Some(self.lengths.len()))
-    }
-}
-
-impl DoubleEndedIterator for Records<'_> {
-    #[inline]
-    fn next_back(&mut self) -> Option<Self::Item> {
-        match *self.lengths.split_off_last()? {
-            SPILLED => self.spilled.split_off_last().map(|record| &**record),
-            length => self.inline.split_off(self.inline.len().checked_sub(length.into())?..),
-        }
-    }
-}
-
-impl ExactSizeIterator for Records<'_> {}
 
 #[cfg(test)]
 impl Leaf {

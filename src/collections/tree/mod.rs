@@ -1,24 +1,30 @@
 //! A copy-on-write B-tree of byte strings (records), addressed by rank.
 //!
-//! The tree does not know how records are ordered. A caller that keeps them sorted finds a rank
-//! with [`Tree::search`], and then inserts or removes at that rank. Instead of separator keys,
+//! The tree does not know how records are ordered. A caller that keeps them sorted gets a cursor
+//! from [`Tree::find`], and then inserts or removes at that cursor. Instead of separator keys,
 //! which could be megabytes long, each subtree carries the first 8 bytes of its first record.
 //!
 //! All leaves have the same depth, and no node is empty. Every node is at least a quarter full,
 //! except for the root and the first and last leaf. A write copies the nodes on its path that are
 //! shared with a clone, and changes the others in place.
 
+mod cursor;
 mod diff;
 mod leaf;
+mod records;
 mod search;
 
 use std::ops::Range;
-use std::sync::Arc;
 
+pub(crate) use cursor::Cursor;
 pub(crate) use diff::{Diff, KeyOf, Step};
-use leaf::{Leaf, WEIGHT_MAX};
-pub(crate) use leaf::{Records, total_len};
-pub(crate) use search::interpolate;
+use leaf::{Leaf, WEIGHT_MAX, WEIGHT_MIN};
+pub(crate) use leaf::{concat_into, resize_at, total_len};
+use records::Spilled;
+pub(crate) use records::{Found, Position, Records};
+pub(crate) use search::{Key, interpolate};
+
+use crate::cpu::Shared;
 
 const CHILDREN_MAX: usize = 32;
 
@@ -29,7 +35,7 @@ pub(crate) struct Tree {
 
 #[derive(Clone)]
 struct Subtree {
-    node: Arc<Node>,
+    node: Shared<Node>,
     /// The number of records.
     len: usize,
     /// The [`prefix`] of the first record.
@@ -62,18 +68,13 @@ impl Tree {
     }
 
     /// Inserts the concatenation of `parts` as the record at `rank`.
-    pub(crate) fn insert(&mut self, rank: usize, parts: &[&[u8]]) {
-        let root = self.root.get_or_insert_with(|| Subtree::new(Node::Leaf(Leaf::default())));
-        let rank = rank.min(root.len);
-        if let Some(right) = root.insert(rank, parts, rank == 0 || rank == root.len) {
-            *root = Subtree::new(Node::Inner(vec![root.clone(), right]));
-        }
+    pub(crate) fn insert<const N: usize>(&mut self, rank: usize, parts: &[&[u8]; N]) {
+        self.insert_at(self.seek(rank), parts);
     }
 
-    /// Overwrites the start of an existing record with the concatenation of `parts`, and returns
-    /// the whole record.
-    pub(crate) fn overwrite(&mut self, rank: usize, parts: &[&[u8]]) -> &[u8] {
-        self.root.as_mut().expect("the record exists").overwrite(rank, parts)
+    /// Replaces the existing record at `rank` with the concatenation of `parts`.
+    pub(crate) fn replace<const N: usize>(&mut self, rank: usize, parts: &[&[u8]; N]) {
+        self.replace_at(self.seek(rank), parts);
     }
 
     pub(crate) fn remove(&mut self, ranks: Range<usize>) {
@@ -83,21 +84,20 @@ impl Tree {
     /// Removes records, and calls `visit` with each of them.
     pub(crate) fn drain(&mut self, ranks: Range<usize>, mut visit: impl FnMut(&[u8])) {
         let ranks = clamp(ranks, self.len());
-        if let Some(root) = self.root.take_if(|root| root.len == ranks.len()) {
+        if ranks.len() == 1 {
+            self.remove_at(self.seek(ranks.start), visit);
+        } else if let Some(root) = self.root.take_if(|root| root.len == ranks.len()) {
             root.for_each(&mut visit);
         } else if let Some(root) = &mut self.root
             && !ranks.is_empty()
         {
             root.drain(ranks, &mut visit);
-            while let Node::Inner(children) = &*root.node
-                && let [only] = children.as_slice()
-            {
-                *root = only.clone();
-            }
+            root.collapse();
         }
     }
 
     /// Returns the leaf that holds `rank`, and the index in it.
+    #[inline(always)]
     fn leaf_at(&self, mut rank: usize) -> Option<(Records<'_>, usize)> {
         let mut subtree = self.root.as_ref().filter(|root| rank < root.len)?;
         loop {
@@ -118,7 +118,7 @@ impl Subtree {
             Node::Leaf(leaf) => leaf.len(),
             Node::Inner(children) => children.iter().map(|child| child.len).sum(),
         };
-        Self { len, prefix: node.prefix(), node: Arc::new(node) }
+        Self { len, prefix: node.prefix(), node: Shared::new(node) }
     }
 
     fn first(&self) -> Option<&[u8]> {
@@ -135,55 +135,19 @@ impl Subtree {
         }
     }
 
-    /// Inserts a record, and returns the new right sibling if the node had to split. `is_at_end`
-    /// is true if the record becomes the first or last of the whole tree.
-    fn insert(&mut self, rank: usize, parts: &[&[u8]], is_at_end: bool) -> Option<Self> {
-        // Starting a new leaf keeps the old one full, so pushes and ascending keys waste no space.
-        if is_at_end
-            && let Node::Leaf(leaf) = &*self.node
-            && leaf.weight() + Leaf::weight_of(total_len(parts)) > WEIGHT_MAX
+    /// Replaces a root that has only one child with that child, repeatedly.
+    fn collapse(&mut self) {
+        while let Node::Inner(children) = &*self.node
+            && let [only] = children.as_slice()
         {
-            let mut leaf = Leaf::default();
-            leaf.insert(0, parts);
-            let new = Self::new(Node::Leaf(leaf));
-            return Some(if rank == 0 { std::mem::replace(self, new) } else { new });
+            *self = only.clone();
         }
-        let node = Arc::make_mut(&mut self.node);
-        match node {
-            Node::Leaf(leaf) => leaf.insert(rank, parts),
-            Node::Inner(children) => {
-                let (at, rest) = locate(children, self.len, rank);
-                if let Some(right) = children[at].insert(rest, parts, is_at_end) {
-                    children.reserve_exact(1);
-                    children.insert(at + 1, right);
-                }
-            }
-        }
-        if rank == 0 {
-            self.prefix = node.prefix();
-        }
-        self.len += 1;
-        node.is_overfull().then(|| node.split()).inspect(|right| self.len -= right.len)
-    }
-
-    fn overwrite(&mut self, rank: usize, parts: &[&[u8]]) -> &[u8] {
-        let record = match Arc::make_mut(&mut self.node) {
-            Node::Leaf(leaf) => leaf.overwrite(rank, parts),
-            Node::Inner(children) => {
-                let (at, rest) = locate(children, self.len, rank);
-                children[at].overwrite(rest, parts)
-            }
-        };
-        if rank == 0 {
-            self.prefix = prefix(record);
-        }
-        record
     }
 
     /// Removes some, but not all, records. The node may be left underfull, and so may a chain of
     /// only children below it.
     fn drain(&mut self, ranks: Range<usize>, visit: &mut impl FnMut(&[u8])) {
-        let node = Arc::make_mut(&mut self.node);
+        let node = self.node.make_mut();
         match node {
             Node::Leaf(leaf) => leaf.drain(ranks.clone(), visit),
             Node::Inner(children) => {
@@ -212,14 +176,14 @@ impl Subtree {
 impl Node {
     fn prefix(&self) -> u64 {
         match self {
-            Self::Leaf(leaf) => leaf.records().next().map_or(0, prefix),
+            Self::Leaf(leaf) => leaf.prefix(),
             Self::Inner(children) => children.first().map_or(0, |child| child.prefix),
         }
     }
 
     fn is_underfull(&self) -> bool {
         match self {
-            Self::Leaf(leaf) => leaf.weight() < WEIGHT_MAX / 4,
+            Self::Leaf(leaf) => leaf.weight() < WEIGHT_MIN,
             Self::Inner(children) => children.len() < CHILDREN_MAX / 4,
         }
     }
@@ -303,11 +267,10 @@ fn locate(children: &[Subtree], len: usize, mut rank: usize) -> (usize, usize) {
 /// Returns the first 8 bytes of a record as a big-endian number, padded with zeros.
 #[inline]
 pub(crate) fn prefix(record: &[u8]) -> u64 {
-    u64::from_be_bytes(record.first_chunk().copied().unwrap_or_else(|| {
-        let mut padded = [0; 8];
-        padded[..record.len()].copy_from_slice(record);
-        padded
-    }))
+    match record.first_chunk() {
+        Some(first) => u64::from_be_bytes(*first),
+        None => record.iter().rfold(0, |prefix, &byte| prefix >> 8 | u64::from(byte) << 56),
+    }
 }
 
 /// Returns the first position in `range` that does not match, by binary search.
@@ -345,15 +308,13 @@ impl<'a> From<Records<'a>> for Iter<'a> {
     }
 }
 
-impl<'a> Iter<'a> {
-    /// Continues after the records in `front`.
-    fn next_of_next_leaf(&mut self) -> Option<&'a [u8]> {
-        if !self.unread.is_empty() {
-            let (records, start) = self.tree?.leaf_at(self.unread.start)?;
-            self.front = records.slice(start..records.len().min(start + self.unread.len()));
-            self.unread.start += self.front.len();
-        }
-        self.front.next().or_else(|| self.back.next())
+impl Tree {
+    /// Returns the records at `ranks` that are in the same leaf as the one at `rank`.
+    #[inline(never)]
+    pub(crate) fn run_around(&self, rank: usize, ranks: Range<usize>) -> Records<'_> {
+        let Some((records, index)) = self.leaf_at(rank) else { return Records::default() };
+        let first = rank - index;
+        records.slice(ranks.start.saturating_sub(first)..records.len().min(ranks.end - first))
     }
 }
 
@@ -362,7 +323,14 @@ impl<'a> Iterator for Iter<'a> {
 
     #[inline(always)]
     fn next(&mut self) -> Option<&'a [u8]> {
-        self.front.next().or_else(|| self.next_of_next_leaf())
+        if self.front.len() == 0 {
+            if self.unread.is_empty() {
+                return self.back.next();
+            }
+            self.front = self.tree?.run_around(self.unread.start, self.unread.clone());
+            self.unread.start += self.front.len();
+        }
+        self.front.next()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {
@@ -372,14 +340,16 @@ impl<'a> Iterator for Iter<'a> {
 }
 
 impl DoubleEndedIterator for Iter<'_> {
-    #[inline]
+    #[inline(always)]
     fn next_back(&mut self) -> Option<Self::Item> {
-        if self.back.len() == 0 && !self.unread.is_empty() {
-            let (records, last) = self.tree?.leaf_at(self.unread.end - 1)?;
-            self.back = records.slice((last + 1).saturating_sub(self.unread.len())..last + 1);
+        if self.back.len() == 0 {
+            if self.unread.is_empty() {
+                return self.front.next_back();
+            }
+            self.back = self.tree?.run_around(self.unread.end - 1, self.unread.clone());
             self.unread.end -= self.back.len();
         }
-        self.back.next_back().or_else(|| self.front.next_back())
+        self.back.next_back()
     }
 }
 
@@ -388,8 +358,8 @@ impl ExactSizeIterator for Iter<'_> {}
 /// The memory of a removed collection, to be freed in slices. Dropping it frees the rest at once.
 #[derive(Default)]
 pub struct Garbage {
-    nodes: Vec<Arc<Node>>,
-    spilled: Vec<Arc<[u8]>>,
+    nodes: Vec<Shared<Node>>,
+    spilled: Vec<Spilled>,
 }
 
 impl Garbage {
@@ -406,7 +376,7 @@ impl Garbage {
                 continue;
             }
             let Some(node) = self.nodes.pop() else { break };
-            match Arc::into_inner(node) {
+            match node.into_inner() {
                 Some(Node::Leaf(leaf)) => self.spilled = leaf.into_spilled(),
                 Some(Node::Inner(children)) => {
                     self.nodes.extend(children.into_iter().map(|child| child.node));
@@ -457,7 +427,8 @@ impl Descent<'_> {
     /// that the next one needs. Returns false once the leaf's records are prefetched.
     #[inline]
     pub fn step(&mut self, mut prefetch: impl FnMut(*const u8)) -> bool {
-        let estimate = |len| interpolate(self.target, [self.subtree.prefix, self.end], len);
+        let estimate =
+            |len| interpolate(self.target, [self.subtree.prefix, self.end], len).min(len - 1);
         match (&*self.subtree.node, self.child) {
             (Node::Leaf(leaf), _) => {
                 let bytes = leaf.bytes();
@@ -486,7 +457,7 @@ impl Descent<'_> {
                     at += 1;
                 }
                 (self.subtree, self.child) = (&children[at], None);
-                let node = Arc::as_ptr(&self.subtree.node);
+                let node = self.subtree.node.as_ptr();
                 prefetch(node.cast());
                 prefetch(node.wrapping_add(1).cast::<u8>().wrapping_sub(1));
             }

@@ -4,69 +4,121 @@
 //! A good estimate therefore reads only a few cache lines, and never the ends of the node.
 
 use std::cmp::Ordering;
-use std::ops::Range;
 
-use super::{Node, Subtree, Tree, prefix};
+use super::cursor::{Cursor, Path};
+use super::leaf::Leaf;
+use super::{LINE_BYTES, MARGIN_BYTES, Node, Subtree, Tree, bisect, prefix};
+use crate::cpu::prefetch;
 
-/// The number of steps in a node after which the search bisects the rest of it.
-const STEPS_MAX: usize = 24;
+/// The target of a search.
+pub(crate) trait Key: Copy {
+    /// The upper bound of all prefixes, if they are uniformly distributed up to it.
+    const END: Option<u64> = None;
 
-/// The number of steps that a tie counts as. Estimates do not help among equal prefixes.
-const STEPS_PER_TIE: usize = 8;
+    /// Orders the [`prefix`] of a record relative to the key. It must ignore the bytes that a short
+    /// record may not have.
+    fn compare(self, prefix: u64) -> Ordering;
+
+    /// Orders a record whose prefix compares equal. Returns `Equal` for at most one record.
+    fn break_tie(self, record: &[u8]) -> Ordering;
+
+    /// Returns the probable index of the key among the `len` children or records of a node, given
+    /// the prefixes that bound the node. It affects only the speed.
+    fn estimate(self, _bounds: [u64; 2], len: usize) -> usize {
+        len / 2
+    }
+}
+
+impl<C: Fn(u64) -> Ordering, T: Fn(&[u8]) -> Ordering> Key for &(C, T) {
+    fn compare(self, prefix: u64) -> Ordering {
+        self.0(prefix)
+    }
+
+    fn break_tie(self, record: &[u8]) -> Ordering {
+        self.1(record)
+    }
+}
 
 impl Tree {
-    /// Returns the number of records that precede a key, and the record with that key, if any.
-    ///
-    /// `compare` orders the [`prefix`] of a record relative to the key. If that returns `Equal`,
-    /// `break_tie` orders the record itself. It returns `Equal` for at most one record.
-    pub(crate) fn search<'a>(
-        &'a self,
+    /// Returns the number of records that precede a key, and the record with that key, if any. The
+    /// arguments are the methods of a [`Key`].
+    pub(crate) fn search(
+        &self,
         compare: impl Fn(u64) -> Ordering,
-        break_tie: impl Fn(&'a [u8]) -> Ordering,
-    ) -> (usize, Option<&'a [u8]>) {
-        self.search_near(|_, len| len / 2, compare, break_tie)
+        break_tie: impl Fn(&[u8]) -> Ordering,
+    ) -> (usize, Option<&[u8]>) {
+        let (cursor, record) = self.find(&(compare, break_tie));
+        (self.rank(cursor), record)
     }
 
-    /// Like [`Self::search`], but starts in each node where the key probably is. `estimate` gets
-    /// the prefixes that bound a node and its number of children or records, and returns an index.
-    /// It affects only the speed.
+    /// Returns the position of a key, and the record with that key, if any.
     ///
-    /// The function is inlined so that a caller that ignores the rank does not compute it.
+    /// The function is inlined so that a caller that ignores the cursor does not compute it.
     #[inline(always)]
-    pub(crate) fn search_near<'a>(
-        &'a self,
-        estimate: impl Fn([u64; 2], usize) -> usize,
-        compare: impl Fn(u64) -> Ordering,
-        break_tie: impl Fn(&'a [u8]) -> Ordering,
-    ) -> (usize, Option<&'a [u8]>) {
-        let Some(mut subtree) = self.root.as_ref() else { return (0, None) };
-        let (mut rank, mut next_prefix) = (0_usize, None);
-        loop {
-            let bounds =
-                [subtree.prefix, next_prefix.unwrap_or_else(|| subtree.node.last_prefix())];
-            match &*subtree.node {
-                Node::Inner(children) => {
-                    let found = probe(1..children.len(), estimate(bounds, children.len()), |at| {
-                        let child = &children[at];
-                        (compare(child.prefix), || child.first().map_or(Ordering::Less, &break_tie))
-                    });
-                    let at = found.unwrap_or_else(|after| after - 1);
-                    rank = rank.wrapping_add(len_before(children, subtree.len, at));
-                    next_prefix = children.get(at + 1).map(|next| next.prefix).or(next_prefix);
-                    subtree = &children[at];
-                }
-                Node::Leaf(leaf) => {
-                    let (mut cursor, mut last) = (leaf.records().cursor(), None);
-                    let found = probe(0..leaf.len(), estimate(bounds, leaf.len()), |at| {
-                        let (record, break_tie) = (*last.insert(cursor.seek(at)), &break_tie);
-                        (compare(prefix(record)), move || break_tie(record))
-                    });
-                    let (Ok(at) | Err(at)) = found;
-                    return (rank.wrapping_add(at), found.ok().and(last));
-                }
+    pub(crate) fn find<K: Key>(&self, key: K) -> (Cursor, Option<&[u8]>) {
+        let Some((path, leaf, bounds)) = self.find_leaf(key) else { return Default::default() };
+        // A step over a spilled record is a cache miss, so it needs a reliable estimate.
+        if K::END.is_some() || leaf.records().spilled.is_empty() {
+            let start = key.estimate(bounds, leaf.len()).min(leaf.len());
+            let (position, record) = leaf.records().walk(start, |prefix| key.compare(prefix));
+            match record {
+                Some(other) if key.break_tie(other).is_ne() => {}
+                _ => return (Cursor { path, position }, record),
             }
         }
+        let compare = move |it| key.compare(prefix(it)).then_with(|| key.break_tie(it));
+        let (position, record) = leaf.records().bisect(compare);
+        (Cursor { path, position }, record)
     }
+
+    /// Prefetches the part of a leaf that inserting or removing a key reads and moves.
+    pub(crate) fn prefetch(&self, key: impl Key) {
+        let Some((_, leaf, bounds)) = self.find_leaf(key) else { return };
+        let bytes = leaf.bytes();
+        let start = key.estimate(bounds, bytes.len()).min(bytes.len()).saturating_sub(MARGIN_BYTES);
+        bytes[start..].rchunks_exact(LINE_BYTES).for_each(|line| prefetch(&line[LINE_BYTES - 1]));
+    }
+
+    /// Returns the only leaf that can hold a key, with its path and the prefixes that bound it.
+    #[inline(always)]
+    fn find_leaf<K: Key>(&self, key: K) -> Option<(Path, &Leaf, [u64; 2])> {
+        let mut subtree = self.root.as_ref()?;
+        let (mut path, mut depth, mut end) = (Path::default(), 0, K::END);
+        loop {
+            let bounds = [subtree.prefix, end.unwrap_or_else(|| subtree.node.last_prefix())];
+            let children = match &*subtree.node {
+                Node::Leaf(leaf) => return Some((path, leaf, bounds)),
+                Node::Inner(children) => &children[..],
+            };
+            let mut at = key.estimate(bounds, children.len()).min(children.len() - 1);
+            while at > 0 && key.compare(children[at].prefix).is_gt() {
+                at -= 1;
+            }
+            while let Some(next) = children.get(at + 1) {
+                if key.compare(next.prefix).is_gt() {
+                    end = Some(next.prefix);
+                    break;
+                }
+                at += 1;
+            }
+            if key.compare(children[at].prefix).is_eq() {
+                at = break_tie(&children[..at + 1], key);
+            }
+            path.set(depth, at);
+            (subtree, depth) = (&children[at], depth.wrapping_add(1));
+        }
+    }
+}
+
+/// Returns the child that can hold a key. No child has a greater prefix than the key.
+#[cold]
+#[inline(never)]
+fn break_tie(children: &[Subtree], key: impl Key) -> usize {
+    let starts_before = |child: &Subtree| {
+        key.compare(child.prefix).is_lt()
+            || child.first().is_none_or(|it| key.break_tie(it).is_le())
+    };
+    bisect(1..children.len(), |at| starts_before(&children[at])) - 1
 }
 
 impl Node {
@@ -80,48 +132,12 @@ impl Node {
 }
 
 /// Estimates the index of `target` among `len` uniformly distributed prefixes within `bounds`. The
-/// result is below `len`, unless that is 0.
+/// result is below `len` if `target` is within them.
 #[inline(always)]
-#[expect(clippy::cast_possible_truncation, reason = "the result is below `len`")]
+#[expect(clippy::cast_possible_truncation, reason = "it is only an estimate")]
 pub(crate) fn interpolate(target: u64, bounds: [u64; 2], len: usize) -> usize {
     // The upper halves are precise enough, and their product with a length cannot overflow.
     let [target, first, last] = [target, bounds[0], bounds[1]].map(|prefix| prefix >> 32);
-    let span = last.saturating_sub(first);
-    (target.saturating_sub(first).min(span).wrapping_mul(len as u64) / span.wrapping_add(1))
-        as usize
-}
-
-/// Searches `range` from `start` on, with the result of [`slice::binary_search`]. `compare` returns
-/// the order of the prefix at an index, and a function that breaks a tie.
-#[inline(always)]
-fn probe<F: FnOnce() -> Ordering>(
-    mut range: Range<usize>,
-    start: usize,
-    mut compare: impl FnMut(usize) -> (Ordering, F),
-) -> Result<usize, usize> {
-    let (mut at, mut steps) = (start.min(range.end - 1).max(range.start), 0_usize);
-    while !range.is_empty() {
-        let (ordering, break_tie) = compare(at);
-        steps = steps.wrapping_add(if ordering.is_eq() { STEPS_PER_TIE } else { 1 });
-        match ordering.then_with(break_tie) {
-            Ordering::Equal => return Ok(at),
-            Ordering::Less => (range.start, at) = (at + 1, at + 1),
-            Ordering::Greater => (range.end, at) = (at, at.wrapping_sub(1)),
-        }
-        if steps >= STEPS_MAX {
-            at = range.start.midpoint(range.end);
-        }
-    }
-    Err(range.start)
-}
-
-/// Returns the number of records before the child at `at`. The `children` hold `len` records.
-/// Starts from the nearer end.
-#[inline(always)]
-fn len_before(children: &[Subtree], len: usize, at: usize) -> usize {
-    let (before, rest) = children.split_at(at);
-    match before.len() <= rest.len() {
-        true => before.iter().fold(0, |sum, child| sum.wrapping_add(child.len)),
-        false => rest.iter().fold(len, |sum, child| sum.wrapping_sub(child.len)),
-    }
+    let span = last.wrapping_sub(first) as u32;
+    (target.saturating_sub(first).wrapping_mul(len as u64) / (u64::from(span) + 1)) as usize
 }

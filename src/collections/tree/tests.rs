@@ -1,3 +1,4 @@
+use std::cmp::Ordering;
 use std::collections::HashSet;
 
 use rand::rngs::SmallRng;
@@ -22,7 +23,7 @@ impl Tree {
     fn nodes(&self) -> HashSet<*const Node> {
         let (mut nodes, mut stack) = (HashSet::new(), Vec::from_iter(&self.root));
         while let Some(subtree) = stack.pop() {
-            nodes.insert(Arc::as_ptr(&subtree.node));
+            nodes.insert(subtree.node.as_ptr());
             if let Node::Inner(children) = &*subtree.node {
                 stack.extend(children);
             }
@@ -151,6 +152,44 @@ fn iterators_meet_in_the_middle() {
 }
 
 #[test]
+fn replacing_records_splits_and_merges_leaves() {
+    let mut rng = SmallRng::seed_from_u64(4);
+    let (mut tree, mut ids) = (build(600), Vec::from_iter(0..600));
+    // The last digit of an id selects the length of its record.
+    for digits in [0..2, 2..6, 6..8, 0..10] {
+        let (clone, cloned_ids) = (tree.clone(), ids.clone());
+        for round in 0..3000 {
+            let rank = rng.random_range(0..ids.len());
+            ids[rank] = 10 * round + rng.random_range(digits.clone());
+            tree.replace(rank, &[&record(ids[rank])]);
+            if round % 50 == 0 {
+                tree.verify();
+            }
+        }
+        assert_holds(&tree, &ids);
+        assert_holds(&clone, &cloned_ids);
+    }
+}
+
+/// A record to search for, and the index at which the search starts in every node.
+#[derive(Clone, Copy)]
+struct Estimated<'a>(&'a [u8], usize);
+
+impl Key for Estimated<'_> {
+    fn compare(self, other: u64) -> Ordering {
+        other.cmp(&prefix(self.0))
+    }
+
+    fn break_tie(self, record: &[u8]) -> Ordering {
+        record.cmp(self.0)
+    }
+
+    fn estimate(self, _: [u64; 2], _: usize) -> usize {
+        self.1
+    }
+}
+
+#[test]
 fn search_breaks_ties_wherever_it_starts() {
     let key = |id: u64| {
         let padding = vec![0; if id.is_multiple_of(7) { 300 } else { 0 }];
@@ -159,9 +198,11 @@ fn search_breaks_ties_wherever_it_starts() {
     let mut tree = Tree::default();
     (0..10_000).for_each(|id| tree.insert(usize::MAX, &[&key(id)]));
     for id in 0..10_000 {
-        let compare = |first: u64| first.cmp(&(id / 1000));
         for estimate in [0, 7, 31, 90, usize::MAX] {
-            let search = |key: &[u8]| tree.search_near(|_, _| estimate, compare, |it| it.cmp(key));
+            let search = |key: &[u8]| {
+                let (cursor, record) = tree.find(Estimated(key, estimate));
+                (tree.rank(cursor), record)
+            };
             let (rank, present) = (usize::try_from(id).unwrap(), key(id));
             assert_eq!(search(&present), (rank, Some(&present[..])));
             assert_eq!(search(&[&present[..], b"+"].concat()), (rank + 1, None));

@@ -24,6 +24,7 @@ pub(crate) struct Budget {
 impl Budget {
     /// Announces searches for `elements` elements with `bytes` bytes in all, and charges a script
     /// for them.
+    #[inline]
     pub(crate) fn spend(
         &mut self,
         reply: &mut Reply<'_>,

@@ -68,8 +68,15 @@ impl Listing {
             Form::Scored if final_version.is_none() => reply.pairs(self.ranks.len()),
             _ => self.put_header(reply),
         }
-        let mut elements = self.from.walk(collection.range(self.ranks.clone()));
-        elements.try_for_each(|element| self.put_one(reply, element))
+        let ranks = self.ranks.clone();
+        match self.from {
+            End::Front => collection.try_for_each(
+                ranks,
+                #[inline(always)]
+                |it| self.put_one(reply, it),
+            ),
+            End::Back => collection.range(ranks).rev().try_for_each(|it| self.put_one(reply, it)),
+        }
     }
 
     /// Appends the header in the reply's own RESP version.

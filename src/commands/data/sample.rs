@@ -319,7 +319,5 @@ fn scan(view: Checked<View<'_>>, args: Arguments<'_>, reply: &mut Reply<'_>) -> 
 
 /// `ZSCAN` returns scores as strings, also in RESP3.
 fn put_score_as_string(reply: &mut Reply<'_>, score: f64) {
-    let mut text = Vec::new();
-    score::print(&mut text, score);
-    encode_bulk(reply.out, &text);
+    score::with_text(reply, score, |reply, text| encode_bulk(reply.out, text));
 }

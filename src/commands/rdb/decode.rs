@@ -3,7 +3,7 @@
 //! A collection is rebuilt element by element. Its representation therefore does not depend on the
 //! encoding in the payload, and no byte of the payload is stored unchecked.
 
-use kvorum_collections::{Collection, Element, Field, Kind};
+use kvorum_collections::{Builder, Element, Kind};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::VALUE_BYTES_MAX;
 
@@ -33,9 +33,10 @@ pub(crate) fn decode(
             return Err(Error::Unsupported(NO_ARRAYS));
         }
         Type::Collection(kind, encoding) => {
-            let mut collection = Collection::new(kind);
-            let mut add = |element: Element<'_>| ensure(insert(&mut collection, element));
+            let mut builder = Builder::new(kind);
+            let mut add = |element: Element<'_>| ensure(builder.insert(element));
             elements::read(&mut reader, kind, encoding, &mut add)?;
+            let collection = builder.finish();
             ensure(!collection.as_ref().is_empty())?;
             OwnedValue::Collection(collection)
         }
@@ -45,29 +46,6 @@ pub(crate) fn decode(
     };
     reader.finish()?;
     Ok(value)
-}
-
-/// Adds an element of the collection's kind. Returns false for a duplicate.
-fn insert(collection: &mut Collection, element: Element<'_>) -> bool {
-    match element {
-        Element::Field(Field { name, value, deadline }) => {
-            collection.hash_mut().insert(name, value, deadline)
-        }
-        Element::Member(member) => collection.set_mut().insert(member),
-        Element::Scored(member, score) => {
-            collection.sorted_set_mut().insert(member, score).is_none()
-        }
-        Element::Indexed(index, value) => collection.array_mut().set(index, value),
-        Element::Cursor(cursor) => {
-            collection.array_mut().seek(cursor);
-            true
-        }
-        Element::Item(item) => {
-            let end = collection.as_ref().len();
-            collection.list_mut().insert(end, item);
-            true
-        }
-    }
 }
 
 #[cfg(test)]

@@ -107,8 +107,10 @@ pub(crate) fn pop_from(
     let popped = ranks.len();
     if count.is_some() {
         reply.array(popped);
+        end.walk(list.range(ranks)).try_for_each(|element| put_element(reply, element))?;
+    } else {
+        put_element(reply, list.nth(ranks.start))?;
     }
-    end.walk(list.range(ranks)).try_for_each(|element| put_element(reply, element))?;
     if popped > 0 {
         remove(keys, key, end, popped);
     }

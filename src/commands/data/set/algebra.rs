@@ -3,7 +3,7 @@
 //! Copies of a set share their memory, so the stored data does not bound the work of these
 //! commands. Each step therefore announces its work to a [`Budget`] first.
 
-use kvorum_collections::{Collection, Kind, Set};
+use kvorum_collections::{Builder, Collection, Element, Kind, Lookup, Set};
 use kvorum_protocol::resp::{Arguments, Reply, parse_integer};
 
 use super::{natural, put_members};
@@ -112,13 +112,14 @@ fn filter<'k>(
     let lookups = others.len().max(1);
     // The first `limit` members are always visited.
     budget.spend(reply, set.len().min(limit).saturating_mul(lookups), 0)?;
+    let others = Lookup::each(others.iter().map(|&other| other.into()), set.len().min(limit));
     'members: for (rank, member) in set.iter().enumerate() {
         if rank >= limit {
             budget.spend(reply, lookups, 0)?;
         }
-        for other in others {
+        for other in &others {
             budget.spend(reply, 0, member.len())?;
-            if other.contains(member) != is_in {
+            if other.get(member).is_some() != is_in {
                 continue 'members;
             }
         }
@@ -201,19 +202,26 @@ fn difference<'k>(
     Ok(members)
 }
 
-fn put_result(reply: &mut Reply<'_>, mut members: Members<'_>) -> Checked {
+/// Sorts the members numerically if they are few and all integers.
+fn sort_integers(members: &mut Members<'_>) {
     let is_integer = |member: &&[u8]| parse_integer(member).is_some();
     if members.len() <= SORTED_INTEGERS_MAX && members.iter().all(is_integer) {
         members.sort_by_cached_key(|member| parse_integer(member));
     }
+}
+
+fn put_result(reply: &mut Reply<'_>, mut members: Members<'_>) -> Checked {
+    sort_integers(&mut members);
     put_members(reply, members.into_iter())
 }
 
-fn to_set(members: Members<'_>, reply: &mut Reply<'_>) -> Checked<Collection> {
+fn to_set(mut members: Members<'_>, reply: &mut Reply<'_>) -> Checked<Collection> {
     Budget::default().spend(reply, members.len(), total_bytes(&members))?;
-    let mut set = Collection::new(Kind::Set);
+    // Such a set is stored in numeric order, and appending is cheaper than inserting.
+    sort_integers(&mut members);
+    let mut set = Builder::new(Kind::Set);
     for member in members {
-        set.set_mut().insert(member);
+        set.insert(Element::Member(member));
     }
-    Ok(set)
+    Ok(set.finish())
 }

@@ -213,12 +213,8 @@ fn spop(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
     }
     if !ranks.is_empty() {
         update(keys, key, CollectionKind::Set, "spop", |collection| {
-            let (mut set, mut member) = (collection.set_mut(), Vec::new());
             // Removing the highest rank first keeps the lower ones valid.
-            for rank in ranks.into_iter().rev() {
-                set.view().nth(rank).clone_into(&mut member);
-                set.remove(&member);
-            }
+            ranks.into_iter().rev().for_each(|rank| collection.set_mut().remove_nth(rank));
         });
     }
     Ok(())

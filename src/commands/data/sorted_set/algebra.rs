@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use kvorum_collections::{Set, SortedSet};
+use kvorum_collections::{CollectionRef, Element, Lookup, Set};
 use kvorum_protocol::resp::{Arguments, Reply};
 
 use super::range::RANGE;
@@ -172,11 +172,11 @@ fn zero_if_nan(score: f64) -> f64 {
     if score.is_nan() { 0.0 } else { score }
 }
 
-/// One input key. At most one of `sorted` and `plain` has members.
+/// One input key.
 #[derive(Clone, Copy)]
 struct Input<'k> {
-    sorted: SortedSet<'k>,
-    plain: Set<'k>,
+    /// A set or a sorted set.
+    set: CollectionRef<'k>,
     len: usize,
     bytes: usize,
     weight: f64,
@@ -187,30 +187,22 @@ struct Input<'k> {
 impl<'k> Input<'k> {
     fn find(keys: &'k dyn Keyspace, key: &[u8]) -> Checked<Input<'k>> {
         let found = find(keys, key)?;
-        let (sorted, plain) = (found.and_then(|it| it.sorted_set()), found.and_then(|it| it.set()));
-        if found.is_some() && sorted.is_none() && plain.is_none() {
+        let set = found.unwrap_or(Set::default().into());
+        if set.sorted_set().is_none() && set.set().is_none() {
             return Err(CommandError::WrongType);
         }
         let (len, bytes) = found.map_or((0, 0), |it| (it.len(), Value::Collection(it).size()));
-        let (sorted, plain) = (sorted.unwrap_or_default(), plain.unwrap_or_default());
-        Ok(Input { sorted, plain, len, bytes, weight: 1.0, is_counted: false })
+        Ok(Input { set, len, bytes, weight: 1.0, is_counted: false })
     }
 
     /// Returns the members with their weighted scores.
     fn members(self) -> impl Iterator<Item = (&'k [u8], f64)> {
-        let plain = self.plain.iter().map(|member| (member, 1.0));
-        let members = self.sorted.range(0..self.sorted.len()).chain(plain);
-        members.map(move |(member, score)| (member, zero_if_nan(self.weighted(score))))
+        self.set.elements().map(move |it| (it.name(), zero_if_nan(self.weighted(it))))
     }
 
     /// Returns the weighted score of a member, which can be NaN.
-    fn score(&self, member: &[u8]) -> Option<f64> {
-        let plain = || self.plain.contains(member).then_some(1.0);
-        self.sorted.score(member).or_else(plain).map(|score| self.weighted(score))
-    }
-
-    fn weighted(&self, score: f64) -> f64 {
-        if self.is_counted { self.weight } else { score * self.weight }
+    fn weighted(&self, member: Element<'_>) -> f64 {
+        if self.is_counted { self.weight } else { member.score().unwrap_or(1.0) * self.weight }
     }
 
     /// Announces the work of looking up each member `times` times.
@@ -306,10 +298,12 @@ impl<'k> Query<'k> {
     ) -> Checked<impl Iterator<Item = (&'k [u8], f64)> + use<'k, '_>> {
         let (smallest, others) = (self.inputs[0], &self.inputs[1..]);
         smallest.spend(&mut Budget::default(), reply, self.inputs.len())?;
-        Ok(smallest.members().filter_map(move |(member, score)| {
-            let add =
-                |total, other: &Input<'_>| Some(self.aggregate.apply(total, other.score(member)?));
-            Some((member, others.iter().try_fold(score, add)?))
+        let lookups = Lookup::each(others.iter().map(|it| it.set), smallest.len.min(self.limit));
+        Ok(smallest.members().filter_map(move |(member, mut total)| {
+            for (other, lookup) in others.iter().zip(&lookups) {
+                total = self.aggregate.apply(total, other.weighted(lookup.get(member)?));
+            }
+            Some((member, total))
         }))
     }
 
@@ -322,8 +316,9 @@ impl<'k> Query<'k> {
         small.iter().try_for_each(|other| other.spend(&mut budget, reply, 1))?;
         let excluded: BTreeSet<&[u8]> =
             small.iter().flat_map(|other| other.members()).map(|(member, _)| member).collect();
+        let large = Lookup::each(large.iter().map(|other| other.set), first.len);
         let is_kept = |member: &[u8]| {
-            !excluded.contains(member) && large.iter().all(|other| other.score(member).is_none())
+            !excluded.contains(member) && large.iter().all(|other| other.get(member).is_none())
         };
         Ok(first.members().filter(|(member, _)| is_kept(member)).collect())
     }

@@ -3,7 +3,7 @@
 pub(crate) mod algebra;
 pub(crate) mod range;
 
-use kvorum_collections::{Collection, Kind};
+use kvorum_collections::{Builder, Collection, Element, Kind};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::resp::{Arguments, Reply};
 
@@ -148,11 +148,11 @@ fn stored(score: f64) -> f64 {
 
 /// Builds a sorted set for a command that stores its result.
 pub(super) fn collect<'m>(members: impl Iterator<Item = (&'m [u8], f64)>) -> Collection {
-    let mut collection = Collection::new(Kind::SortedSet);
+    let mut set = Builder::new(Kind::SortedSet);
     for (member, score) in members {
-        collection.sorted_set_mut().insert(member, stored(score));
+        set.insert(Element::Scored(member, stored(score)));
     }
-    collection
+    set.finish()
 }
 
 /// The options of `ZADD`.
@@ -173,6 +173,7 @@ impl AddOptions {
         let (mut options, mut first) = (AddOptions { incr, ..AddOptions::default() }, 2);
         for word in args.from(first) {
             match word {
+                [b'0'..=b'9', ..] => break,
                 _ if is(word, "NX") => options.nx = true,
                 _ if is(word, "XX") => options.xx = true,
                 _ if is(word, "GT") => options.gt = true,
