@@ -70,7 +70,7 @@ pub enum BenchError {
         /// The first message.
         first: String,
     },
-    /// A request of a comparison failed.
+    /// A request of a comparison failed, or the first request with `--command`.
     #[error("a request failed; {first}")]
     Failed {
         /// Its message.

@@ -34,7 +34,7 @@ impl KeyFormat {
         &self.zero
     }
 
-    /// Turns `key`, which holds the name of any key of this format, into that of `number`.
+    /// Turns `key`, which ends with the digits of any key of this format, into that of `number`.
     #[inline]
     pub(crate) fn write(&self, number: u32, key: &mut [u8]) {
         let mut rest = number;

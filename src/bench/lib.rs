@@ -19,7 +19,7 @@
 //! Reading order:
 //! - [`Args`]: the command line
 //! - `workload`, `keys`, `sizes`: request generation
-//! - `requests`, `replies`: encoding and decoding
+//! - `requests`, `commands`, `replies`: encoding and decoding
 //! - `pacer`: scheduling
 //! - `connection`, `in_flight`, `engine`: the event loop
 //! - `side`, `servers`: setting up a run
@@ -36,6 +36,7 @@
 
 mod args;
 mod cluster;
+mod commands;
 mod comparison;
 mod connection;
 mod cpu;
@@ -64,6 +65,7 @@ use report::Report;
 use side::Side;
 
 pub use args::{Args, Distribution, Protocol};
+pub use commands::CommandTemplate;
 pub use comparison::median;
 pub use cpu::{CpuTimes, CpuUse};
 pub use error::BenchError;
@@ -76,11 +78,25 @@ pub use sizes::ValueSizes;
 /// # Errors
 /// The run cannot start or complete.
 pub fn run(args: &Args) -> Result<(), BenchError> {
+    run_with(args, &[])
+}
+
+/// Like [`run`], but each request consists of `commands`, unless there are none. The protocol is
+/// always RESP, and [`Args::wait`] does not apply.
+///
+/// # Errors
+/// The run cannot start or complete, or its first reply is an error.
+pub fn run_commands(args: &Args, commands: &[CommandTemplate]) -> Result<(), BenchError> {
+    let args = Args { protocol: Protocol::Resp, beside_protocol: None, wait: None, ..args.clone() };
+    run_with(&args, commands)
+}
+
+fn run_with(args: &Args, commands: &[CommandTemplate]) -> Result<(), BenchError> {
     if !args.beside.is_empty() {
-        let comparison = compare(args)?;
+        let comparison = compare(args, commands)?;
         return print(args, &comparison, || comparison.to_json());
     }
-    let measurement = measure(args)?;
+    let measurement = measure(args, commands)?;
     let report = Report::new(args, &measurement);
     if let Some((path, picture)) = args.svg.as_ref().zip(report.to_svg()) {
         std::fs::write(path, picture)
@@ -100,9 +116,9 @@ fn print(
 }
 
 /// Connects, fills the key space if that is asked for, and measures.
-fn measure(args: &Args) -> Result<Measurement, BenchError> {
+fn measure(args: &Args, commands: &[CommandTemplate]) -> Result<Measurement, BenchError> {
     check_protocols(args)?;
-    let mut side = Side::open(args)?;
+    let mut side = Side::open(args, commands)?;
     side.preload()?;
     side.measure("run", args.seed)
 }
@@ -130,10 +146,10 @@ const FLAGS: [&str; 2] = ["--servers", "--beside"];
 ///
 /// # Errors
 /// Even a single failed request is an error, because the sides would then do different work.
-fn compare(args: &Args) -> Result<Comparison, BenchError> {
+fn compare(args: &Args, commands: &[CommandTemplate]) -> Result<Comparison, BenchError> {
     check_protocols(args)?;
     let alone = args.sides();
-    let open = |at: usize| Side::open(&alone[at]).map_err(|error| error.on(FLAGS[at]));
+    let open = |at: usize| Side::open(&alone[at], commands).map_err(|error| error.on(FLAGS[at]));
     let mut sides = [open(0)?, open(1)?];
     for (side, flag) in sides.iter_mut().zip(FLAGS) {
         side.preload().map_err(|error| error.on(flag))?;

@@ -35,7 +35,7 @@ impl KindRecord {
 #[derive(Debug)]
 pub(crate) struct Recorder {
     from_ns: u64,
-    kinds: [KindRecord; 3],
+    kinds: [KindRecord; Kind::ALL.len()],
     first_error: Option<String>,
     timeline: Option<Timeline>,
     /// When the replies at hand were read.
@@ -47,7 +47,7 @@ pub(crate) struct Recorder {
 #[derive(Debug, Default)]
 struct Run {
     at_ns: u64,
-    counts: [u64; 3],
+    counts: [u64; Kind::ALL.len()],
 }
 
 impl Recorder {
@@ -59,7 +59,7 @@ impl Recorder {
         let record = KindRecord { latency_ns, absent: 0, errors: 0, open: 0 };
         Recorder {
             from_ns,
-            kinds: [record.clone(), record.clone(), record],
+            kinds: Kind::ALL.map(|_| record.clone()),
             first_error: None,
             timeline: interval_ns.map(|interval_ns| Timeline::new(from_ns, interval_ns)),
             now_ns: 0,
@@ -82,8 +82,9 @@ impl Recorder {
                     return self.wrong_value(sent, value);
                 }
             }
-            (Kind::Set | Kind::Delete, Outcome::Done | Outcome::Count(1..)) => {}
-            (Kind::Get | Kind::Delete, Outcome::Absent) | (Kind::Delete, Outcome::Count(0)) => {
+            (Kind::Set | Kind::Delete | Kind::Command, Outcome::Done | Outcome::Count(1..)) => {}
+            (Kind::Get | Kind::Delete | Kind::Command, Outcome::Absent)
+            | (Kind::Delete, Outcome::Count(0)) => {
                 if sent.at_ns >= self.from_ns {
                     self.kinds[sent.kind as usize].absent += 1;
                 }

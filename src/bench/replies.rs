@@ -216,6 +216,40 @@ impl ReplyDecoder for RespReplies {
     }
 }
 
+/// Decodes the RESP2 replies to `commands` commands as one reply. It fails with the first error at
+/// any depth, and is absent if the last command returned null.
+pub(crate) fn decode_sequence(
+    input: &[u8],
+    commands: usize,
+) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
+    let (mut tokens, mut error, mut is_null) = (Tokenizer::new(input), None, false);
+    for _ in 0..commands {
+        is_null = matches!(tokens.rest(), [b'$' | b'*', b'-', ..]);
+        let mut values = 1_usize;
+        while values > 0 {
+            values -= 1;
+            let start = tokens.rest();
+            match tokens.token() {
+                Some(Token::Bulk(length @ ..=VALUE_BYTES_MAX)) => {
+                    if tokens.rest().len() < length + 2 {
+                        return Ok(None);
+                    }
+                    tokens.string(length).ok_or_else(|| not_a_reply(start))?;
+                }
+                Some(Token::Array(length)) => values = values.saturating_add(length),
+                Some(Token::Error(line)) => error = error.or(Some(Failure::Line(line))),
+                Some(Token::Simple(_) | Token::Integer(_) | Token::NullBulk | Token::NullArray) => {
+                }
+                None if !start.contains(&b'\n') => return Ok(None),
+                _ => return Err(not_a_reply(start)),
+            }
+        }
+    }
+    let outcome =
+        error.map_or(if is_null { Outcome::Absent } else { Outcome::Done }, Outcome::Failed);
+    Ok(Some((Reply { id: None, outcome }, input.len() - tokens.rest().len())))
+}
+
 /// Handles RESP input that does not start with an expected line.
 #[cold]
 fn incomplete_or_invalid(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
@@ -287,6 +321,23 @@ mod tests {
             b"HTTP/1.1 400 Bad Request\r\n",
         ] {
             assert!(matches!(RespReplies::decode(garbage), Err(ReplyError::NotAReply(_))));
+        }
+    }
+
+    #[test]
+    fn the_replies_to_several_commands_count_as_one() {
+        struct Two;
+        impl ReplyDecoder for Two {
+            fn decode(input: &[u8]) -> Result<Option<(Reply<'_>, usize)>, ReplyError> {
+                decode_sequence(input, 2)
+            }
+        }
+        check::<Two>(b"$-1\r\n*3\r\n*1\r\n:-2\r\n$3\r\n\r\n-\r\n$-1\r\n", ordered(Outcome::Done));
+        check::<Two>(b"+OK\r\n*-1\r\n", ordered(Outcome::Absent));
+        let failed = Outcome::Failed(Failure::Line(b"ERR a"));
+        check::<Two>(b"*2\r\n-ERR a\r\n-ERR b\r\n*0\r\n", ordered(failed));
+        for garbage in [&b"OK\n"[..], b"*x\r\n", b"$1\r\nabcd"] {
+            assert!(matches!(Two::decode(garbage), Err(ReplyError::NotAReply(_))));
         }
     }
 

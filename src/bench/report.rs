@@ -238,7 +238,9 @@ impl fmt::Display for Report<'_> {
         self.write_latencies(f)?;
         for (kind, record) in self.kinds().filter(|(_, record)| record.absent > 0) {
             let share = ratio(record.absent as f64, record.count() as f64) * 100.0;
-            writeln!(f, "{}: {share:.1} % of the keys were absent", kind.name())?;
+            let finding =
+                if kind == Kind::Command { "replies were null" } else { "keys were absent" };
+            writeln!(f, "{}: {share:.1} % of the {finding}", kind.name())?;
         }
         self.write_cpu(f, "server", self.server_cpu())?;
         self.write_cpu(f, "generator", self.generator_cpu())?;

@@ -7,7 +7,8 @@ use kvorum_protocol::binary::{self, RequestHead};
 use kvorum_protocol::{Command, Op, Quorum, Read, Request};
 
 use super::Protocol;
-use super::keys::KeyFormat;
+use super::commands::{CommandTemplate, Commands};
+use super::keys::{KeyChooser, KeyFormat};
 use super::sizes::ValueSizes;
 use super::workload::Kind;
 
@@ -20,6 +21,7 @@ pub(crate) struct Requests {
     /// For each of the sizes.
     sets: Vec<Template>,
     delete: Template,
+    commands: Option<Commands>,
     /// The filler for values, as long as the longest one. A value starts with its key if that fits,
     /// so that a reply to the wrong request is detected.
     filler: Vec<u8>,
@@ -79,13 +81,26 @@ impl Requests {
         };
         let sets = bytes.map(set).collect();
         let (get, delete) = (template(Kind::Get, &[]), template(Kind::Delete, &[]));
-        Requests { keys, sizes, get, sets, delete, filler }
+        Requests { keys, sizes, get, sets, delete, commands: None, filler }
+    }
+
+    /// Adds the requests of [`Kind::Command`], whose random numbers come from `numbers`.
+    pub(crate) fn with_commands(
+        self,
+        templates: &[CommandTemplate],
+        numbers: KeyChooser,
+        seed: u64,
+    ) -> Requests {
+        let values = self.sizes.all().iter().map(|size| &self.filler[..size.bytes as usize]);
+        let commands = Commands::new(templates, self.keys.clone(), values, numbers, seed);
+        Requests { commands: Some(commands), ..self }
     }
 
     /// The length of the longest request, in bytes.
     pub(crate) fn bytes_max(&self) -> usize {
         let all = self.sets.iter().chain([&self.get, &self.delete]);
-        all.map(|template| template.bytes.len()).max().unwrap_or(0)
+        let commands = self.commands.as_ref().map(Commands::bytes_max);
+        all.map(|template| template.bytes.len()).chain(commands).max().unwrap_or(0)
     }
 
     /// Appends one request. Only the binary protocol carries the id.
@@ -95,6 +110,10 @@ impl Requests {
             Kind::Get => &self.get,
             Kind::Set => &self.sets[self.sizes.index_of(key)],
             Kind::Delete => &self.delete,
+            Kind::Command => {
+                let commands = self.commands.as_ref().expect("a side adds its commands");
+                return commands.append(out, key, self.sizes.index_of(key));
+            }
         };
         let start = out.len();
         out.extend_from_slice(&template.bytes);
@@ -142,6 +161,7 @@ fn frame(kind: Kind, key: &[u8], value: &[u8], read_quorum: Option<Quorum>) -> T
         Kind::Get => Request::Read(Read::Get(key)),
         Kind::Set => Request::Write(Command::new(Op::Set { key, value })),
         Kind::Delete => Request::Write(Command::new(Op::Delete { key })),
+        Kind::Command => unreachable!("`Commands` encodes it"),
     };
     let mut bytes = Vec::new();
     let level = read_quorum.filter(|_| kind == Kind::Get);
@@ -161,6 +181,7 @@ fn line(kind: Kind, key: &[u8], value: &[u8]) -> Template {
         Kind::Get => b"GET ",
         Kind::Set => b"SET ",
         Kind::Delete => b"DELETE ",
+        Kind::Command => unreachable!("`Commands` encodes it"),
     };
     let mut bytes = [verb, key].concat();
     let mut value_key_at = None;
@@ -181,6 +202,7 @@ fn resp(kind: Kind, key: &[u8], value: &[u8], options: RequestOptions) -> Templa
         Kind::Get => "*2\r\n$3\r\nGET\r\n",
         Kind::Set => "*3\r\n$3\r\nSET\r\n",
         Kind::Delete => "*2\r\n$3\r\nDEL\r\n",
+        Kind::Command => unreachable!("`Commands` encodes it"),
     };
     let mut bytes = format!("{verb}${}\r\n", key.len()).into_bytes();
     let key_at = bytes.len();

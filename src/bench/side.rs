@@ -10,7 +10,7 @@ use super::report::progress_line;
 use super::requests::{RequestOptions, Requests};
 use super::servers::{self, Connected};
 use super::workload::{Kind, Mix, Workload};
-use super::{Args, BenchError, Distribution, cpu};
+use super::{Args, BenchError, CommandTemplate, Distribution, cpu};
 use crate::keys::{YCSB_EXPONENT, Zipf};
 
 /// The minimum pipeline depth for preloading.
@@ -26,19 +26,32 @@ pub(crate) struct Side<'a> {
     engine: Engine,
     mix: Mix,
     keys: KeyChooser,
+    commands: usize,
 }
 
 impl<'a> Side<'a> {
     /// Connects.
-    pub(crate) fn open(args: &'a Args) -> Result<Side<'a>, BenchError> {
-        let mix = mix(args)?;
+    pub(crate) fn open(
+        args: &'a Args,
+        commands: &[CommandTemplate],
+    ) -> Result<Side<'a>, BenchError> {
+        // Any server may run the commands, so they count as reads when the servers are chosen.
+        let mix = if commands.is_empty() { mix(args)? } else { Mix::only(Kind::Get) };
         let too_short =
             BenchError::KeyBytes { key_bytes: args.key_bytes, key_space: args.key_space };
         let keys = KeyFormat::new(args.key_bytes.into(), args.key_space).ok_or(too_short)?;
         let sizes = args.value_bytes.clone();
         let options =
             RequestOptions { read_quorum: args.read_quorum, ttl: args.ttl, is_queue: args.queue };
-        let requests = Requests::new(args.protocol, keys, sizes, options);
+        let chooser = match args.distribution {
+            Distribution::Uniform => KeyChooser::Uniform(args.key_space),
+            Distribution::Zipf => KeyChooser::Zipf(Zipf::new(args.key_space, YCSB_EXPONENT)),
+        };
+        let requests = Requests::new(args.protocol, keys, sizes, options).with_commands(
+            commands,
+            chooser.clone(),
+            args.seed,
+        );
         let window_bytes = requests.bytes_max() * args.pipeline as usize;
         if window_bytes > WINDOW_BYTES_MAX {
             return Err(BenchError::Window { bytes: window_bytes });
@@ -50,11 +63,7 @@ impl<'a> Side<'a> {
             args.server_pid.clone()
         };
         let engine = Engine::new(connections, requests, server_pids, cluster)?;
-        let keys = match args.distribution {
-            Distribution::Uniform => KeyChooser::Uniform(args.key_space),
-            Distribution::Zipf => KeyChooser::Zipf(Zipf::new(args.key_space, YCSB_EXPONENT)),
-        };
-        Ok(Side { args, engine, mix, keys })
+        Ok(Side { args, engine, mix, keys: chooser, commands: commands.len() })
     }
 
     /// Measures the request sequence for `seed`. `name` labels the progress output.
@@ -73,6 +82,7 @@ impl<'a> Side<'a> {
             check: args.check,
             wait: args.wait,
             timeline: timeline_interval(args),
+            commands: self.commands,
         };
         let mut workload = Workload::new(self.mix, self.keys.clone(), seed);
         self.engine.run(args.protocol, &mut workload, &plan, &mut |progress| {
@@ -98,6 +108,7 @@ impl<'a> Side<'a> {
             check: false,
             wait: args.wait,
             timeline: None,
+            commands: 0,
         };
         let keys = KeyChooser::Sequential { next: 0 };
         let mut workload = Workload::new(Mix::only(Kind::Set), keys, args.seed);

@@ -61,7 +61,7 @@ impl Server {
 
     /// Runs `kvorum bench` with these flags against the server.
     fn measure(&self, flags: &str) -> Result<Measurement, BenchError> {
-        measure(&self.args(flags))
+        measure(&self.args(flags), &[])
     }
 
     fn args(&self, flags: &str) -> Args {
@@ -276,7 +276,7 @@ fn deletes_and_absent_keys_are_counted() {
         let server = Server::start(protocol, Manner::Plain);
         let flags = "--key-space=10 --connections=1 --get=1 --delete=1 --requests=100";
         let measured = server.measure(flags).unwrap();
-        let [get, _, delete] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
+        let [get, _, delete, _] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
         assert_eq!((get.absent, get.errors), (get.count(), 0), "{protocol:?}");
         assert_eq!((delete.absent, delete.errors), (delete.count(), 0), "{protocol:?}");
         assert_eq!(totals(&measured), (100, 0));
@@ -296,7 +296,7 @@ fn writes_are_done_when_enough_replicas_hold_them() {
     for (manner, wait, copies) in [(Manner::Plain, 3, 2), (Manner::Alone, 1, 0)] {
         let server = Server::start(Protocol::Resp, manner);
         let measured = server.measure(&format!("{flags} --wait={wait}")).unwrap();
-        let [get, set, _] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
+        let [get, set, ..] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
         assert_eq!((get.errors, set.count(), get.count() + set.errors), (0, 0, 200));
         let first = measured.recorder.first_error().unwrap();
         assert!(first.contains(&format!("returned only {copies} replicas")), "{first}");
@@ -374,7 +374,7 @@ fn failures_are_counted_and_the_first_is_shown() {
         let server = Server::start(protocol, Manner::ReadOnly);
         let flags = "--connections=2 --pipeline=3 --get=1 --set=1 --requests=200";
         let measured = server.measure(flags).unwrap();
-        let [get, set, _] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
+        let [get, set, ..] = Kind::ALL.map(|kind| measured.recorder.kind(kind));
         assert_eq!((get.errors, set.count()), (0, 0));
         assert_eq!(get.count() + set.errors, 200);
         let first = measured.recorder.first_error().unwrap();
@@ -416,7 +416,7 @@ fn a_closed_connection_or_an_invalid_reply_ends_the_run() {
     let nobody = Server::start(Protocol::Resp, Manner::Plain);
     let mut args = nobody.args("");
     args.servers = vec!["127.0.0.1:1".into()];
-    assert!(matches!(measure(&args).unwrap_err(), BenchError::Connect { .. }));
+    assert!(matches!(measure(&args, &[]).unwrap_err(), BenchError::Connect { .. }));
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn both_sides_of_a_comparison_get_the_same_work() {
          --connections=2 --set=1 --get=1 --requests=200",
         b.address
     );
-    let comparison = compare(&a.args(&flags)).unwrap();
+    let comparison = compare(&a.args(&flags), &[]).unwrap();
     assert_eq!(*a.store.lock().unwrap(), *b.store.lock().unwrap());
     let json = comparison.to_json();
     let sides = [("a", a.address, "binary"), ("b", b.address, "resp")];
@@ -465,7 +465,7 @@ fn a_comparison_ends_at_the_first_failure_and_names_the_side() {
         let flags = format!("--rounds=1 --requests=20 {flags}");
         let error = |servers: &Server, beside: &Server| {
             let args = servers.args(&format!("--beside={} {flags}", beside.address));
-            compare(&args).unwrap_err().to_string()
+            compare(&args, &[]).unwrap_err().to_string()
         };
         let message = error(&other, &sound);
         assert!(message.starts_with("--servers: ") && message.contains(expected), "{message}");
@@ -509,7 +509,7 @@ fn invalid_options_are_rejected_before_any_request() {
 fn a_report_contains_the_measurements() {
     let server = Server::start(Protocol::Binary, Manner::Plain);
     let args = server.args("--get=3 --set=1 --key-space=100 --requests=1000 --distribution=zipf");
-    let measured = measure(&args).unwrap();
+    let measured = measure(&args, &[]).unwrap();
     let report = Report::new(&args, &measured);
     let json = report.to_json();
     assert_eq!(json["requests"], 1000);
@@ -527,7 +527,7 @@ fn a_report_contains_the_measurements() {
     assert!(json["generator_cpu"]["busiest_thread"].is_f64());
     let text = report.to_string();
     assert!(text.contains("1,000 requests") && text.contains("p99.99"), "{text}");
-    let nothing = measure(&server.args("--seconds=0")).unwrap();
+    let nothing = measure(&server.args("--seconds=0"), &[]).unwrap();
     let report = Report::new(&args, &nothing);
     assert_eq!(report.to_json()["server_cpu"], serde_json::Value::Null);
     assert!(report.to_string().contains("0 requests"));

@@ -14,11 +14,13 @@ pub(crate) enum Kind {
     Set,
     /// Remove a key.
     Delete,
+    /// Send the commands of `--command`.
+    Command,
 }
 
 impl Kind {
     /// In the order of their discriminants.
-    pub(crate) const ALL: [Kind; 3] = [Kind::Get, Kind::Set, Kind::Delete];
+    pub(crate) const ALL: [Kind; 4] = [Kind::Get, Kind::Set, Kind::Delete, Kind::Command];
 
     /// As the reports call it.
     pub(crate) fn name(self) -> &'static str {
@@ -26,6 +28,7 @@ impl Kind {
             Kind::Get => "get",
             Kind::Set => "set",
             Kind::Delete => "delete",
+            Kind::Command => "command",
         }
     }
 }
@@ -157,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_mix_is_kept() {
-        for kind in Kind::ALL {
+        for kind in [Kind::Get, Kind::Set, Kind::Delete] {
             assert_eq!(counts(Mix::only(kind))[kind as usize], 100_000);
         }
         let [get, set, delete] = counts(Mix { get: 90, set: 9, delete: 1 });

@@ -40,6 +40,7 @@ use std::io;
 use std::process::ExitCode;
 use std::sync::LazyLock;
 
+use clap::builder::ArgPredicate::IsPresent;
 use clap::{CommandFactory as _, Parser, Subcommand};
 use kvorum_protocol::cluster_version;
 
@@ -274,6 +275,8 @@ enum Command {
         "bench --preload --key-space 1000 --seconds 5",
         "bench --follow --spread-reads --svg failover.svg",
         "bench --preload --beside 127.0.0.1:6380 --beside-protocol resp",
+"bench --pipeline 16 --command 'HSET user:__rand_int__ name __data__'",
+"bench --command MULTI --command 'LPUSH jobs __data__' --command EXEC",
     ]))]
     Bench(Box<BenchFlags>),
     /// Search, dump or verify a write-ahead log or an archive
@@ -337,9 +340,21 @@ enum Command {
 
 #[derive(Debug, clap::Args)]
 #[command(mut_arg("servers", |flag| flag.short('u')))]
+#[command(mut_arg("protocol", |flag| flag.default_value_if("command", IsPresent, "resp")))]
 struct BenchFlags {
     #[command(flatten)]
     args: bench::Args,
+    /// Send this Redis command instead of GET and SET; implies --protocol resp. If repeated, each
+    /// request consists of all the commands, in order
+    ///
+    /// Quote arguments as in redis-cli. Each `__rand_int__` becomes a new 12-digit number below
+    /// --key-space, as in redis-benchmark. `__key__` becomes a key that is the same throughout the
+    /// request, and `__data__` a value of --value-bytes. A request fails if any of its replies
+    /// contains an error. If the first request fails, the run stops.
+    #[arg(long, value_name = "TEMPLATE")]
+    #[arg(conflicts_with_all = ["get", "set", "delete", "ttl", "queue", "check", "wait"])]
+    #[arg(conflicts_with_all = ["follow", "read_quorum"])]
+    command: Vec<bench::CommandTemplate>,
     #[command(flatten, next_help_heading = "Connection")]
     access: AccessFlags,
 }
@@ -408,7 +423,7 @@ fn run(cli: Cli) -> Result<(), Error> {
     }
 }
 
-fn run_bench(BenchFlags { mut args, mut access }: BenchFlags) -> Result<(), Error> {
+fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result<(), Error> {
     (args.servers, access.url) = servers::resolve(&args.servers, None).map_err(Error::Usage)?;
     if args.servers.iter().any(|server| server.contains('/')) {
         let reason = "the benchmark connects only over TCP; use HOST:PORT, or redis-benchmark -s";
@@ -424,7 +439,13 @@ fn run_bench(BenchFlags { mut args, mut access }: BenchFlags) -> Result<(), Erro
         args.beside = beside;
     }
     args.access = access.options().map_err(ClientError::from)?;
-    Ok(bench::run(&args)?)
+    if command.is_empty() {
+        return Ok(bench::run(&args)?);
+    }
+    if args.beside_protocol.iter().chain([&args.protocol]).any(|it| *it != bench::Protocol::Resp) {
+        return Err(Error::Usage(servers::invalid("--command", "it needs the protocol resp")));
+    }
+    Ok(bench::run_commands(&args, &command)?)
 }
 
 fn print_error(error: &Error) {

@@ -131,3 +131,36 @@ fn the_timeline_is_printed_as_text() {
         assert!(line.starts_with(time), "{text}");
     }
 }
+
+#[test]
+fn a_request_can_consist_of_any_commands() {
+    let server = Server::start(&[]);
+    let bench = |flags: &str, commands: &[&str]| {
+        let load = format!("bench -c 2 -p 4 --requests 100 --warmup-seconds 0 -q --json {flags}");
+        kvorum()
+            .args(load.split_ascii_whitespace())
+            .args(["--servers", server.address()])
+            .args(commands.iter().flat_map(|command| ["--command", command]))
+            .run()
+    };
+    let counts = |flags, commands: &[&str]| {
+        let output = bench(flags, commands);
+        assert_eq!(output.status.code(), Some(0), "{output:?}");
+        let report: Value = serde_json::from_slice(&output.stdout).expect("JSON");
+        ["requests", "absent", "errors"].map(|name| report["operations"]["command"][name].clone())
+    };
+    assert_eq!(counts("", &["MULTI", "LPUSH jobs __data__", "EXEC"]), [100, 0, 0]);
+    assert_eq!(counts("", &["LPOP jobs 2"]), [100, 50, 0]);
+    assert_eq!(counts("--preload --key-space 20", &["GET key:__rand_int__"]), [100, 0, 0]);
+    for (flags, commands, code, message) in [
+        ("", &["MULTI", "SET k v", "LLEN k", "EXEC"][..], 1, "WRONGTYPE"),
+        ("", &["GTE k"], 1, "unknown command"),
+        ("", &["GET 'k"], 2, "unbalanced quotes"),
+        ("--protocol binary", &["PING"], 2, "needs the protocol resp"),
+        ("--set 1", &["PING"], 2, "cannot be used with"),
+    ] {
+        let output = bench(flags, commands);
+        assert_eq!(output.status.code(), Some(code), "{output:?}");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(message), "{output:?}");
+    }
+}

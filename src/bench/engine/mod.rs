@@ -20,7 +20,7 @@ use super::cpu::{CpuTimes, CpuUse};
 use super::in_flight::Sent;
 use super::pacer::{Amount, Closed, Pacer, Schedule, Span};
 use super::recorder::Recorder;
-use super::replies::{Failure, Outcome, ReplyDecoder, ReplyError};
+use super::replies::{Failure, Outcome, ReplyDecoder, ReplyError, decode_sequence};
 use super::requests::Requests;
 use super::workload::{Kind, Workload};
 use super::{BenchError, Protocol};
@@ -61,6 +61,8 @@ pub(crate) struct Plan {
     pub(crate) wait: Option<u8>,
     /// The length of an interval of the timeline, if there is to be one.
     pub(crate) timeline: Option<Duration>,
+    /// The number of commands in each request, or 0 if the workload chooses the operations.
+    pub(crate) commands: usize,
 }
 
 /// The results of a run.
@@ -281,8 +283,11 @@ impl<'a> Run<'a> {
             let now_ns = nanoseconds(origin.elapsed());
             self.recorder.begin_read(now_ns);
             let mut rest = &input[..received.bytes];
-            while let Some((reply, length)) =
-                D::decode(rest).map_err(|source| bad_reply(connection, source))?
+            while let Some((reply, length)) = match self.plan.commands {
+                0 => D::decode(rest),
+                commands => decode_sequence(rest, commands),
+            }
+            .map_err(|source| bad_reply(connection, source))?
             {
                 let sent = match reply.id {
                     Some(id) => connection.in_flight.take(id),
@@ -294,6 +299,12 @@ impl<'a> Run<'a> {
                     }
                     (_, Outcome::Failed(failure)) if failure.is_moved() => {
                         return Err(BenchError::Moved { server: connection.server() });
+                    }
+                    // The template is probably wrong, so a whole run would measure only errors.
+                    (_, Outcome::Failed(failure))
+                        if self.plan.commands > 0 && self.answered == 0 =>
+                    {
+                        return Err(BenchError::Failed { first: failure.to_string() });
                     }
                     (Some(sent), outcome) => {
                         if let (true, Outcome::Failed(failure)) = (follows, outcome) {
@@ -357,6 +368,7 @@ impl<'a> Run<'a> {
                 Pacer::Open(schedule) => schedule.time_of(index as u64, number),
             };
             let (kind, key) = self.workload.draw(part);
+            let kind = if self.plan.commands > 0 { Kind::Command } else { kind };
             let id = connection.in_flight.push(Sent { kind, key, at_ns });
             connection.queue(Queued::Request { kind, key, id });
             writes |= kind != Kind::Get;
