@@ -21,9 +21,10 @@ const PURE: [&str; 10] = [
 
 /// Files in those directories that the rules do not apply to: code that runs at build time or in a
 /// test, the reference count of shared values, the tables that hash clients' keys with a random
-/// seed, and the modules that access files and own threads.
-const EXEMPT: [&str; 10] = [
+/// seed, a cache of a pure function, and the modules that access files and own threads.
+const EXEMPT: [&str; 11] = [
     "src/collections/cpu.rs",
+    "src/commands/data/hyperloglog/cache.rs",
     "src/replica/watch/index.rs",
     "src/replica/watch/watchers.rs",
     "src/commands/table/catalog.rs",
@@ -84,7 +85,8 @@ const NOT_STEPWISE: [&str; 16] = [
 ];
 
 /// The only files with unsafe code.
-const UNSAFE: [&str; 17] = [
+const UNSAFE: [&str; 18] = [
+    "src/commands/data/simd.rs",
     "src/server/allocator.rs",
     "src/state/store/item/mod.rs",
     "src/state/store/buffer.rs",

@@ -26,6 +26,7 @@ pub(crate) mod sample;
 pub(crate) mod scripts;
 pub(crate) mod set;
 pub(crate) mod shards;
+mod simd;
 pub(crate) mod sort;
 pub(crate) mod sorted_set;
 pub(crate) mod stream;

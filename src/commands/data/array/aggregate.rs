@@ -15,7 +15,8 @@ const FLOAT_WORK: usize = 256;
 const DIGIT_WORK: usize = 32;
 
 enum Operation<'a> {
-    Arithmetic(fn(Extended, Extended) -> Extended),
+    /// The operation on any numbers, and on integers unless it overflows.
+    Arithmetic(fn(Extended, Extended) -> Extended, fn(i64, i64) -> Option<i64>),
     Bitwise(fn(i64, i64) -> i64),
     Match(&'a [u8]),
     Used,
@@ -24,9 +25,15 @@ enum Operation<'a> {
 impl<'a> Operation<'a> {
     fn parse(args: Arguments<'a>) -> Checked<Self> {
         let operation = match &*args.get(4).to_ascii_uppercase() {
-            b"SUM" => Self::Arithmetic(Extended::sum),
-            b"MIN" => Self::Arithmetic(|least, next| if next < least { next } else { least }),
-            b"MAX" => Self::Arithmetic(|most, next| if next > most { next } else { most }),
+            b"SUM" => Self::Arithmetic(Extended::sum, i64::checked_add),
+            b"MIN" => Self::Arithmetic(
+                |least, next| if next < least { next } else { least },
+                |least, next| Some(least.min(next)),
+            ),
+            b"MAX" => Self::Arithmetic(
+                |most, next| if next > most { next } else { most },
+                |most, next| Some(most.max(next)),
+            ),
             b"AND" => Self::Bitwise(|one, other| one & other),
             b"OR" => Self::Bitwise(|one, other| one | other),
             b"XOR" => Self::Bitwise(|one, other| one ^ other),
@@ -57,6 +64,18 @@ fn work(value: &[u8]) -> usize {
     FLOAT_WORK + digits * (DIGIT_WORK + digits / 16)
 }
 
+/// Returns the result and its [`work`] if all values are integers. An [`Extended`] holds any `i64`
+/// exactly, so its arithmetic in software would give the same result.
+fn reduce_integers<'v>(
+    mut values: impl Iterator<Item = &'v [u8]>,
+    combine: fn(i64, i64) -> Option<i64>,
+) -> Option<(i64, usize)> {
+    let first = values.next()?;
+    values.try_fold((parse_integer(first)?, first.len()), |(result, work), value| {
+        Some((combine(result, parse_integer(value)?)?, work + value.len()))
+    })
+}
+
 pub(super) fn arop(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let (indexes, from) = bounds(args)?;
     let operation = Operation::parse(args)?;
@@ -72,6 +91,13 @@ pub(super) fn arop(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'
         _ => {
             let mut budget = Budget::default();
             budget.spend(reply, range.len(), 0)?;
+            if let Operation::Arithmetic(_, combine) = operation
+                && let Some((result, work)) = reduce_integers(values(), combine)
+            {
+                budget.spend(reply, 0, work)?;
+                reply.bulk(Extended::from(result).print_significant().as_bytes());
+                return Ok(());
+            }
             budget.spend(reply, 0, values().map(work).sum())?;
         }
     }
@@ -81,7 +107,7 @@ pub(super) fn arop(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'
         Operation::Match(wanted) => {
             reply.unsigned(values().filter(|value| *value == wanted).count() as u64);
         }
-        Operation::Arithmetic(combine) => match numbers.reduce(combine) {
+        Operation::Arithmetic(combine, _) => match numbers.reduce(combine) {
             Some(result) => reply.bulk(result.print_significant().as_bytes()),
             None => reply.null(),
         },

@@ -1,6 +1,7 @@
 //! Geospatial commands. A geospatial index is a sorted set whose scores encode positions.
 
 mod area;
+mod decimal;
 mod position;
 mod rows;
 mod search;
@@ -83,7 +84,7 @@ fn put_each(
 }
 
 fn put_distance(reply: &mut Reply<'_>, distance: f64) -> Checked {
-    put_element(reply, format!("{distance:.4}").as_bytes())
+    put_element(reply, decimal::fixed::<4>(distance).as_bytes())
 }
 
 /// Appends the longitude and the latitude as doubles with up to 17 decimals.
@@ -91,7 +92,8 @@ fn put_position(reply: &mut Reply<'_>, position: Position) -> Checked {
     charge(reply, SEARCH_VISITS, 0)?;
     reply.array(2);
     for degrees in [position.longitude, position.latitude] {
-        let text = format!(",{degrees:.17}");
+        let text = decimal::fixed::<17>(degrees);
+        reply.out.push(b',');
         reply.out.extend_from_slice(text.trim_end_matches('0').trim_end_matches('.').as_bytes());
         reply.out.extend_from_slice(b"\r\n");
     }

@@ -1,5 +1,7 @@
 //! HyperLogLog commands.
 
+mod cache;
+mod dense;
 mod registers;
 mod sketch;
 mod sparse;
@@ -15,7 +17,7 @@ use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::{ABOUT, About, CommandSpec, Handler, KEY, Kind, argument, many, optional, row};
-use registers::{REGISTERS, Registers};
+use registers::REGISTERS;
 use sketch::Sketch;
 
 /// The cost of decoding one byte of a value, in bytes that could be copied in the same time.
@@ -65,24 +67,24 @@ fn store(keys: &mut dyn KeyspaceMut, key: &[u8], value: &[u8]) {
     keys.notify(Class::String, "pfadd", key);
 }
 
-/// Raises a register, and charges a script for the search in a sparse value.
-fn raise(sketch: &mut Sketch<'_>, index: usize, rank: u8, reply: &mut Reply<'_>) -> Checked {
-    if !sketch.is_dense() {
-        charge(reply, 0, DECODE_WORK * sketch.len())?;
-    }
-    sketch.raise(index, rank)
+/// Charges a script for the search of a register in a sparse value.
+fn charge_search(sketch: &Sketch<'_>, reply: &mut Reply<'_>) -> Checked {
+    if sketch.is_dense() { Ok(()) } else { charge(reply, 0, DECODE_WORK * sketch.len()) }
 }
 
 fn pfadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let mut sketch = find(keys, args.get(1))?.unwrap_or_else(Sketch::empty);
     charge(reply, 0, REGISTERS)?;
     // Skipping repeated elements bounds the number of searches in a sparse value.
-    let mut added: Registers = [0; REGISTERS];
+    let mut added = vec![0; if sketch.is_dense() || args.len() <= 3 { 0 } else { REGISTERS }];
     for (index, rank) in args.from(2).map(registers::locate) {
-        if added[index] < rank {
-            added[index] = rank;
-            raise(&mut sketch, index, rank, reply)?;
+        match added.get_mut(index) {
+            Some(highest) if *highest >= rank => continue,
+            Some(highest) => *highest = rank,
+            None => {}
         }
+        charge_search(&sketch, reply)?;
+        sketch.raise(index, rank)?;
     }
     reply.unsigned(sketch.is_changed().into());
     if sketch.is_changed() {
@@ -92,47 +94,69 @@ fn pfadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     Ok(())
 }
 
-/// Returns the union of the keys in `args`, and whether one of them is dense.
-fn union(
+/// Calls `visit` for each key in `args` that exists, and charges a script for decoding it.
+fn each_sketch(
     args: Arguments<'_>,
     keys: &dyn Keyspace,
     reply: &mut Reply<'_>,
-) -> Checked<(Registers, bool)> {
+    mut visit: impl FnMut(Sketch<'_>) -> Checked,
+) -> Checked {
     let count = args.len() - 1;
     Budget::default().spend(reply, 0, count.saturating_mul(REGISTERS))?;
-    let (mut registers, mut is_dense) = ([0; REGISTERS], false);
     for key in args.from(1) {
         let Some(sketch) = find(keys, key)? else { continue };
         charge(reply, 0, DECODE_WORK * sketch.len())?;
-        sketch.merge_into(&mut registers)?;
-        is_dense |= sketch.is_dense();
+        visit(sketch)?;
     }
-    Ok((registers, is_dense))
+    Ok(())
 }
 
 /// Unlike Redis, this caches nothing in the value, so it is a read that any node can serve.
 fn pfcount(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let only = if args.len() == 2 { find(keys, args.get(1))? } else { None };
-    let estimate = match only.and_then(|sketch| sketch.cached_estimate()) {
-        Some(cached) => cached,
-        None => {
-            charge(reply, 0, DECODE_WORK * REGISTERS)?;
-            registers::estimate(&union(args, keys, reply)?.0)
-        }
-    };
+    if let Some(cached) = only.and_then(|sketch| sketch.cached_estimate()) {
+        reply.signed(cached);
+        return Ok(());
+    }
+    charge(reply, 0, DECODE_WORK * REGISTERS)?;
+    let mut estimate = 0;
+    if args.len() == 2 {
+        each_sketch(args, keys, reply, |sketch| {
+            let compute = || sketch.registers().map(|it| registers::estimate(&it));
+            estimate = cache::estimate(args.get(1), sketch.as_bytes(), compute)?;
+            Ok(())
+        })?;
+    } else {
+        let mut union = [0; REGISTERS];
+        each_sketch(args, keys, reply, |sketch| sketch.merge_into(&mut union))?;
+        estimate = registers::estimate(&union);
+    }
     reply.signed(estimate);
     Ok(())
 }
 
 fn pfmerge(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     charge(reply, 0, DECODE_WORK * REGISTERS)?;
-    let (registers, is_dense) = union(args, keys, reply)?;
+    let (mut union, mut is_dense) = ([0; REGISTERS], false);
+    each_sketch(args, keys, reply, |sketch| {
+        is_dense |= sketch.is_dense();
+        sketch.merge_into(&mut union)
+    })?;
     let mut sketch = find(keys, args.get(1))?.unwrap_or_else(Sketch::empty);
     if is_dense {
-        sketch.make_dense()?;
-    }
-    for (index, rank) in registers.into_iter().enumerate().filter(|(_, rank)| *rank > 0) {
-        raise(&mut sketch, index, rank, reply)?;
+        sketch.set_dense(&union);
+    } else {
+        // The bytes of a sparse value depend on the order of its changes, which must be Redis's.
+        let before = sketch.registers()?;
+        let groups = union.as_chunks::<8>().0.iter().enumerate();
+        for (group, ranks) in groups.filter(|(_, ranks)| **ranks != [0; 8]) {
+            for (index, &rank) in (8 * group..).zip(ranks).filter(|(_, rank)| **rank > 0) {
+                charge_search(&sketch, reply)?;
+                if before[index] < rank {
+                    sketch.raise(index, rank)?;
+                }
+            }
+        }
     }
     let value = sketch.into_value();
     store(keys, args.get(1), &value);
@@ -143,7 +167,5 @@ fn pfmerge(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_
 /// Returns the registers of a valid HyperLogLog, which do not depend on its encoding.
 #[must_use]
 pub fn hyperloglog_registers(value: &[u8]) -> Option<Vec<u8>> {
-    let mut registers = [0; REGISTERS];
-    Sketch::parse(value).ok()?.merge_into(&mut registers).ok()?;
-    Some(registers.to_vec())
+    Some(Sketch::parse(value).ok()?.registers().ok()?.to_vec())
 }

@@ -40,12 +40,32 @@ fn murmur_hash_64a(bytes: &[u8], seed: u64) -> u64 {
 pub(super) fn estimate(registers: &Registers) -> i64 {
     /// 1 / (2 ln 2).
     const ALPHA: f64 = std::f64::consts::LOG2_E / 2.0;
-    let mut histogram = [0_u32; 64];
-    registers.iter().for_each(|rank| histogram[usize::from(*rank)] += 1);
-    let (m, histogram) = (REGISTERS as f64, histogram.map(f64::from));
+    let (m, histogram) = (REGISTERS as f64, histogram(registers).map(f64::from));
     let saturated = m * tau((m - histogram[RANK_BITS + 1]) / m);
     let sum = histogram[1..=RANK_BITS].iter().rfold(saturated, |sum, count| (sum + count) * 0.5);
     (ALPHA * m * m / (sum + m * sigma(histogram[0] / m))).round() as i64
+}
+
+/// Counts the registers of each rank.
+fn histogram(registers: &Registers) -> [u32; 64] {
+    const LANES: usize = 8;
+    const EMPTY: [u8; 32] = [0; 32];
+    // Adjacent registers use separate counters, so that an increment need not wait for the last.
+    let (mut lanes, mut empty) = ([[0_u32; 64]; LANES], 0);
+    for block in registers.as_chunks().0 {
+        if *block == EMPTY {
+            empty += 32;
+            continue;
+        }
+        for ranks in block.as_chunks::<LANES>().0 {
+            for (lane, rank) in lanes.iter_mut().zip(ranks) {
+                let count = &mut lane[usize::from(rank % 64)];
+                *count = count.wrapping_add(1);
+            }
+        }
+    }
+    lanes[0][0] += empty;
+    std::array::from_fn(|rank| lanes.iter().map(|lane| lane[rank]).sum())
 }
 
 /// The correction for the share `x` of registers that are empty.

@@ -3,15 +3,16 @@
 //! | bytes | contents |
 //! |---|---|
 //! | 0 to 3 | `HYLL` |
-//! | 4 | the encoding: 0 for dense, 1 for [sparse](super::sparse) |
+//! | 4 | the encoding: 0 for [dense], 1 for [sparse](super::sparse) |
 //! | 5 to 7 | unused |
 //! | 8 to 15 | Redis's cached estimate, little-endian; stale if its highest bit is set |
-//! | from 16 | the registers; the dense encoding packs 6 bits for each, lowest bit first |
+//! | from 16 | the registers |
 //!
 //! Clients can store any string, so every access checks what it reads.
 
 use std::borrow::Cow;
 
+use super::dense::{self, pack, unpack};
 use super::registers::{REGISTERS, Registers};
 use super::sparse::{self, Place};
 use crate::command_error::{Checked, CommandError};
@@ -71,6 +72,10 @@ impl<'k> Sketch<'k> {
         value
     }
 
+    pub(super) fn as_bytes(&self) -> &[u8] {
+        &self.0
+    }
+
     pub(super) fn len(&self) -> usize {
         self.0.len()
     }
@@ -91,9 +96,7 @@ impl<'k> Sketch<'k> {
         if !self.is_dense() {
             return sparse::merge(body, registers).ok_or(CORRUPT);
         }
-        for (group, ranks) in body.as_chunks().0.iter().zip(registers.as_chunks_mut::<4>().0) {
-            ranks.iter_mut().zip(unpack(*group)).for_each(|(rank, own)| *rank = own.max(*rank));
-        }
+        dense::merge(body, registers);
         Ok(())
     }
 
@@ -110,7 +113,9 @@ impl<'k> Sketch<'k> {
                 return Ok(());
             }
         }
-        self.make_dense()?;
+        if !self.is_dense() {
+            self.set_dense(&*self.registers()?);
+        }
         let mut ranks = unpack(self.0[HEADER_BYTES..].as_chunks().0[index / 4]);
         if ranks[index % 4] < rank {
             ranks[index % 4] = rank;
@@ -119,25 +124,18 @@ impl<'k> Sketch<'k> {
         Ok(())
     }
 
-    pub(super) fn make_dense(&mut self) -> Checked {
-        if self.is_dense() {
-            return Ok(());
-        }
-        let mut registers = [0; REGISTERS];
+    pub(super) fn registers(&self) -> Checked<Box<Registers>> {
+        let mut registers = Box::new([0; REGISTERS]);
         self.merge_into(&mut registers)?;
-        let mut value = self.0[..HEADER_BYTES].to_vec();
-        value[ENCODING_AT] = DENSE;
-        value.extend(registers.as_chunks().0.iter().flat_map(|ranks| pack(*ranks)));
-        self.0 = Cow::Owned(value);
-        Ok(())
+        Ok(registers)
     }
-}
 
-/// Returns the four registers in three bytes of the dense encoding.
-fn unpack([a, b, c]: [u8; 3]) -> [u8; 4] {
-    [a & 63, (a >> 6 | b << 2) & 63, (b >> 4 | c << 4) & 63, c >> 2]
-}
-
-fn pack([a, b, c, d]: [u8; 4]) -> [u8; 3] {
-    [a | b << 6, b >> 2 | c << 4, c >> 4 | d << 2]
+    /// Replaces all registers, and changes to the dense encoding.
+    pub(super) fn set_dense(&mut self, registers: &Registers) {
+        let mut value = vec![0; DENSE_BYTES];
+        value[..HEADER_BYTES].copy_from_slice(&self.0[..HEADER_BYTES]);
+        value[ENCODING_AT] = DENSE;
+        dense::encode(registers, &mut value[HEADER_BYTES..]);
+        self.0 = Cow::Owned(value);
+    }
 }

@@ -54,7 +54,9 @@ pub(super) fn merge(runs: &[u8], registers: &mut Registers) -> Option<()> {
     while at < runs.len() {
         let (run, size) = Run::decode(runs, at)?;
         let covered = rest.split_off_mut(..run.len)?;
-        covered.iter_mut().for_each(|rank| *rank = run.rank.max(*rank));
+        if run.rank > 0 {
+            covered.iter_mut().for_each(|rank| *rank = run.rank.max(*rank));
+        }
         at += size;
     }
     rest.is_empty().then_some(())

@@ -5,9 +5,11 @@ use kvorum_protocol::limits::{COMBINED_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
 
+use super::bitop::Operation;
 use super::{READ, WRITE, store, value};
 use crate::command_error::{Checked, CommandError};
 use crate::data::keys::delete_one;
+use crate::data::simd::vectorized;
 use crate::keyspace::{Keyspace, KeyspaceMut, find_string};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
@@ -88,7 +90,10 @@ pub(crate) const ROWS: &[CommandSpec] = &[
         .since("2.6.0")
         .complexity("O(N) where N is the length of the longest value")
         .arguments(&bitop_arguments(OPERATIONS))
-        .options_version(|args| Selection::named(args.get(1)).map_or(COMMANDS, |_| RELEASE_0_1_3)),
+        .options_version(|args| match Operation::named(args.get(1)) {
+            Some(operation) if operation.is_from_redis_8() => RELEASE_0_1_3,
+            _ => COMMANDS,
+        }),
 ];
 
 const NO_OFFSET: CommandError<'static> =
@@ -193,8 +198,15 @@ impl<'v> Bits<'v> {
         let (before, bytes, after) = self.split();
         let single = before.chain(after).filter(|at| bit(self.value, *at)).count();
         let (words, rest) = bytes.as_chunks::<8>();
-        let whole: u32 = words.iter().map(|word| u64::from_ne_bytes(*word).count_ones()).sum();
-        single + (whole + rest.iter().map(|byte| byte.count_ones()).sum::<u32>()) as usize
+        // An overflow check would prevent vectorization.
+        let add = |sum: usize, word: &[u8; 8]| {
+            sum.wrapping_add(u64::from_ne_bytes(*word).count_ones() as usize)
+        };
+        let whole = vectorized(
+            #[inline(always)]
+            || words.iter().fold(0, add),
+        );
+        single + whole + rest.iter().map(|byte| byte.count_ones() as usize).sum::<usize>()
     }
 
     /// Returns the position of the first bit that equals `wanted`.
@@ -204,7 +216,9 @@ impl<'v> Bits<'v> {
         let first = before.end;
         let boring = if wanted { 0 } else { 0xff };
         before.find(is_wanted).or_else(|| {
-            let at = bytes.iter().position(|byte| *byte != boring);
+            let block = [boring; 256];
+            let blocks = bytes.as_chunks().0.iter().take_while(|it| **it == block).count();
+            let at = (blocks * block.len()..bytes.len()).find(|at| bytes[*at] != boring);
             let in_byte = |at: usize| (first + 8 * at..first + 8 * at + 8).find(is_wanted);
             at.and_then(in_byte).or_else(|| after.find(is_wanted))
         })
@@ -255,90 +269,23 @@ fn bitpos<'a>(args: Arguments<'a>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -
     Ok(())
 }
 
-/// An operation of `BITOP` that selects bits by which of the sources have them.
-#[derive(Clone, Copy)]
-struct Selection {
-    /// Returns a byte of the result from that of the first source, the bits that any other source
-    /// has, and the bits that several others have.
-    select: fn(u8, u8, u8) -> u8,
-    /// The error for a single source, if the operation needs more.
-    too_few: Option<&'static str>,
-}
-
-impl Selection {
-    fn named(word: &[u8]) -> Option<Selection> {
-        Some(match word {
-            _ if is(word, "DIFF") => Selection {
-                select: |first, any, _| first & !any,
-                too_few: Some("ERR BITOP DIFF must be called with at least two source keys."),
-            },
-            _ if is(word, "DIFF1") => Selection {
-                select: |first, any, _| any & !first,
-                too_few: Some("ERR BITOP DIFF1 must be called with at least two source keys."),
-            },
-            _ if is(word, "ANDOR") => Selection {
-                select: |first, any, _| first & any,
-                too_few: Some("ERR BITOP ANDOR must be called with at least two source keys."),
-            },
-            _ if is(word, "ONE") => {
-                Selection { select: |first, any, several| (first ^ any) & !several, too_few: None }
-            }
-            _ => return None,
-        })
-    }
-
-    fn apply<'a>(
-        self,
-        args: Arguments<'a>,
-        keys: &dyn Keyspace,
-    ) -> Result<Vec<u8>, CommandError<'a>> {
-        if let Some(error) = self.too_few.filter(|_| args.len() == 4) {
-            return Err(CommandError::Words(error));
-        }
-        let mut result = padded_first_source(args, keys)?;
-        let mut others = vec![(0, 0); result.len()];
-        for key in args.from(4) {
-            for ((any, several), byte) in others.iter_mut().zip(value(key, keys)?) {
-                *several |= *any & byte;
-                *any |= byte;
-            }
-        }
-        for (byte, (any, several)) in result.iter_mut().zip(others) {
-            *byte = (self.select)(*byte, any, several);
-        }
-        Ok(result)
-    }
-}
-
-/// Checks the sources of `BITOP`, and returns the first, padded with zeros to the longest.
-fn padded_first_source<'a>(
-    args: Arguments<'a>,
-    keys: &dyn Keyspace,
-) -> Result<Vec<u8>, CommandError<'a>> {
-    let (mut length, mut all) = (0, 0);
-    for key in args.from(3) {
-        let bytes = value(key, keys)?.len();
-        (length, all) = (length.max(bytes), all + bytes);
-    }
-    if all > COMBINED_BYTES_MAX {
-        return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
-    }
-    let mut first = value(args.get(3), keys)?.to_vec();
-    first.resize(length, 0);
-    Ok(first)
-}
-
 fn bitop<'a>(
     args: Arguments<'a>,
     keys: &mut dyn KeyspaceMut,
     reply: &mut Reply<'_>,
 ) -> Answered<'a> {
-    let result = match Selection::named(args.get(1)) {
-        Some(selection) if Rules::of(keys.cluster_version()).has_redis_8_options => {
-            selection.apply(args, keys)?
-        }
-        _ => fold_sources(args, keys)?,
-    };
+    let has_all = Rules::of(keys.cluster_version()).has_redis_8_options;
+    let operation = Operation::named(args.get(1)).filter(|it| has_all || !it.is_from_redis_8());
+    let operation = operation.ok_or(CommandError::Syntax)?;
+    if let Some(error) = operation.arity_error(args.len() - 3) {
+        return Err(CommandError::Words(error));
+    }
+    let lengths = args.from(3).map(|key| value(key, keys).map(<[u8]>::len));
+    if lengths.sum::<Checked<usize>>()? > COMBINED_BYTES_MAX {
+        return Err(CommandError::Words("ERR the values are over the limit of 1 GiB for BITOP"));
+    }
+    let others = args.from(4).map(|key| value(key, keys));
+    let result = operation.apply(value(args.get(3), keys)?, others.collect::<Checked<_>>()?);
     if result.is_empty() {
         delete_one(keys, args.get(2));
     } else {
@@ -348,38 +295,20 @@ fn bitop<'a>(
     Ok(())
 }
 
-/// Returns the result of `AND`, `OR`, `XOR` or `NOT`.
-fn fold_sources<'a>(args: Arguments<'a>, keys: &dyn Keyspace) -> Result<Vec<u8>, CommandError<'a>> {
-    let combine: fn(u8, u8) -> u8 = match args.get(1) {
-        name if is(name, "AND") => |one, other| one & other,
-        name if is(name, "OR") => |one, other| one | other,
-        name if is(name, "XOR") => |one, other| one ^ other,
-        name if is(name, "NOT") && args.len() == 4 => |one, _| !one,
-        name if is(name, "NOT") => {
-            let words = "ERR BITOP NOT must be called with a single source key.";
-            return Err(CommandError::Words(words));
-        }
-        _ => return Err(CommandError::Syntax),
-    };
-    let mut result = padded_first_source(args, keys)?;
-    let length = result.len();
-    if args.len() == 4 && is(args.get(1), "NOT") {
-        result.iter_mut().for_each(|byte| *byte = combine(*byte, 0));
-    }
-    for key in args.from(4) {
-        let other = value(key, keys)?;
-        if is(args.get(1), "AND") {
-            result.truncate(other.len());
-        }
-        result.iter_mut().zip(other).for_each(|(byte, other)| *byte = combine(*byte, *other));
-    }
-    result.resize(length, 0);
-    Ok(result)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn one_different_bit_is_found_in_a_long_value() {
+        for (at, wanted) in (3..6400).step_by(7).zip([true, false].into_iter().cycle()) {
+            let mut value = [if wanted { 0 } else { 0xff }; 800];
+            value[at / 8] ^= mask(at);
+            let bits = Bits { value: &value, start: 3, end: 6400 };
+            assert_eq!(bits.position(wanted), Some(at));
+            assert_eq!(bits.count(), if wanted { 1 } else { 6396 });
+        }
+    }
 
     /// Against a look at each bit.
     #[test]

@@ -1,6 +1,7 @@
 //! String commands.
 
 pub(crate) mod bitfield;
+mod bitop;
 pub(crate) mod bits;
 pub(crate) mod conditions;
 pub(crate) mod extended;

@@ -14,12 +14,13 @@
 //! first. Every byte but the first has its top bit set.
 
 use std::borrow::Cow;
+use std::str::FromStr;
 
 use super::{Container, END, check_end};
 use crate::rdb::cursor::Cursor;
 use crate::rdb::dialect::{Dialect, Loss};
 use crate::rdb::payload::Version;
-use crate::rdb::reader::digits;
+use crate::rdb::reader::{digits, parse};
 use crate::rdb::writer::Writer;
 use crate::rdb::{Error, Result, ensure};
 
@@ -48,6 +49,13 @@ impl<'a> Listpack<'a> {
         let mut rest = Cursor(bytes);
         ensure(rest.size()? == bytes.len())?;
         Ok(Listpack { declared: u16::from_le_bytes(rest.array()?), rest, count: 0 })
+    }
+
+    /// Parses the next entry as a number. Most are below 128, and need no conversion to digits.
+    pub(in crate::rdb) fn number<T: FromStr + From<u8>>(&mut self) -> Result<T> {
+        let [number @ ..0x80, 1, rest @ ..] = self.rest.0 else { return parse(&self.entry()?) };
+        (self.rest.0, self.count) = (rest, self.count + 1);
+        Ok(T::from(*number))
     }
 
     fn content(&mut self, first: u8) -> Result<Cow<'a, [u8]>> {
@@ -128,11 +136,14 @@ impl ListpackWriter {
         }
     }
 
+    #[inline(always)]
     fn push(&mut self, head: &[u8], body: &[u8]) {
         let size = head.len() + body.len();
         self.entries.extend_from_slice(head);
         self.entries.extend_from_slice(body);
-        if self.pads && is_disputed(size) {
+        if let Ok(size @ ..0x80) = u8::try_from(size) {
+            self.entries.push(size);
+        } else if self.pads && is_disputed(size) {
             self.entries.push(0);
             self.entries.extend(back_length(size).map(|byte| byte | 0x80));
         } else {

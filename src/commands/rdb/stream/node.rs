@@ -36,15 +36,15 @@ pub(super) fn read(
     mut visit: impl FnMut(StreamId, &Fields<'_>) -> Result,
 ) -> Result {
     let node = &mut Listpack::open(listpack)?;
-    let declared: [usize; 2] = [number(node)?, number(node)?];
-    let master_names = strings(number(node)?, node, budget)?;
-    ensure(number::<u8>(node)? == 0)?;
+    let declared: [usize; 2] = [node.number()?, node.number()?];
+    let master_names = strings(node.number()?, node, budget)?;
+    ensure(node.number::<u8>()? == 0)?;
     let mut live_and_deleted = [0, 0];
     while let Some(flags) = node.next()? {
         let flags: usize = parse(&flags)?;
         ensure(flags <= DELETED | HAS_MASTER_FIELDS)?;
-        let ms = master.ms.wrapping_add_signed(number(node)?);
-        let id = StreamId { ms, seq: master.seq.wrapping_add_signed(number(node)?) };
+        let ms = master.ms.wrapping_add_signed(node.number()?);
+        let id = StreamId { ms, seq: master.seq.wrapping_add_signed(node.number()?) };
         let has_master_fields = flags & HAS_MASTER_FIELDS != 0;
         let own;
         let fields: Vec<_> = if has_master_fields {
@@ -52,10 +52,10 @@ pub(super) fn read(
             own = strings(master_names.len(), node, budget)?;
             master_names.iter().zip(&own).map(|(name, value)| (&**name, &**value)).collect()
         } else {
-            own = strings(number::<usize>(node)?.saturating_mul(2), node, budget)?;
+            own = strings(node.number::<usize>()?.saturating_mul(2), node, budget)?;
             own.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect()
         };
-        ensure(number::<usize>(node)? == footprint(fields.len(), has_master_fields))?;
+        ensure(node.number::<usize>()? == footprint(fields.len(), has_master_fields))?;
         live_and_deleted[flags & DELETED] += 1;
         if flags & DELETED == 0 {
             check_limit("stream entry", entry_bytes(fields.iter().copied()), ENTRY_BYTES_MAX)?;
@@ -63,10 +63,6 @@ pub(super) fn read(
         }
     }
     ensure(live_and_deleted == declared)
-}
-
-fn number<T: std::str::FromStr>(node: &mut Listpack<'_>) -> Result<T> {
-    parse(&node.entry()?)
 }
 
 /// Reads the names or values of one entry.
