@@ -1,4 +1,4 @@
-"""Draws the ratios of a benchmark as an SVG bar chart."""
+"""Prints the results of a benchmark as a table, or draws its ratios as an SVG bar chart."""
 
 from xml.sax.saxutils import escape
 
@@ -11,13 +11,17 @@ text { font: 12px system-ui, sans-serif; fill: #24292f } .title { font-weight: 6
 """
 
 
-def panel(left, title, ratios, is_better):
+def print_row(*cells: str) -> None:
+    print(f"| {' | '.join(cells)} |", flush=True)
+
+
+def panel(left, title, ratios):
     """Yields the elements of one column of bars, with a line at the ratio 1."""
     scale = (PANEL - 36) / max(1, *ratios)
     bottom = TOP + ROW * len(ratios)
     yield f'<text x="{left}" y="{TOP - 14}">{title}</text>'
     for at, ratio in enumerate(ratios):
-        top, width, kind = TOP + at * ROW, ratio * scale, "better" if is_better(ratio) else "worse"
+        top, width, kind = TOP + at * ROW, ratio * scale, "better" if ratio >= 1 else "worse"
         yield f'<rect class="{kind}" x="{left}" y="{top}" width="{width:.0f}" height="{ROW - 7}" rx="2"/>'
         yield f'<text x="{left + max(width, scale) + 6:.0f}" y="{top + 12}">{ratio:.2f}</text>'
     yield f'<line x1="{left + scale:.0f}" x2="{left + scale:.0f}" y1="{TOP - 6}" y2="{bottom}"/>'
@@ -25,7 +29,7 @@ def panel(left, title, ratios, is_better):
 
 
 def draw_ratios(path, peers, ratios):
-    """`ratios` maps the name of each row to its ratios of the rate and of the CPU time."""
+    """`ratios` maps the name of each row to its ratios of the rate and of the requests per CPU second."""
     width, height = LABELS + 2 * PANEL + GAP, TOP + ROW * len(ratios) + 28
     rates, cpu = zip(*ratios.values())
     elements = [
@@ -36,8 +40,8 @@ def draw_ratios(path, peers, ratios):
             f'<text x="{LABELS - 10}" y="{TOP + at * ROW + 12}" text-anchor="end">{escape(name)}</text>'
             for at, name in enumerate(ratios)
         ),
-        *panel(LABELS, "Requests per second (higher is better)", rates, lambda it: it >= 1),
-        *panel(LABELS + PANEL + GAP, "CPU time per request (lower is better)", cpu, lambda it: it <= 1),
+        *panel(LABELS, "Requests per second (higher is better)", rates),
+        *panel(LABELS + PANEL + GAP, "Requests per CPU second (higher is better)", cpu),
         "</svg>",
     ]
     with open(path, "w") as file:

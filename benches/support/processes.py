@@ -3,18 +3,25 @@
 import collections
 import contextlib
 import os
+import re
 import socket
 import subprocess
 import sys
 import tempfile
 import time
 
+END = "end of the pipeline"
+
 Node = collections.namedtuple("Node", "process port")
 
 
+def bulk(word: str) -> bytes:
+    # Latin-1 maps each character to one byte, so a word can hold binary data.
+    return f"${len(word)}\r\n{word}\r\n".encode("latin-1")
+
+
 def encode(words):
-    bulks = "".join(f"${len(word)}\r\n{word}\r\n" for word in words)
-    return f"*{len(words)}\r\n{bulks}".encode()
+    return b"*%d\r\n" % len(words) + b"".join(map(bulk, words))
 
 
 class Connection:
@@ -34,11 +41,33 @@ class Connection:
             return line
         if line[0] == "*":
             return [self.receive() for _ in range(int(line[1:]))]
-        return self.replies.read(int(line[1:]) + 2)[:-2].decode()
+        return self.replies.read(int(line[1:]) + 2)[:-2].decode("latin-1")
 
     def call(self, *words):
         self.send(*words)
         return self.receive()
+
+
+class Failed(Exception):
+    """A request did not do the work that it is meant to measure."""
+
+
+def exchange(connection: Connection, commands: bytes) -> None:
+    """Sends a pipeline, and searches the replies for errors, which is faster than parsing them."""
+    connection.socket.sendall(commands + encode(["ECHO", END]))
+    replies = bytearray(b"\r\n")
+    while not replies.endswith(f"{END}\r\n".encode()):
+        if not (received := connection.socket.recv(1 << 18)):
+            raise ConnectionError("the server closed the connection")
+        replies += received
+    if error := re.search(rb"\r\n-([A-Z]{3}[^\r]*)", replies):
+        raise Failed(error[1].decode())
+
+
+def name_of(program):
+    version = subprocess.run([program, "--version"], capture_output=True, text=True).stdout
+    found = re.match(r"(\w+) server v=(\d+\.\d+)", version)
+    return " ".join(found.groups()) if found else "kvorum"
 
 
 def free_ports(count):
