@@ -90,7 +90,11 @@ impl Watches {
         let login = credentials.map(|(user, it)| Request::Auth { user, password: Password(it) });
         // With R = 1, the node keeps the connection open while it has no leader.
         let local = Request::Quorum { write: None, read: Some(Quorum::Count(1)) };
-        match watches.execute(login.into_iter().chain([local]))? {
+        // Otherwise `kvorum shard` would list the console as a client that a split breaks.
+        let mut aware = Vec::new();
+        Call::encode(0, [&b"SHARD"[..], b"AWARE"].into_iter(), &mut aware);
+        let aware = Request::Read(Read::Call(Call::written(&aware)));
+        match watches.execute(login.into_iter().chain([local, aware]))? {
             None => Ok(watches),
             Some(message) => Err(Error::Reply(message)),
         }

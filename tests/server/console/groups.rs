@@ -37,6 +37,7 @@ fn a_session_browses_and_changes_all_groups() {
     session.reply(&format!("MSET {} v", many.join(" v ")));
     let poll = json!({ "tree": true, "cursor": 0 });
     session.call("changes", poll.clone());
+    assert_eq!(store.root().shard_status(1).unaware_clients, [""; 0]);
     let keys @ [_, remote] = &split(&store, &session);
     assert!(session.call("changes", poll)["keys"].is_null());
     assert_eq!(session.call("groups", json!({})), json!({ "own": 1, "groups": [1, 2] }));
