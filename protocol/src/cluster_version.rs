@@ -151,6 +151,11 @@ rules! {
         has_redis_8_options,
         /// Scripts can use `server` and Valkey's other names.
         has_valkey_names,
+        /// A short script runs no garbage collection, and reuses no memory of its compilation.
+        seals_script_images,
+        /// `SCAN` and `RANDOMKEY` in a script pay only for the keys that they visit, and
+        /// `RANDOMKEY` in a transaction returns a random key instead of the first.
+        indexes_key_positions,
         /// Bit reads accept any offset that Redis accepts.
         reads_any_bit,
         /// `SORT ... ALPHA` keeps the order of equal elements.

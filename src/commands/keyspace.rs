@@ -17,6 +17,7 @@ use kvorum_protocol::types::{LogIndex, LogTimeMs};
 
 use crate::command_error::CommandError;
 use crate::denials::Denial;
+use crate::key_order::{Visit, position};
 
 /// The permissions of the user for whom a script or a lease command runs.
 pub trait Permissions: std::fmt::Debug {
@@ -37,7 +38,7 @@ pub trait Permissions: std::fmt::Debug {
 #[derive(Clone, Copy, Debug)]
 pub struct Script<'a> {
     /// The hexadecimal SHA-1 of the source, by which clients call the script.
-    pub name: &'a str,
+    pub name: &'a [u8],
     /// The Lua source.
     pub source: &'a [u8],
     /// `KEYS`, followed by `ARGV`.
@@ -299,6 +300,20 @@ pub trait Keyspace {
 
     /// Calls `each` for all keys, in arbitrary order.
     fn each(&self, each: &mut dyn FnMut(&[u8]));
+
+    /// Like [`each`](Keyspace::each), for the keys that match. The order of the calls of `is_match`
+    /// differs between nodes.
+    fn each_matching(&self, is_match: &mut dyn FnMut(&[u8]) -> bool, each: &mut dyn FnMut(&[u8])) {
+        self.each(&mut |key| _ = is_match(key).then(|| each(key)));
+    }
+
+    /// Visits the keys from a position on, in the [order](crate::key_order) that all nodes share.
+    fn walk(&self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        let mut keys = Vec::new();
+        self.each(&mut |key| keys.push((position(key), key.to_vec())));
+        keys.sort_unstable();
+        keys.iter().filter(|(at, _)| *at >= from).try_for_each(|(at, key)| visit(*at, key))
+    }
 
     /// Returns an arbitrary key.
     fn any(&self) -> Option<Cow<'_, [u8]>>;

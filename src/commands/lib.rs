@@ -41,6 +41,7 @@ mod denials;
 mod dispatch;
 mod effects;
 mod glob;
+pub mod key_order;
 pub mod keyspace;
 pub mod rdb;
 mod run;

@@ -10,7 +10,6 @@ mod lua;
 mod numbers;
 mod overlay;
 mod pattern;
-mod scan_index;
 mod shebang;
 
 use std::cell::{Cell, RefCell};
@@ -25,7 +24,7 @@ use kvorum_protocol::resp::{Args, OUT_OF_MEMORY};
 use rustix::io::Errno;
 
 use lua::{Ended, Machine, Start};
-use overlay::{Base, PATTERN, WriteOverlay};
+use overlay::{Base, OverlayBuffers, PATTERN, WriteOverlay};
 use shebang::{LibraryHead, Shebang};
 
 /// The directory of the patched Lua source, for the test that compiles it for other machines.
@@ -58,6 +57,7 @@ pub fn steps_max(cluster_version: u16, setting: impl FnOnce() -> i64) -> i64 {
 pub struct Scripts {
     /// Made by [`reserve`](Scripts::reserve), or else for the first script.
     machine: Cell<Option<Box<Machine>>>,
+    overlay: Cell<Option<Box<OverlayBuffers>>>,
     /// The steps left to the entry or the read; `None` until its first script.
     steps: Cell<Option<i64>>,
     /// The length of the replies of its scripts so far.
@@ -122,7 +122,7 @@ impl Scripts {
     pub fn compiles(&self, source: &[u8], out: &mut Vec<u8>) -> bool {
         let arguments = Args::new();
         let script = Script {
-            name: "",
+            name: b"",
             source,
             arguments: arguments.of(&[]),
             keys: 0,
@@ -139,7 +139,7 @@ impl Scripts {
         let LibraryHead { name, source } = read.ok()?;
         let arguments = Args::new();
         let script = Script {
-            name: "",
+            name: b"",
             source,
             arguments: arguments.of(&[]),
             keys: 0,
@@ -173,11 +173,7 @@ impl Scripts {
             return self.read(script, keys, out);
         }
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
-        let (version, effort) = (keys.version(), Cell::new(0));
-        let mut overlay =
-            WriteOverlay::new(Base::read(keys), version, self.seed(version.0), &effort);
-        let keys = ScriptKeys::Write(&mut overlay, Writes::None);
-        self.run(script, source, Some(keys), version.0, &effort, out);
+        self.run_on_overlay(script, source, Base::read(keys), keys.version(), Writes::None, out);
     }
 
     /// Runs a script in the entry `version`. Returns whether it compiled.
@@ -195,10 +191,38 @@ impl Scripts {
         };
         let is_restricted = writes != Writes::None && keys.is_read_only();
         let writes = if is_restricted { Writes::DuringImport } else { writes };
-        let ended = with_overlay(keys, (version, self.seed(version.0)), writes, |keys, effort| {
-            self.run(script, source, Some(keys), version.0, effort, out)
-        });
+        let database = keys.database();
+        let ended = self.run_on_overlay(script, source, Base::Write(keys), version, writes, out);
+        keys.select(database);
         ended != Ended::NotCompiled
+    }
+
+    /// Runs a script on an overlay, whose writes are applied if the script ends within its limits.
+    fn run_on_overlay(
+        &self,
+        script: &Script<'_>,
+        source: &[u8],
+        state: Base<'_>,
+        version: LogIndex,
+        writes: Writes,
+        out: &mut Vec<u8>,
+    ) -> Ended {
+        let (mut buffers, effort) = (self.overlay.take().unwrap_or_default(), Cell::new(0));
+        #[expect(clippy::needless_match, reason = "it shortens an invariant lifetime")]
+        let state = match state {
+            Base::Write(keys) => Base::Write(keys),
+            Base::Read(keys, selected) => Base::Read(keys, selected),
+        };
+        let ended = {
+            let seed = self.seed(version.0);
+            let mut overlay = WriteOverlay::new(state, &mut buffers, version, seed, &effort);
+            let keys = ScriptKeys::Write(&mut overlay, writes);
+            let ended = self.run(script, source, Some(keys), version.0, &effort, out);
+            overlay.end(ended == Ended::Answered);
+            ended
+        };
+        self.overlay.set(Some(buffers));
+        ended
     }
 
     /// Runs a script, or only compiles it without `keys`. `random` seeds its random numbers.
@@ -251,25 +275,6 @@ impl Scripts {
         self.reply_bytes.set(bytes);
         (ended, left)
     }
-}
-
-/// Runs a script on an overlay, whose writes are applied if the script ends within its limits.
-fn with_overlay(
-    keys: &mut dyn KeyspaceMut,
-    (version, seed): (LogIndex, u64),
-    writes: Writes,
-    run: impl FnOnce(ScriptKeys<'_>, &Cell<usize>) -> Ended,
-) -> Ended {
-    let (database, effort) = (keys.database(), Cell::new(0));
-    let mut overlay = WriteOverlay::new(Base::Write(keys), version, seed, &effort);
-    let ended = run(ScriptKeys::Write(&mut overlay, writes), &effort);
-    if ended == Ended::Answered {
-        overlay.commit();
-    } else {
-        drop(overlay);
-    }
-    keys.select(database);
-    ended
 }
 
 /// Parses a script's shebang line. On failure, appends the error reply.

@@ -28,7 +28,7 @@ impl Shebang<'_> {
             return Ok(Shebang { when_full: Some(Writes::WithoutMemory), ..shebang });
         }
         let refuse = |words: &str, word: &[u8]| [words.as_bytes(), word].concat();
-        let end = memchr::memchr(b'\n', source).ok_or(refuse("Invalid script shebang", b""))?;
+        let end = memchr::memchr(b'\n', source).ok_or(&b"Invalid script shebang"[..])?;
         let mut words =
             source[..end].split(u8::is_ascii_whitespace).filter(|word| !word.is_empty());
         match words.next() {

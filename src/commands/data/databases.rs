@@ -92,11 +92,7 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 fn keys_like(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
     let pattern = args.get(1);
     let mut found = Found::default();
-    keys.each(&mut |key| {
-        if is_matched(pattern, key, reply) {
-            found.push(key);
-        }
-    });
+    keys.each_matching(&mut |key| is_matched(pattern, key, reply), &mut |key| found.push(key));
     found.put(reply);
     Ok(())
 }

@@ -11,7 +11,7 @@
 //! | `n` | the number of sources that `EVAL` has ever cached |
 //! | `r` + slot | the SHA-1 in this slot of the `EVAL` cache, a ring buffer |
 
-use std::borrow::Cow;
+use std::ops::Deref;
 
 use kvorum_protocol::limits::{EVALUATED_SCRIPTS_MAX, LIBRARY, SCRIPT_BYTES_MAX_WHEN_FULL};
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -20,7 +20,7 @@ use sha1::{Digest, Sha1};
 use super::functions::{self};
 use crate::admin::unsupported::SCRIPT_DEBUG;
 use crate::command_error::{Checked, CommandError, OOM};
-use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, within};
+use crate::keyspace::{Keyspace, KeyspaceMut, Permissions, Script, SharedString, within};
 use crate::spec::flag::Flag;
 use crate::spec::key_spec::{KeySpec, KeyUse};
 use crate::spec::traits::Role;
@@ -124,18 +124,21 @@ const SCRIPT: &[CommandSpec] = &[
 /// The length of a script's name, a hexadecimal SHA-1.
 const NAME_BYTES: usize = 40;
 
-fn name_of(source: &[u8]) -> String {
-    let mut digits = vec![0; NAME_BYTES];
+type Name = [u8; NAME_BYTES];
+
+fn name_of(source: &[u8]) -> Name {
+    let mut digits = [0; NAME_BYTES];
     for (two, byte) in digits.as_chunks_mut().0.iter_mut().zip(Sha1::digest(source)) {
         *two = hexadecimal(byte);
     }
-    String::from_utf8(digits).expect("digits are ASCII")
+    digits
 }
 
 /// The name in an argument; names are in lower case.
-fn name_in(word: &[u8]) -> Option<String> {
-    let name = std::str::from_utf8(word).ok().filter(|name| name.len() == NAME_BYTES)?;
-    Some(name.to_ascii_lowercase())
+fn name_in(word: &[u8]) -> Option<Name> {
+    let mut name = Name::try_from(word).ok()?;
+    name.make_ascii_lowercase();
+    (name.is_ascii() || str::from_utf8(&name).is_ok()).then_some(name)
 }
 
 const NO_SCRIPT: CommandError<'static> =
@@ -160,30 +163,60 @@ pub(crate) fn check_key_count(
     }
 }
 
-fn key(kind: u8, name: &str) -> Vec<u8> {
-    [&[kind], name.as_bytes()].concat()
+fn key(kind: u8, name: &[u8]) -> Vec<u8> {
+    [&[kind], name].concat()
 }
 
-/// Calls `inspect` with a stored script's source. `kinds` are the two key prefixes, the likelier
-/// one first.
-fn with_source<R>(
+/// The source of a script or library, which stays readable while the script changes the state.
+pub(crate) enum Source<'a> {
+    Sent(&'a [u8]),
+    Copied(Vec<u8>),
+    Shared(SharedString),
+}
+
+impl Source<'_> {
+    /// Shorter sources are copied, which is faster than a second lookup.
+    const SHARED_BYTES_MIN: usize = 4096;
+
+    /// Returns the source that an internal database has under a key.
+    pub(crate) fn stored(keys: &dyn Keyspace, key: &[u8]) -> Option<Source<'static>> {
+        let bytes = keys.find(key)?.value.as_string()?;
+        let shared = if bytes.len() < Self::SHARED_BYTES_MIN { None } else { keys.share(key) };
+        Some(shared.map_or_else(|| Source::Copied(bytes.to_vec()), Source::Shared))
+    }
+}
+
+impl Deref for Source<'_> {
+    type Target = [u8];
+
+    fn deref(&self) -> &[u8] {
+        match self {
+            Source::Sent(bytes) => bytes,
+            Source::Copied(bytes) => bytes,
+            Source::Shared(bytes) => bytes,
+        }
+    }
+}
+
+/// Calls `find` with the keys that a script can have, until it succeeds. `kinds` are the two key
+/// prefixes, the likelier one first.
+fn find_script<R>(
     keys: &dyn Keyspace,
-    name: &str,
+    name: &Name,
     kinds: &[u8; 2],
-    inspect: impl FnOnce(&[u8]) -> R,
+    find: impl Fn(&dyn Keyspace, &[u8]) -> Option<R>,
 ) -> Option<R> {
     let library = keys.of(LIBRARY);
     let mut key = [0; 1 + NAME_BYTES];
-    key[1..].copy_from_slice(name.as_bytes());
-    let found = kinds.iter().find_map(|kind| {
+    key[1..].copy_from_slice(name);
+    kinds.iter().find_map(|kind| {
         key[0] = *kind;
-        library.find(&key)
-    });
-    found?.value.as_string().map(inspect)
+        find(&*library, &key)
+    })
 }
 
-fn is_kept(keys: &dyn Keyspace, name: &str) -> bool {
-    with_source(keys, name, b"el", |_| ()).is_some()
+fn is_kept(keys: &dyn Keyspace, name: &Name) -> bool {
+    find_script(keys, name, b"el", |library, key| library.find(key).map(drop)).is_some()
 }
 
 /// Returns the number of sources that `EVAL` has ever cached.
@@ -212,7 +245,8 @@ pub(crate) fn changes_no_keys(row: &CommandSpec, args: Arguments<'_>, keys: &dyn
         "script|load" => true,
         "eval" => has_flag(args.get(1)),
         "evalsha" => name_in(args.get(1))
-            .is_some_and(|name| with_source(keys, &name, b"le", has_flag) == Some(true)),
+            .and_then(|name| find_script(keys, &name, b"le", Source::stored))
+            .is_some_and(|source| has_flag(&source)),
         "fcall" => functions::is_read_only(keys, args.get(1)),
         _ => false,
     }
@@ -220,8 +254,8 @@ pub(crate) fn changes_no_keys(row: &CommandSpec, args: Arguments<'_>, keys: &dyn
 
 /// A script that a client calls.
 struct Called<'a> {
-    name: String,
-    source: Cow<'a, [u8]>,
+    name: Name,
+    source: Source<'a>,
     keys: usize,
 }
 
@@ -229,15 +263,15 @@ impl<'a> Called<'a> {
     /// Takes the script from the arguments.
     fn sent(args: Arguments<'a>) -> Result<Called<'a>, CommandError<'static>> {
         let (source, keys) = (args.get(1), count_keys(args)?);
-        Ok(Called { name: name_of(source), source: source.into(), keys })
+        Ok(Called { name: name_of(source), source: Source::Sent(source), keys })
     }
 
     /// Looks the script up by its SHA-1.
     fn kept(args: Arguments<'_>, keys: &dyn Keyspace) -> Result<Called<'a>, CommandError<'static>> {
         let name = name_in(args.get(1)).ok_or(NO_SCRIPT)?;
         let count = count_keys(args)?;
-        let source = with_source(keys, &name, b"le", <[u8]>::to_vec).ok_or(NO_SCRIPT)?;
-        Ok(Called { name, source: source.into(), keys: count })
+        let source = find_script(keys, &name, b"le", Source::stored).ok_or(NO_SCRIPT)?;
+        Ok(Called { name, source, keys: count })
     }
 
     fn script<'s>(&'s self, user: Option<&'s dyn Permissions>, args: Arguments<'s>) -> Script<'s> {
@@ -271,9 +305,9 @@ fn may_cache(keys: &dyn KeyspaceMut, source: &[u8]) -> bool {
 }
 
 /// Adds a script to the `EVAL` cache, and evicts the oldest one if the cache is full.
-fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
+fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &Name, source: &[u8]) {
     let before = evaluated_count(library);
-    let place = key(b'r', &(before % EVALUATED_SCRIPTS_MAX).to_string());
+    let place = key(b'r', (before % EVALUATED_SCRIPTS_MAX).to_string().as_bytes());
     let oldest = library
         .find(&place)
         .and_then(|found| found.value.as_string())
@@ -281,7 +315,7 @@ fn keep_evaluated(library: &mut dyn KeyspaceMut, name: &str, source: &[u8]) {
     if let Some(oldest) = oldest {
         library.remove(&oldest);
     }
-    library.set(&place, name.as_bytes(), None);
+    library.set(&place, name, None);
     library.set(b"n", &(before + 1).to_le_bytes(), None);
     library.set(&key(b'e', name), source, None);
 }
@@ -346,7 +380,7 @@ fn load(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) 
             }
             within(keys, LIBRARY, |library| keep_evaluated(library, &name, source));
         }
-        reply.bulk(name.as_bytes());
+        reply.bulk(&name);
     }
     Ok(())
 }

@@ -247,6 +247,9 @@ fn run_on_state<'a>(
     }
     match (state, keys) {
         (StateHandler::Answer(run), _) => run(args, reply),
+        (StateHandler::Read(run), ScriptKeys::Read(keys, number)) if keys.database() == *number => {
+            run(args, *keys, reply)
+        }
         (StateHandler::Read(run), ScriptKeys::Read(keys, number)) => {
             run(args, &*keys.of(*number), reply)
         }

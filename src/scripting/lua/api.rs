@@ -17,7 +17,7 @@ use kvorum_protocol::limits::SCRIPT_MEMORY_BYTES_MAX;
 use mlua_sys as sys;
 
 use super::Run;
-use super::arena::{Header, allocate, header_of, offset_of};
+use super::arena::{Header, Span, allocate, header_of, offset_of};
 
 pub use sys::{LUA_GLOBALSINDEX as GLOBALS, LUA_REGISTRYINDEX as REGISTRY};
 
@@ -65,6 +65,9 @@ unsafe extern "C-unwind" {
     fn kvorum_lua_new(allocate: sys::lua_Alloc, arena: *mut c_void, hashes_all_bytes: bool) -> Lua;
     fn kvorum_lua_protect(lua: Lua, function: Function) -> c_int;
     fn kvorum_lua_abort() -> !;
+    fn kvorum_lua_pause(lua: Lua);
+    fn kvorum_lua_track(lua: Lua, bytes: u32);
+    fn kvorum_lua_take_writes(count: &mut usize) -> *const Span;
 }
 
 impl Lua {
@@ -74,11 +77,27 @@ impl Lua {
         unsafe { kvorum_lua_new(allocate, arena, hashes_all_bytes) }
     }
 
-    /// Calls a function without arguments, and returns 0 or the kind of the error. This is the only
-    /// method that may be called from outside the interpreter.
+    /// Calls a function without arguments, and returns 0 or the kind of the error. Only this method
+    /// and the next two may be called from outside the interpreter.
     pub fn protect(self, function: Function) -> c_int {
         // SAFETY: the interpreter is new, or was restored after the last abort.
         unsafe { kvorum_lua_protect(self, function) }
+    }
+
+    /// Starts recording this thread's writes to the first `bytes` of the arena.
+    pub fn track_writes(self, bytes: usize) {
+        // SAFETY: the interpreter was restored after the last abort.
+        unsafe { kvorum_lua_track(self, u32::try_from(bytes).expect("within the arena")) }
+    }
+
+    /// Ends the recording. Calls `inspect`, which must not run Lua, if all writes were recorded.
+    pub fn take_writes<R>(inspect: impl FnOnce(&[Span]) -> R) -> Option<R> {
+        let mut count = 0;
+        // SAFETY: the list belongs to this thread, and is constant until the next recording.
+        unsafe {
+            let first = kvorum_lua_take_writes(&mut count);
+            (!first.is_null()).then(|| inspect(std::slice::from_raw_parts(first, count)))
+        }
     }
 
     /// Returns the arena's header.
@@ -123,6 +142,12 @@ impl Lua {
     pub fn charge(mut self, steps: usize) {
         self.header().charge(i64::try_from(steps).unwrap_or(i64::MAX / 2));
         self.end_if_over();
+    }
+
+    /// Like `charge`, and also charges Lua's loop iterations since the last call.
+    pub fn charge_with_loops(mut self, steps: usize) {
+        self.header().charge_loops();
+        self.charge(steps);
     }
 
     /// Like `charge`, for steps that cluster version 2 does not count.
@@ -505,6 +530,13 @@ impl Lua {
         call!(lua_gc(self.0, sys::LUA_GCCOLLECT, 0));
     }
 
+    /// Prepares the interpreter for a [sealed](super::images) image.
+    pub fn seal_image(mut self) {
+        // SAFETY: rules 1 and 2.
+        unsafe { kvorum_lua_pause(self) };
+        self.header().abandon_free_blocks();
+    }
+
     /// Returns the number of bytes in use.
     pub fn bytes(self) -> usize {
         let count = |what| usize::try_from(call!(lua_gc(self.0, what, 0))).unwrap_or(0);
@@ -553,5 +585,5 @@ fn as_c(function: Function) -> sys::lua_CFunction {
 
 extern "C-unwind" fn look_at_steps(state: *mut sys::lua_State, _: *mut sys::lua_Debug) {
     let lua = Lua(state);
-    lua.charge(lua.looks().1);
+    lua.charge_with_loops(lua.looks().1);
 }

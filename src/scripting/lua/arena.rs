@@ -22,7 +22,7 @@ use rustix::io::Errno;
 use rustix::mm::{Advice, MapFlags, ProtFlags, madvise, mmap_anonymous, munmap};
 
 use super::json::Settings;
-use super::libc::kvorum_lua_take_steps;
+use super::libc::{kvorum_lua_take_steps, kvorum_lua_touch_block};
 use super::poison;
 
 /// The size and alignment of an arena. Untouched pages use no memory.
@@ -30,7 +30,7 @@ const BYTES: usize = SCRIPT_MEMORY_BYTES_MAX;
 const _: () = assert!(BYTES == 128 << 20, "replaced.h has the same number");
 
 /// Bytes that stay resident between scripts.
-const KEPT_BYTES: usize = 1 << 20;
+pub const KEPT_BYTES: usize = 4 << 20;
 
 /// Block sizes: multiples of `UNIT` up to `SMALL_MAX`, then four for each doubling.
 const UNIT: usize = 16;
@@ -63,6 +63,8 @@ pub struct Header {
     /// Whether the rules of cluster version 9 apply: scripts have Valkey's names, and libraries can
     /// read the versions while they load.
     pub has_valkey_names: bool,
+    /// Whether the rules of cluster version 9 apply: images are [sealed](super::images).
+    pub is_sealed: bool,
     /// The state of `math.random`.
     pub random: u64,
     /// Hashes of the last key that `next` returned, for a few tables. See
@@ -80,12 +82,20 @@ pub struct Header {
 const _: () = assert!(size_of::<Header>() == 752);
 
 impl Header {
-    /// Charges `steps` plus Lua's loop iterations since the last call. Sets `is_over` if that
-    /// exceeds the limit.
+    /// Charges `steps`. Sets `is_over` if that exceeds the limit.
     pub fn charge(&mut self, steps: i64) {
-        let loops = kvorum_lua_take_steps() * u64::from(self.counts_loops);
-        self.steps = self.steps.saturating_sub(steps).saturating_sub_unsigned(loops);
+        self.steps = self.steps.saturating_sub(steps);
         self.is_over |= self.steps < 0;
+    }
+
+    /// Charges Lua's loop iterations since the last call. `steps` is exact only after this.
+    pub fn charge_loops(&mut self) {
+        self.charge((kvorum_lua_take_steps() * u64::from(self.counts_loops)).cast_signed());
+    }
+
+    /// Abandons the free blocks, so that new blocks come after all existing ones.
+    pub fn abandon_free_blocks(&mut self) {
+        self.free = [0; SIZES];
     }
 
     /// Charges steps that cluster version 2 does not count.
@@ -113,6 +123,18 @@ fn size_of_block(bytes: usize) -> (usize, usize) {
     let quarters = (last >> shift) + 1;
     let first_shift = SMALL_MAX.ilog2() as usize - 2;
     (SMALL_SIZES + 4 * (shift - first_shift) + quarters - 4, quarters << shift)
+}
+
+/// A range of an arena.
+#[repr(C)]
+#[derive(Clone, Copy)]
+pub struct Span {
+    pub offset: u32,
+    pub bytes: u32,
+}
+
+impl Span {
+    pub const ALL: Span = Span { offset: 0, bytes: u32::MAX };
 }
 
 /// A mapped arena.
@@ -157,6 +179,7 @@ impl Arena {
             counts_loops: false,
             has_valkey_names: false,
             is_hardened: false,
+            is_sealed: false,
             random: 0,
             next_keys: [0; 16],
             json: Settings::default(),
@@ -192,21 +215,29 @@ impl Arena {
         image
     }
 
-    /// Restores the arena from an image that was taken from it.
-    pub fn restore(&mut self, image: &[u8]) {
+    /// Restores the arena from an image that was taken from it. `changed` must cover all bytes of
+    /// the image that differ.
+    pub fn restore<'a>(&mut self, image: &[u8], changed: impl IntoIterator<Item = &'a Span>) {
         let used = self.header().top;
-        assert!(image.len() >= size_of::<Header>() && image.len() <= BYTES);
+        assert!(image.len() >= size_of::<Header>() && image.len() <= KEPT_BYTES);
         if used > KEPT_BYTES {
-            // SAFETY: the range is page-aligned and within the mapping. Its contents are not
-            // needed: any part of the image that overlaps it is copied below.
+            // SAFETY: the range is page-aligned, within the mapping and after the image.
             let _ = unsafe {
                 let behind = self.base.as_ptr().add(KEPT_BYTES).cast();
                 madvise(behind, BYTES - KEPT_BYTES, Advice::LinuxDontNeed)
             };
         }
         poison::lift(self.as_ptr(), used);
-        // SAFETY: the image fits, and comes from another allocation.
-        unsafe { ptr::copy_nonoverlapping(image.as_ptr(), self.base.as_ptr(), image.len()) };
+        // SAFETY: the image fits in the mapping, and Lua does not run while the arena is borrowed.
+        let memory = unsafe { std::slice::from_raw_parts_mut(self.base.as_ptr(), image.len()) };
+        for span in changed {
+            let end = image.len().min(span.offset as usize + span.bytes as usize);
+            let range = end.min(span.offset as usize)..end;
+            memory[range.clone()].copy_from_slice(&image[range]);
+        }
+        if cfg!(debug_assertions) || poison::IS_ON {
+            assert!(memory == image, "a write to the image has bypassed the write barrier");
+        }
         poison::renew(self.as_ptr(), size_of::<Header>()..image.len());
     }
 }
@@ -251,6 +282,25 @@ pub unsafe extern "C" fn allocate(
 ) -> *mut c_void {
     // SAFETY: `arena` is the base address of an arena.
     let header = unsafe { header_of(arena) };
+    if block.is_null() && new <= SMALL_MAX {
+        return new_block(header, arena, new);
+    }
+    // SAFETY: guaranteed by the caller.
+    unsafe { reallocate(header, arena, block, old, new) }
+}
+
+/// The uncommon cases of [`allocate`].
+///
+/// # Safety
+/// The requirements of `allocate` apply.
+#[inline(never)]
+unsafe fn reallocate(
+    header: &mut Header,
+    arena: *mut c_void,
+    block: *mut c_void,
+    old: usize,
+    new: usize,
+) -> *mut c_void {
     let old = if block.is_null() { 0 } else { old };
     if new > BYTES {
         header.charge_bytes(new);
@@ -258,17 +308,15 @@ pub unsafe extern "C" fn allocate(
         return ptr::null_mut();
     }
     let (old_size, new_size) = (size_of_block(old), size_of_block(new + poison::RED_ZONE));
+    if old > 0 {
+        // This also covers the writes of the block's later owners.
+        kvorum_lua_touch_block(block, size_of_block(old + poison::RED_ZONE).1);
+    }
     if old_size == new_size && old > 0 && !poison::IS_ON {
         return block;
     }
-    let mut place = ptr::null_mut();
-    if new > 0 {
-        header.charge_bytes(new + ALLOCATION_STEPS * BYTES_PER_STEP);
-        let Some(taken) = take(header, arena, new_size) else { return ptr::null_mut() };
-        poison::allocated(taken, new, new_size.1);
-        place = taken;
-    }
-    if old > 0 {
+    let place = new_block(header, arena, new);
+    if old > 0 && (new == 0 || !place.is_null()) {
         // SAFETY: both are blocks of the arena, and have at least this many bytes.
         unsafe { ptr::copy_nonoverlapping(block.cast::<u8>(), place.cast::<u8>(), old.min(new)) };
         if poison::IS_ON {
@@ -282,6 +330,20 @@ pub unsafe extern "C" fn allocate(
     place
 }
 
+/// Returns a block, or null if `bytes` is 0 or the script has exceeded a limit.
+#[inline(always)]
+fn new_block(header: &mut Header, arena: *mut c_void, bytes: usize) -> *mut c_void {
+    if bytes == 0 {
+        return ptr::null_mut();
+    }
+    header.charge_bytes(bytes + ALLOCATION_STEPS * BYTES_PER_STEP);
+    let size = size_of_block(bytes + poison::RED_ZONE);
+    let Some(block) = take(header, arena, size) else { return ptr::null_mut() };
+    poison::allocated(block, bytes, size.1);
+    block
+}
+
+#[inline(always)]
 fn take(
     header: &mut Header,
     arena: *mut c_void,
@@ -343,13 +405,13 @@ mod tests {
         let mut round = || {
             let mut places = Vec::new();
             let mut block = (ptr::null_mut(), 0);
-            for new in [10, 2000, 3 << 20, 40, 0] {
+            for new in [10, 2000, 2 * KEPT_BYTES, 40, 0] {
                 block = resized(&arena, block, new);
                 places.push(block.0);
             }
             places.push(resized(&arena, before, 0).0);
             places.push(resized(&arena, (ptr::null_mut(), 0), 101).0);
-            arena.restore(&image);
+            arena.restore(&image, &[Span::ALL]);
             places
         };
         let places = round();

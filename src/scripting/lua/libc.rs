@@ -39,8 +39,8 @@ functions! {
 unsafe extern "C" {
     /// Returns the steps that Lua's loops have taken on this thread since the last call.
     pub safe fn kvorum_lua_take_steps() -> u64;
-    /// Discards the loop rounds that were counted so far.
-    pub safe fn kvorum_lua_forget_rounds();
+    /// Passes a block to the write barrier, which does not access it.
+    pub safe fn kvorum_lua_touch_block(block: *const c_void, bytes: usize);
     fn kvorum_lua_read_number(text: *const c_char, end: *mut *mut c_char) -> f64;
     fn memcmp(one: *const c_void, other: *const c_void, bytes: usize) -> c_int;
 }
@@ -49,7 +49,7 @@ unsafe extern "C" {
 // SAFETY: no other symbol has this name.
 #[unsafe(no_mangle)]
 extern "C-unwind" fn kvorum_lua_check_steps(lua: Lua) {
-    lua.charge(0);
+    lua.charge_with_loops(0);
 }
 
 /// Compares two strings bytewise up to a NUL, regardless of the locale.

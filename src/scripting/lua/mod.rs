@@ -2,8 +2,8 @@
 //!
 //! [`Machine::new`] opens the libraries and saves an image of the interpreter's memory. Every
 //! script starts from that image, so it sees nothing of earlier scripts, and sees the same memory
-//! on every node (see [`arena`]). A script's result therefore depends only on its source, its
-//! arguments and the state.
+//! on every node (see [`arena`] and [`images`]). A script's result therefore depends only on its
+//! source, its arguments and the state.
 //!
 //! All unsafe scripting code is in this folder. [`api`] states the rules for functions that Lua
 //! calls. The other files implement those functions, grouped by library.
@@ -14,6 +14,7 @@ mod base;
 mod bits;
 mod built;
 mod functions;
+mod images;
 mod json;
 mod libc;
 mod msgpack;
@@ -36,6 +37,7 @@ use rustix::io::Errno;
 
 use api::{GLOBALS, Lua, REGISTRY};
 use arena::{Arena, BYTES_PER_STEP};
+use images::Images;
 
 pub use values::put_error;
 
@@ -102,27 +104,11 @@ pub struct Machine {
     /// The cluster version that `lua` and the images were made for.
     cluster_version: u16,
     lua: Lua,
-    image: Box<[u8]>,
-    /// Cache of compiled scripts, most recently used first.
-    compiled: Vec<Compiled>,
+    images: Images,
     room: Buffers,
     /// The functions registered by the last compiled library.
     pub functions: Vec<Function>,
 }
-
-/// A memory image taken right after compiling a script. Restoring it is equivalent to compiling the
-/// script again.
-struct Compiled {
-    /// The name of a script, or the code of a library.
-    key: Box<[u8]>,
-    image: Box<[u8]>,
-    /// The steps that compilation took.
-    steps: i64,
-}
-
-/// Maximum number of cached images, and maximum size of each.
-const COMPILED_MAX: usize = 64;
-const COMPILED_BYTES_MAX: usize = 256 << 10;
 
 // SAFETY: the pointers in `lua` are into the arena, which moves to another thread as a whole.
 unsafe impl Send for Machine {}
@@ -133,11 +119,10 @@ impl Machine {
         let mut arena = Arena::map()?;
         let lua = create(&mut arena, NEWEST);
         Ok(Machine {
-            image: arena.image(),
+            images: Images::new(&mut arena),
             arena,
             cluster_version: NEWEST,
             lua,
-            compiled: Vec::new(),
             room: Buffers::default(),
             functions: Vec::new(),
         })
@@ -157,8 +142,7 @@ impl Machine {
         if self.cluster_version != start.cluster_version {
             self.cluster_version = start.cluster_version;
             self.lua = create(&mut self.arena, start.cluster_version);
-            self.image = self.arena.image();
-            self.compiled.clear();
+            self.images = Images::new(&mut self.arena);
         }
         let Buffers { args, reply, text } = std::mem::take(&mut self.room);
         let (before, has_keys, is_resp3, depth) = (out.len(), keys.is_some(), false, 0);
@@ -198,34 +182,31 @@ impl Machine {
         if ended == Ended::Over {
             out.truncate(before);
         }
-        (ended, self.arena.header().steps.max(0))
+        let steps_left = self.arena.header().steps.max(0);
+        self.images.undo_writes(&mut self.arena);
+        (ended, steps_left)
     }
 
     /// Compiles the script or restores its cached image. Writes an error reply on failure.
     fn compile(&mut self, run: &mut Run<'_, '_>, steps: i64) -> Ended {
         let Script { name, is_function, .. } = *run.script;
-        let key = if is_function { run.source } else { name.as_bytes() };
-        let is_known = |compiled: &Compiled| *compiled.key == *key && !name.is_empty();
-        if let Some(at) = self.compiled.iter().position(is_known) {
-            self.compiled[..=at].rotate_right(1);
-            let compiled = &self.compiled[0];
-            self.arena.restore(&compiled.image);
+        let key = if is_function { run.source } else { name };
+        if !name.is_empty()
+            && let Some(compile_steps) = self.images.restore(&mut self.arena, self.lua, key)
+        {
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
-            libc::kvorum_lua_forget_rounds();
-            header.charge(compiled.steps);
+            header.charge(compile_steps);
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
         }
-        self.arena.restore(&self.image);
+        self.images.restore_base(&mut self.arena);
         let header = self.arena.header();
         header.steps = steps;
         header.run = std::ptr::from_mut(run).cast();
         let ended = self.call(prepare, Ended::NotCompiled);
-        let is_small = self.arena.used_bytes() <= COMPILED_BYTES_MAX;
-        if ended == Ended::Answered && !name.is_empty() && is_small {
-            let (image, steps) = (self.arena.image(), steps - self.arena.header().steps);
-            self.compiled.truncate(COMPILED_MAX - 1);
-            self.compiled.insert(0, Compiled { key: key.into(), image, steps });
+        if ended == Ended::Answered && !name.is_empty() {
+            let compile_steps = steps - self.arena.header().steps;
+            self.images.add(&mut self.arena, self.lua, key, compile_steps);
         }
         ended
     }
@@ -234,7 +215,7 @@ impl Machine {
     fn call(&mut self, function: api::Function, failed: Ended) -> Ended {
         let status = self.lua.protect(function);
         let header = self.arena.header();
-        header.charge(0);
+        header.charge_loops();
         header.run = std::ptr::null_mut();
         match status {
             _ if header.is_over => Ended::Over,
@@ -252,6 +233,7 @@ fn create(arena: &mut Arena, cluster_version: u16) -> Lua {
     let header = arena.header();
     (header.counts_loops, header.is_hardened) = (rules.counts_loops, is_hardened);
     header.has_valkey_names = rules.has_valkey_names;
+    header.is_sealed = rules.seals_script_images;
     let lua = Lua::begin(arena.as_ptr(), is_hardened);
     assert_eq!(lua.protect(open), 0, "the libraries of scripts can be opened");
     lua
@@ -270,6 +252,11 @@ const SCRIPT_PLACE: c_int = 2;
 /// registered.
 const LOADING_PLACE: c_int = 3;
 const FUNCTIONS_PLACE: c_int = 4;
+
+/// Registry indexes of the values that a sealed image has ready for each run: the error handler,
+/// and the names of the argument tables.
+const HANDLER_PLACE: c_int = 5;
+const ARGUMENT_NAMES: [(c_int, &[u8]); 2] = [(6, b"KEYS"), (7, b"ARGV")];
 
 /// Opens all libraries and leaves nothing on the stack. The resulting memory must be identical on
 /// all members, so any change here needs a new cluster version.
@@ -297,6 +284,15 @@ extern "C-unwind" fn open(mut lua: Lua) -> c_int {
     }
     lua.count_steps();
     lua.collect();
+    if lua.header().is_sealed {
+        lua.push_function(base::explain, 0);
+        lua.set_at(REGISTRY, HANDLER_PLACE);
+        for (place, name) in ARGUMENT_NAMES {
+            lua.push_text(name);
+            lua.set_at(REGISTRY, place);
+        }
+        lua.seal_image();
+    }
     0
 }
 
@@ -322,6 +318,14 @@ extern "C-unwind" fn prepare(mut lua: Lua) -> c_int {
     } else if functions::load(lua) {
         refuse(lua, b"ERR Error registering functions: ERR ");
     }
+    if lua.header().is_sealed {
+        for (_, name) in ARGUMENT_NAMES.iter().filter(|_| !script.is_function) {
+            // Each run then replaces a value, which is cheaper than adding a key.
+            lua.push_boolean(false);
+            lua.set_name(GLOBALS, name);
+        }
+        lua.seal_image();
+    }
     0
 }
 
@@ -333,12 +337,15 @@ fn refuse(lua: Lua, words: &[u8]) -> ! {
 }
 
 /// Runs the script that was compiled, and writes its reply.
-extern "C-unwind" fn begin(lua: Lua) -> c_int {
+extern "C-unwind" fn begin(mut lua: Lua) -> c_int {
     lua.set_top(0);
     let (script, _) = lua.script();
-    lua.push_function(base::explain, 0);
+    match lua.header().is_sealed {
+        true => lua.get_at(REGISTRY, HANDLER_PLACE),
+        false => lua.push_function(base::explain, 0),
+    }
     let has_failed = if script.is_function {
-        functions::push(lua, script.name.as_bytes());
+        functions::push(lua, script.name);
         push_arguments(lua, script, 0..script.keys);
         push_arguments(lua, script, script.keys..script.arguments.len());
         lua.fails(2, 1, 1)
@@ -357,12 +364,19 @@ extern "C-unwind" fn begin(lua: Lua) -> c_int {
 }
 
 /// Sets `KEYS` and `ARGV`, and pushes the compiled script.
-fn push_script(lua: Lua, script: &Script<'_>) {
+fn push_script(mut lua: Lua, script: &Script<'_>) {
     lua.get_at(REGISTRY, GLOBALS_PLACE);
-    push_arguments(lua, script, 0..script.keys);
-    lua.set_name(-2, b"KEYS");
-    push_arguments(lua, script, script.keys..script.arguments.len());
-    lua.set_name(-2, b"ARGV");
+    let ranges = [0..script.keys, script.keys..script.arguments.len()];
+    for ((place, name), range) in ARGUMENT_NAMES.into_iter().zip(ranges) {
+        if lua.header().is_sealed {
+            lua.get_at(REGISTRY, place);
+            push_arguments(lua, script, range);
+            lua.set(-3);
+        } else {
+            push_arguments(lua, script, range);
+            lua.set_name(-2, name);
+        }
+    }
     lua.pop(1);
     lua.get_at(REGISTRY, SCRIPT_PLACE);
 }

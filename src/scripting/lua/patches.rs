@@ -142,6 +142,77 @@ pub const PATCHES: &[Patch] = &[
         old: "ts->tsv.len == l &&",
         new: "ts->tsv.len == l && (ts->tsv.hash == h || !G(L)->hashes_all_bytes) &&",
     },
+    // The write barrier: every change to an existing object, except for those in
+    // `kvorum_lua_track`. See `images.rs`.
+    Patch {
+        name: "track the collector",
+        file: "lgc.c",
+        old: "/*lua_checkmemory(L);*/",
+        new: "kvorum_lua_touch_all();
+              /*lua_checkmemory(L);*/",
+    },
+    Patch {
+        name: "track the growth of the string table",
+        file: "lstring.c",
+        old: "newhash = luaM_newvector(",
+        new: "kvorum_lua_touch_all();
+              newhash = luaM_newvector(",
+    },
+    Patch {
+        name: "track a new string",
+        file: "lstring.c",
+        old: "tb->hash[h] = obj2gco(ts);",
+        new: "TOUCH(&tb->hash[h]);
+              tb->hash[h] = obj2gco(ts);",
+    },
+    Patch {
+        name: "track a new key of a table",
+        file: "ltable.c",
+        old: "Node *mp = mainposition(t, key);",
+        new: "if (TOUCH(t)) kvorum_lua_touch(t->node, sizenode(t) * sizeof(Node));
+              Node *mp = mainposition(t, key);",
+    },
+    Patch {
+        name: "track a new value in a table",
+        file: "ltable.c",
+        old: "return cast(TValue *, p);",
+        new: "return TOUCH(p), cast(TValue *, p);",
+    },
+    Patch {
+        name: "track the reset of the metamethod cache",
+        file: "ltable.c",
+        old: "t->flags = 0;",
+        new: "if (t->flags) TOUCH(t);
+              t->flags = 0;",
+    },
+    Patch {
+        name: "track the metamethod cache",
+        file: "ltm.c",
+        old: "events->flags |=",
+        new: "TOUCH(events);
+              events->flags |=",
+    },
+    Patch {
+        name: "track a new metatable",
+        file: "lapi.c",
+        old: "hvalue(obj)->metatable = mt;",
+        new: "TOUCH(hvalue(obj));
+              hvalue(obj)->metatable = mt;",
+    },
+    Patch {
+        name: "track an upvalue of a C function",
+        file: "lapi.c",
+        old: "setobj(L, o, L->top - 1);",
+        new: "if (idx < LUA_GLOBALSINDEX) TOUCH(o);
+              setobj(L, o, L->top - 1);",
+    },
+    Patch {
+        name: "track an upvalue of a Lua function",
+        file: "lvm.c",
+        old: "setobj(L, uv->v, ra);",
+        new: "TOUCH(uv);
+              setobj(L, uv->v, ra);",
+    },
     // The same results on every machine
     Patch {
         name: "hash an object by its offset in the arena",

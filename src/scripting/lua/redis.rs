@@ -12,7 +12,7 @@ use super::api::{Function, GLOBALS, Kind, Lua};
 use super::base::put_functions;
 use super::libc::print_steps;
 use super::values::push;
-use crate::numbers::digits_17;
+use crate::numbers::{digits_17, to_integer};
 
 const FUNCTIONS: &[(&[u8], Function)] = &[
     (b"call", call),
@@ -142,12 +142,14 @@ fn take_command(lua: Lua) -> bool {
     for at in 1..=count {
         if lua.kind(at) == Kind::Number {
             let number = lua.number(at);
-            lua.surcharge(if number.fract() == 0.0 && number.abs() < 1e15 {
-                2
-            } else {
-                print_steps(17)
+            let whole = to_integer(number);
+            let is_short = whole as f64 == number && number.abs() < 1e15;
+            lua.surcharge(if is_short { 2 } else { print_steps(17) });
+            // An integer would lose the sign of -0.
+            lua.run(|run| match is_short && (whole < 0) == number.is_sign_negative() {
+                true => run.args.add(itoa::Buffer::new().format(whole).as_bytes()),
+                false => run.args.add(digits_17(number).as_bytes()),
             });
-            lua.run(|run| run.args.add(digits_17(number).as_bytes()));
         } else {
             let word = lua.text(at);
             bytes += word.len();
@@ -155,7 +157,7 @@ fn take_command(lua: Lua) -> bool {
             lua.run(|run| run.args.add(word));
         }
     }
-    lua.charge(CALL_STEPS + bytes / BYTES_PER_STEP);
+    lua.charge_with_loops(CALL_STEPS + bytes / BYTES_PER_STEP);
     true
 }
 

@@ -58,6 +58,20 @@ __attribute__((cold)) void kvorum_lua_poll(void);
 __attribute__((cold, const)) double kvorum_lua_nan(double first, double second);
 unsigned int kvorum_lua_hash(const char *text, size_t length);
 extern __attribute__((tls_model("initial-exec"))) __thread long kvorum_lua_rounds_left;
+int kvorum_lua_print(char *text, double number);
+void kvorum_lua_note_write(uint32_t offset, size_t bytes);
+void kvorum_lua_touch_all(void);
+extern __attribute__((tls_model("initial-exec"))) __thread uint32_t kvorum_lua_tracked_bytes;
+
+/* The write barrier. Records a write if it changes the script's image, and returns whether it does. */
+static inline _Bool kvorum_lua_touch(const void *start, size_t bytes) {
+    uint32_t offset = (uintptr_t)start % KVORUM_LUA_ARENA_BYTES;
+    if (offset >= kvorum_lua_tracked_bytes) return 0;
+    kvorum_lua_note_write(offset, bytes);
+    return 1;
+}
+
+#define TOUCH(object) kvorum_lua_touch(object, sizeof *(object))
 
 /* Conversions. A number that is out of range becomes the lowest integer. */
 
@@ -141,6 +155,8 @@ static inline size_t kvorum_lua_searched(size_t bytes) {
 #undef sprintf
 /* Wherever Lua prints a number, `L` is the interpreter. */
 #define sprintf(...) kvorum_lua_printed(L, sprintf(__VA_ARGS__))
+#undef lua_number2str
+#define lua_number2str(text, number) kvorum_lua_printed(L, kvorum_lua_print(text, number))
 #define strcoll kvorum_lua_strcoll
 #define strtod(text, end) kvorum_lua_strtod(text, end)
 #define memcmp kvorum_lua_memcmp

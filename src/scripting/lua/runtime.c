@@ -1,8 +1,9 @@
-/* The C side of kvorum's interpreter: entering and aborting a script, the loop counter, and the
- * functions behind the macros in replaced.h. */
+/* The C side of kvorum's interpreter: entering and aborting a script, the loop counter, the
+ * write barrier, and the functions behind the macros in replaced.h. */
 
 #include "lua.h"
 #include "lstate.h"
+#include "lstring.h"
 
 /* The loops in this file are not counted. */
 #undef for
@@ -49,6 +50,65 @@ int kvorum_lua_protect(lua_State *L, lua_CFunction function) {
 /* Leaves the script at once, past every pcall and coroutine. The interpreter may be inconsistent
  * afterwards, and is restored from an image before its next use. */
 void kvorum_lua_abort(void) { (_longjmp)(*running.exit, 1); }
+
+/* A script can allocate this much before the collector starts or the string table grows. */
+#define SPARE_BYTES (128 << 10)
+#define SPARE_STRINGS 192
+
+/* Pauses the collector, so that a short script changes few of the existing objects. */
+void kvorum_lua_pause(lua_State *L) {
+    global_State *g = G(L);
+    if (g->gcstate != GCSpause) luaC_fullgc(L);
+    while (g->strt.nuse + SPARE_STRINGS > g->strt.size) luaS_resize(L, 2 * g->strt.size);
+    g->GCthreshold = 2 * g->totalbytes + SPARE_BYTES;
+}
+
+#define WRITES_MAX 256
+
+/* The writes to the first `kvorum_lua_tracked_bytes` of the arena. That number becomes 0 when the
+ * list is incomplete. `Span` in arena.rs has the same layout. */
+static __thread struct span { uint32_t offset, bytes; } writes[WRITES_MAX];
+static __thread size_t write_count;
+__thread uint32_t kvorum_lua_tracked_bytes;
+
+void kvorum_lua_touch_all(void) { kvorum_lua_tracked_bytes = 0; }
+
+void kvorum_lua_note_write(uint32_t offset, size_t bytes) {
+    if (write_count == WRITES_MAX) kvorum_lua_touch_all();
+    else writes[write_count++] = (struct span){offset, bytes};
+}
+
+void kvorum_lua_touch_block(const void *block, size_t bytes) { kvorum_lua_touch(block, bytes); }
+
+/* Starts the list of writes with the memory that Lua changes without a barrier. The arena's header,
+ * the main thread and the global state are adjacent. */
+void kvorum_lua_track(lua_State *L, uint32_t bytes) {
+    kvorum_lua_tracked_bytes = bytes;
+    write_count = 0;
+    kvorum_lua_note_write(0, (uintptr_t)(G(L) + 1) % KVORUM_LUA_ARENA_BYTES);
+    kvorum_lua_touch(L->base_ci, L->size_ci * sizeof(CallInfo));
+    kvorum_lua_touch(L->stack, L->stacksize * sizeof(TValue));
+    if (G(L)->buff.buffer) kvorum_lua_touch(G(L)->buff.buffer, G(L)->buff.buffsize);
+}
+
+/* Ends the list of writes, and returns it, or NULL if it is incomplete. */
+const struct span *kvorum_lua_take_writes(size_t *count) {
+    _Bool is_complete = kvorum_lua_tracked_bytes > 0;
+    kvorum_lua_touch_all();
+    *count = write_count;
+    return is_complete ? writes : NULL;
+}
+
+/* Like sprintf with Lua's number format, and much faster for a positive integer. */
+int kvorum_lua_print(char *text, double number) {
+    if (!(number >= 1 && number < 1e14 && number == (long)number))
+        return (sprintf)(text, LUA_NUMBER_FMT, number);
+    char digits[16], *end = digits + sizeof digits, *first = end;
+    for (unsigned long rest = (long)number; rest > 0; rest /= 10) *--first = '0' + rest % 10;
+    memcpy(text, first, end - first);
+    text[end - first] = 0;
+    return end - first;
+}
 
 #define SIGN_BIT (1ul << 63)
 #define QUIET_NAN 0x7ff8000000000000ul

@@ -25,7 +25,7 @@ fn put_line(out: &mut Vec<u8>, kind: u8, parts: &[&[u8]]) {
 }
 
 /// Appends the reply for the error on top of the stack, with the name of the script and the line.
-pub fn put_failure(lua: Lua, name: &str) {
+pub fn put_failure(lua: Lua, name: &[u8]) {
     if lua.kind(-1) != Kind::Table {
         let words = lua.text(-1);
         return lua.run(|run| put_error(run.out, &[b"ERR ", words]));
@@ -41,7 +41,6 @@ pub fn put_failure(lua: Lua, name: &str) {
     lua.run(|run| match source.is_empty() || line.is_empty() {
         true => put_error(run.out, &[words]),
         false => {
-            let name = name.as_bytes();
             let parts = [words, b" script: ", name, b", on ", source, b":", line, b"."];
             put_error(run.out, &parts);
         }

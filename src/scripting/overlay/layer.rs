@@ -1,67 +1,22 @@
-//! The uncommitted writes of one database, and reads of that database through them.
+//! Reads of one database through its uncommitted writes.
 
 use std::borrow::Cow;
-use std::cell::{Cell, OnceCell};
-use std::collections::BTreeMap;
-use std::ops::{ControlFlow, Index, IndexMut};
+use std::cell::Cell;
+use std::ops::ControlFlow;
 
-use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, OwnedValue};
+use kvorum_commands::key_order::{self, Visit, position};
+use kvorum_commands::keyspace::{Found, KeyCount, Keyspace, OwnedValue, SharedString};
 use kvorum_commands::table_work;
+use kvorum_protocol::LogIndex;
 use kvorum_protocol::cluster_version::Rules;
-use kvorum_protocol::limits::DATABASES;
-use kvorum_protocol::{LogIndex, LogTimeMs};
 
-use crate::scan_index::ScanIndex;
+use super::pending::{Content, PendingWrites, ScanIndex, Scans, Value};
 
 /// The work of visiting one key, in bytes that could be copied in the same time.
 const KEY_EFFORT: usize = 256;
 
-/// The new value of a key; `None` if it was removed.
-pub(super) type Change = Option<Value>;
-
-pub(super) struct Value {
-    pub(super) value: OwnedValue,
-    /// The bytes that only the overlay holds. A large collection shares most with the state.
-    pub(super) bytes: usize,
-    pub(super) deadline: Option<LogTimeMs>,
-    pub(super) created: LogIndex,
-    /// The script removed the key before it wrote this value, so the state's key must go first.
-    pub(super) is_new: bool,
-    /// The script only changed the elements of the state's collection, which keeps its lease.
-    pub(super) is_update: bool,
-}
-
-/// The changes of one database.
-#[derive(Default)]
-pub(super) struct PendingWrites {
-    /// The script has flushed the database, which hides the state's keys.
-    pub(super) is_flushed: bool,
-    pub(super) changes: BTreeMap<Box<[u8]>, Change>,
-    /// The change in the number of keys, relative to the state, or to zero after a flush.
-    pub(super) keys: isize,
-    pub(super) with_deadline: isize,
-    /// Built by the first `SCAN` or `RANDOMKEY`, and kept up to date from then on.
-    pub(super) index: OnceCell<ScanIndex>,
-}
-
-/// The changes of all databases. Most scripts use one, and pay for no other.
-#[derive(Default)]
-pub(super) struct Changed(pub(super) [OnceCell<Box<PendingWrites>>; DATABASES as usize]);
-
-impl Index<usize> for Changed {
-    type Output = PendingWrites;
-
-    fn index(&self, db_index: usize) -> &PendingWrites {
-        self.0[db_index].get_or_init(Box::default)
-    }
-}
-
-impl IndexMut<usize> for Changed {
-    fn index_mut(&mut self, db_index: usize) -> &mut PendingWrites {
-        self.0[db_index].get_or_init(Box::default);
-        self.0[db_index].get_mut().expect("it was just initialized")
-    }
-}
+/// A script can always visit this many keys in the state's index.
+const WALKED_KEYS_MIN: usize = 256;
 
 /// One database, with its changes.
 #[derive(Clone, Copy)]
@@ -72,17 +27,32 @@ pub(super) struct Layer<'a> {
     pub(super) effort: &'a Cell<usize>,
 }
 
-fn found(value: &Value, version: LogIndex) -> Found<'_> {
-    let Value { value, deadline, created, .. } = value;
-    Found { value: value.as_ref(), version, created: *created, deadline: *deadline }
-}
-
 impl<'a> Layer<'a> {
     pub(super) fn find(self, key: &[u8]) -> Option<Found<'a>> {
-        match self.pending.changes.get(key) {
-            Some(change) => change.as_ref().map(|value| found(value, self.version)),
+        let Some(change) = self.pending.get(key) else { return self.find_unchanged(key) };
+        let Value { ref content, deadline, created, .. } = *change.as_ref()?;
+        let value = match content {
+            Content::Owned(value) => value.as_ref(),
+            Content::Draft(_) => self.state.find(key)?.value,
+        };
+        Some(Found { value, version: self.version, created, deadline })
+    }
+
+    /// Looks up a key that the script has not changed.
+    pub(super) fn find_unchanged(self, key: &[u8]) -> Option<Found<'a>> {
+        if self.pending.is_flushed { None } else { self.state.find(key) }
+    }
+
+    pub(super) fn share(self, key: &[u8]) -> Option<SharedString> {
+        match self.pending.get(key) {
+            Some(change) => match &change.as_ref()?.content {
+                Content::Owned(OwnedValue::Shared(shared)) => Some(shared.clone()),
+                Content::Owned(_) => None,
+                // Reverting a patch leaves the shared bytes as they are.
+                Content::Draft(_) => self.state.share(key),
+            },
             None if self.pending.is_flushed => None,
-            None => self.state.find(key),
+            None => self.state.share(key),
         }
     }
 
@@ -100,7 +70,9 @@ impl<'a> Layer<'a> {
 
     /// Visits all keys in byte order.
     pub(super) fn each(self, each: &mut dyn FnMut(&[u8])) {
-        let mut changes = self.pending.changes.iter().peekable();
+        let mut changes: Vec<_> = self.pending.iter().collect();
+        changes.sort_by_key(|(key, _)| *key);
+        let mut changes = changes.into_iter().peekable();
         let mut count = 0;
         let mut visit = |key: &[u8]| {
             count += 1;
@@ -109,10 +81,10 @@ impl<'a> Layer<'a> {
         if !self.pending.is_flushed {
             self.charge_table();
             self.state.range(b"", None, &mut |key, _| {
-                while let Some((new, change)) = changes.next_if(|(new, _)| &***new < key) {
+                while let Some((new, change)) = changes.next_if(|(new, _)| *new < key) {
                     change.iter().for_each(|_| visit(new));
                 }
-                match changes.next_if(|(new, _)| &***new == key) {
+                match changes.next_if(|(new, _)| *new == key) {
                     Some((_, None)) => {}
                     Some((_, Some(_))) | None => visit(key),
                 }
@@ -121,6 +93,32 @@ impl<'a> Layer<'a> {
         }
         changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| visit(new));
         self.charge_keys(count);
+    }
+
+    /// Visits the matching keys in byte order, without sorting the others.
+    pub(super) fn each_matching(
+        self,
+        is_match: &mut dyn FnMut(&[u8]) -> bool,
+        each: &mut dyn FnMut(&[u8]),
+    ) {
+        let mut keys = Vec::new();
+        self.each_unordered(true, |key| {
+            self.charge_keys(1);
+            keys.extend(is_match(key).then(|| key.to_vec()));
+        });
+        keys.sort_unstable();
+        keys.iter().for_each(|key| each(key));
+    }
+
+    /// Visits the written keys, and optionally the state's other keys, in this node's order.
+    fn each_unordered(self, with_state: bool, mut each: impl FnMut(&[u8])) {
+        if with_state && !self.pending.is_flushed {
+            self.charge_table();
+            // A read-only view, which does not sort the keys first.
+            let state = self.state.of(self.state.database());
+            state.each(&mut |key| _ = self.pending.slot(key).is_none().then(|| each(key)));
+        }
+        self.pending.iter().filter(|(_, change)| change.is_some()).for_each(|(key, _)| each(key));
     }
 
     fn is_hardened(self) -> bool {
@@ -134,22 +132,53 @@ impl<'a> Layer<'a> {
         }
     }
 
-    fn index(self) -> &'a ScanIndex {
-        let each_key = |each: &mut dyn FnMut(&[u8])| {
-            let mut add = |key: &[u8]| {
-                self.effort.update(|effort| effort + 2 * KEY_EFFORT + key.len());
-                each(key);
-            };
-            let changes = &self.pending.changes;
-            if !self.pending.is_flushed {
-                self.charge_table();
-                // A read-only view, which does not sort the keys first.
-                let state = self.state.of(self.state.database());
-                state.each(&mut |key| _ = (!changes.contains_key(key)).then(|| add(key)));
-            }
-            changes.iter().filter(|(_, change)| change.is_some()).for_each(|(key, _)| add(key));
-        };
-        self.pending.index.get_or_init(|| ScanIndex::new(each_key))
+    fn scans(self) -> &'a Scans {
+        self.pending.scans.get_or_init(Box::default)
+    }
+
+    /// Builds an index of the written keys, and optionally of the state's other keys.
+    fn index(self, with_state: bool) -> ScanIndex {
+        let mut entries = Vec::new();
+        self.each_unordered(with_state, |key| {
+            self.effort.update(|effort| effort + 2 * KEY_EFFORT + key.len());
+            entries.push((position(key), key.into()));
+        });
+        entries.into_iter().collect()
+    }
+
+    /// Returns the script's own index of all keys, unless it uses the state's. A script that has
+    /// passed twice over the state's index gets its own, so that it stops skipping removed keys.
+    fn own_index(self) -> Option<&'a ScanIndex> {
+        let Scans { all, walked, .. } = self.scans();
+        let keys = || self.state.count(self.state.database()).keys;
+        let has_own = all.get().is_some()
+            || self.pending.is_flushed
+            || !Rules::of(self.state.cluster_version()).indexes_key_positions
+            || (walked.get() > WALKED_KEYS_MIN && walked.get() > 2 * keys());
+        has_own.then(|| all.get_or_init(|| self.index(true)))
+    }
+
+    /// Visits the keys from a position on.
+    fn walk(self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        let (Scans { written, walked, .. }, all) = (self.scans(), self.own_index());
+        let index = all.unwrap_or_else(|| written.get_or_init(|| self.index(false)));
+        let own = index.range((from, Box::default())..).map(|(at, key)| (*at, &**key));
+        let mut own = own.peekable();
+        if all.is_none() {
+            walked.update(|walked| walked + 1);
+            self.state.walk(from, &mut |at, key| {
+                walked.update(|walked| walked + 1);
+                self.effort.update(|effort| effort + KEY_EFFORT + key.len());
+                while let Some((at, key)) = own.next_if(|entry| *entry <= (at, key)) {
+                    visit(at, key)?;
+                }
+                match self.pending.slot(key) {
+                    Some(_) => ControlFlow::Continue(()),
+                    None => visit(at, key),
+                }
+            })?;
+        }
+        own.try_for_each(|(at, key)| visit(at, key))
     }
 
     /// Visits one page, and returns the next cursor. Before cluster version 4 the first page holds
@@ -165,10 +194,11 @@ impl<'a> Layer<'a> {
             self.each(&mut visit);
             return 0;
         }
-        self.index().scan(cursor, count, |key| {
+        let visit = |key: &[u8]| {
             self.effort.update(|effort| effort + KEY_EFFORT + key.len());
             visit(key);
-        })
+        };
+        key_order::scan(|from, visit| self.walk(from, visit), cursor, count, visit)
     }
 
     /// Visits a range of keys. It counts all keys even if this node has an ordered index, because
@@ -191,10 +221,13 @@ impl<'a> Layer<'a> {
     /// Returns the key that `random` selects; before cluster version 4, the first key.
     pub(super) fn any(self, random: u64) -> Option<Cow<'a, [u8]>> {
         if self.is_hardened() {
-            return self.index().pick(random).map(Cow::Borrowed);
+            let count = || self.count(self.state.database()).keys;
+            let keys = self.own_index().map_or_else(count, ScanIndex::len);
+            return key_order::pick(|from, visit| self.walk(from, visit), keys, random)
+                .map(Cow::Owned);
         }
         let mut first = None;
-        if self.pending.changes.is_empty() && !self.pending.is_flushed {
+        if self.pending.iter().next().is_none() && !self.pending.is_flushed {
             self.charge_keys(self.state.count(self.state.database()).keys);
             return self.state.any();
         }

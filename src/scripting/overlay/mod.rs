@@ -1,9 +1,11 @@
 //! The uncommitted writes of a script.
 //!
 //! The script sees the state with its own writes on top. They are applied when the script has ended
-//! within its limits ([`WriteOverlay::commit`]), and dropped otherwise.
+//! within its limits ([`WriteOverlay::end`]), and dropped otherwise.
 
+mod draft;
 mod layer;
+mod pending;
 
 use std::borrow::Cow;
 use std::cell::Cell;
@@ -11,14 +13,16 @@ use std::ops::{ControlFlow, Deref};
 
 use kvorum_collections::{Collection, CollectionRef, Kind};
 use kvorum_commands::keyspace::{
-    self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup,
+    self, Found, KeyCount, Keyspace, KeyspaceMut, OwnedValue, ShardGroup, SharedString,
 };
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::hash::mix;
 use kvorum_protocol::limits::{DATABASES, SCRIPT_WRITE_BYTES_MAX};
 use kvorum_protocol::{Class, LogIndex, LogTimeMs};
 
-use layer::{Change, Changed, Layer, PendingWrites, Value};
+use draft::{DRAFT_BYTES_MIN, Draft};
+use layer::Layer;
+use pending::{Change, Content, PendingWrites, Value};
 
 /// A notification that is sent when the writes are applied.
 enum Notification {
@@ -43,6 +47,43 @@ enum Notification {
 /// The bookkeeping for one changed key or one message, in bytes.
 const CHANGE_BYTES: usize = 128;
 
+/// The number of value buffers that are kept for reuse, and the largest capacity of one.
+const SPARES_MAX: usize = 32;
+const SPARE_BYTES_MAX: usize = 8192;
+
+/// The memory of an overlay, which the next script reuses. It holds no data between scripts.
+#[derive(Default)]
+pub struct OverlayBuffers {
+    changed: [PendingWrites; DATABASES as usize],
+    spares: Spares,
+}
+
+/// Empty buffers for strings and packed collections.
+#[derive(Default)]
+struct Spares(Vec<Vec<u8>>);
+
+impl Spares {
+    fn copy(&mut self, bytes: &[u8]) -> Vec<u8> {
+        let mut buffer = self.0.pop().unwrap_or_default();
+        buffer.extend_from_slice(bytes);
+        buffer
+    }
+
+    fn keep(&mut self, value: OwnedValue) {
+        if let OwnedValue::String(mut buffer)
+        | OwnedValue::Collection(Collection::Packed(_, mut buffer)) = value
+            && self.0.len() < SPARES_MAX
+            && buffer.capacity() <= SPARE_BYTES_MAX
+        {
+            buffer.clear();
+            self.0.push(buffer);
+        }
+    }
+}
+
+/// The creating entry and the expiry time of a key, if it exists.
+type Metadata = Option<(LogIndex, Option<LogTimeMs>)>;
+
 /// The state with the changes of a script.
 pub struct WriteOverlay<'a> {
     /// Has the storage slot of `database` selected.
@@ -51,7 +92,10 @@ pub struct WriteOverlay<'a> {
     database: u8,
     /// Maps the script's database numbers to the state's, which differ after a `SWAPDB`.
     db_indexes: [u8; DATABASES as usize],
-    changed: Changed,
+    changed: &'a mut [PendingWrites; DATABASES as usize],
+    /// The script has used no more than this many of `changed`.
+    used: Cell<u8>,
+    spares: &'a mut Spares,
     swaps: Vec<(u8, u8)>,
     /// In order, each with its database.
     notifications: Vec<(u8, Notification)>,
@@ -68,18 +112,21 @@ impl<'a> WriteOverlay<'a> {
     /// Returns an empty overlay for a script in the entry `version`.
     pub fn new(
         state: Base<'a>,
+        OverlayBuffers { changed, spares }: &'a mut OverlayBuffers,
         version: LogIndex,
         seed: u64,
         effort: &'a Cell<usize>,
     ) -> WriteOverlay<'a> {
         let db_indexes = std::array::from_fn(|index| u8::try_from(index).expect("below DATABASES"));
-        let (database, changed) = (state.database(), Changed::default());
+        let database = state.database();
         let (swaps, notifications, random) = (Vec::new(), Vec::new(), Cell::new(seed));
         WriteOverlay {
             state,
             database,
             db_indexes,
             changed,
+            used: Cell::new(database + 1),
+            spares,
             swaps,
             notifications,
             version,
@@ -103,49 +150,68 @@ impl<'a> WriteOverlay<'a> {
         }
     }
 
-    /// Applies the writes to the state.
-    pub fn commit(self) {
-        let WriteOverlay { state: Base::Write(state), changed, swaps, notifications, .. } = self
-        else {
-            return;
+    /// Applies the writes to the state, or drops them. Every overlay must be ended.
+    pub fn end(&mut self, commits: bool) {
+        (0..self.used.get()).for_each(|db_index| self.revert_drafts(db_index));
+        let used = &mut self.changed[..usize::from(self.used.get())];
+        let (Base::Write(state), true) = (&mut self.state, commits) else {
+            return used.iter_mut().for_each(|pending| pending.drain(|_, _| {}));
         };
-        for (number, pending) in (0..).zip(changed.0) {
-            let is_changed =
-                |pending: &PendingWrites| pending.is_flushed || !pending.changes.is_empty();
-            let Some(pending) = pending.into_inner().filter(|pending| is_changed(pending)) else {
-                continue;
-            };
+        for (number, pending) in (0..).zip(used) {
+            let is_flushed = pending.is_flushed;
             state.select(number);
-            if pending.is_flushed {
+            if is_flushed {
                 state.flush(number);
             }
-            for (key, change) in pending.changes {
-                if !pending.is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
-                    state.remove(&key);
+            pending.drain(|key, change| {
+                if !is_flushed && change.as_ref().is_none_or(|value| value.is_new) {
+                    state.remove(key);
                 }
-                match change {
-                    Some(Value {
-                        value: OwnedValue::Collection(mut new), is_update: true, ..
-                    }) => {
-                        let kind = new.as_ref().kind();
-                        state.update(&key, kind, &mut |old| std::mem::swap(old, &mut new));
+                let Some(Value { content, deadline, is_update, .. }) = change else { return };
+                let mut value = match content {
+                    Content::Draft(draft) => return draft.commit(*state, key, deadline),
+                    Content::Owned(value) => value,
+                };
+                match &mut value {
+                    OwnedValue::String(bytes) => state.set(key, bytes, deadline),
+                    OwnedValue::Collection(new) if is_update => {
+                        state.update(key, new.as_ref().kind(), &mut |old| std::mem::swap(old, new));
                     }
-                    Some(Value { value, deadline, .. }) => value.store(state, &key, deadline),
-                    None => {}
+                    _ => return value.store(*state, key, deadline),
                 }
-            }
+                self.spares.keep(value);
+            });
         }
-        swaps.into_iter().for_each(|(one, other)| state.swap(one, other));
-        for (database, notification) in notifications {
-            state.select(database);
+        self.swaps.iter().for_each(|(one, other)| state.swap(*one, *other));
+        for (database, notification) in &self.notifications {
+            state.select(*database);
             match notification {
-                Notification::Named { class, name, key } => state.notify(class, name, &key),
-                Notification::Array { name, key } => state.notify_array(name, &key),
+                Notification::Named { class, name, key } => state.notify(*class, name, key),
+                Notification::Array { name, key } => state.notify_array(name, key),
                 Notification::Published { channel, message, is_sharded } => {
-                    state.publish(&channel, &message, is_sharded);
+                    state.publish(channel, message, *is_sharded);
                 }
             }
         }
+    }
+
+    /// Reverts the drafts of one of the state's databases, which may leave it selected.
+    fn revert_drafts(&mut self, db_index: u8) {
+        for (key, draft) in self.changed[usize::from(db_index)].drafts() {
+            self.state.select(db_index);
+            draft.revert(self.state.writer(), key);
+        }
+    }
+
+    /// Returns the state's number for one of the script's databases, and marks it as used.
+    fn open(&self, database: u8) -> u8 {
+        let db_index = self.db_indexes[usize::from(database)];
+        self.used.update(|used| used.max(db_index + 1));
+        db_index
+    }
+
+    fn pending(&mut self) -> &mut PendingWrites {
+        &mut self.changed[self.db_index()]
     }
 
     fn db_index(&self) -> usize {
@@ -157,58 +223,92 @@ impl<'a> WriteOverlay<'a> {
         Layer { pending: &self.changed[self.db_index()], state: &*self.state, version, effort }
     }
 
-    /// Records a new value, all of whose bytes the overlay holds.
+    /// Returns the slot of a key if the script has changed it, and its metadata.
+    fn locate(&mut self, key: &[u8]) -> (Option<usize>, Metadata) {
+        let slot = self.pending().slot(key);
+        let metadata = match slot {
+            Some(slot) => self.pending().at(slot).as_ref().map(|it| (it.created, it.deadline)),
+            None => self.layer().find_unchanged(key).map(|it| (it.created, it.deadline)),
+        };
+        (slot, metadata)
+    }
+
+    /// Records a new value.
     fn store(&mut self, key: &[u8], value: OwnedValue, deadline: Option<LogTimeMs>) {
-        let bytes = value.as_ref().size();
-        self.change(key, Some((value, bytes, deadline)));
+        let (located, bytes) = (self.locate(key), value.as_ref().size());
+        self.change(key, located, Some((Content::Owned(value), bytes, deadline)));
     }
 
-    /// Records the key's current value with a deadline. Returns false if the key does not exist.
-    fn copy(&mut self, key: &[u8], deadline: impl FnOnce(&Found<'_>) -> Option<LogTimeMs>) -> bool {
-        let Some(found) = self.find(key) else { return false };
-        let bytes = match (found.value, self.layer().pending.changes.get(key)) {
-            (_, Some(Some(earlier))) => earlier.bytes,
-            (keyspace::Value::Collection(CollectionRef::Large(_)), _) => 0,
-            (value, _) => value.size(),
-        };
-        self.change(key, Some((found.value.to_owned(), bytes, deadline(&found))));
-        true
-    }
-
-    /// Records the new value of a key with the bytes that it holds, or its removal.
-    fn change(&mut self, key: &[u8], change: Option<(OwnedValue, usize, Option<LogTimeMs>)>) {
-        let before = self.layer().find(key);
-        let had_deadline = before.is_some_and(|found| found.deadline.is_some());
-        let (existed, created) = (before.is_some(), before.map(|found| found.created));
-        let pending = &mut self.changed[usize::from(self.db_indexes[usize::from(self.database)])];
-        let earlier = pending.changes.get_mut(key);
-        let was_new = match &earlier {
-            Some(Some(value)) => value.is_new,
-            Some(None) => true,
-            None => false,
-        };
-        let value = change.map(|(value, bytes, deadline)| {
-            // A large collection is moved or shared, and the command that built it was charged.
-            let is_large = matches!(value, OwnedValue::Collection(Collection::Large(_)));
-            self.effort.set(self.effort.get() + if is_large { 0 } else { bytes });
-            let created = created.unwrap_or(self.version);
-            Value { value, bytes, deadline, created, is_new: was_new, is_update: false }
-        });
-        let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
-        pending.keys += isize::from(value.is_some()) - isize::from(existed);
-        pending.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
-        if let Some(index) = pending.index.get_mut().filter(|_| existed != value.is_some()) {
-            index.update(key, !existed);
+    /// Records the state's value of a key that the script has not changed. Returns its slot, or
+    /// `None` if the key does not exist.
+    fn copy(&mut self, key: &[u8]) -> Option<usize> {
+        if self.pending().is_flushed {
+            return None;
         }
+        let Found { value, created, deadline, .. } = self.state.find(key)?;
+        let content = match value {
+            keyspace::Value::String(bytes) if bytes.len() >= DRAFT_BYTES_MIN => {
+                Content::Draft(Draft::new(bytes.len()))
+            }
+            keyspace::Value::String(bytes) => {
+                Content::Owned(OwnedValue::String(self.spares.copy(bytes)))
+            }
+            keyspace::Value::Collection(CollectionRef::Packed(kind, bytes)) => {
+                let packed = Collection::Packed(kind, self.spares.copy(bytes));
+                Content::Owned(OwnedValue::Collection(packed))
+            }
+            keyspace::Value::Collection(_) => Content::Owned(value.to_owned()),
+        };
+        let bytes = content.effort(value.size());
+        Some(self.change(key, (None, Some((created, deadline))), Some((content, bytes, deadline))))
+    }
+
+    /// Returns the slot of a key's value, and whether it was just copied from the state. An absent
+    /// key gets the value that `empty` makes of an empty buffer.
+    fn edit(&mut self, key: &[u8], empty: impl FnOnce(Vec<u8>) -> OwnedValue) -> (usize, bool) {
+        let slot = self.pending().slot(key);
+        let existing = match slot {
+            Some(slot) => self.pending().at(slot).is_some().then_some((slot, false)),
+            None => self.copy(key).map(|slot| (slot, true)),
+        };
+        existing.unwrap_or_else(|| {
+            let content = Content::Owned(empty(self.spares.copy(&[])));
+            (self.change(key, (slot, None), Some((content, 0, None))), false)
+        })
+    }
+
+    /// Records the new value of a [located](Self::locate) key with the bytes that it holds, or its
+    /// removal. Returns its slot.
+    fn change(
+        &mut self,
+        key: &[u8],
+        (slot, before): (Option<usize>, Metadata),
+        change: Option<(Content, usize, Option<LogTimeMs>)>,
+    ) -> usize {
+        let pending = &mut self.changed[self.db_index()];
+        let is_new = slot.is_some_and(|slot| pending.at(slot).as_ref().is_none_or(|it| it.is_new));
+        let value = change.map(|(content, bytes, deadline)| {
+            self.effort.update(|effort| effort + content.effort(bytes));
+            let created = before.map_or(self.version, |(created, _)| created);
+            Value { content, bytes, deadline, created, is_new, is_update: false }
+        });
+        let had_deadline = before.is_some_and(|(_, deadline)| deadline.is_some());
+        let has_deadline = value.as_ref().is_some_and(|value| value.deadline.is_some());
+        pending.keys += isize::from(value.is_some()) - isize::from(before.is_some());
+        pending.with_deadline += isize::from(has_deadline) - isize::from(had_deadline);
+        pending.index(key, value.is_some());
         let size = |change: &Change| {
             CHANGE_BYTES + key.len() + change.as_ref().map_or(0, |value| value.bytes)
         };
-        let bytes = size(&value);
-        let replaced = match earlier {
-            Some(change) => Some(std::mem::replace(change, value)),
-            None => pending.changes.insert(key.into(), value),
-        };
-        self.hold(bytes, replaced.as_ref().map_or(0, size));
+        let (bytes, freed) = (size(&value), slot.map_or(0, |slot| size(pending.at(slot))));
+        let slot = slot.unwrap_or_else(|| pending.add(key));
+        match std::mem::replace(pending.at(slot), value).map(|replaced| replaced.content) {
+            Some(Content::Draft(mut draft)) => draft.revert(self.state.writer(), key),
+            Some(Content::Owned(value)) => self.spares.keep(value),
+            None => {}
+        }
+        self.hold(bytes, freed);
+        slot
     }
 }
 
@@ -234,12 +334,16 @@ impl Keyspace for WriteOverlay<'_> {
     }
 
     fn of(&self, database: u8) -> Box<dyn Keyspace + '_> {
-        let db_index = self.db_indexes[usize::from(database)];
+        let db_index = self.open(database);
         Box::new(OtherDatabase { overlay: self, database, state: self.state.of(db_index) })
     }
 
     fn find(&self, key: &[u8]) -> Option<Found<'_>> {
         self.layer().find(key)
+    }
+
+    fn share(&self, key: &[u8]) -> Option<SharedString> {
+        self.layer().share(key)
     }
 
     fn count(&self, database: u8) -> KeyCount {
@@ -264,6 +368,10 @@ impl Keyspace for WriteOverlay<'_> {
         self.layer().each(each);
     }
 
+    fn each_matching(&self, is_match: &mut dyn FnMut(&[u8]) -> bool, each: &mut dyn FnMut(&[u8])) {
+        self.layer().each_matching(is_match, each);
+    }
+
     fn any(&self) -> Option<Cow<'_, [u8]>> {
         self.layer().any(self.next_random())
     }
@@ -275,7 +383,12 @@ impl Keyspace for WriteOverlay<'_> {
 
 impl KeyspaceMut for WriteOverlay<'_> {
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>) {
-        self.store(key, OwnedValue::String(value.to_vec()), deadline);
+        let value = OwnedValue::String(self.spares.copy(value));
+        self.store(key, value, deadline);
+    }
+
+    fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {
+        self.store(key, OwnedValue::Shared(value.clone()), deadline);
     }
 
     fn put(&mut self, key: &[u8], collection: Collection, deadline: Option<LogTimeMs>) {
@@ -283,16 +396,12 @@ impl KeyspaceMut for WriteOverlay<'_> {
     }
 
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection)) {
-        let is_pending = matches!(self.layer().pending.changes.get(key), Some(Some(_)));
-        let is_copied = !is_pending && self.copy(key, |found| found.deadline);
-        if !is_pending && !is_copied {
-            self.put(key, Collection::new(kind), None);
-        }
-        let db_index = self.db_index();
-        let Some(Some(Value { value, bytes, is_update, .. })) =
-            self.changed[db_index].changes.get_mut(key)
+        let empty = |buffer| OwnedValue::Collection(Collection::Packed(kind, buffer));
+        let (slot, is_copied) = self.edit(key, empty);
+        let Some(Value { content: Content::Owned(value), bytes, is_update, .. }) =
+            self.pending().at(slot)
         else {
-            unreachable!("the key was just recorded")
+            panic!("a string is no {kind:?}")
         };
         *is_update |= is_copied;
         let (size, held) = (value.as_ref().size(), *bytes);
@@ -303,53 +412,54 @@ impl KeyspaceMut for WriteOverlay<'_> {
         let bytes = *bytes;
         self.hold(bytes, held);
         if is_empty {
-            self.change(key, None);
+            self.remove(key);
         }
     }
 
     fn patch(&mut self, key: &[u8], at: usize, bytes: &[u8]) {
-        let end = at + bytes.len();
-        let db_index = self.db_index();
-        if let Some(Some(Value { value: OwnedValue::String(value), bytes: held, .. })) =
-            self.changed[db_index].changes.get_mut(key)
-        {
-            // Without a copy: scripts append in loops.
-            let growth = end.saturating_sub(value.len());
-            self.effort.set(self.effort.get() + growth);
-            value.resize(value.len().max(end), 0);
-            value[at..end].copy_from_slice(bytes);
-            *held += growth;
-            return self.hold(growth, 0);
-        }
-        let before = self.find(key);
-        let deadline = before.and_then(|found| found.deadline);
-        let mut value =
-            before.and_then(|found| found.value.as_string()).unwrap_or_default().to_vec();
-        value.resize(value.len().max(end), 0);
-        value[at..end].copy_from_slice(bytes);
-        self.store(key, OwnedValue::String(value), deadline);
+        let (slot, _) = self.edit(key, OwnedValue::String);
+        let change = self.changed[self.db_index()].at(slot);
+        let Value { content, bytes: len, .. } = change.as_mut().expect("it was just recorded");
+        let growth = (at + bytes.len()).saturating_sub(*len);
+        *len += growth;
+        content.patch(self.state.writer(), key, at, bytes);
+        self.effort.update(|effort| effort + growth);
+        self.hold(growth, 0);
     }
 
     fn set_deadline(&mut self, key: &[u8], deadline: Option<LogTimeMs>) -> bool {
-        self.copy(key, |_| deadline)
+        let earlier = self.pending().slot(key);
+        let Some(slot) = earlier.or_else(|| self.copy(key)) else { return false };
+        let pending = &mut self.changed[self.db_index()];
+        let Some(value) = pending.at(slot) else { return false };
+        if earlier.is_some() {
+            // Every change of the expiry time is charged as a copy.
+            self.effort.update(|effort| effort + value.content.effort(value.bytes));
+        }
+        value.is_update = false;
+        let before = std::mem::replace(&mut value.deadline, deadline);
+        pending.with_deadline += isize::from(deadline.is_some()) - isize::from(before.is_some());
+        true
     }
 
     fn remove(&mut self, key: &[u8]) -> bool {
-        let exists = self.find(key).is_some();
-        if exists {
-            self.change(key, None);
-        }
-        exists
+        let located @ (_, Some(_)) = self.locate(key) else { return false };
+        self.change(key, located, None);
+        true
     }
 
     fn flush(&mut self, database: u8) {
-        let db_index = usize::from(self.db_indexes[usize::from(database)]);
-        self.changed[db_index] = PendingWrites { is_flushed: true, ..PendingWrites::default() };
+        let db_index = self.open(database);
+        self.revert_drafts(db_index);
+        self.select(self.database);
+        let pending = &mut self.changed[usize::from(db_index)];
+        pending.drain(|_, _| {});
+        pending.is_flushed = true;
     }
 
     fn select(&mut self, database: u8) {
         self.database = database;
-        self.state.select(self.db_indexes[usize::from(database)]);
+        self.state.select(self.open(database));
     }
 
     fn swap(&mut self, one: u8, other: u8) {
@@ -475,6 +585,11 @@ impl<'a> Base<'a> {
     /// Returns the base of a read-only script.
     pub fn read(state: &'a dyn Keyspace) -> Base<'a> {
         Base::Read(state, state.of(state.database()))
+    }
+
+    fn writer(&mut self) -> &mut dyn KeyspaceMut {
+        let Base::Write(state) = self else { unreachable!("a read-only script cannot write") };
+        *state
     }
 
     /// Selects a database.

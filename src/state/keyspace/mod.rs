@@ -13,6 +13,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 
 use kvorum_collections::{Collection, Kind};
+use kvorum_commands::key_order::{Visit, pick};
 use kvorum_commands::keyspace::{
     Found, KeyCount, Keyspace, KeyspaceMut, Lease, LeaseOwner, Leases, Library, Script, ShardGroup,
     SharedString,
@@ -331,7 +332,15 @@ impl Keyspace for KeyspaceWriter<'_> {
         keys.into_iter().for_each(each);
     }
 
+    fn walk(&self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        self.store.database(self.db_index()).walk(from, visit)
+    }
+
     fn any(&self) -> Option<Cow<'_, [u8]>> {
+        if self.metadata.rules().indexes_key_positions {
+            let keys = self.count(self.database).keys;
+            return pick(|from, visit| self.walk(from, visit), keys, self.random()).map(Cow::Owned);
+        }
         let mut first: Option<&[u8]> = None;
         self.store.database(self.db_index()).each(|item| {
             if first.is_none_or(|first| item.key() < first) {

@@ -5,6 +5,7 @@ use std::cell::Cell;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
+use kvorum_commands::key_order::Visit;
 use kvorum_commands::keyspace::{
     ChangesRefusal, ChangesRequest, Found, KeyCount, KeyUsage, Keyspace, Lease, LeaseDirectory,
     LeaseOwner, RoundEnd, Script, ShardGroup, SharedString, Value,
@@ -155,6 +156,10 @@ impl Keyspace for KeyspaceReader<'_> {
 
     fn each(&self, each: &mut dyn FnMut(&[u8])) {
         self.store.database(self.db_index()).each(|item| each(item.key()));
+    }
+
+    fn walk(&self, from: u64, visit: Visit<'_>) -> ControlFlow<()> {
+        self.store.database(self.db_index()).walk(from, visit)
     }
 
     fn any(&self) -> Option<Cow<'_, [u8]>> {

@@ -79,8 +79,11 @@ impl KeySet {
     pub(super) fn from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = &'a [u8]> {
         let first = self.leaves.range::<[u8], _>((Unbounded, Included(start))).next_back();
         let following = self.leaves.range::<[u8], _>((Excluded(start), Unbounded));
-        let leaves = first.into_iter().chain(following).map(|(_, leaf)| leaf);
-        leaves.flat_map(Leaf::keys).skip_while(move |key| *key < start)
+        let first = first.into_iter().flat_map(|(_, leaf)| {
+            let (Ok(at) | Err(at)) = leaf.find(start);
+            (at..leaf.ends.len()).map(|at| leaf.key(at))
+        });
+        first.chain(following.flat_map(|(_, leaf)| leaf.keys()))
     }
 
     /// Removes the first leaf and returns its number of keys, or 0 if the set is empty.

@@ -62,6 +62,7 @@ mod load;
 pub mod maintenance;
 mod moving;
 mod order;
+mod positions;
 pub mod published;
 mod scan;
 mod size_class;

@@ -5,8 +5,11 @@
 //! each bucket is scanned only once. Without such requests, the only cost is checking whether an
 //! index exists.
 
+use std::cell::OnceCell;
+
 use super::item::Item;
 use super::key_set::KeySet;
+use super::positions::Positions;
 use super::{BUCKETS, Databases, Store, Table};
 
 /// A store with at most this many items is indexed immediately.
@@ -19,6 +22,8 @@ pub(super) struct Orders {
     indexes: Vec<Index>,
     /// The key sets of flushed databases, which are freed incrementally.
     flushed: Vec<KeySet>,
+    /// Present while a database has an index by position.
+    pub(super) positions: OnceCell<Box<Positions>>,
 }
 
 struct Index {
@@ -33,7 +38,7 @@ impl Orders {
     /// Whether no database has an index.
     #[inline]
     pub(super) fn is_empty(&self) -> bool {
-        self.indexes.is_empty()
+        self.indexes.is_empty() && self.positions.get().is_none()
     }
 
     /// Returns the index of a database, if it is complete.
@@ -67,10 +72,22 @@ impl Orders {
         if let Some(index) = self.of(item.database()) {
             change(&mut index.keys, item.key());
         }
+        if self.positions.get_mut().is_some_and(|positions| positions.change(item, change)) {
+            self.drop_positions(item.database());
+        }
+    }
+
+    fn drop_positions(&mut self, database: u8) {
+        let Some(positions) = self.positions.get_mut() else { return };
+        self.flushed.extend(positions.take(database));
+        if positions.sets().next().is_none() {
+            self.positions.take();
+        }
     }
 
     /// Empties the index of a flushed database.
     pub(super) fn flush(&mut self, database: u8) {
+        self.drop_positions(database);
         if let Some(index) = self.of(database) {
             index.next_bucket = BUCKETS;
             let keys = std::mem::take(&mut index.keys);
@@ -96,7 +113,8 @@ impl Orders {
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         let sets = self.indexes.iter().map(|index| &index.keys).chain(&self.flushed);
-        sets.map(KeySet::bytes).sum()
+        let positions = self.positions.get().map_or(0, |it| it.sets().map(KeySet::bytes).sum());
+        positions + sets.map(KeySet::bytes).sum::<usize>()
     }
 
     /// Indexes the next bucket, or frees part of a flushed index. Returns the number of keys

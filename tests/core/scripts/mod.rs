@@ -9,8 +9,10 @@ mod commands;
 mod draw;
 mod functions;
 mod hostile;
+mod images;
 mod machines;
 mod node;
+mod overlay;
 mod redis;
 mod steps;
 

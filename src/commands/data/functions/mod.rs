@@ -19,7 +19,7 @@ use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::limits::FUNCTIONS;
 use kvorum_protocol::resp::{Arguments, Reply, Token, Tokenizer};
 
-use super::scripts::{self, EVAL, EVAL_RO, check_key_count, flush_internal_database, kill};
+use super::scripts::{self, EVAL, EVAL_RO, Source, check_key_count, flush_internal_database, kill};
 use crate::command_error::{Checked, CommandError, OOM};
 use crate::keyspace::{Function, Keyspace, KeyspaceMut, Library, Permissions, Script, within};
 use crate::spec::flag::Flag;
@@ -137,15 +137,17 @@ fn names(keys: &dyn Keyspace) -> Vec<Vec<u8>> {
 
 /// A resolved `FCALL`.
 struct Called {
-    code: Vec<u8>,
+    code: Source<'static>,
     may_write: bool,
     keys: usize,
 }
 
 fn called(keys: &dyn Keyspace, args: Arguments<'_>) -> Result<Called, CommandError<'static>> {
-    let found = kept(keys, &key(b'f', args.get(1)));
+    let functions = keys.of(FUNCTIONS);
+    let found = functions.find(&key(b'f', args.get(1))).and_then(|found| found.value.as_string());
     let found = found.ok_or(CommandError::Words("ERR Function not found"))?;
-    let code = kept(keys, &key(b'c', &found[1..])).expect("a function has a library");
+    let code =
+        Source::stored(&*functions, &key(b'c', &found[1..])).expect("a function has a library");
     let count =
         integer(args.get(2)).map_err(|_| CommandError::Words("ERR Bad number of keys provided"))?;
     let keys = check_key_count(count, args)?;
@@ -162,8 +164,7 @@ fn script<'a>(
     args: Arguments<'a>,
     called: &'a Called,
 ) -> Script<'a> {
-    let name = str::from_utf8(args.get(1)).expect("functions have names of letters and digits");
-    let (source, arguments) = (&called.code[..], args.rest(3));
+    let (name, source, arguments) = (args.get(1), &called.code[..], args.rest(3));
     Script { name, source, arguments, keys: called.keys, is_function: true, user }
 }
 
