@@ -14,8 +14,10 @@
 //! search ends at a group with a zero count, so removals need no tombstones. An item stays in its
 //! *cell* until the table is resized; snapshot walks rely on that.
 
+use kvorum_collections::prefetch;
+
 use super::hasher::KeyHash;
-use super::item::{Item, prefetch};
+use super::item::Item;
 
 const GROUP_CELLS: usize = 7;
 

@@ -11,11 +11,11 @@
 
 use std::cell::Cell;
 
-use kvorum_collections::Descent;
+use kvorum_collections::{Descent, prefetch};
 
 use super::bucket::{Bucket, Position};
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
-use super::item::{Item, prefetch};
+use super::item::Item;
 
 /// Number of buckets.
 pub const BUCKETS: usize = 1 << 12;

@@ -26,7 +26,7 @@ use std::fmt;
 use std::ops::Deref;
 use std::ptr::NonNull;
 
-use kvorum_collections::{CollectionRef, Large};
+use kvorum_collections::{CollectionRef, Large, prefetch};
 use kvorum_protocol::limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX};
 use kvorum_protocol::{LogIndex, LogTimeMs};
 
@@ -536,20 +536,6 @@ unsafe fn write_header(
             header.add(shape.offset(TYPED)).cast().write([fields.database, fields.form.code()]);
         }
     }
-}
-
-/// Issues a prefetch hint. A no-op on architectures other than x86-64.
-#[inline]
-pub(super) fn prefetch(at: *const u8) {
-    #[cfg(target_arch = "x86_64")]
-    {
-        use std::arch::x86_64::{_MM_HINT_T0, _mm_prefetch};
-        // SAFETY: a prefetch has no visible effect and cannot fault at any address. SSE is part of
-        // x86_64.
-        unsafe { _mm_prefetch::<_MM_HINT_T0>(at.cast()) }
-    }
-    #[cfg(not(target_arch = "x86_64"))]
-    let _ = at;
 }
 
 #[inline(always)]
