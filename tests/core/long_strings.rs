@@ -1,5 +1,7 @@
 //! Commands change a long string, or its key, without copying it.
 
+use kvorum_core::state::history::Step;
+use kvorum_protocol::What;
 use kvorum_protocol::cluster_version::NEWEST;
 
 use crate::support::replica::Replica;
@@ -25,6 +27,7 @@ fn address_after(replica: &mut Replica, line: &str, database: u8, key: &str) -> 
 #[test]
 fn a_long_string_stays_in_place() {
     let mut replica = replica_with_string();
+    replica.state.history.reduce();
     let lease = replica.grant("LEASE GRANT 100000");
     let address = address_after(&mut replica, "STRLEN a", 0, "a");
     for (line, database, key) in [
@@ -33,6 +36,8 @@ fn a_long_string_stays_in_place() {
         ("SETBIT a 8000101 1", 0, "a"),
         ("EXPIRE a 100", 0, "a"),
         ("SETRANGE a 5 z", 0, "a"),
+        ("EVAL redis.call('SETBIT','a',1,1) 0", 0, "a"),
+        ("EVAL redis.call('SETBIT','a',2,1)redis.call('APPEND','a','y') 0", 0, "a"),
         ("GETEX a EX 200", 0, "a"),
         ("PERSIST a", 0, "a"),
         (&format!("LEASE ATTACH {lease} a"), 0, "a"),
@@ -63,4 +68,29 @@ fn copies_of_a_long_string_change_separately() {
     }
     let ends = ["a", "b", "c"].map(|key| replica.call(&format!("GETRANGE {key} 999999 -1")));
     assert_eq!(ends, ["$2 x1", "$3 x22", "$1 y"]);
+}
+
+#[test]
+fn a_history_that_expects_watches_keeps_the_versions_of_a_long_string() {
+    let mut replica = replica_with_string();
+    let start = replica.state.store.applied();
+    let mut position = replica.state.history.position(start, start).unwrap();
+    for line in [
+        "APPEND a y",
+        "EVAL redis.call('SETRANGE','a',0,'1')redis.call('APPEND','a','z') 0",
+        "EVAL redis.call('SETRANGE','a',0,'2') 0",
+        "EXPIRE a 100",
+        "SETRANGE a 0 3",
+    ] {
+        address_after(&mut replica, line, 0, "a");
+    }
+    let (state, mut versions, mut step) = (&replica.state, Vec::new(), Step::Entry);
+    while step == Step::Entry {
+        step = state.read_history(&mut position, state.store.applied(), |event| {
+            if let What::Set { value, .. } = event.what {
+                versions.push((value[0], value.len() - LEN));
+            }
+        });
+    }
+    assert_eq!(versions, [(0, 1), (b'1', 2), (b'2', 2), (b'2', 2), (b'3', 2)]);
 }

@@ -28,8 +28,8 @@ const COPIED_BYTES_MAX: usize = 4096;
 /// much, so that a reader that keeps up rarely finds a gap.
 const VALUES_BYTES_MIN: usize = 1 << 20;
 
-/// A shared value up to this length is copied when it is changed in place, so that the history
-/// keeps its earlier versions.
+/// A shared value up to this length is copied when it is changed in place, so that even a reduced
+/// history keeps its earlier versions.
 const COPIED_ON_WRITE_BYTES_MAX: usize = 64 << 10;
 
 /// The budget of a [reduced](History::reduce) history. It covers the time from a client's read to
@@ -317,14 +317,15 @@ impl History {
         self.write(&Note { version, kind: Kind::Collection, database, key, value });
     }
 
-    /// Whether any value may be shared with the store.
+    /// Whether there may be values to [release](History::release). A history that expects watches
+    /// releases none, because even a live watch reads only after several entries.
     #[inline]
-    pub(crate) fn has_shared_values(&self) -> bool {
-        self.items.bytes > 0
+    pub(crate) fn may_release(&self) -> bool {
+        self.is_reduced.get() && self.items.bytes > 0
     }
 
     /// Drops the earlier versions of a very long value, so that it can be changed without a copy. A
-    /// watch of its key that has yet to read them finds a gap.
+    /// later watch of its key that starts before them finds a gap.
     pub(crate) fn release(&mut self, value: &Buffer) {
         if value.as_ref().len() > COPIED_ON_WRITE_BYTES_MAX {
             self.items.drop_while(|| value.is_shared(), |it| it.shares_with(value));

@@ -235,9 +235,9 @@ impl<'a> KeyspaceWriter<'a> {
         has_grown
     }
 
-    /// Takes a string out of the history if a write from offset `from` on would have to copy it.
+    /// Takes a string out of a reduced history if a write from offset `from` on would copy it.
     fn unshare(&mut self, hash: KeyHash, key: &[u8], from: usize) {
-        if self.history.has_shared_values()
+        if self.history.may_release()
             && let Some(item) = self.store.item_hashed(hash, self.db_index(), key)
             && let Some(buffer) = item.buffer().filter(|_| from < item.value().len())
         {
