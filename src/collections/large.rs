@@ -167,9 +167,10 @@ impl Large {
         self.0.main.find(Name::new(self.kind(), name)).1?.get(size_of::<u32>()..)
     }
 
-    /// Returns all records in the form of [`Self::get`].
-    pub(crate) fn named_records(&self) -> impl Iterator<Item = &[u8]> {
-        self.0.main.range(0..usize::MAX).map(|record| &record[size_of::<u32>()..])
+    /// Returns all name hashes, each with its record in the form of [`Self::get`].
+    pub(crate) fn named_records(&self) -> impl Iterator<Item = (u32, &[u8])> {
+        let records = self.0.main.range(0..usize::MAX);
+        records.map(|record| ((prefix(record) >> 32) as u32, &record[size_of::<u32>()..]))
     }
 
     /// Stores an element under its name. Returns the result of `inspect` for the former element.
@@ -350,15 +351,20 @@ impl Trees {
         }
     }
 
-    /// Removes elements of a collection without an index. Hashes the removed or the remaining
-    /// ones, whichever are fewer.
+    /// Removes elements of a collection without an index. Hashes the remaining ones instead of the
+    /// removed ones if they are fewer and smaller.
     fn remove_unindexed(&mut self, ranks: Range<usize>) {
         let Self { kind, summary, main, .. } = self;
         let summary_of = |record: &[u8]| match kind {
             Kind::List => Element::Item(record).summary(),
             _ => decode_main(*kind, record).summary(),
         };
-        if clamp(ranks.clone(), main.len()).len() <= main.len() / 2 {
+        let ranks = clamp(ranks, main.len());
+        let remaining_bytes = || {
+            let records = main.range(0..ranks.start).chain(main.range(ranks.end..main.len()));
+            records.map(|record| record.len() as u64).sum::<u64>()
+        };
+        if ranks.len() <= main.len() / 2 || remaining_bytes() > summary.bytes / 2 {
             return main.drain(ranks, |record| *summary -= summary_of(record));
         }
         main.remove(ranks);
@@ -493,5 +499,34 @@ impl Pieces {
             }),
         };
         out.len() > start
+    }
+}
+
+/// These tests store a wrong hash, which survives only if it is not computed again.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{CollectionRef, Lookup};
+
+    #[test]
+    fn removing_short_elements_does_not_hash_a_long_one_that_remains() {
+        let mut list = Large::new(Kind::List);
+        list.add(Element::Item(&[0; 1000]));
+        list.0.make_mut().summary.digest ^= 1;
+        let before = list.summary();
+        list.add(Element::Item(b"a"));
+        list.add(Element::Item(b"b"));
+        list.remove_range(1..3);
+        assert_eq!(list.summary(), before);
+    }
+
+    #[test]
+    fn a_lookup_table_uses_the_stored_name_hashes() {
+        let mut set = Large::new(Kind::Set);
+        for name in (0..20_u8).rev() {
+            set.0.make_mut().store(0, Cursor::default(), Element::Member(&[name]), Tree::insert_at);
+        }
+        let lookups = Lookup::each([CollectionRef::Large(&set)].into_iter(), 20);
+        assert_eq!(lookups[0].get(&[0]), None);
     }
 }

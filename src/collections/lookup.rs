@@ -43,27 +43,39 @@ impl<'a> Lookup<'a> {
     }
 
     fn fill(&mut self) {
-        let kind = self.collection.kind();
-        self.records = match self.collection {
-            CollectionRef::Packed(_, bytes) => packed::records(bytes).collect(),
-            CollectionRef::Large(large) => large.named_records().collect(),
-        };
-        self.slots = vec![(0, 0); 4 * self.records.len()];
-        for (position, record) in (1..).zip(&self.records) {
-            let (hash, home) = self.home(kind, name_in(kind, record));
-            let mut slots = self.slots[home..].iter_mut().take(PROBES_MAX);
-            if let Some(slot) = slots.find(|(_, position)| *position == 0) {
-                *slot = (hash, position);
+        self.records = Vec::with_capacity(self.collection.len());
+        self.slots = vec![(0, 0); 4 * self.collection.len()];
+        match self.collection {
+            CollectionRef::Packed(kind, bytes) => {
+                for record in packed::records(bytes) {
+                    self.insert(Name::new(kind, name_in(kind, record)).hash, record);
+                }
+            }
+            // These names can be megabytes long, and no command is charged for hashing them.
+            CollectionRef::Large(large) => {
+                for (hash, record) in large.named_records() {
+                    self.insert(hash, record);
+                }
             }
         }
     }
 
-    /// Returns the hash of a name and its first slot. Slots are in the order of a large set, so
-    /// looking up its members reads the table sequentially.
     #[inline(always)]
-    fn home(&self, kind: Kind, name: &[u8]) -> (u32, usize) {
-        let hash = Name::new(kind, name).hash;
-        (hash, ((u64::from(hash) * self.slots.len() as u64) >> 32) as usize)
+    fn insert(&mut self, hash: u32, record: &'a [u8]) {
+        self.records.push(record);
+        let position = u32::try_from(self.records.len()).expect("at most `ELEMENTS_MAX`");
+        let home = self.home(hash);
+        let mut slots = self.slots[home..].iter_mut().take(PROBES_MAX);
+        if let Some(slot) = slots.find(|(_, position)| *position == 0) {
+            *slot = (hash, position);
+        }
+    }
+
+    /// Returns the first slot of a name hash. Slots are in the order of a large set, so looking up
+    /// its members reads the table sequentially.
+    #[inline(always)]
+    fn home(&self, hash: u32) -> usize {
+        ((u64::from(hash) * self.slots.len() as u64) >> 32) as usize
     }
 
     /// Returns the element with this name.
@@ -75,8 +87,8 @@ impl<'a> Lookup<'a> {
     fn find(&self, name: &[u8]) -> Option<&'a [u8]> {
         if !self.slots.is_empty() {
             let kind = self.collection.kind();
-            let (hash, home) = self.home(kind, name);
-            for &(other, position) in self.slots[home..].iter().take(PROBES_MAX) {
+            let hash = Name::new(kind, name).hash;
+            for &(other, position) in self.slots[self.home(hash)..].iter().take(PROBES_MAX) {
                 let at = (position as usize).checked_sub(1)?;
                 if other == hash && is_same(name_in(kind, self.records[at]), name) {
                     return Some(self.records[at]);
