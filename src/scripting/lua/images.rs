@@ -20,6 +20,14 @@ const CACHE_BYTES_MAX: usize = 16 << 20;
 /// Images are compared in blocks of this size.
 const BLOCK_BYTES: u32 = 256;
 
+/// The part of a script's limits that its compilation has used.
+#[derive(Clone, Copy)]
+pub struct Cost {
+    pub steps: i64,
+    /// The length of the names and descriptions of the registered functions.
+    pub function_bytes: usize,
+}
+
 /// An image taken right after compiling a script. Restoring it is equivalent to compiling the
 /// script again.
 struct Compiled {
@@ -28,8 +36,7 @@ struct Compiled {
     image: Box<[u8]>,
     /// The ranges that differ from a new interpreter.
     differences: Vec<Span>,
-    /// The steps that compilation took.
-    steps: i64,
+    cost: Cost,
 }
 
 impl Compiled {
@@ -61,10 +68,10 @@ impl Images {
         arena.restore(&self.base, &[Span::ALL]);
     }
 
-    /// Restores a cached image, and returns the steps of its compilation.
-    pub fn restore(&mut self, arena: &mut Arena, lua: Lua, key: &[u8]) -> Option<i64> {
+    /// Restores a cached image, and returns the cost of its compilation.
+    pub fn restore(&mut self, arena: &mut Arena, lua: Lua, key: &[u8]) -> Option<Cost> {
         let at = self.compiled.iter().position(|compiled| *compiled.key == *key)?;
-        let Compiled { ref image, ref differences, steps, .. } = self.compiled[at];
+        let Compiled { ref image, ref differences, cost, .. } = self.compiled[at];
         if !std::mem::take(&mut self.is_clean) {
             arena.restore(image, &[Span::ALL]);
         } else if at > 0 {
@@ -75,17 +82,17 @@ impl Images {
         }
         self.compiled[..=at].rotate_right(1);
         track_writes(arena, lua);
-        Some(steps)
+        Some(cost)
     }
 
     /// Caches the image of the script that was just compiled, unless it is too large.
-    pub fn add(&mut self, arena: &mut Arena, lua: Lua, key: &[u8], steps: i64) {
+    pub fn add(&mut self, arena: &mut Arena, lua: Lua, key: &[u8], cost: Cost) {
         if arena.used_bytes() + key.len() > KEPT_BYTES {
             return;
         }
         let image = arena.image();
         let differences = differences(&self.base, &image);
-        let compiled = Compiled { key: key.into(), image, differences, steps };
+        let compiled = Compiled { key: key.into(), image, differences, cost };
         self.compiled_bytes += compiled.bytes();
         while self.compiled_bytes > CACHE_BYTES_MAX {
             self.compiled_bytes -= self.compiled.pop().expect("one image fits").bytes();

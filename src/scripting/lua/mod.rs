@@ -37,7 +37,7 @@ use rustix::io::Errno;
 
 use api::{GLOBALS, Lua, REGISTRY};
 use arena::{Arena, BYTES_PER_STEP};
-use images::Images;
+use images::{Cost, Images};
 
 pub use values::put_error;
 
@@ -192,11 +192,12 @@ impl Machine {
         let Script { name, is_function, .. } = *run.script;
         let key = if is_function { run.source } else { name };
         if !name.is_empty()
-            && let Some(compile_steps) = self.images.restore(&mut self.arena, self.lua, key)
+            && let Some(cost) = self.images.restore(&mut self.arena, self.lua, key)
         {
+            run.function_bytes = cost.function_bytes;
             let header = self.arena.header();
             (header.steps, header.is_over) = (steps, false);
-            header.charge(compile_steps);
+            header.charge(cost.steps);
             return if self.arena.header().is_over { Ended::Over } else { Ended::Answered };
         }
         self.images.restore_base(&mut self.arena);
@@ -205,8 +206,9 @@ impl Machine {
         header.run = std::ptr::from_mut(run).cast();
         let ended = self.call(prepare, Ended::NotCompiled);
         if ended == Ended::Answered && !name.is_empty() {
-            let compile_steps = steps - self.arena.header().steps;
-            self.images.add(&mut self.arena, self.lua, key, compile_steps);
+            let steps = steps - self.arena.header().steps;
+            let cost = Cost { steps, function_bytes: run.function_bytes };
+            self.images.add(&mut self.arena, self.lua, key, cost);
         }
         ended
     }

@@ -53,6 +53,22 @@ fn replies_and_steps_do_not_depend_on_earlier_scripts() {
     }
 }
 
+/// The descriptions exceed the memory limit only together with the one registered during loading.
+#[test]
+fn a_cached_library_counts_its_descriptions_against_the_memory_limit() {
+    let library = "#!lua name=lib
+        local register, text = redis.register_function, ('x'):rep(2 ^ 20)
+        local function add(name, callback)
+            register{function_name = name, callback = callback, description = text}
+        end
+        add('f', function() for i = 1, 127 do add('f' .. i, add) end return 1 end)";
+    let mut node = Node::new(1);
+    assert_eq!(node.call(&["FUNCTION", "LOAD", library]), r"$3\r\nlib\r\n");
+    let compiled = node.call(&["FCALL", "f", "0"]);
+    assert!(compiled.contains("over the limits"), "{compiled}");
+    assert_eq!(node.call(&["FCALL", "f", "0"]), compiled);
+}
+
 /// The write barrier does not cover the stack of a coroutine in an image.
 #[test]
 fn a_library_cannot_create_a_coroutine_while_it_loads() {
