@@ -170,7 +170,8 @@ impl Scripts {
     /// node's table, because its steps and its reply affect the rest of the entry.
     pub fn read_in_entry(&self, script: &Script<'_>, keys: &dyn Keyspace, out: &mut Vec<u8>) {
         if !Rules::of(self.cluster_version.get()).hardens_scripts {
-            return self.read(script, keys, out);
+            // These versions read through a view, which lists keys differently from the writer.
+            return self.read(script, &*keys.of(keys.database()), out);
         }
         let Some(Shebang { source, .. }) = shebang(script, out) else { return };
         self.run_on_overlay(script, source, Base::read(keys), keys.version(), Writes::None, out);

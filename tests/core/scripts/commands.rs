@@ -204,3 +204,31 @@ fn a_rule_for_config_set_covers_config_replicate() {
         node.call(&["ACL", "DRYRUN", "app", "CONFIG", "REPLICATE", "script-steps-max", "1"]);
     assert!(reply.contains("no permissions"), "{reply}");
 }
+
+#[test]
+fn a_read_only_script_in_an_entry_of_version_3_lists_keys_like_a_read() {
+    let mut node = Node::of_version(COUNTED_LOOPS, 1);
+    fill(&mut node, 0, "k", 20);
+    let list = ["EVAL_RO", "return table.concat(redis.call('KEYS', '*'))", "0"];
+    let read = node.call(&list);
+    let entry = node.transact(&[&["DEL", "absent"], &list]);
+    assert!(entry.ends_with(&read), "{entry} does not end with {read}");
+}
+
+#[test]
+fn replies_and_steps_do_not_depend_on_when_the_key_index_was_built() {
+    let scan = "return {redis.call('SCAN', 0, 'COUNT', 30), redis.call('RANDOMKEY')}";
+    let [early, late] = [(1, scan), (2, "return 1")].map(|(secret, first)| {
+        let mut node = Node::new(secret);
+        fill(&mut node, 0, "old", 100);
+        eval(&mut node, first);
+        fill(&mut node, 0, "new", 100);
+        eval(&mut node, "for i = 1, 30 do redis.call('PEXPIRE', 'old:' .. i, 1) end");
+        eval(&mut node, "for i = 31, 60 do redis.call('DEL', 'old:' .. i) end");
+        let before = node.state.script_steps();
+        let reply = node.transact(&[&["EVAL", scan, "0"], &["RANDOMKEY"], &["EVAL_RO", scan, "0"]]);
+        (reply, node.state.script_steps() - before)
+    });
+    assert!(early.0.contains("new:"), "{}", early.0);
+    assert_eq!(early, late);
+}

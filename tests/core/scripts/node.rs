@@ -8,7 +8,7 @@ use kvorum::core::state::apply::{apply, for_each_entry};
 use kvorum_commands::run_read;
 use kvorum_protocol::batch::BATCH_HEADER_BYTES;
 use kvorum_protocol::catalog::is_read;
-use kvorum_protocol::command::Call;
+use kvorum_protocol::command::{Call, Transaction, TransactionBuilder};
 use kvorum_protocol::resp::{Args, Shape, Version, encode};
 use kvorum_protocol::{
     BatchBuilder, Command, LogIndex, LogTimeMs, Op, Response, Term, cluster_version,
@@ -77,6 +77,17 @@ impl Node {
         let response = Response::Reply { version: self.next, reply: &reply };
         encode(&mut out, self.version, Shape::Written, &response);
         out
+    }
+
+    /// Executes commands as one entry, and returns its reply as text.
+    pub fn transact(&mut self, commands: &[&[&str]]) -> String {
+        let (mut builder, mut bytes) = (TransactionBuilder::default(), Vec::new());
+        for command in commands {
+            builder.call(0, command.iter().map(|word| word.as_bytes()));
+        }
+        builder.encode(&mut bytes);
+        self.apply(Op::Transaction(Transaction::decode(&bytes).unwrap()));
+        self.state.reply.escape_ascii().to_string()
     }
 
     /// Like `ask`, for text.
