@@ -106,3 +106,23 @@ fn keyspace_events_set_at_a_follower_survive_failovers_restarts_and_snapshots() 
         assert!(setting(&cluster, id).ends_with(" $E "), "node {id}");
     }
 }
+
+#[test]
+fn the_leader_announces_each_commit_to_a_follower_with_a_watch() {
+    const WRITES: usize = 100;
+    let flags = ["--trace-peers", "--election-timeout-ms", "1000"];
+    let mut cluster = Cluster::start_with(3, 0, &flags);
+    let (leader, followers) = (cluster.leader(), cluster.followers());
+    cluster.wait_until_applied(&[1, 2, 3]);
+    let (mut writer, mut watcher) = (cluster.text(leader), cluster.node(followers[0]).raw());
+    watcher.send(b"WATCH price\n");
+    assert!(watcher.line().unwrap().starts_with("WATCHING"));
+    for _ in 0..WRITES {
+        assert_eq!(writer.ask("SET price 1"), "OK");
+        while !watcher.line().unwrap().starts_with("SET") {}
+    }
+    // The heartbeats of timers go to both followers.
+    let log = cluster.terminate(leader).stderr;
+    let sent = |to: usize| log.matches(&format!("{leader}->{to} HEARTBEAT term=")).count();
+    assert!(sent(followers[0]) > sent(followers[1]) + WRITES / 4, "{log}");
+}

@@ -18,6 +18,7 @@ mod memory;
 mod messages;
 mod operators;
 mod packaging;
+mod plain_commands;
 mod python_client;
 mod resp_compat;
 mod scripts;

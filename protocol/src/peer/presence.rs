@@ -36,7 +36,7 @@ pub struct Presence {
 /// One row of a node's table.
 #[derive(Clone, PartialEq, Eq, prost::Message)]
 pub struct Row {
-    /// 0: channel, 1: pattern, 2: shard channel, 3: queue. A receiver ignores other topics.
+    /// 0: channel, 1: pattern, 2: shard channel, 3: queue, 4: watchers. A receiver ignores others.
     #[prost(uint32, tag = 1)]
     pub topic: u32,
     /// The name within the topic.
