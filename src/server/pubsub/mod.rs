@@ -14,6 +14,7 @@ mod tracking_table;
 use kvorum_commands::{ConnectionState, Push};
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::shards::{Handover, Message as _, SlotSet};
+use kvorum_protocol::{Event, What};
 use kvorum_state::history::{Notification, Position, Step};
 
 use self::subscribers::Subscribers;
@@ -88,6 +89,10 @@ impl PubSub {
                 subscribers.on_event(item, notices, sender);
                 if let Notification::Event(event) | Notification::Collection(event, _) = item {
                     trackers.on_event(event, node, sender);
+                } else if let Notification::Skipped { version, database, key } = *item {
+                    // An invalidation needs no value.
+                    let what = What::Set { key, value: &[] };
+                    trackers.on_event(&Event { version, database, what }, node, sender);
                 } else if let Notification::Handover(handover) = item
                     && let Some(slots) = given_slots(handover, node)
                 {

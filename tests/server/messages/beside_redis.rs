@@ -438,3 +438,18 @@ fn acquiring_a_lock_publishes_an_event() {
     });
     assert_eq!(received.collect::<Vec<_>>(), ["new", "set", "del", "new", "set"]);
 }
+
+#[test]
+fn a_noloop_write_does_not_hide_an_earlier_change_of_a_long_string() {
+    let server = Server::start(&[]);
+    let [mut other, mut tracker] = [(); 2].map(|()| Resp::connect(server.address()));
+    other.ask(&["SETRANGE", "a", "100000", "x"]);
+    tracker.ask(&["HELLO", "3"]);
+    tracker.ask(&["CLIENT", "TRACKING", "ON", "BCAST", "NOLOOP"]);
+    // Both writes go into one batch.
+    server.pause();
+    other.send(&["SETBIT", "a", "1", "1"]);
+    tracker.send(&["SETBIT", "a", "2", "1"]);
+    server.resume();
+    while !tracker.next().contains("invalidate") {}
+}
