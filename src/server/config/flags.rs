@@ -315,7 +315,7 @@ pub struct ServeFlags {
     pub notify_keyspace_events: Option<String>,
 
     /// Size of the history from which watches resume after a reconnect [default: 32mb; less in a
-    /// small container]
+    /// small container, and 4mb on a single node until its first watch or LIST]
     #[arg(long, value_name = "SIZE", help_heading = "Memory and keys")]
     pub history_bytes: Option<String>,
 
