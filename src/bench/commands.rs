@@ -28,10 +28,27 @@ const UNSUPPORTED: [&str; 9] = [
     "SYNC",
 ];
 
+/// These commands discard the data of the server or stop it.
+const DESTRUCTIVE: [&str; 4] = ["FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB"];
+
 /// A Redis command with placeholders, in the syntax of `kvorum bench --command`.
 #[derive(Clone, Debug)]
 pub struct CommandTemplate {
     words: Vec<Vec<u8>>,
+}
+
+impl CommandTemplate {
+    /// Returns whether `templates` end inside a transaction, whose commands would never execute.
+    #[must_use]
+    pub fn has_open_transaction(templates: &[CommandTemplate]) -> bool {
+        templates.iter().fold(false, |is_open, template| {
+            match template.words[0].to_ascii_uppercase().as_slice() {
+                b"MULTI" => true,
+                b"EXEC" | b"DISCARD" => false,
+                _ => is_open,
+            }
+        })
+    }
 }
 
 impl FromStr for CommandTemplate {
@@ -43,7 +60,7 @@ impl FromStr for CommandTemplate {
             .map_err(|_| "unbalanced quotes; close each quote at the end of its argument")?;
         let words: Vec<_> = args.of(&[]).from(0).map(<[u8]>::to_vec).collect();
         let Some(first) = words.first() else {
-            return Err("expected a command, such as 'INCR counter:__rand_int__'".into());
+            return Err("expected a command, such as 'INCR bench:__rand_int__'".into());
         };
         if first.ends_with(b";") {
             return Err("expected one command; repeat --command for each of several".into());
@@ -51,11 +68,30 @@ impl FromStr for CommandTemplate {
         let names = [first.clone(), words[..words.len().min(2)].join(&b' ')];
         let is_named =
             |name: &&str| names.iter().any(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        if let Some(name) = DESTRUCTIVE.into_iter().find(is_named) {
+            return Err(format!("cannot measure {name}: it disrupts the whole server"));
+        }
+        if let Some(name) = words.iter().find_map(|word| unknown_placeholder(word)) {
+            return Err(format!(
+                "unknown placeholder __{name}__; use __rand_int__, __key__ or __data__"
+            ));
+        }
         match UNSUPPORTED.into_iter().find(is_named) {
             Some(name) => Err(format!("cannot measure {name}: each command needs one RESP2 reply")),
             None => Ok(CommandTemplate { words }),
         }
     }
+}
+
+/// Returns the first name between double underscores that is not a placeholder. A name consists of
+/// letters, `_` and `-`, so `__keyspace@0__` is literal text.
+fn unknown_placeholder(word: &[u8]) -> Option<String> {
+    let expanded = Encoded::word(word, b"0", b"0").bytes;
+    let text = String::from_utf8_lossy(&expanded);
+    let is_name = |name: &&str| {
+        !name.is_empty() && name.chars().all(|it| it.is_ascii_alphabetic() || "_-".contains(it))
+    };
+    text.rsplit_once("__")?.0.split("__").skip(1).find(is_name).map(str::to_owned)
 }
 
 /// The digits that differ between requests.
@@ -180,11 +216,39 @@ mod tests {
     }
 
     #[test]
+    fn other_double_underscores_are_literal() {
+        for line in ["PUBLISH __keyspace@0__:__key__ a__b", "SET __key__x__rand_int__ ____"] {
+            assert!(line.parse::<CommandTemplate>().is_ok(), "{line}");
+        }
+    }
+
+    #[test]
+    fn a_transaction_is_open_until_exec_or_discard() {
+        for (names, is_open) in [
+            ("PING", false),
+            ("multi PING", true),
+            ("MULTI PING exec", false),
+            ("MULTI DISCARD", false),
+            ("MULTI EXEC MULTI", true),
+        ] {
+            let templates: Vec<CommandTemplate> =
+                names.split(' ').map(|name| name.parse().unwrap()).collect();
+            assert_eq!(CommandTemplate::has_open_transaction(&templates), is_open, "{names}");
+        }
+    }
+
+    #[test]
     fn invalid_templates_are_rejected_with_a_reason() {
         for (line, reason) in [
             (" ", "expected a command"),
             ("GET 'k", "unbalanced quotes"),
             ("MULTI; INCR k; EXEC", "repeat --command"),
+            ("flushall async", "cannot measure FLUSHALL"),
+            ("FLUSHDB", "cannot measure FLUSHDB"),
+            ("SWAPDB 0 1", "cannot measure SWAPDB"),
+            ("SHUTDOWN", "cannot measure SHUTDOWN"),
+            ("GET k:__rand__", "__rand__; use __rand_int__, __key__ or __data__"),
+            ("SET __key__ __value__", "unknown placeholder __value__"),
             ("subscribe news", "cannot measure SUBSCRIBE"),
             ("client reply off", "cannot measure CLIENT REPLY"),
         ] {

@@ -57,7 +57,10 @@ pub enum BenchError {
         server: SocketAddr,
     },
     /// The servers have stopped answering.
-    #[error("no reply for 30 seconds; {unanswered} requests are unanswered")]
+    #[error(
+        "no reply for 30 seconds; {unanswered} requests are unanswered; check the server, and \
+         give any blocking command, such as BLPOP, a short timeout"
+    )]
     Stalled {
         /// How many requests wait for their reply.
         unanswered: u64,
@@ -159,8 +162,58 @@ impl BenchError {
         )
     }
 
+    /// Appends the next step to a common error reply.
+    pub(crate) fn add_remedy(&mut self, is_preloaded: bool) {
+        let remedy = |reply: &str| {
+            if reply.contains("NOAUTH") || reply.contains("WRONGPASS") {
+                Some("pass the password with --password-file, and the user name with --user")
+            } else if is_preloaded && reply.contains("WRONGTYPE") {
+                Some("--preload writes strings, so use other keys for other types")
+            } else {
+                None
+            }
+        };
+        match self {
+            BenchError::Side { source, .. } => source.add_remedy(is_preloaded),
+            BenchError::Failed { first } | BenchError::Preload { first, .. } => {
+                if let Some(remedy) = remedy(first) {
+                    *first = format!("{}; {remedy}", first.trim_end_matches('.'));
+                }
+            }
+            BenchError::Connect { source, .. } => {
+                let reply = source.to_string();
+                if let Some(remedy) = remedy(&reply) {
+                    let message = format!("{}; {remedy}", reply.trim_end_matches('.'));
+                    *source = io::Error::new(source.kind(), message);
+                }
+            }
+            _ => {}
+        }
+    }
+
     /// Attributes the error to one side of a comparison, unless it is a usage error.
     pub(crate) fn on(self, flag: &'static str) -> BenchError {
         if self.is_usage() { self } else { BenchError::Side { flag, source: Box::new(self) } }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn common_error_replies_name_a_flag() {
+        let failed = |reply: &str| BenchError::Failed { first: reply.to_owned() };
+        let server = SocketAddr::from(([127, 0, 0, 1], 1));
+        let refused = BenchError::Connect { server, source: io::Error::other("WRONGPASS") };
+        for (mut error, is_preloaded, flag, is_named) in [
+            (failed("NOAUTH"), false, "--password-file", true),
+            (refused.on("--beside"), false, "--password-file", true),
+            (failed("WRONGTYPE"), true, "--preload", true),
+            (failed("WRONGTYPE"), false, "--preload", false),
+        ] {
+            error.add_remedy(is_preloaded);
+            assert_eq!(error.to_string().contains(flag), is_named, "{error}");
+        }
     }
 }

@@ -88,7 +88,10 @@ pub fn run(args: &Args) -> Result<(), BenchError> {
 /// The run cannot start or complete, or its first reply is an error.
 pub fn run_commands(args: &Args, commands: &[CommandTemplate]) -> Result<(), BenchError> {
     let args = Args { protocol: Protocol::Resp, beside_protocol: None, wait: None, ..args.clone() };
-    run_with(&args, commands)
+    run_with(&args, commands).map_err(|mut error| {
+        error.add_remedy(args.preload);
+        error
+    })
 }
 
 fn run_with(args: &Args, commands: &[CommandTemplate]) -> Result<(), BenchError> {

@@ -156,7 +156,9 @@ fn a_request_can_consist_of_any_commands() {
         ("", &["MULTI", "SET k v", "LLEN k", "EXEC"][..], 1, "WRONGTYPE"),
         ("", &["GTE k"], 1, "unknown command"),
         ("", &["GET 'k"], 2, "unbalanced quotes"),
-        ("--protocol binary", &["PING"], 2, "needs the protocol resp"),
+        ("--protocol binary", &["PING"], 2, "needs the protocol resp; remove --protocol"),
+        ("", &["MULTI", "INCR k"], 2, "MULTI has no EXEC"),
+        ("--preload --key-space 20", &["LLEN __key__"], 1, "--preload writes strings"),
         ("--set 1", &["PING"], 2, "cannot be used with"),
     ] {
         let output = bench(flags, commands);
