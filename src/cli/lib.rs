@@ -275,8 +275,8 @@ enum Command {
         "bench --preload --key-space 1000 --seconds 5",
         "bench --follow --spread-reads --svg failover.svg",
         "bench --preload --beside 127.0.0.1:6380 --beside-protocol resp",
-        "bench --pipeline 16 --command 'HSET user:__rand_int__ name __data__'",
-        "bench --command MULTI --command 'LPUSH jobs __data__' --command EXEC",
+        "bench --pipeline 16 --command 'HSET bench:user:__rand_int__ name __data__'",
+        "bench --command MULTI --command 'LPUSH bench:jobs __data__' --command EXEC",
     ]))]
     Bench(Box<BenchFlags>),
     /// Search, dump or verify a write-ahead log or an archive
@@ -347,10 +347,12 @@ struct BenchFlags {
     /// Send this Redis command instead of GET and SET; implies --protocol resp. If repeated, each
     /// request consists of all the commands, in order
     ///
-    /// Quote arguments as in redis-cli. Each `__rand_int__` becomes a new 12-digit number below
-    /// --key-space, as in redis-benchmark. `__key__` becomes a key that is the same throughout the
-    /// request, and `__data__` a value of --value-bytes. A request fails if any of its replies
-    /// contains an error. If the first request fails, the run stops.
+    /// Quote the whole command for the shell, and its arguments as in redis-cli. Each
+    /// `__rand_int__` becomes a new 12-digit number below --key-space, as in redis-benchmark.
+    /// `__key__` becomes a key that is the same throughout the request, and `__data__` a value of
+    /// --value-bytes. A request fails if any of its replies contains an error. If the first request
+    /// to be answered fails, the run stops, but the server may still execute all requests in
+    /// flight.
     #[arg(long, value_name = "TEMPLATE")]
     #[arg(conflicts_with_all = ["get", "set", "delete", "ttl", "queue", "check", "wait"])]
     #[arg(conflicts_with_all = ["follow", "read_quorum"])]
@@ -442,8 +444,15 @@ fn run_bench(BenchFlags { mut args, command, mut access }: BenchFlags) -> Result
     if command.is_empty() {
         return Ok(bench::run(&args)?);
     }
-    if args.beside_protocol.iter().chain([&args.protocol]).any(|it| *it != bench::Protocol::Resp) {
-        return Err(Error::Usage(servers::invalid("--command", "it needs the protocol resp")));
+    let invalid = |reason: &str| Error::Usage(servers::invalid("--command", reason));
+    if args.protocol != bench::Protocol::Resp {
+        return Err(invalid("it needs the protocol resp; remove --protocol"));
+    }
+    if args.beside_protocol.is_some_and(|it| it != bench::Protocol::Resp) {
+        return Err(invalid("it needs the protocol resp; remove --beside-protocol"));
+    }
+    if bench::CommandTemplate::has_open_transaction(&command) {
+        return Err(invalid("MULTI has no EXEC; add --command EXEC"));
     }
     Ok(bench::run_commands(&args, &command)?)
 }

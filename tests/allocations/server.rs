@@ -259,8 +259,10 @@ fn a_get_allocates_nothing() {
 }
 
 #[test]
-fn a_set_of_the_same_length_allocates_nothing_but_its_share_of_a_batch() {
-    for protocol in [Protocol::Binary, Protocol::Resp] {
+fn a_set_of_the_same_size_class_allocates_nothing_but_its_share_of_a_batch() { for protocol in [Protocol::Binary, Protocol::Resp] {
+let length = |turn: u32| 90 + (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
+let counted = allocations(protocol, KEYS, |turn| Work::Set(length(turn)));
+assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
         let counted = allocations(protocol, KEYS, |_| Work::Set(100));
         assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
     }
@@ -281,10 +283,10 @@ fn a_set_in_a_session_allocates_no_more() {
 }
 
 #[test]
-fn a_set_of_another_length_allocates_one_item() {
+fn a_set_of_another_size_class_allocates_one_item() {
     for protocol in [Protocol::Binary, Protocol::Resp] {
         // The length alternates with each pass over the keys.
-        let length = |turn: u32| 90 + (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
+        let length = |turn: u32| 90 + 40 * (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
         let counted = allocations(protocol, KEYS, |turn| Work::Set(length(turn)));
         let most = REQUESTS + SHARE_OF_BATCHES_MAX;
         assert!((REQUESTS..=most).contains(&counted), "{counted} in {REQUESTS} SETs");
