@@ -163,10 +163,7 @@ fn bind_clients_early(config: &Config) -> Option<Result<Listener, ServeError>> {
     let own = members.get(config.id).filter(|_| !config.data.join(IDENTITY_NAME).exists())?;
     let mut bound = bind("--listen", &own.client);
     if let Err(ServeError::Listen { source, .. }) = &mut bound {
-        let cause = format!(
-            "{source}; --id {} selects this address, and may be another machine's id",
-            own.id
-        );
+        let cause = format!("{source}; check that --id {} is this machine's id", own.id);
         *source = io::Error::new(source.kind(), cause);
     }
     Some(bound)
