@@ -253,7 +253,12 @@ mod tests {
             for line in examples.lines().skip(1) {
                 assert!(line.len() <= 80, "a terminal would wrap {line}");
                 let arguments = line.trim_start_matches("  kvorum ").split(" >").next().unwrap();
-                parse(words(arguments)).expect(line);
+                // Every other part is quoted.
+                let parts = arguments.split('\'').zip([false, true].into_iter().cycle());
+                let words = parts
+                    .flat_map(|(part, is_quoted)| part.split(move |it| it == ' ' && !is_quoted));
+                let words = std::iter::once("kvorum").chain(words).filter(|it| !it.is_empty());
+                parse(words.map(Into::into).collect()).expect(line);
             }
         }
     }

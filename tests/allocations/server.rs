@@ -259,10 +259,11 @@ fn a_get_allocates_nothing() {
 }
 
 #[test]
-fn a_set_of_the_same_size_class_allocates_nothing_but_its_share_of_a_batch() { for protocol in [Protocol::Binary, Protocol::Resp] {
-let length = |turn: u32| 90 + (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
-let counted = allocations(protocol, KEYS, |turn| Work::Set(length(turn)));
-assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
+fn a_set_of_the_same_size_class_allocates_nothing_but_its_share_of_a_batch() {
+    for protocol in [Protocol::Binary, Protocol::Resp] {
+        let length = |turn: u32| 90 + (turn / (KEYS / REQUESTS_PER_TURN) % 2) as usize;
+        let counted = allocations(protocol, KEYS, |turn| Work::Set(length(turn)));
+        assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
         let counted = allocations(protocol, KEYS, |_| Work::Set(100));
         assert!(counted <= SHARE_OF_BATCHES_MAX, "{counted} in {REQUESTS} SETs");
     }

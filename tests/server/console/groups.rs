@@ -37,7 +37,9 @@ fn a_session_browses_and_changes_all_groups() {
     session.reply(&format!("MSET {} v", many.join(" v ")));
     let poll = json!({ "tree": true, "cursor": 0 });
     session.call("changes", poll.clone());
-    assert_eq!(store.root().shard_status(1).unaware_clients, [""; 0]);
+    // The test's own connection uses the text protocol.
+    let unaware = store.root().shard_status(1).unaware_clients;
+    assert!(unaware.iter().all(|it| it.ends_with("kind=text")), "{unaware:?}");
     let keys @ [_, remote] = &split(&store, &session);
     assert!(session.call("changes", poll)["keys"].is_null());
     assert_eq!(session.call("groups", json!({})), json!({ "own": 1, "groups": [1, 2] }));
