@@ -275,8 +275,8 @@ enum Command {
         "bench --preload --key-space 1000 --seconds 5",
         "bench --follow --spread-reads --svg failover.svg",
         "bench --preload --beside 127.0.0.1:6380 --beside-protocol resp",
-        "bench --pipeline 16 --command 'HSET bench:user:__rand_int__ name __data__'",
-        "bench --command MULTI --command 'LPUSH bench:jobs __data__' --command EXEC",
+        "bench --pipeline 16 --command 'HSET bench:__rand_int__ name __data__'",
+        "bench --command MULTI --command 'INCR bench:jobs' --command EXEC",
     ]))]
     Bench(Box<BenchFlags>),
     /// Search, dump or verify a write-ahead log or an archive
