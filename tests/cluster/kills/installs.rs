@@ -37,8 +37,9 @@ fn compact_log(cluster: &Cluster, ids: &[usize], index: u64) {
 fn wait_for_part(cluster: &Cluster, id: usize, part: u64, lacks: u64) -> bool {
     let temporary = cluster.data(id).join("install.tmp");
     until("a snapshot is on its way", || {
-        if file_bytes(&temporary) >= part {
-            return Some(true);
+        // The whole transfer can pass while a busy node answers one STATUS.
+        if let received @ 1.. = file_bytes(&temporary) {
+            return (received >= part).then_some(true);
         }
         (cluster.node(id).status_number("snapshot") > lacks).then_some(false)
     })
@@ -63,7 +64,11 @@ fn is_cut_off_at(end: End) {
     let mut chance = SmallRng::seed_from_u64(end as u64);
     let mut cut_off = 0;
     under_load(&mut cluster, |cluster| {
-        for _ in 0..rounds() {
+        // A transfer can outrun its kill, so further rounds follow until one has not.
+        for round in 0..4 * rounds() {
+            if round >= rounds() && cut_off > 0 {
+                break;
+            }
             let away = cluster.followers()[chance.random_range(0..2)];
             cluster.kill(away);
             let staying: Vec<usize> = cluster.running().collect();
