@@ -2,7 +2,7 @@
 
 use crate::element::{is_same, name_in};
 use crate::keys::Name;
-use crate::{CollectionRef, Element, Kind, packed};
+use crate::{CollectionRef, Element, packed};
 
 /// The number of slots that a name may use. Clients can choose names whose hashes collide, so a
 /// name without a slot is searched in the collection itself.
