@@ -158,7 +158,7 @@ impl<'a> Arguments<'a> {
     pub fn pairs_from(
         &self,
         first: usize,
-    ) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + Clone + use<'a> {
+    ) -> impl ExactSizeIterator<Item = (&'a [u8], &'a [u8])> + use<'a> {
         let this = *self;
         self.ranges[first..]
             .as_chunks()

@@ -45,7 +45,7 @@ pub(super) fn xadd(
     let id = new_id.after(last_id, keys.time().0).ok_or(Words(
         "ERR The ID specified in XADD is equal or smaller than the target stream top item",
     ))?;
-    let fields = args.pairs_from(id_at + 1);
+    let fields = (id_at + 1..args.len()).step_by(2).map(|at| (args.get(at), args.get(at + 1)));
     if entry_bytes(fields.clone()) > ENTRY_BYTES_MAX {
         let error = DecodeError::TooLarge { what: "stream entry", limit: ENTRY_BYTES_MAX };
         return Err(CommandError::OverLimit(error));
