@@ -64,6 +64,17 @@ pub fn drawn(word: &str, random: &mut SmallRng) -> Option<Vec<u8>> {
     Some(text.into())
 }
 
+/// Returns whether a mistake has given `command` a minimum idle time that can pass during the test.
+pub fn depends_on_timing(command: &Command) -> bool {
+    let has_minimum = match command[0].to_ascii_uppercase().as_slice() {
+        b"XCLAIM" | b"XAUTOCLAIM" => true,
+        b"XPENDING" => command.get(3).is_some_and(|word| word.eq_ignore_ascii_case(b"IDLE")),
+        _ => false,
+    };
+    let minimum = command.get(4).and_then(|word| str::from_utf8(word).ok()?.parse::<u64>().ok());
+    has_minimum && matches!(minimum, Some(1..100_000_000))
+}
+
 /// Fills `s` with the ids from 1 to one of `lens`, and `t` with two entries.
 fn filled(lens: &[u32], random: &mut SmallRng) -> Vec<Command> {
     let entries = (1..=*lens.choose(random).unwrap()).map(|id| format!("XADD s {id} f {id}"));
