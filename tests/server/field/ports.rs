@@ -302,5 +302,5 @@ fn a_new_member_that_cannot_bind_its_address_names_its_id() {
     let flags = ["--id", "1", "--member", &own, "--member", &other];
     let exit = Server::try_start_without_listen(data.path(), &flags).err().expect("it is in use");
     let line = exit.error_line();
-    assert!(line.contains("--id 1 selects") && line.ends_with("with --listen"), "{line}");
+    assert!(line.contains("check that --id 1 ") && line.ends_with("with --listen"), "{line}");
 }
