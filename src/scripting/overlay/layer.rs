@@ -70,29 +70,7 @@ impl<'a> Layer<'a> {
 
     /// Visits all keys in byte order.
     pub(super) fn each(self, each: &mut dyn FnMut(&[u8])) {
-        let mut changes: Vec<_> = self.pending.iter().collect();
-        changes.sort_by_key(|(key, _)| *key);
-        let mut changes = changes.into_iter().peekable();
-        let mut count = 0;
-        let mut visit = |key: &[u8]| {
-            count += 1;
-            each(key);
-        };
-        if !self.pending.is_flushed {
-            self.charge_table();
-            self.state.range(b"", None, &mut |key, _| {
-                while let Some((new, change)) = changes.next_if(|(new, _)| *new < key) {
-                    change.iter().for_each(|_| visit(new));
-                }
-                match changes.next_if(|(new, _)| *new == key) {
-                    Some((_, None)) => {}
-                    Some((_, Some(_))) | None => visit(key),
-                }
-                ControlFlow::Continue(())
-            });
-        }
-        changes.filter(|(_, change)| change.is_some()).for_each(|(new, _)| visit(new));
-        self.charge_keys(count);
+        self.each_matching(&mut |_| true, each);
     }
 
     /// Visits the matching keys in byte order, without sorting the others.
@@ -209,13 +187,38 @@ impl<'a> Layer<'a> {
         after: Option<&[u8]>,
         each: &mut dyn FnMut(&[u8], &Found<'_>) -> ControlFlow<()>,
     ) {
-        let mut flow = ControlFlow::Continue(());
-        self.each(&mut |key| {
-            let is_asked = key.starts_with(prefix) && after.is_none_or(|after| key > after);
-            if is_asked && flow.is_continue() {
-                flow = each(key, &self.find(key).expect("it was just there"));
-            }
-        });
+        let is_asked = |key: &[u8]| key.starts_with(prefix) && after.is_none_or(|it| key > it);
+        let find = |key: &[u8]| self.find(key).expect("it was just there");
+        // Older logs were charged for the keys that a pass finds.
+        match Rules::of(self.state.cluster_version()).indexes_key_positions {
+            true => self.charge_pass(),
+            false => self.each_unordered(true, |_| self.charge_keys(1)),
+        }
+        let written = self.pending.iter().filter(|(key, change)| change.is_some() && is_asked(key));
+        let mut written: Vec<_> = written.map(|(key, _)| key).collect();
+        written.sort();
+        let (mut written, mut flow) = (written.into_iter().peekable(), ControlFlow::Continue(()));
+        if !self.pending.is_flushed {
+            self.state.range(prefix, after, &mut |key, found| {
+                let mut earlier = std::iter::from_fn(|| written.next_if(|new| *new <= key));
+                flow = earlier.try_for_each(|new| each(new, &find(new)));
+                if flow.is_continue() && self.pending.slot(key).is_none() {
+                    flow = each(key, found);
+                }
+                flow
+            });
+        }
+        if flow.is_continue() {
+            let _ = written.try_for_each(|new| each(new, &find(new)));
+        }
+    }
+
+    /// Counts a pass over all keys without making it.
+    fn charge_pass(self) {
+        if !self.pending.is_flushed {
+            self.charge_table();
+        }
+        self.charge_keys(self.count(self.state.database()).keys);
     }
 
     /// Returns the key that `random` selects; before cluster version 4, the first key.

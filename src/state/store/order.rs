@@ -5,7 +5,7 @@
 //! each bucket is scanned only once. Without such requests, the only cost is checking whether an
 //! index exists.
 
-use std::cell::OnceCell;
+use std::cell::{Cell, OnceCell};
 
 use super::item::Item;
 use super::key_set::KeySet;
@@ -20,6 +20,8 @@ const ITEMS_AT_ONCE: usize = 2048;
 pub(super) struct Orders {
     /// One index for each database that has been listed.
     indexes: Vec<Index>,
+    /// A database that was listed without an index, as in a script. Maintenance starts its index.
+    wanted: Cell<Option<u8>>,
     /// The key sets of flushed databases, which are freed incrementally.
     flushed: Vec<KeySet>,
     /// Present while a database has an index by position.
@@ -45,6 +47,22 @@ impl Orders {
     pub(super) fn complete(&self, database: u8) -> Option<&KeySet> {
         let index = self.indexes.iter().find(|index| index.database == database)?;
         (index.next_bucket == BUCKETS).then_some(&index.keys)
+    }
+
+    /// Requests an index for a database that has none.
+    pub(super) fn request(&self, database: u8) {
+        if self.indexes.iter().all(|index| index.database != database) {
+            self.wanted.set(Some(database));
+        }
+    }
+
+    /// Adds an incomplete index unless the database has an index. Returns whether it did.
+    fn start(&mut self, database: u8) -> bool {
+        let is_new = self.of(database).is_none();
+        if is_new {
+            self.indexes.push(Index { database, keys: KeySet::default(), next_bucket: 0 });
+        }
+        is_new
     }
 
     fn of(&mut self, database: u8) -> Option<&mut Index> {
@@ -106,7 +124,9 @@ impl Orders {
     /// Whether there is anything to do for [`Orders::put_in_order`].
     #[inline]
     pub(super) fn needs_maintenance(&self) -> bool {
-        !self.flushed.is_empty() || self.indexes.iter().any(|index| index.next_bucket < BUCKETS)
+        self.wanted.get().is_some()
+            || !self.flushed.is_empty()
+            || self.indexes.iter().any(|index| index.next_bucket < BUCKETS)
     }
 
     /// Returns the approximate allocated bytes.
@@ -124,6 +144,9 @@ impl Orders {
     /// When the store is not [settled](Table::is_settled).
     pub(super) fn put_in_order(&mut self, table: &Table, databases: &Databases) -> usize {
         assert!(table.is_settled(), "items stand in two tables");
+        if let Some(database) = self.wanted.take() {
+            self.start(database);
+        }
         let mut indexes = self.indexes.iter_mut();
         let Some(index) = indexes.find(|index| index.next_bucket < BUCKETS) else {
             let removed = self.flushed.last_mut().map_or(0, KeySet::remove_some);
@@ -149,9 +172,7 @@ impl Store {
     /// Whether a database has a complete index, so that [`range`](super::DatabaseView::range) takes
     /// time proportional to its result. If not, starts building it.
     pub fn order(&mut self, database: u8) -> bool {
-        if self.orders.of(database).is_none() {
-            let index = Index { database, keys: KeySet::default(), next_bucket: 0 };
-            self.orders.indexes.push(index);
+        if self.orders.start(database) {
             let is_small = self.len() <= ITEMS_AT_ONCE && self.sweeping.is_none();
             while is_small && self.table.is_settled() && self.orders.needs_maintenance() {
                 self.orders.put_in_order(&self.table, &self.databases);
@@ -180,6 +201,19 @@ mod tests {
             ControlFlow::Continue(())
         });
         count
+    }
+
+    #[test]
+    fn a_listing_without_an_index_requests_one() {
+        let mut store = Store::new(7);
+        store.set(LogIndex(1), b"before", b"v");
+        assert_eq!(listed(&store), 1);
+        store.set(LogIndex(2), b"after", b"v");
+        while store.needs_maintenance() {
+            store.do_maintenance();
+        }
+        assert!(store.orders.complete(0).is_some());
+        assert_eq!((listed(&store), store.needs_maintenance()), (2, false));
     }
 
     #[test]

@@ -117,7 +117,7 @@ impl<'a> DatabaseView<'a> {
 
     /// Calls `each`, in key order and until it breaks, with the items of the database whose keys
     /// start with `prefix` and sort after `after`. Scans all items if there is no
-    /// [index](Store::order).
+    /// [index](Store::order), and requests one.
     pub fn range(
         self,
         prefix: &[u8],
@@ -149,6 +149,7 @@ impl<'a> DatabaseView<'a> {
                 }
             }
         }
+        self.store.orders.request(self.index);
         let mut items = Vec::new();
         self.each(|item| {
             if item.key().starts_with(prefix) && is_after(item.key()) {

@@ -1,4 +1,4 @@
-//! Uncommitted writes to large strings, and the index behind `SCAN` and `RANDOMKEY`.
+//! Uncommitted writes to large strings, and the indexes for `LIST`, `SCAN` and `RANDOMKEY`.
 
 use kvorum_protocol::cluster_version::{NEWEST, SHARDS};
 use rand::rngs::StdRng;
@@ -117,4 +117,29 @@ fn scan_and_randomkey_pay_only_for_the_keys_that_they_visit() {
     // Each page starts with all the keys that the script has removed.
     steps("for i = 1, 4999 do redis.call('DEL', redis.call('SCAN', 0, 'COUNT', 1)[2][1]) end");
     assert_eq!(node.call(&["DBSIZE"]), r":0\r\n");
+}
+
+#[test]
+fn list_has_the_same_pages_and_steps_with_and_without_an_index() {
+    let common = ["MSET K 1 K 2", "DEL K", "LIST k1", "LIST k LIMIT 3 AFTER K", "LIST k AFTER K"];
+    let patterns = [&common.repeat(20)[..], &["FLUSHDB", "SWAPDB 0 1"]].concat();
+    let [mut plain, mut indexed, mut unindexed] = [1, 2, 3].map(Node::new);
+    let (mut old, mut rng) = (Node::of_version(SHARDS, 4), StdRng::seed_from_u64(1));
+    // The integers include the version of a page, which differs outside a script.
+    let without_integers = |reply: &str| -> String {
+        reply.split(r"\r\n").filter(|line| !line.starts_with(':')).collect()
+    };
+    for _ in 0..100 {
+        let commands = draw(&mut rng, &patterns, 40);
+        let replies = commands.iter().map(|it| plain.call(&it.split(' ').collect::<Vec<_>>()));
+        let expected = format!(r"*{}\r\n{}", commands.len(), replies.collect::<String>());
+        let reply = run(&mut indexed, &commands);
+        assert_eq!(without_integers(&reply), without_integers(&expected), "{commands:?}");
+        assert_eq!(reply, run(&mut unindexed, &commands));
+        assert_eq!(reply, run(&mut old, &commands));
+        assert_eq!(indexed.state.script_steps(), unindexed.state.script_steps());
+        while indexed.state.store.needs_maintenance() {
+            indexed.state.store.do_maintenance();
+        }
+    }
 }
