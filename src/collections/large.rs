@@ -10,7 +10,7 @@ use crate::cpu::Shared;
 use crate::element::Head;
 use crate::keys::{ArrayIndex, Name, Scored, indexed_name, name_hash_in};
 use crate::stream::Stream;
-use crate::tree::{Cursor, Descent, Diff, Garbage, Tree, clamp, prefix, total_len};
+use crate::tree::{Cursor, Descent, Diff, Garbage, Records, Tree, clamp, prefix, total_len};
 use crate::{Element, Invalid, Kind, Piece, Summary};
 
 /// The smallest collection whose searches are worth prefetching. A smaller one that is in constant
@@ -212,6 +212,13 @@ impl Large {
         trees.summary += element.summary();
     }
 
+    /// Appends elements to a list.
+    pub(crate) fn append(&mut self, items: Records<'_>) {
+        let trees = self.0.make_mut();
+        items.clone().for_each(|item| trees.summary += Element::Item(item).summary());
+        trees.main.append(items);
+    }
+
     /// Replaces an existing element of a list or an array.
     #[inline(always)]
     pub(crate) fn replace(&mut self, rank: usize, element: Element<'_>) {
@@ -246,6 +253,20 @@ impl Large {
         trees.store(hash, cursor, element, Tree::insert_at);
         trees.add_to_index(element);
         true
+    }
+
+    /// Adds a field or a member without a search if its name hash is the highest. Returns whether
+    /// it did.
+    pub(crate) fn add_last(&mut self, element: Element<'_>) -> bool {
+        let trees = self.0.make_mut();
+        let (hash, len) = (Name::new(trees.kind, element.name()).hash, trees.main.len());
+        let last = trees.main.get(len.saturating_sub(1));
+        let is_last = last.is_none_or(|last| name_hash_in(prefix(last)) < hash.into());
+        if is_last {
+            trees.store(hash, trees.main.seek(len), element, Tree::insert_at);
+            trees.add_to_index(element);
+        }
+        is_last
     }
 
     /// Removes the element with this name, and returns whether it existed.

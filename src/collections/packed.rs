@@ -56,6 +56,13 @@ fn split(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     bytes.get(HEADER_BYTES..)?.split_at_checked(len(bytes))
 }
 
+/// The inverse of [`split`].
+pub(crate) fn join(lengths: &[u8], inline: &[u8], flag: bool) -> Vec<u8> {
+    let mut bytes = [&[0; HEADER_BYTES], lengths, inline].concat();
+    set_header(&mut bytes, lengths.len(), flag);
+    bytes
+}
+
 #[inline]
 pub(crate) fn records(bytes: &[u8]) -> Records<'_> {
     split(bytes).map(|(lengths, inline)| Records::new(lengths, inline)).unwrap_or_default()
@@ -63,14 +70,19 @@ pub(crate) fn records(bytes: &[u8]) -> Records<'_> {
 
 /// Looks up a name in a hash, set or sorted set.
 pub(crate) fn find<'a>(kind: Kind, bytes: &'a [u8], name: &[u8]) -> Found<'a> {
-    let records = records(bytes);
+    find_in(kind, records(bytes), flag(bytes), name)
+}
+
+/// Like [`find`], for the records and the [`flag`] of a collection.
+#[inline(always)]
+pub(crate) fn find_in<'a>(kind: Kind, records: Records<'a>, flag: bool, name: &[u8]) -> Found<'a> {
     match kind {
         Kind::Hash => records.scan_for(|record| is_same(name_in(Kind::Hash, record), name)),
         Kind::SortedSet => records.scan_for(|record| {
             let start = record.len().saturating_sub(name.len());
             is_same(&record[start..], name) && name_in(Kind::SortedSet, record).len() == name.len()
         }),
-        _ if !flag(bytes) => records.scan_for(|record| is_same(record, name)),
+        _ if !flag => records.scan_for(|record| is_same(record, name)),
         _ if integer(name).is_some() => records.bisect(|record| compare_integers(record, name)),
         _ => Found::default(),
     }
@@ -125,10 +137,23 @@ pub(crate) fn integer(member: &[u8]) -> Option<i64> {
 /// nothing, if it does not fit.
 #[inline(always)]
 pub(crate) fn add(bytes: &mut Vec<u8>, element: Element<'_>) -> bool {
-    let ((len, flag), name, records) = (header(bytes), element.name(), records(bytes));
+    let Some((at, flag)) = place(records(bytes), flag(bytes), element) else { return false };
+    insert(bytes, at, element);
+    set_flag(bytes, flag);
+    true
+}
+
+/// Returns the position of a new element and the resulting [`flag`], if the element fits.
+#[inline(always)]
+pub(crate) fn place(
+    records: Records<'_>,
+    flag: bool,
+    element: Element<'_>,
+) -> Option<(Position, bool)> {
+    let (len, name) = (records.len(), element.name());
     let is_numeric = element.kind() == Kind::Set && (len == 0 || flag) && integer(name).is_some();
     if !(is_numeric && fits_integers(len + 1) || fits(len + 1, element)) {
-        return false;
+        return None;
     }
     let at = match element.score() {
         Some(score) => sorted_position(records, |record| {
@@ -138,9 +163,7 @@ pub(crate) fn add(bytes: &mut Vec<u8>, element: Element<'_>) -> bool {
         None if is_numeric => sorted_position(records, |record| compare_integers(record, name)),
         None => records.seek(len),
     };
-    insert(bytes, at, element);
-    set_flag(bytes, element.field().map_or(is_numeric, |field| flag || field.deadline.is_some()));
-    true
+    Some((at, element.field().map_or(is_numeric, |field| flag || field.deadline.is_some())))
 }
 
 /// Returns the position of a new key. It tries the end first, because keys often ascend.

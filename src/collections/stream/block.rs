@@ -57,6 +57,12 @@ impl<'a> Entry<'a> {
         self.names.iter().map_while(move |name| Some((name, take_value(&mut values)?)))
     }
 
+    /// Returns whether two entries have the same names in the same order.
+    #[inline]
+    pub fn has_names_of(self, other: Entry<'_>) -> bool {
+        std::ptr::eq(self.names.bytes, other.names.bytes) || self.names.bytes == other.names.bytes
+    }
+
     fn is_well_formed(self) -> bool {
         let (mut names, mut values) = (self.names.bytes, self.values);
         let mut take_field = || take_sized(&mut names).and(take_value(&mut values)).is_some();

@@ -166,16 +166,23 @@ impl Stream {
     /// field or exceeds [`ENTRY_BYTES_MAX`].
     pub fn append<'f>(&mut self, id: StreamId, fields: impl Fields<'f>) -> Result<(), Invalid> {
         let bytes = entry_bytes(fields.clone());
+        self.admit(id, bytes)?;
+        if self.last_block().is_some_and(|block| block.accepts(bytes)) {
+            self.change_tail(|tail| tail.append(id, fields));
+        } else {
+            self.push_block(block::start(id, fields));
+        }
+        Ok(())
+    }
+
+    /// Validates the id and the size of a new entry, and counts it.
+    #[inline(always)]
+    fn admit(&mut self, id: StreamId, bytes: usize) -> Result<(), Invalid> {
         if id <= self.metadata.last_id {
             return Err(Invalid::ORDER);
         }
         if !(1..=ENTRY_BYTES_MAX).contains(&bytes) {
             return Err(Invalid::LIMIT);
-        }
-        if self.last_block().is_some_and(|block| block.accepts(bytes)) {
-            self.change_tail(|tail| tail.append(id, fields));
-        } else {
-            self.push_block(block::start(id, fields));
         }
         self.len += 1;
         self.metadata.last_id = id;
@@ -315,7 +322,11 @@ impl std::fmt::Debug for Stream {
 
 /// Builds a stream and validates each part. Discard the builder after an error.
 #[derive(Debug, Default)]
-pub struct StreamBuilder(Stream);
+pub struct StreamBuilder {
+    stream: Stream,
+    /// The last block. It is added to the stream when it is complete, so it is hashed only once.
+    open: Option<Vec<u8>>,
+}
 
 impl StreamBuilder {
     /// Adds the next entry.
@@ -324,7 +335,14 @@ impl StreamBuilder {
     ///
     /// Those of [`Stream::append`].
     pub fn entry<'f>(&mut self, id: StreamId, fields: impl Fields<'f>) -> Result<(), Invalid> {
-        self.0.append(id, fields)
+        let bytes = entry_bytes(fields.clone());
+        self.stream.admit(id, bytes)?;
+        if let Some(open) = self.open.as_mut().filter(|open| Block(open).accepts(bytes)) {
+            block::append(open, id, fields);
+        } else if let Some(full) = self.open.replace(block::start(id, fields)) {
+            self.stream.push_block(full);
+        }
+        Ok(())
     }
 
     /// Adds a group.
@@ -333,8 +351,8 @@ impl StreamBuilder {
     ///
     /// Fails if the name is taken or too long.
     pub fn group(&mut self, name: &[u8], progress: Progress) -> Result<GroupKey, Invalid> {
-        check_name(name, self.0.group(name).is_some())?;
-        Ok(self.0.put_group(name, progress))
+        check_name(name, self.stream.group(name).is_some())?;
+        Ok(self.stream.put_group(name, progress))
     }
 
     /// Adds a consumer to a group of this builder.
@@ -348,8 +366,8 @@ impl StreamBuilder {
         name: &[u8],
         activity: Activity,
     ) -> Result<ConsumerKey, Invalid> {
-        check_name(name, self.0.consumer(group, name).is_some())?;
-        Ok(self.0.put_consumer(group, name, activity))
+        check_name(name, self.stream.consumer(group, name).is_some())?;
+        Ok(self.stream.put_consumer(group, name, activity))
     }
 
     /// Adds a pending entry, in any order.
@@ -358,7 +376,7 @@ impl StreamBuilder {
     ///
     /// Fails if its id is already pending in the group, or if its consumer does not exist.
     pub fn pending(&mut self, pending: Pending) -> Result<(), Invalid> {
-        self.0.load_pending(pending)
+        self.stream.load_pending(pending)
     }
 
     /// Returns the stream.
@@ -367,8 +385,11 @@ impl StreamBuilder {
     ///
     /// Those of [`Stream::set_metadata`].
     pub fn finish(mut self, metadata: Metadata) -> Result<Stream, Invalid> {
-        self.0.set_metadata(metadata)?;
-        Ok(self.0)
+        if let Some(last) = self.open {
+            self.stream.push_block(last);
+        }
+        self.stream.set_metadata(metadata)?;
+        Ok(self.stream)
     }
 }
 

@@ -4,7 +4,7 @@
 //! only if the leaf has a new first record, or has to be split or merged.
 
 use super::leaf::{Leaf, WEIGHT_MAX, WEIGHT_MIN};
-use super::records::Position;
+use super::records::{Position, Records};
 use super::{CHILDREN_MAX, Node, Subtree, Tree, locate, refill, total_len};
 
 /// The number of records from which the first and the last leaf keep their spare capacity, so that
@@ -46,7 +46,7 @@ pub(crate) struct Cursor {
 impl Tree {
     /// Returns the cursor at `rank`, or at the end if `rank` is beyond it.
     #[inline]
-    pub(super) fn seek(&self, rank: usize) -> Cursor {
+    pub(crate) fn seek(&self, rank: usize) -> Cursor {
         let (Some(mut subtree), 1..) = (self.root.as_ref(), rank) else { return Cursor::default() };
         let (mut path, mut depth, mut rank) = (Path::default(), 0, rank.min(subtree.len));
         loop {
@@ -94,6 +94,24 @@ impl Tree {
         leaf.insert(position, parts);
         let prefix = (position.index == 0).then(|| leaf.prefix());
         self.finish(path, fits, prefix);
+    }
+
+    /// Appends records, a leaf at a time.
+    pub(crate) fn append(&mut self, mut records: Records<'_>) {
+        while let Some(first) = records.next() {
+            // This starts a new leaf if the last one is full.
+            self.insert(self.len(), &[first]);
+            let path = self.seek(self.len()).path;
+            let mut weight = self.leaf_mut(path, 0).0.weight();
+            let fitting = records.lengths.iter().take_while(|&&length| {
+                weight += Leaf::weight_of(length.into());
+                weight <= WEIGHT_MAX
+            });
+            let count = fitting.count();
+            let (leaf, _) = self.leaf_mut(path, count.cast_signed());
+            *leaf = Leaf::concat(leaf.records(), records.slice(0..count));
+            records = records.slice(count..records.len());
+        }
     }
 
     /// Replaces an existing record with the concatenation of `parts`.

@@ -142,6 +142,7 @@ impl Elements<'_, '_> {
         self.emit(if is_set { Element::Member(bytes) } else { Element::Item(bytes) }, bytes.len())
     }
 
+    #[inline(always)]
     fn emit(&mut self, element: Element<'_>, longest: usize) -> Result {
         check_limit("element", longest, ELEMENT_BYTES_MAX).or_else(|it| self.reader.defer(it))?;
         self.reader.budget.count_element()?;

@@ -57,7 +57,7 @@ fn write_collection(writer: &mut Writer, collection: CollectionRef<'_>) -> Resul
         writer.raw(&earliest.to_le_bytes())?;
     }
     writer.count(collection.len());
-    collection.elements().try_for_each(|element| match element {
+    collection.try_for_each(0..collection.len(), |element| match element {
         Element::Field(field) => {
             if let Some(earliest) = earliest {
                 writer.length(field.deadline.map_or(0, |deadline| deadline - earliest + 1));

@@ -176,7 +176,19 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads a string. One that is skipped reads as empty.
+    #[inline(always)]
     pub fn string(&mut self) -> Result<Cow<'a, [u8]>> {
+        // Most strings are short.
+        if let Input::Slice(cursor) = &mut self.input
+            && let [len @ ..0x40, rest @ ..] = cursor.0
+        {
+            cursor.0 = rest;
+            return cursor.take((*len).into()).map(Cow::Borrowed);
+        }
+        self.any_string()
+    }
+
+    fn any_string(&mut self) -> Result<Cow<'a, [u8]>> {
         if self.peek() < Some(0xc0) {
             let len = self.size()?;
             return if self.skips(len, len)? { Ok(Cow::default()) } else { self.take(len) };

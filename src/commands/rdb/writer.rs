@@ -6,9 +6,10 @@ use super::payload::{self, Version};
 use super::{Result, check_limit};
 
 /// Appends a length.
+#[inline]
 pub fn put_length(number: u64, out: &mut Vec<u8>) {
     let (first, width) = match number {
-        ..0x40 => (number, 0),
+        ..0x40 => return out.push(number.to_le_bytes()[0]),
         0x40..0x4000 => (0x40 | number >> 8, 1),
         0x4000..=0xffff_ffff => (0x80, 4),
         _ => (0x81, 8),

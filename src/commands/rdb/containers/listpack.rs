@@ -51,6 +51,11 @@ impl<'a> Listpack<'a> {
         Ok(Listpack { declared: u16::from_le_bytes(rest.array()?), rest, count: 0 })
     }
 
+    /// Consumes and checks the end of the listpack if it is next, and returns whether it was.
+    pub(in crate::rdb) fn has_ended(&mut self) -> Result<bool> {
+        Ok(self.rest.0.first() == Some(&END) && self.next()?.is_none())
+    }
+
     /// Parses the next entry as a number. Most are below 128, and need no conversion to digits.
     pub(in crate::rdb) fn number<T: FromStr + From<u8>>(&mut self) -> Result<T> {
         let [number @ ..0x80, 1, rest @ ..] = self.rest.0 else { return parse(&self.entry()?) };
@@ -77,6 +82,9 @@ impl<'a> Listpack<'a> {
     }
 
     fn check_back_length(&mut self, size: usize) -> Result {
+        if let Ok(size @ ..0x80) = u8::try_from(size) {
+            return ensure(self.rest.byte()? == size);
+        }
         let is_padded = is_disputed(size) && self.rest.0.first() == Some(&0);
         self.rest.take(is_padded.into())?;
         let top_bit = if is_padded { 0x80 } else { 0 };
@@ -112,6 +120,7 @@ impl ListpackWriter {
         ListpackWriter { pads, entries: Vec::new(), count: 0, has_disputed_entry: false }
     }
 
+    #[inline(always)]
     pub(in crate::rdb) fn integer(&mut self, number: i64) {
         let bytes = number.to_le_bytes();
         match number {

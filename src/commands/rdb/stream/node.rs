@@ -13,7 +13,7 @@ use std::borrow::Cow;
 use kvorum_collections::stream::{Block, ENTRY_BYTES_MAX, StreamId, entry_bytes};
 
 use crate::rdb::containers::{Container, Listpack, ListpackWriter};
-use crate::rdb::reader::{Budget, parse};
+use crate::rdb::reader::Budget;
 use crate::rdb::writer::Writer;
 use crate::rdb::{Result, check_limit, ensure};
 
@@ -37,22 +37,22 @@ pub(super) fn read(
 ) -> Result {
     let node = &mut Listpack::open(listpack)?;
     let declared: [usize; 2] = [node.number()?, node.number()?];
-    let master_names = strings(node.number()?, node, budget)?;
+    let (mut master_names, mut own) = (Vec::new(), Vec::new());
+    strings(node.number()?, node, budget, &mut master_names)?;
     ensure(node.number::<u8>()? == 0)?;
     let mut live_and_deleted = [0, 0];
-    while let Some(flags) = node.next()? {
-        let flags: usize = parse(&flags)?;
+    while !node.has_ended()? {
+        let flags: usize = node.number()?;
         ensure(flags <= DELETED | HAS_MASTER_FIELDS)?;
         let ms = master.ms.wrapping_add_signed(node.number()?);
         let id = StreamId { ms, seq: master.seq.wrapping_add_signed(node.number()?) };
         let has_master_fields = flags & HAS_MASTER_FIELDS != 0;
-        let own;
         let fields: Vec<_> = if has_master_fields {
             budget.inflate(master_names.iter().map(|name| name.len()).sum())?;
-            own = strings(master_names.len(), node, budget)?;
+            strings(master_names.len(), node, budget, &mut own)?;
             master_names.iter().zip(&own).map(|(name, value)| (&**name, &**value)).collect()
         } else {
-            own = strings(node.number::<usize>()?.saturating_mul(2), node, budget)?;
+            strings(node.number::<usize>()?.saturating_mul(2), node, budget, &mut own)?;
             own.chunks_exact(2).map(|pair| (&*pair[0], &*pair[1])).collect()
         };
         ensure(node.number::<usize>()? == footprint(fields.len(), has_master_fields))?;
@@ -65,31 +65,32 @@ pub(super) fn read(
     ensure(live_and_deleted == declared)
 }
 
-/// Reads the names or values of one entry.
+/// Replaces `out` with the names or values of one entry.
 fn strings<'a>(
     count: usize,
     node: &mut Listpack<'a>,
     budget: &mut Budget,
-) -> Result<Vec<Cow<'a, [u8]>>> {
-    let next = |at: usize| {
+    out: &mut Vec<Cow<'a, [u8]>>,
+) -> Result {
+    out.clear();
+    for at in 0..count {
         // Each string counts as at least 4 bytes of an entry.
         check_limit("stream entry", 4 * at, ENTRY_BYTES_MAX)?;
         budget.count_element()?;
-        node.entry()
-    };
-    (0..count).map(next).collect()
+        out.push(node.entry()?);
+    }
+    Ok(())
 }
 
 /// Writes a block as a node, whose master id and fields are those of the first entry.
 pub(super) fn write(writer: &mut Writer, block: Block<'_>) -> Result {
     let master = block.entries().next().expect("a block is never empty");
-    let master_names = master.fields().map(|(name, _)| name);
     let mut node = ListpackWriter::new(writer.dialect);
     [block.entry_count(), 0, master.field_count()].into_iter().for_each(|it| node.count(it));
-    master_names.clone().for_each(|name| node.string(name));
+    master.fields().for_each(|(name, _)| node.string(name));
     node.count(0);
     for entry in block.entries() {
-        let has_master_fields = entry.fields().map(|(name, _)| name).eq(master_names.clone());
+        let has_master_fields = entry.has_names_of(master);
         node.count(if has_master_fields { HAS_MASTER_FIELDS } else { 0 });
         node.integer(entry.id.ms.wrapping_sub(master.id.ms).cast_signed());
         node.integer(entry.id.seq.wrapping_sub(master.id.seq).cast_signed());
