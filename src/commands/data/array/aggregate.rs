@@ -7,6 +7,7 @@ use crate::command_error::Checked;
 use crate::command_error::CommandError::{Words, WrongArity};
 use crate::data::budget::Budget;
 use crate::data::collection::{array, charge};
+use crate::data::list::ranks::End;
 use crate::data::string::extended::{Extended, WORD_BYTES_MAX};
 use crate::keyspace::Keyspace;
 
@@ -67,11 +68,11 @@ fn work(value: &[u8]) -> usize {
 /// Returns the result and its [`work`] if all values are integers. An [`Extended`] holds any `i64`
 /// exactly, so its arithmetic in software would give the same result.
 fn reduce_integers<'v>(
-    mut values: impl Iterator<Item = &'v [u8]>,
+    mut values: impl Iterator<Item = (u64, &'v [u8])>,
     combine: fn(i64, i64) -> Option<i64>,
 ) -> Option<(i64, usize)> {
-    let first = values.next()?;
-    values.try_fold((parse_integer(first)?, first.len()), |(result, work), value| {
+    let (_, first) = values.next()?;
+    values.try_fold((parse_integer(first)?, first.len()), |(result, work), (_, value)| {
         Some((combine(result, parse_integer(value)?)?, work + value.len()))
     })
 }
@@ -92,7 +93,10 @@ pub(super) fn arop(args: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'
             let mut budget = Budget::default();
             budget.spend(reply, range.len(), 0)?;
             if let Operation::Arithmetic(_, combine) = operation
-                && let Some((result, work)) = reduce_integers(values(), combine)
+                && let Some((result, work)) = match from {
+                    End::Front => reduce_integers(range.clone(), combine),
+                    End::Back => reduce_integers(range.clone().rev(), combine),
+                }
             {
                 budget.spend(reply, 0, work)?;
                 reply.bulk(Extended::from(result).print_significant().as_bytes());

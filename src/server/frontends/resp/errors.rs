@@ -4,6 +4,7 @@
 use kvorum_commands::{CommandNumber, CommandStats, ErrorReply};
 use kvorum_protocol::Response;
 use kvorum_protocol::resp::{Shape, Version, elements, encode};
+use memchr::memchr;
 
 /// The errors that are not counted yet.
 #[derive(Debug, Default)]
@@ -33,7 +34,8 @@ impl Errors {
         response: &Response<'_>,
     ) {
         match *response {
-            Response::Reply { reply, .. } if shape == Shape::Exec && !reply.contains(&b'-') => {}
+            Response::Reply { reply, .. }
+                if shape == Shape::Exec && memchr(b'-', reply).is_none() => {}
             Response::Reply { reply, .. } if shape == Shape::Exec => {
                 let errors =
                     elements(reply).into_iter().flatten().filter(|it| it.starts_with(b"-"));
