@@ -11,7 +11,7 @@
 
 use std::cell::Cell;
 
-use kvorum_collections::{Descent, prefetch};
+use kvorum_collections::{Descent, Large, prefetch};
 
 use super::bucket::{Bucket, Position};
 use super::hasher::{HashSecret, KeyHash, KeyHasher};
@@ -192,12 +192,18 @@ impl Table {
     /// names. The items should be [prefetched](Table::prefetch) already.
     #[inline]
     pub fn prefetch_elements<'a>(&self, elements: impl Iterator<Item = (KeyHash, &'a [u8])>) {
-        let mut descents = elements.filter_map(|(hash, name)| {
-            self.buckets[bucket_of(hash)].find(hash, |_| true)?.large()?.descend(name)
-        });
+        let mut descents =
+            elements.filter_map(|(hash, name)| self.likely_large(hash)?.descend(name));
         if let Some(first) = descents.next() {
             descend_together(first, &mut descents);
         }
+    }
+
+    /// Returns the large collection that probably has this key hash. It skips other items, because
+    /// about one key in a hundred follows an unrelated one with the same tag.
+    #[inline]
+    pub(super) fn likely_large(&self, hash: KeyHash) -> Option<&Large> {
+        self.buckets[bucket_of(hash)].find(hash, |item| item.large().is_some())?.large()
     }
 
     /// Returns each bucket once, starting at the one that the random value `random` selects.

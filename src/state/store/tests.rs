@@ -60,6 +60,17 @@ fn growth_keeps_every_key() {
 }
 
 #[test]
+fn a_key_with_the_same_tag_does_not_hide_a_collection_from_the_prefetch() {
+    let mut store = Store::new(1);
+    let hash = store.table.hash(b"set");
+    store.set_hashed(hash, LogIndex(1), b"string", b"v");
+    store.update_collection(hash, LogIndex(2), (0, b"set"), Kind::Set, &mut |set| {
+        set.set_mut().insert(&[0; 100]);
+    });
+    assert!(store.table.likely_large(hash).is_some());
+}
+
+#[test]
 fn keys_that_differ_in_any_byte_are_not_equal() {
     for len in 0..40 {
         let key = vec![0; len];
