@@ -400,6 +400,9 @@ const LINE_BYTES: usize = 64;
 /// bytes, this is about one standard deviation of the estimate.
 const MARGIN_BYTES: usize = 4 * LINE_BYTES;
 
+/// A leaf with this many records has such short ones that half of the margin is enough.
+const DENSE_LEN_MIN: usize = 32;
+
 /// The position of a prefetching search in a tree whose prefixes are uniformly distributed.
 ///
 /// A search in a large tree waits for one cache miss after another: a node, its children, the next
@@ -427,15 +430,19 @@ impl Descent<'_> {
     /// that the next one needs. Returns false once the leaf's records are prefetched.
     #[inline]
     pub fn step(&mut self, mut prefetch: impl FnMut(*const u8)) -> bool {
-        let estimate =
-            |len| interpolate(self.target, [self.subtree.prefix, self.end], len).min(len - 1);
+        let estimate = |len| {
+            interpolate(self.target, [self.subtree.prefix, self.end], len)
+                .min(len.saturating_sub(1))
+        };
         match (&*self.subtree.node, self.child) {
             (Node::Leaf(leaf), _) => {
-                let bytes = leaf.bytes();
-                let near = &bytes[estimate(bytes.len()).saturating_sub(MARGIN_BYTES)..];
-                let near = near.iter().step_by(LINE_BYTES).take(2 * MARGIN_BYTES / LINE_BYTES + 1);
-                // The lengths of the records are at the end.
-                near.chain(bytes.last()).for_each(|byte| prefetch(byte));
+                let Records { lengths, inline, .. } = leaf.records();
+                let is_dense = lengths.len() >= DENSE_LEN_MIN;
+                let margin = if is_dense { MARGIN_BYTES / 2 } else { MARGIN_BYTES };
+                let near = &inline[estimate(inline.len()).saturating_sub(margin)..];
+                let near = near.iter().step_by(LINE_BYTES).take(2 * margin / LINE_BYTES + 1);
+                let lengths = [0, lengths.len() / 2, lengths.len() - 1].map(|at| &lengths[at]);
+                lengths.into_iter().chain(near).for_each(|byte| prefetch(byte));
                 return false;
             }
             (Node::Inner(children), None) => {
@@ -458,7 +465,8 @@ impl Descent<'_> {
                 }
                 (self.subtree, self.child) = (&children[at], None);
                 let node = self.subtree.node.as_ptr();
-                prefetch(node.cast());
+                // A write reads the reference counts, which precede the node.
+                prefetch(node.cast::<usize>().wrapping_sub(2).cast());
                 prefetch(node.wrapping_add(1).cast::<u8>().wrapping_sub(1));
             }
         }

@@ -225,6 +225,13 @@ fn a_descent_prefetches_the_record_that_a_search_finds() {
 }
 
 #[test]
+fn a_descent_ends_in_a_leaf_without_inline_records() {
+    let mut tree = Tree::default();
+    tree.insert(0, &[&[7; 300]]);
+    assert!(!tree.descend(u64::MAX).unwrap().step(|_| {}));
+}
+
+#[test]
 fn a_descent_ends_in_a_tree_that_is_not_sorted() {
     let tree = build(5000);
     for target in [0, 1 << 40, 1 << 63, u64::MAX] {
