@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use crate::stream::Stream;
 use crate::tree::{Iter, clamp};
-use crate::{Element, Kind, Large, packed};
+use crate::{Element, Kind, Large, Located, packed};
 
 /// An owned collection. Equality includes the representation.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -273,6 +273,15 @@ impl<'a> CollectionRef<'a> {
         match self {
             Self::Packed(kind, bytes) => packed::find(kind, bytes, name).1,
             Self::Large(large) => large.get(name),
+        }
+    }
+
+    /// Like [`Self::find`], for a name that may be written next.
+    #[inline]
+    pub(crate) fn locate(self, name: &[u8]) -> (Located<'_>, Option<&'a [u8]>) {
+        match self {
+            Self::Packed(..) => (Located::new(name), self.find(name)),
+            Self::Large(large) => large.locate(name),
         }
     }
 

@@ -36,6 +36,36 @@ struct Trees {
     stream: Option<Box<Stream>>,
 }
 
+/// A name with the result of its lookup, which saves the next write a search. It must be passed to
+/// the collection that returned it, or to a clone, before any other write.
+#[derive(Clone, Copy)]
+pub struct Located<'a> {
+    pub(crate) name: &'a [u8],
+    /// In a large collection: the name hash, the position, and whether the name exists.
+    found: Option<(u32, Cursor, bool)>,
+}
+
+impl<'a> Located<'a> {
+    /// Returns a name that has not been looked up.
+    pub(crate) fn new(name: &'a [u8]) -> Self {
+        Self { name, found: None }
+    }
+
+    /// Returns the result of [`find`], and searches only if that is unknown.
+    #[inline(always)]
+    fn find(self, main: &Tree, kind: Kind) -> (u32, Cursor, Option<&[u8]>) {
+        let Some((hash, cursor, exists)) = self.found else { return find(main, kind, self.name) };
+        debug_assert_eq!(main.rank(cursor), main.rank(find(main, kind, self.name).1));
+        (hash, cursor, if exists { main.get_at(cursor) } else { None })
+    }
+}
+
+impl fmt::Debug for Located<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Located").field(&self.name).finish()
+    }
+}
+
 impl Large {
     /// Returns an empty collection.
     pub fn new(kind: Kind) -> Self {
@@ -167,6 +197,14 @@ impl Large {
         self.0.main.find(Name::new(self.kind(), name)).1?.get(size_of::<u32>()..)
     }
 
+    /// Like [`Self::get`], for a name that may be written next.
+    #[inline]
+    pub(crate) fn locate<'n>(&self, name: &'n [u8]) -> (Located<'n>, Option<&[u8]>) {
+        let (hash, cursor, record) = find(&self.0.main, self.kind(), name);
+        let found = Some((hash, cursor, record.is_some()));
+        (Located { name, found }, record.map(|record| &record[size_of::<u32>()..]))
+    }
+
     /// Returns all name hashes, each with its record in the form of [`Self::get`].
     pub(crate) fn named_records(&self) -> impl Iterator<Item = (u32, &[u8])> {
         let records = self.0.main.range(0..usize::MAX);
@@ -180,11 +218,22 @@ impl Large {
         element: Element<'_>,
         inspect: impl FnOnce(Option<Element<'_>>) -> R,
     ) -> R {
+        self.put_located(Located::new(element.name()), element, inspect)
+    }
+
+    /// Like [`Self::put`], given the element's name.
+    #[inline(always)]
+    pub(crate) fn put_located<R>(
+        &mut self,
+        name: Located<'_>,
+        element: Element<'_>,
+        inspect: impl FnOnce(Option<Element<'_>>) -> R,
+    ) -> R {
         let trees = self.0.make_mut();
         if let Element::Scored(member, score) = element {
             trees.prefetch(Scored(score, member));
         }
-        let (hash, cursor, record) = find(&trees.main, trees.kind, element.name());
+        let (hash, cursor, record) = name.find(&trees.main, trees.kind);
         let Some(record) = record else {
             trees.store(hash, cursor, element, Tree::insert_at);
             trees.add_to_index(element);

@@ -96,7 +96,7 @@ pub use collection::{Collection, CollectionRef};
 pub use cpu::prefetch;
 pub use element::{Element, Field, Summary};
 pub use hash::{Hash, HashMut};
-pub use large::{Large, Pieces};
+pub use large::{Large, Located, Pieces};
 pub use list::{List, ListMut};
 pub use lookup::Lookup;
 pub use packed::check_packed;

@@ -1,6 +1,6 @@
 //! Sets.
 
-use crate::{Collection, CollectionRef, Element, Kind, packed};
+use crate::{Collection, CollectionRef, Element, Kind, Located, packed};
 
 /// A read-only set. The default is empty.
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +34,13 @@ impl<'a> Set<'a> {
         self.0.find(member).is_some()
     }
 
+    /// Returns the argument for [`SetMut::insert_new`], unless `member` is in the set.
+    #[inline]
+    pub fn locate_new(self, member: &[u8]) -> Option<Located<'_>> {
+        let (member, record) = self.0.locate(member);
+        record.is_none().then_some(member)
+    }
+
     /// Returns all members.
     pub fn iter(self) -> impl DoubleEndedIterator<Item = &'a [u8]> + ExactSizeIterator + Clone {
         self.0.range(0..self.len()).map(Element::name)
@@ -62,16 +69,18 @@ impl SetMut<'_> {
 
     /// Adds a member, and returns whether it is new.
     pub fn insert(&mut self, member: &[u8]) -> bool {
-        let element = Element::Member(member);
-        if let Collection::Packed(_, bytes) = self.0 {
-            if packed::find(Kind::Set, bytes, member).1.is_some() {
-                return false;
-            }
-            if packed::add(bytes, element) {
-                return true;
-            }
+        self.view().locate_new(member).map(|member| self.insert_new(member)).is_some()
+    }
+
+    /// Adds a member that [`Set::locate_new`] has just returned.
+    pub fn insert_new(&mut self, member: Located<'_>) {
+        let element = Element::Member(member.name);
+        if let Collection::Packed(_, bytes) = self.0
+            && packed::add(bytes, element)
+        {
+            return;
         }
-        self.0.make_large().add(element)
+        self.0.make_large().put_located(member, element, |_| ());
     }
 
     /// Removes a member, and returns whether it existed.

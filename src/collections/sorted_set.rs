@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use crate::element::decode_scored;
 use crate::tree::bisect;
-use crate::{Collection, CollectionRef, Element, Kind, packed};
+use crate::{Collection, CollectionRef, Element, Kind, Located, packed};
 
 /// A read-only sorted set. The default is empty.
 #[derive(Clone, Copy, Debug)]
@@ -37,6 +37,13 @@ impl<'a> SortedSet<'a> {
     /// Returns the score of a member.
     pub fn score(self, member: &[u8]) -> Option<f64> {
         Some(decode_scored(self.0.find(member)?).1)
+    }
+
+    /// Returns the argument for [`SortedSetMut::insert_located`], and the score of the member.
+    #[inline]
+    pub fn locate(self, member: &[u8]) -> (Located<'_>, Option<f64>) {
+        let (member, record) = self.0.locate(member);
+        (member, record.map(|record| decode_scored(record).1))
     }
 
     /// Returns the number of members that precede `member`, if it exists.
@@ -108,10 +115,15 @@ impl SortedSetMut<'_> {
     /// Sets the score of a member, and returns its former score. Callers reject NaN, which has no
     /// place in the order and would be stored as 0.
     pub fn insert(&mut self, member: &[u8], score: f64) -> Option<f64> {
+        self.insert_located(Located::new(member), score)
+    }
+
+    /// Like [`Self::insert`], for a member that [`SortedSet::locate`] has just returned.
+    pub fn insert_located(&mut self, member: Located<'_>, score: f64) -> Option<f64> {
         let score = if score.is_nan() { 0.0 } else { score };
-        let element = Element::Scored(member, score);
+        let element = Element::Scored(member.name, score);
         if let Collection::Packed(kind, bytes) = self.0 {
-            let (at, record) = packed::find(*kind, bytes, member);
+            let (at, record) = packed::find(*kind, bytes, member.name);
             let former = record.map(|record| decode_scored(record).1);
             if former.is_some() {
                 packed::remove(bytes, at.index..at.index + 1);
@@ -121,7 +133,7 @@ impl SortedSetMut<'_> {
                 return former;
             }
         }
-        self.0.make_large().put(element, |former| former?.score())
+        self.0.make_large().put_located(member, element, |former| former?.score())
     }
 
     /// Removes a member, and returns whether it existed.

@@ -416,6 +416,7 @@ pub trait KeyspaceMut: Keyspace {
     /// empty. The key gets a new version, so call this only to change something. Keeps the expiry
     /// time, and removes the key if the collection ends up [empty](CollectionRef::is_empty).
     /// `change` must not replace a large collection with a packed one; [`put`](Self::put) can.
+    /// It gets the collection that [`find`](Keyspace::find) has returned, or a clone of it.
     fn update(&mut self, key: &[u8], kind: Kind, change: &mut dyn FnMut(&mut Collection));
 
     /// Stores a collection, which must not be empty, in place of any value.

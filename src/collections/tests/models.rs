@@ -308,6 +308,28 @@ fn lists_match_the_model() {
 }
 
 #[test]
+fn a_member_that_was_located_is_written_to_a_clone() {
+    let mut rng = seeded(1);
+    let [mut set, mut sorted] = [Kind::Set, Kind::SortedSet].map(Collection::new);
+    let mut scores = std::collections::BTreeMap::new();
+    for score in (0..3000).map(f64::from) {
+        let repeats = if score < 200.0 { 1 } else { pick(&mut rng, &[1, 20, 100]) };
+        let name = format!("m{}", rng.random_range(0..1000)).repeat(repeats).into_bytes();
+        let (former, originals) =
+            (scores.insert(name.clone(), score), (set.clone(), sorted.clone()));
+
+        let new = originals.0.as_ref().set().unwrap().locate_new(&name);
+        assert_eq!(new.map(|new| set.set_mut().insert_new(new)).is_some(), former.is_none());
+        let (member, found) = originals.1.as_ref().sorted_set().unwrap().locate(&name);
+        assert_eq!([found, sorted.sorted_set_mut().insert_located(member, score)], [former; 2]);
+    }
+    for collection in [set, sorted] {
+        assert_eq!(collection.as_ref().len(), scores.len());
+        verify(&collection);
+    }
+}
+
+#[test]
 fn a_set_of_integers_that_gains_a_string_stays_packed_only_if_it_is_short() {
     for (len, encoding) in [(127, "listpack"), (128, "hashtable"), (512, "hashtable")] {
         let mut collection = numbered(Kind::Set, "", len);

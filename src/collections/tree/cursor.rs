@@ -76,6 +76,18 @@ impl Tree {
         rank
     }
 
+    /// Returns an existing record.
+    #[inline]
+    pub(crate) fn get_at(&self, Cursor { mut path, position }: Cursor) -> Option<&[u8]> {
+        let mut subtree = self.root.as_ref()?;
+        loop {
+            match &*subtree.node {
+                Node::Leaf(leaf) => return Some(leaf.records().at(position)),
+                Node::Inner(children) => subtree = &children[path.pop()],
+            }
+        }
+    }
+
     /// Inserts the concatenation of `parts` as a record.
     pub(crate) fn insert_at<const N: usize>(&mut self, cursor: Cursor, parts: &[&[u8]; N]) {
         let Cursor { path, position } = cursor;

@@ -2,7 +2,7 @@
 
 mod algebra;
 
-use kvorum_collections::Kind as CollectionKind;
+use kvorum_collections::{Kind as CollectionKind, Located};
 use kvorum_protocol::cluster_version::COLLECTIONS;
 use kvorum_protocol::notices::Class;
 use kvorum_protocol::resp::{Arguments, Reply};
@@ -121,16 +121,23 @@ pub(crate) const ROWS: &[CommandSpec] = &[
 fn sadd(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
     let set = set(keys, args.get(1))?;
     check_elements(args.from(2))?;
-    let first = args.from(2).position(|member| !set.contains(member));
-    reply.unsigned(first.map_or(0, |first| add(keys, args.get(1), args.from(2 + first))));
+    let mut members = args.from(2);
+    let first = members.find_map(|member| set.locate_new(member));
+    reply.unsigned(first.map_or(0, |first| add(keys, args.get(1), first, members)));
     Ok(())
 }
 
-/// Adds members, of which at least one is new, and returns the number of new ones.
-fn add<'m>(keys: &mut dyn KeyspaceMut, key: &[u8], members: impl Iterator<Item = &'m [u8]>) -> u64 {
+/// Adds a new member and any others, and returns the number of new ones.
+fn add<'m>(
+    keys: &mut dyn KeyspaceMut,
+    key: &[u8],
+    new: Located<'_>,
+    others: impl Iterator<Item = &'m [u8]>,
+) -> u64 {
     update(keys, key, CollectionKind::Set, "sadd", |collection| {
         let mut set = collection.set_mut();
-        members.map(|member| u64::from(set.insert(member))).sum()
+        set.insert_new(new);
+        1 + others.map(|member| u64::from(set.insert(member))).sum::<u64>()
     })
 }
 
@@ -224,12 +231,12 @@ fn smove(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>)
     let (source, destination, member) = (args.get(1), args.get(2), args.get(3));
     let from = set(keys, source)?;
     // Without a source, Redis does not check the type of the destination.
-    let is_new = !from.is_empty() && !set(keys, destination)?.contains(member);
+    let new = if from.is_empty() { None } else { set(keys, destination)?.locate_new(member) };
     let exists = from.contains(member);
     if exists && source != destination {
         remove(keys, source, [member].into_iter());
-        if is_new {
-            add(keys, destination, [member].into_iter());
+        if let Some(new) = new {
+            add(keys, destination, new, std::iter::empty());
         }
     }
     reply.unsigned(u64::from(exists));

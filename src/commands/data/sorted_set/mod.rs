@@ -258,15 +258,20 @@ pub(super) fn add_members<'m>(
     mut members: impl Iterator<Item = (&'m [u8], f64)>,
 ) -> Checked<u64> {
     let set = sorted_set(keys, key)?;
-    let first_change = members.find(|(member, score)| options.change(set.score(member), *score));
-    let Some(first_change) = first_change else { return Ok(0) };
+    let first_change = members.find_map(|(member, score)| {
+        let (member, former) = set.locate(member);
+        options.change(former, score).then_some((member, score))
+    });
+    let Some((member, score)) = first_change else { return Ok(0) };
     let is_conditional = options.nx || options.xx || options.gt || options.lt;
+    let counts =
+        |former: Option<f64>, score| former.is_none() || options.ch && former != Some(score);
     Ok(update(keys, key, Kind::SortedSet, "zadd", |set| {
-        let (mut set, mut count) = (set.sorted_set_mut(), 0);
-        for (member, score) in std::iter::once(first_change).chain(members) {
+        let mut set = set.sorted_set_mut();
+        let mut count = u64::from(counts(set.insert_located(member, score), score));
+        for (member, score) in members {
             if !is_conditional || options.change(set.view().score(member), score) {
-                let former = set.insert(member, score);
-                count += u64::from(former.is_none() || options.ch && former != Some(score));
+                count += u64::from(counts(set.insert(member, score), score));
             }
         }
         count
