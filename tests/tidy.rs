@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 10] = [
+const PURE: [&str; 11] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -16,6 +16,7 @@ const PURE: [&str; 10] = [
     "src/core/",
     "src/state/",
     "src/replica/",
+    "src/placement/",
     "src/scripting/",
 ];
 

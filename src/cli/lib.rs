@@ -15,6 +15,7 @@ mod demo;
 mod error;
 mod list;
 mod lock;
+mod machine;
 mod manual;
 mod member;
 mod migrate;
@@ -217,6 +218,15 @@ enum Command {
     #[command(subcommand, arg_required_else_help = false)]
     #[command(after_long_help = examples(&["member add 4=db4:6379/db4:7379"]))]
     Member(member::MemberCommand),
+    /// Add, remove, replace and drain the machines of a store that runs with --groups
+    ///
+    /// A change prints its plan, asks for confirmation on a terminal, and waits for the result. The
+    /// store continues if the command is interrupted; run it again to follow the work.
+    ///
+    /// With --json, a change prints its plan as an object with `changes` and `machines`.
+    #[command(subcommand, arg_required_else_help = false)]
+    #[command(after_long_help = examples(&["machine add 4=db4:6379/db4:7379", "machine list"]))]
+    Machine(machine::MachineCommand),
     /// Add and remove groups, and move slots between them
     ///
     /// A sharded store divides the 16384 hash slots of Redis Cluster among several Raft groups.
@@ -402,6 +412,7 @@ fn run(cli: Cli) -> Result<(), Error> {
         Some(Command::Status(flags)) => status::run(&flags),
         Some(Command::Top(flags)) => top::run(&flags),
         Some(Command::Member(command)) => member::run(&command),
+        Some(Command::Machine(command)) => machine::run(&command),
         Some(Command::Shard(command)) => shard::run(&command),
         Some(Command::User(command)) => user::run(&command),
         Some(Command::Transfer(flags)) => transfer::run(&flags),

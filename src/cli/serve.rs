@@ -5,20 +5,42 @@ use std::time::Duration;
 
 use kvorum_client::{Cause, Client, Options};
 use kvorum_protocol::MembersLine;
-use kvorum_server::config::{CgroupLimits, LogFormat, RawConfig, SettingFlags, Settings};
+use kvorum_server::config::{
+    CgroupLimits, Config, LogFormat, MachineSettings, RawConfig, SettingFlags, Settings,
+};
 use kvorum_server::{LogStyle, ServeError, serve_with, start_log};
 
-use crate::Error;
 use crate::access::{PASSWORD_FILE, access_of_node};
 use crate::servers::ClientError;
+use crate::{Error, machine};
 
 /// How long a node that joins a cluster waits for one answer.
 const ASK_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) fn run(flags: &SettingFlags) -> Result<(), Error> {
     let raw = RawConfig::gather_all(flags, std::env::vars_os())?;
-    let settings = Settings::new(&raw, CgroupLimits::read())?;
-    let config = &settings.base;
+    let limits = CgroupLimits::read();
+    if let Some(settings) = MachineSettings::new(&raw, limits)? {
+        begin_log(flags, &settings.base)?;
+        return machine::serve(settings);
+    }
+    let settings = Settings::new(&raw, limits)?;
+    begin_log(flags, &settings.base)?;
+    let access = match &settings.supervised {
+        Some(supervised) => machine::become_member(&settings.base, supervised)?,
+        None => {
+            machine::check_no_machine(&settings.base.data)?;
+            access_of_node(&settings.base).map_err(ClientError::from)?
+        }
+    };
+    let is_supervised = settings.supervised.is_some();
+    match serve_with(settings, &|servers| ask_members(servers, &access)) {
+        Err(ServeError::Removed { .. }) if is_supervised => Err(Error::Exited(machine::REMOVED)),
+        result => Ok(result?),
+    }
+}
+
+fn begin_log(flags: &SettingFlags, config: &Config) -> Result<(), Error> {
     let directives = std::env::var("RUST_LOG").ok();
     let started = start_log(log_style(config.log_format), config.log_level, directives.as_deref());
     started.map_err(|source| ServeError::System { action: "write a log", source })?;
@@ -30,8 +52,7 @@ pub(super) fn run(flags: &SettingFlags) -> Result<(), Error> {
              for client commands only, use KVORUM_CLIENT_PASSWORD_FILE instead"
         );
     }
-    let access = access_of_node(config).map_err(ClientError::from)?;
-    Ok(serve_with(settings, &|servers| ask_members(servers, &access))?)
+    Ok(())
 }
 
 fn log_style(format: LogFormat) -> LogStyle {

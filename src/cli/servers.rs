@@ -62,6 +62,8 @@ pub(super) struct ClientFlags {
     servers: Vec<String>,
     pub timeout_ms: u64,
     access: AccessFlags,
+    /// Replaces `access` if the flags are not from a command line.
+    options: Option<Options>,
 }
 
 impl clap::Args for ClientFlags {
@@ -84,7 +86,7 @@ impl FromArgMatches for ClientFlags {
             servers = vec![port.to_string()];
         }
         (servers, access.url) = resolve(&servers, port)?;
-        Ok(ClientFlags { servers, timeout_ms, access })
+        Ok(ClientFlags { servers, timeout_ms, access, options: None })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {
@@ -218,6 +220,11 @@ impl Connected {
 }
 
 impl ClientFlags {
+    pub(super) fn new(servers: Vec<String>, options: Options) -> ClientFlags {
+        let timeout_ms = options.timeout.as_millis().try_into().unwrap_or(u64::MAX);
+        ClientFlags { servers, timeout_ms, access: AccessFlags::default(), options: Some(options) }
+    }
+
     pub(super) fn servers(&self) -> Vec<String> {
         self.servers.clone()
     }
@@ -318,7 +325,7 @@ impl ClientFlags {
     /// Converts the flags to client library options.
     pub(super) fn options(&self) -> Result<Options, ClientError> {
         let timeout = Duration::from_millis(self.timeout_ms);
-        Ok(Options { timeout, ..self.access.options()? })
+        Ok(Options { timeout, ..self.options.clone().map_or_else(|| self.access.options(), Ok)? })
     }
 
     /// Connects to one server, without checking which cluster it belongs to.

@@ -23,7 +23,7 @@ Commands:
   Server     serve, demo
   Keys       get, set, delete, incr, expire, ttl, list, keys, watch, lock
   Prompt     cli
-  Cluster    ping, status, top, member, transfer, shard
+  Cluster    ping, status, top, member, transfer, machine, shard
   Security   user, certificates
   Data       backup, restore, recover, snapshot, wal, repair
   Migration  import, export, verify, convert-config

@@ -56,8 +56,10 @@ mod stats;
 mod workers;
 
 pub use logging::{
-    Style as LogStyle, Tone, finish as finish_log, say, say_event, start as start_log,
+    Style as LogStyle, Tone, finish as finish_log, say, say_event, set_group as set_log_group,
+    start as start_log,
 };
-pub use shards::new_secret;
-pub use startup::{AskMembers, Repaired, ServeError, repair, serve, serve_with};
+pub use service_manager::{Reload, ServiceManager};
+pub use shards::{machine_password, new_secret, tls_of};
+pub use startup::{AskMembers, Repaired, ServeError, check_port, repair, serve, serve_with};
 pub use workers::wal::{Fetched, LogReader};

@@ -12,8 +12,11 @@
 //! `READY` never depends on other nodes. Otherwise the first `systemctl start` of a cluster would
 //! wait for the second, and an outage would become a restart loop. `/readyz` reports the quorum.
 //!
+//! A machine's members send the same messages to their machine, as lines on standard output.
+//!
 //! The reactor sends nothing while it serves, because a send can block.
 
+use std::io::Write as _;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
@@ -46,8 +49,8 @@ pub struct ServiceManager(Option<Arc<Mutex<Connection>>>);
 /// The crate's `notify` function is not used: it cannot reach an abstract address, has no timeout,
 /// and opens a socket for each message, which fails when the process is out of descriptors.
 struct Connection {
-    socket: UnixDatagram,
-    address: SocketAddr,
+    /// `None` for standard output.
+    socket: Option<(UnixDatagram, SocketAddr)>,
     phase: Phase,
     /// The time of the last report of progress in the current step of the start.
     progress_at: Option<Instant>,
@@ -93,10 +96,23 @@ impl ServiceManager {
     fn at(address: SocketAddr) -> io::Result<ServiceManager> {
         let socket = UnixDatagram::unbound()?;
         socket.set_write_timeout(Some(SEND_MAX))?;
+        Ok(ServiceManager::new(Some((socket, address))))
+    }
+
+    /// Returns the connection of a member to its machine.
+    pub(crate) fn of_member() -> ServiceManager {
+        ServiceManager::new(None)
+    }
+
+    fn new(socket: Option<(UnixDatagram, SocketAddr)>) -> ServiceManager {
         let phase = Phase::Starting;
-        let connection =
-            Connection { socket, address, phase, progress_at: None, has_failed: false };
-        Ok(ServiceManager(Some(Arc::new(Mutex::new(connection)))))
+        let connection = Connection { socket, phase, progress_at: None, has_failed: false };
+        ServiceManager(Some(Arc::new(Mutex::new(connection))))
+    }
+
+    /// Returns the period of the watchdog, if `WATCHDOG_USEC` enables it.
+    pub fn watchdog_period(&self) -> Option<Duration> {
+        sd_notify::watchdog_enabled().filter(|period| self.0.is_some() && !period.is_zero())
     }
 
     /// Sets the line that `systemctl status` shows during the start.
@@ -162,9 +178,9 @@ impl ServiceManager {
         &self,
         is_alive: impl FnMut() -> bool + Send + 'static,
     ) -> io::Result<Feeder> {
-        match sd_notify::watchdog_enabled() {
-            Some(period) if self.0.is_some() && !period.is_zero() => self.feed(period, is_alive),
-            _ => Ok(Feeder { _running: None }),
+        match self.watchdog_period() {
+            Some(period) => self.feed(period, is_alive),
+            None => Ok(Feeder { _running: None }),
         }
     }
 
@@ -214,7 +230,10 @@ impl Connection {
         let line =
             |state: &NotifyState<'_>| state.to_string().replace(char::is_control, " ") + "\n";
         let message: String = states.iter().map(line).collect();
-        let error = self.socket.send_to_addr(message.as_bytes(), &self.address).err();
+        let error = match &self.socket {
+            Some((socket, address)) => socket.send_to_addr(message.as_bytes(), address).err(),
+            None => io::stdout().write_all(message.as_bytes()).err(),
+        };
         let had_failed = std::mem::replace(&mut self.has_failed, error.is_some());
         error.iter().filter(|_| !had_failed).for_each(warn);
     }

@@ -10,7 +10,7 @@
 use std::io::{self, Read as _, Write as _};
 use std::os::fd::{AsRawFd, RawFd};
 use std::os::unix::net::UnixStream;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
@@ -23,7 +23,7 @@ use rustix::event::{PollFd, PollFlags, Timespec, poll};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 
 use crate::logging::{AuditFile, Tone, finish, say_event};
-use crate::peer::{SecretError, Security, read_password, read_secret};
+use crate::peer::{SecretError, Security};
 use crate::service_manager::{Reload, ServiceManager};
 use crate::workers::watchdog::Activity;
 
@@ -47,9 +47,14 @@ pub enum Control {
     UseSecret(Secret),
     /// The new password of the `default` user.
     UsePassword(Vec<u8>),
+    /// The new password of the machines.
+    UseMachinePassword(String),
     /// The certificates and CAs for new TLS connections.
     UseCertificates(Loaded),
 }
+
+/// Reads a secret file again.
+pub type ReadSecret = fn(&Path) -> Result<Control, SecretError>;
 
 /// The TLS configurations for new connections.
 #[derive(Default)]
@@ -172,8 +177,7 @@ impl Signals {
     pub fn watch(
         mut self,
         shutdown_delay: Duration,
-        secret_file: Option<&Path>,
-        password_file: Option<&Path>,
+        secrets: &[(PathBuf, ReadSecret)],
         certificates: &Sender<Reload>,
         audit: Option<&AuditFile>,
     ) {
@@ -193,11 +197,8 @@ impl Signals {
                     "received SIGHUP: reloading credentials and reopening the audit log, if \
                      configured"
                 );
-                let use_secret = |file: &Path| read_secret(file).map(Control::UseSecret);
-                let use_password = |file: &Path| read_password(file).map(Control::UsePassword);
                 let running = self.manager.reload();
-                secret_file.inspect(|file| reload(file, use_secret, &self.node, &running));
-                password_file.inspect(|file| reload(file, use_password, &self.node, &running));
+                secrets.iter().for_each(|(file, read)| reload(file, *read, &self.node, &running));
                 audit.inspect(|audit| audit.reopen());
                 // A node that waits to join does not read this channel yet.
                 let is_serving = self.is_serving.load(Ordering::Acquire);
@@ -267,12 +268,7 @@ impl Signals {
 
 /// Reloads a secret or password on a separate thread, which may block on the disk. An invalid file
 /// changes nothing.
-fn reload(
-    file: &Path,
-    read: impl FnOnce(&Path) -> Result<Control, SecretError> + Send + 'static,
-    node: &ControlSender,
-    running: &Reload,
-) {
+fn reload(file: &Path, read: ReadSecret, node: &ControlSender, running: &Reload) {
     let (file, node, running) = (file.to_owned(), node.clone(), running.clone());
     let read = move || {
         match read(&file) {

@@ -378,6 +378,8 @@ pub(super) const ENTRIES: &[Entry] = &[
         entry("help", 2, Read, false, 8, &[]),
         entry("map", 2, Read, false, 8, &[]),
         entry("piece", 4, WriteAlone, true, 8, &[]),
+        entry("place", 4, WriteAlone, false, 9, &[]),
+        entry("placement", 2, Read, false, 9, &[]),
         entry("slots", 2, Read, false, 8, &[]),
         entry("status", 2, Read, false, 8, &[]),
         entry("step", 3, WriteAlone, false, 8, &[]),

@@ -72,6 +72,40 @@ pub(super) fn run(flags: &Flags, groups: &[String], force: bool) -> Result<(), E
     Ok(())
 }
 
+/// Takes the next group number. `description` is that of the root.
+fn reserve(root: &Remote, description: &Group) -> Result<Invitation, Error> {
+    // The root ignores these unless it founds the store.
+    let map = Map::new(rand::random_range(1..=u64::MAX), description.clone());
+    let reply = root.step(0, ROOT, Step::Reserve(Invitation { map, secret: new_secret() }))?;
+    Ok(decode(&reply).map_err(ClientError::Call)?)
+}
+
+/// Makes an empty cluster the group with a given number, without waiting for the root to learn of
+/// it. A repetition brings the group's secret up to date.
+pub(crate) fn invite(root: &Remote, number: u32, remote: &Remote) -> Result<(), Error> {
+    let map = loop {
+        let Status { map, group, schedule, .. } = root.status()?;
+        match map.filter(|_| schedule.last_group >= number) {
+            Some(map) => break Map { own: number, ..map },
+            None => reserve(root, &group)?,
+        };
+    };
+    let store = map.store;
+    let secret = secret::of_root(root, store)?.unwrap_or_default().text;
+    remote.step(0, number, Step::Join(Invitation { map, secret }))?;
+    secret::share(root, store, (number, remote))
+}
+
+/// Joins a restored group to its root, or a group whose addresses have changed.
+pub(crate) fn reconnect(flags: &ClientFlags, root: &Remote, remote: &Remote) -> Result<(), Error> {
+    let status = remote.status()?;
+    let Some(own) = &status.map else { return Ok(()) };
+    match rejoin::obstacle((remote, &status, own), root.status()?.map.as_ref(), false) {
+        Some(cause) => Err(Error::Refused(format!("cannot add {}: {cause}", remote.name()))),
+        None => rejoin::run(flags, root, (remote, own), false).map(drop),
+    }
+}
+
 /// Returns the ids of the members without a cluster port, separated by commas.
 fn without_cluster_port(group: &Group) -> Option<String> {
     let members = group.members.iter().filter(|member| member.cluster.is_none());
@@ -248,10 +282,7 @@ impl Candidate {
         root: &Remote,
         description: &Group,
     ) -> Result<(u32, Map), Error> {
-        // The root ignores these unless it founds the store.
-        let map = Map::new(rand::random_range(1..=u64::MAX), description.clone());
-        let reply = root.step(0, ROOT, Step::Reserve(Invitation { map, secret: new_secret() }))?;
-        let invitation: Invitation = decode(&reply).map_err(ClientError::Call)?;
+        let invitation = reserve(root, description)?;
         let (store, number) = (invitation.map.store, invitation.map.own);
         let mut known = invitation.secret.clone();
         self.remote.step(0, number, Step::Join(invitation))?;

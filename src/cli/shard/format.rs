@@ -9,7 +9,7 @@ use crate::output::align;
 const RANGES_SHOWN: usize = 4;
 
 /// Formats a size with a binary unit.
-pub(super) fn size(bytes: u64) -> String {
+pub(crate) fn size(bytes: u64) -> String {
     let units = [("TiB", 40), ("GiB", 30), ("MiB", 20), ("KiB", 10)];
     match units.into_iter().find(|(_, shift)| bytes >> shift > 0) {
         Some((unit, shift)) => format!("{:.1} {unit}", bytes as f64 / (1_u64 << shift) as f64),
@@ -28,7 +28,7 @@ pub(super) fn ranges(slots: &SlotSet) -> String {
 }
 
 /// Escapes the control characters in text from a server, which may quote a client.
-pub(super) fn printable(text: &str) -> String {
+pub(crate) fn printable(text: &str) -> String {
     let escape = |it: char| if it.is_control() { it.escape_default().collect() } else { vec![it] };
     text.chars().flat_map(escape).collect()
 }

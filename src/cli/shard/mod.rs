@@ -27,9 +27,11 @@ use kvorum_protocol::shards::SlotSet;
 use crate::Error;
 use crate::output::JsonFlag;
 use crate::servers::ClientFlags;
-pub(super) use format::running_move;
+pub(super) use add::{invite, reconnect};
+pub(super) use format::{printable, running_move, size};
 use moves::Goal;
-pub(super) use store::{addresses, status_of, suspension_of};
+pub(super) use moves::{confirm, start_balance};
+pub(super) use store::{Remote, addresses, root, status_of, suspension_of};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {

@@ -8,7 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io::{self, IsTerminal as _, Write as _};
 
 use kvorum_core::shards::{ExtraStep, HeldCopy, absent_groups};
+use kvorum_placement::Placement;
 use kvorum_protocol::shards::{Claim, Map, Move, MoveState, Plan, ROOT, SlotSet, Status, Step};
+use kvorum_server::{Tone, say_event};
 use serde_json::{Value as Json, json};
 
 use super::follow::follow;
@@ -18,7 +20,7 @@ use super::store::{Store, addresses, decode};
 use super::{PlanFlags, secret};
 use crate::Error;
 use crate::output::align;
-use crate::servers::{ClientError, ask_all};
+use crate::servers::{ClientError, ClientFlags, ask_all};
 
 /// The most applications that an error names.
 const CLIENTS_SHOWN: usize = 10;
@@ -56,11 +58,7 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
     }
     if moves.is_empty() {
         print_plan(flags, &store, goal, &layout, &reports)?;
-        check_memory(&planned, &layout, &reports)?;
-        check_versions(&store, &planned, &reports, flags.force)?;
-        if !flags.force && !planned.is_empty() && store.map.epoch() == 0 {
-            check_applications(&store)?;
-        }
+        check(&store, &layout, &reports, flags.force)?;
     } else if planned.is_empty() {
         writeln!(io::stderr(), "kvorum: these moves are already in progress")?;
     } else {
@@ -81,8 +79,7 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
         writeln!(io::stderr(), "kvorum: cancelled the moves of group {group}, which is down")?;
     }
     if !planned.is_empty() {
-        let plan = Plan { base: store.status.schedule.last_move, moves: planned };
-        moves = decode::<Plan>(&store.step(Step::Plan(plan))?).map_err(ClientError::Call)?.moves;
+        moves = submit(&store, planned)?;
     }
     let failures = follow(&flags.common, &mut store, moves)?;
     if let Some(first) = failures.first() {
@@ -104,6 +101,45 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
         flags.common.json.print(text, &json!({ "removed": group }))?;
     }
     Ok(())
+}
+
+/// Starts the moves that balance a store without moves. Returns whether any are needed.
+pub(crate) fn start_balance(flags: &ClientFlags) -> Result<bool, Error> {
+    let store = Store::open(flags)?;
+    let (layout, reports) = plan(&store, Goal::Balance, &[])?;
+    check(&store, &layout, &reports, false)?;
+    let planned = layout.moves();
+    if planned.is_empty() { Ok(false) } else { submit(&store, planned).map(|_| true) }
+}
+
+fn check(store: &Store<'_>, layout: &Layout, reports: &Reports, force: bool) -> Result<(), Error> {
+    let planned = layout.moves();
+    check_memory(&planned, layout, reports)?;
+    check_versions(store, &planned, reports, force)?;
+    if !force && !planned.is_empty() && store.map.epoch() == 0 {
+        check_applications(store)?;
+    }
+    Ok(())
+}
+
+/// Schedules moves, and returns them with their numbers.
+fn submit(store: &Store<'_>, moves: Vec<Move>) -> Result<Vec<Move>, Error> {
+    let plan = Plan { base: store.status.schedule.last_move, moves };
+    Ok(decode::<Plan>(&store.step(Step::Plan(plan))?).map_err(ClientError::Call)?.moves)
+}
+
+/// Whether the root has so many members on machines that it should own no slots.
+fn spares_root(store: &Store<'_>) -> bool {
+    let root = &store.status.group;
+    let is_spared =
+        |(_, placement): (_, Option<Placement>)| placement.is_some_and(|it| it.spares_root());
+    root.members.iter().any(|it| !it.is_voter)
+        && store.root.placement(root.cluster).is_ok_and(is_spared)
+}
+
+/// Prints a warning, in the format of the log if a machine is planning.
+fn warn(message: &str) {
+    say_event(Tone::Error, message);
 }
 
 /// Returns the groups that do not respond, if each of the active `moves` has one of them, and no
@@ -190,7 +226,7 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
     };
     for (group, is_up) in ask_all(groups.clone(), |it| is_needed(*it) || store.responds(*it)) {
         if !is_up {
-            writeln!(io::stderr(), "kvorum: warning: group {group} is down, and is left out")?;
+            warn(&format!("warning: group {group} is down, and is left out"));
             groups.retain(|it| *it != group);
             layout.leave_out(group);
         }
@@ -205,6 +241,7 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
         reports.insert(group, status);
     }
     match goal {
+        Goal::Balance if reports.len() > 1 && spares_root(store) => layout.balance_without(ROOT),
         Goal::Balance => layout.balance(),
         Goal::Move(slots, target) => layout.assign(slots, target),
         Goal::Remove(group) => layout.drain(group),
@@ -231,7 +268,7 @@ fn report_pinned(goal: Goal<'_>, layout: &Layout) -> Result<(), Error> {
         return Err(Error::Refused(message));
     }
     if !skipped.is_empty() {
-        writeln!(io::stderr(), "kvorum: warning: {message}")?;
+        warn(&format!("warning: {message}"));
     }
     Ok(())
 }
@@ -335,19 +372,18 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     let host = |line: String| Some(line.strip_prefix("addr=")?.split(' ').next()?.to_owned());
     let binary: Vec<String> = binary.filter_map(host).collect();
     if !binary.is_empty() {
-        writeln!(
-            io::stderr(),
-            "kvorum: note: the binary protocol is used from {}, by clients of an unknown release; \
+        warn(&format!(
+            "note: the binary protocol is used from {}, by clients of an unknown release; \
              a kvorum command or Rust client needs an upgrade only if it is older than 0.1.2",
             enumerate(&binary)
-        )?;
+        ));
     }
     if clients.is_empty() {
         return Ok(());
     }
     Err(Error::Refused(format!(
         "the first move would break these recent clients of the client port: {}; switch them to \
-         a cluster client on the cluster port, or use --force",
+         a cluster client on the cluster port, or run the `kvorum shard` command with --force",
         enumerate(&clients)
     )))
 }
@@ -365,7 +401,7 @@ pub(super) fn can_ask() -> bool {
 }
 
 /// Asks for confirmation if there is a terminal.
-pub(super) fn confirm(yes: bool) -> Result<(), Error> {
+pub(crate) fn confirm(yes: bool) -> Result<(), Error> {
     if yes || !can_ask() {
         return Ok(());
     }

@@ -40,7 +40,7 @@ impl<'a> Survey<'a> {
 
     /// See [`reconcile`].
     pub(super) fn reconcile(&self, is_running: bool) -> Reconciliation {
-        let holdings = |(_, Report { status, extension }): &(_, Report)| {
+        let holdings = |(_, Report { status, extension, .. }): &(_, Report)| {
             Some(Holdings { map: status.map.clone()?, copies: extension.copies.clone() })
         };
         reconcile(&self.groups.values().filter_map(holdings).collect::<Vec<_>>(), is_running)

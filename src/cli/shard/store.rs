@@ -3,7 +3,8 @@
 use std::time::{Duration, Instant};
 
 use kvorum_client::{self as client, Cause, Client, ErrorKind, Options, Value};
-use kvorum_core::shards::{ExtraStep, MALFORMED, RESTORED, StatusExtension, without_code};
+use kvorum_core::shards::{ExtraStep, FORMING, MALFORMED, RESTORED, StatusExtension, without_code};
+use kvorum_placement::{Placement, Replication};
 use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
 use kvorum_protocol::shards::{Envelope, Group, Map, Message, ROOT, SlotUsage, Status, Step};
 
@@ -12,17 +13,18 @@ use crate::Error;
 use crate::servers::{ClientError, ClientFlags, ask_all, member_versions, pairs, pause};
 
 /// A connection to one group, or to a cluster that may become one.
-pub(super) struct Remote {
-    client: Client,
+pub(crate) struct Remote {
+    pub(crate) client: Client,
     /// Names the group in errors.
     name: String,
     timeout: Duration,
 }
 
 /// The whole reply to `SHARD STATUS`.
-pub(super) struct Report {
-    pub(super) status: Status,
-    pub(super) extension: StatusExtension,
+pub(crate) struct Report {
+    pub(crate) status: Status,
+    pub(crate) extension: StatusExtension,
+    pub(crate) replication: Replication,
 }
 
 /// A store, as its root reports it.
@@ -71,7 +73,7 @@ impl Remote {
     }
 
     /// Like `at`, with other options than those of the flags.
-    pub(super) fn with_options(
+    pub(crate) fn with_options(
         options: Options,
         servers: &[String],
         name: String,
@@ -98,7 +100,7 @@ impl Remote {
     }
 
     /// Returns the leader's report, which reflects every step acknowledged so far.
-    pub(super) fn report(&self) -> Result<Report, Error> {
+    pub(crate) fn report(&self) -> Result<Report, Error> {
         self.try_report().map_err(|error| self.error(error))
     }
 
@@ -114,8 +116,12 @@ impl Remote {
     }
 
     /// Fails if the store has gone on without the group's data.
-    pub(super) fn check_current(&self, report: &Report) -> Result<(), Error> {
-        let cause = report.extension.suspension.as_deref().filter(|cause| *cause != RESTORED);
+    pub(crate) fn check_current(&self, report: &Report) -> Result<(), Error> {
+        let cause = report
+            .extension
+            .suspension
+            .as_deref()
+            .filter(|cause| ![RESTORED, FORMING].contains(cause));
         cause.map_or(Ok(()), |cause| {
             let cause = printable(without_code(cause));
             Err(Error::Shard(format!("{}: {cause}", self.name)))
@@ -134,9 +140,13 @@ impl Remote {
     }
 
     /// Returns the report of one member.
-    pub(super) fn report_of(&self, server: &str) -> Result<Report, client::Error> {
+    pub(crate) fn report_of(&self, server: &str) -> Result<Report, client::Error> {
         let reply = self.client.ask_server(server, &["SHARD", "STATUS"])?;
-        Ok(Report { status: decode(&reply)?, extension: decode(&reply)? })
+        Ok(Report {
+            status: decode(&reply)?,
+            extension: decode(&reply)?,
+            replication: decode(&reply)?,
+        })
     }
 
     /// Fails if the addresses of a group now lead to another cluster.
@@ -165,6 +175,15 @@ impl Remote {
         let in_effect = field("cluster_version").and_then(|version| version.parse().ok());
         // Only release 0.1.2 has sharding and does not report these fields.
         Ok(members.map(|it| it.1).min().max(in_effect).unwrap_or(SHARDS))
+    }
+
+    /// Returns the root's encoded placement, and its contents unless it has none. A restored root
+    /// has another `cluster` id, and so ignores the placement in its backup.
+    pub(crate) fn placement(&self, cluster: u64) -> Result<(Vec<u8>, Option<Placement>), Error> {
+        let reply = self.command(&[b"SHARD", b"PLACEMENT"])?;
+        let placement = decode(&reply).ok().filter(Placement::is_valid);
+        let placement = placement.filter(|it| it.root().cluster == Some(cluster));
+        Ok((reply.as_bytes().unwrap_or_default().to_vec(), placement))
     }
 
     pub(super) fn usage(&self) -> Result<SlotUsage, Error> {
@@ -240,7 +259,7 @@ impl Remote {
         Ok(())
     }
 
-    fn command(&self, words: &[&[u8]]) -> Result<Value, Error> {
+    pub(crate) fn command(&self, words: &[&[u8]]) -> Result<Value, Error> {
         self.retry(|| self.client.command(words)).map_err(|error| self.error(error))
     }
 
@@ -256,7 +275,7 @@ impl Remote {
     }
 
     /// Converts the error of a request into one that names the group.
-    pub(super) fn error(&self, error: client::Error) -> Error {
+    pub(crate) fn error(&self, error: client::Error) -> Error {
         let name = &self.name;
         let is_unknown = |message: &str| message.starts_with("unknown command");
         if *error.cause() == Cause::UnknownCommand || error.message().is_some_and(is_unknown) {
@@ -281,7 +300,7 @@ fn is_transient(error: &client::Error) -> bool {
 }
 
 /// Connects to the root, or to the cluster of `--servers` if it is not sharded.
-pub(super) fn root(flags: &ClientFlags) -> Result<(Remote, Status), Error> {
+pub(crate) fn root(flags: &ClientFlags) -> Result<(Remote, Status), Error> {
     let seed = Remote::of_flags(flags)?;
     let report = seed.report()?;
     let Some(map) = report.status.map.as_ref().filter(|map| map.own != ROOT) else {

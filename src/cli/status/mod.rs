@@ -271,6 +271,9 @@ pub(super) fn run(flags: &StatusFlags) -> Result<(), Error> {
         problems.extend(notes.map(|it| format!("group {number}: {it}")));
         rows.extend(group);
     }
+    if rows.iter().any(|row| row.field("machine").is_some()) {
+        problems.extend(crate::machine::warnings(&flags.client));
+    }
     let named = flags.client.servers().len();
     let text = match (flags.json, flags.wide) {
         (true, _) => json(&rows),

@@ -1,21 +1,24 @@
 //! `SHARD`: the commands by which the groups of a [sharded store](kvorum_protocol::shards), its
 //! operators and its clients cooperate. Arguments and replies are encoded messages.
 
-use kvorum_protocol::cluster_version::SHARDS;
-use kvorum_protocol::limits::{FUNCTIONS, LIBRARY};
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, SHARDS};
+use kvorum_protocol::limits::{FUNCTIONS, LIBRARY, SETTINGS};
 use kvorum_protocol::resp::{Arguments, Reply};
 use kvorum_protocol::shards::Message;
 
 use crate::command_error::Checked;
 use crate::command_error::CommandError::Words;
 use crate::effects::After;
-use crate::keyspace::{Keyspace, KeyspaceMut};
+use crate::keyspace::{Keyspace, KeyspaceMut, within};
 use crate::spec::flag::Flag;
 use crate::spec::traits::Targets;
 use crate::spec::{
     ABOUT, About, Answered, Argument, CommandContext, CommandSpec, Handler, Kind, Secrets,
     argument, help, row,
 };
+
+/// The key of the placement of the machines in the [`SETTINGS`] database.
+const PLACEMENT_RECORD: &[u8] = b"placement";
 
 const FAMILY: About = About {
     flags: &[Flag::NoScript],
@@ -66,6 +69,16 @@ const SUBCOMMANDS: &[CommandSpec] = &[
         .flags(&[Flag::DenyOom, Flag::Admin, Flag::NoScript, Flag::SkipMonitor])
         .complexity("O(N) where N is the number of items")
         .arguments(&[ENVELOPE, argument("items", Kind::String)]),
+    row("shard|placement", 2, Handler::Read(placement), FAMILY)
+        .summary("Returns the machines and their members; empty if the store has no machines.")
+        .categories(&["@slow", "@dangerous"])
+        .complexity("O(N) where N is the number of members")
+        .cluster_version(RELEASE_0_1_3),
+    row("shard|place", 4, Handler::Alone(place), STEP)
+        .summary("Replaces the placement if it is the expected one, and returns 1 if it was.")
+        .complexity("O(N) where N is the number of members")
+        .arguments(&[argument("expected", Kind::String), argument("new", Kind::String)])
+        .cluster_version(RELEASE_0_1_3),
     row("shard|help", 2, Handler::Answer(|_, reply| help(SUBCOMMANDS, reply)), FAMILY)
         .summary("Lists the subcommands.")
         .flags(&[Flag::Loading, Flag::Stale])
@@ -107,6 +120,27 @@ fn usage(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checke
         keys.group().ok_or(Words("ERR this cluster is not sharded; run kvorum shard add"))?;
     let usage = group.usage().ok_or(Words("TRYAGAIN the keys are still being counted"))?;
     put_message(Some(&usage), reply)
+}
+
+fn stored_placement(keys: &dyn Keyspace) -> Vec<u8> {
+    let settings = keys.of(SETTINGS);
+    let item = settings.find(PLACEMENT_RECORD).and_then(|found| found.value.as_string());
+    item.unwrap_or_default().to_vec()
+}
+
+fn placement(_: Arguments<'_>, keys: &dyn Keyspace, reply: &mut Reply<'_>) -> Checked {
+    reply.bulk(&stored_placement(keys));
+    Ok(())
+}
+
+/// `SHARD PLACE expected new`. Only the machines decode a placement.
+fn place(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<'_>) -> Checked {
+    let is_expected = stored_placement(keys) == args.get(2);
+    if is_expected {
+        within(keys, SETTINGS, |settings| settings.set(PLACEMENT_RECORD, args.get(3), None));
+    }
+    reply.unsigned(is_expected.into());
+    Ok(())
 }
 
 fn status(_: Arguments<'_>, context: &mut CommandContext<'_>) -> Checked {

@@ -54,6 +54,11 @@ impl Node {
         self.shards.note_rejection(&mut self.machine, address, rejection, secret)
     }
 
+    /// Makes this node serve no key until it is sharded.
+    pub fn await_store(&mut self) {
+        self.shards.await_store(&mut self.machine);
+    }
+
     /// Reports whether a store expects one of its groups at this node, which is not sharded.
     #[inline]
     pub fn set_lost(&mut self, is_lost: bool) {

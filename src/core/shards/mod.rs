@@ -55,7 +55,7 @@ pub use kvorum_state::store::extension::{
     absent_groups, encode_extended, is_complete,
 };
 pub use reconcile::{Holdings, Reconciliation, reconcile};
-pub use suspension::{LOST, RESTORED, Rejection, Trust, without_code};
+pub use suspension::{FORMING, LOST, RESTORED, Rejection, Trust, without_code};
 pub(crate) use suspension::{OUTDATED, REMOVED};
 
 /// The delay before a failed step is first sent again. It doubles up to the maximum.

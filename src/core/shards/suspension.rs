@@ -37,6 +37,10 @@ pub const LOST: &str = "CLUSTERDOWN this node is empty, but a sharded store expe
     groups here; start it on that group's data. If that is lost, restore group 1, or run `kvorum \
     shard abandon` for another group";
 
+/// The error of a group that machines have started, until it has joined their store.
+pub const FORMING: &str = "CLUSTERDOWN this group has not joined its store yet; try again, or see \
+    `kvorum machine list`";
+
 /// Returns the error of a suspension without its code, for logs and messages.
 #[must_use]
 pub fn without_code(error: &str) -> &str {
@@ -76,6 +80,8 @@ pub(super) struct Findings {
     rejections: BTreeMap<String, (Rejection, (u64, u64))>,
     /// This node is not sharded, but a store expects one of its groups here.
     is_lost: bool,
+    /// This node was started for a group of a store, so it serves no key while it is not sharded.
+    awaits_store: bool,
     /// The first answers after the start are pending.
     is_asking: bool,
     /// The members that do not respond, by group and client address.
@@ -87,7 +93,7 @@ pub(super) struct Findings {
 impl Findings {
     fn suspension(&self, store: &Store) -> Option<&'static str> {
         let Some(Record { map, .. }) = store.slots.record() else {
-            return self.is_lost.then_some(LOST);
+            return self.awaits_store.then_some(FORMING).or(self.is_lost.then_some(LOST));
         };
         inject_bug!(store, RestoredGroupServes && !is_complete(map), return None);
         if !is_complete(map) {
@@ -182,10 +188,18 @@ impl Shards {
         self.note_new_findings(machine);
     }
 
+    /// Makes this node serve no key until it is sharded.
+    pub(crate) fn await_store(&mut self, machine: &mut Machine) {
+        self.findings.awaits_store = true;
+        self.note_new_findings(machine);
+    }
+
     /// Whether requests need the admission of a sharded store.
     #[inline]
     pub(crate) fn checks_slots(&self, machine: &Machine) -> bool {
-        machine.state.store.slots.is_sharded() || self.findings.is_lost
+        machine.state.store.slots.is_sharded()
+            || self.findings.is_lost
+            || self.findings.awaits_store
     }
 
     /// Whether the store has gone on without this node's data.

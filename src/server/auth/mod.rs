@@ -326,8 +326,7 @@ impl Users {
     /// Returns the password with which `kvorum shard add` logs in as a group at an empty node that
     /// has the same password file. The administrator may not know that password.
     pub fn join_token(&self) -> Option<String> {
-        let digest = keyed_hash(self.password.as_ref()?.as_bytes(), [&b"join"[..]].into_iter());
-        Some(digest.iter().map(|byte| format!("{byte:02x}")).collect())
+        Some(derived_password(self.password.as_ref()?.as_bytes(), "join"))
     }
 
     fn account(&self, name: &[u8]) -> Option<&Rc<Account>> {
@@ -453,6 +452,12 @@ impl Users {
     pub fn digest<'a>(&self, words: impl Iterator<Item = &'a [u8]>) -> Digest {
         keyed_hash(&self.secret, words)
     }
+}
+
+/// Derives a password for one purpose from a secret.
+pub fn derived_password(secret: &[u8], purpose: &str) -> String {
+    let digest = keyed_hash(secret, [purpose.as_bytes()].into_iter());
+    digest.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
 fn keyed_hash<'a>(key: &[u8], words: impl Iterator<Item = &'a [u8]>) -> Digest {

@@ -40,6 +40,42 @@ pub struct SettingFlags {
     /// [default: 128]
     #[arg(long, value_name = "N", help_heading = "Memory and keys")]
     pub etcd_txn_ops_max: Option<String>,
+
+    /// Number of Raft groups that share the keys, each on a core of its own; it can be raised later
+    /// [default: a single node]
+    ///
+    /// With any setting of this section, the server is a machine that runs members of the groups,
+    /// and --id and --member name machines. Group N uses the client, peer and cluster ports that
+    /// are N - 1 above the configured ones. Several groups need Redis Cluster clients.
+    #[arg(long, value_name = "N", help_heading = "Machines")]
+    pub groups: Option<String>,
+
+    /// Number of voters in each group, each on another machine [default: 3; a single group or an
+    /// adopted cluster keeps a higher number]
+    #[arg(long, value_name = "N", help_heading = "Machines")]
+    pub voters: Option<String>,
+
+    /// Zone of this machine; the voters of each group are spread over the zones [default: none]
+    #[arg(long, value_name = "NAME", help_heading = "Machines")]
+    pub zone: Option<String>,
+
+    /// Preferred zone for the leaders [default: none]
+    #[arg(long, value_name = "NAME", help_heading = "Machines")]
+    pub leader_zone: Option<String>,
+
+    /// Self-repair: replace the members of a machine that alone has been unreachable for this long,
+    /// such as 10m [default: never]
+    #[arg(long, value_name = "TIME", help_heading = "Machines")]
+    pub repair_after: Option<String>,
+
+    /// File with the shared secret that lets the machines manage each other's groups [default:
+    /// --cluster-secret-file]
+    #[arg(long, value_name = "FILE", help_heading = "Security")]
+    pub machine_secret_file: Option<String>,
+
+    /// The group of a member that a machine has started.
+    #[arg(long, value_name = "N", hide = true)]
+    pub machine_group: Option<String>,
 }
 
 /// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
@@ -69,7 +105,8 @@ impl SettingFlags {
         };
         let own = fields! { self, SettingFlags without base:
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
-            etcd_request_bytes_max etcd_txn_ops_max
+            etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
+            machine_secret_file machine_group
         };
         base.into_iter().chain(own).collect()
     }

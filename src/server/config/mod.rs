@@ -5,6 +5,7 @@
 mod container;
 mod error;
 mod flags;
+mod machine;
 mod raw;
 mod relaxed;
 mod settings;
@@ -22,6 +23,7 @@ pub use container::CgroupLimits;
 pub use error::{ConfigError, Origin, redacted};
 pub use flags::{ServeFlags, SettingFlags};
 pub use kvorum_storage::Fsync;
+pub use machine::{MachineSettings, Supervised};
 pub use raw::RawConfig;
 pub use relaxed::Relaxed;
 pub use settings::{EtcdSettings, RedisSettings, Settings};
@@ -302,7 +304,7 @@ impl Config {
             unix_socket_mode: given(raw, "unix_socket_mode", value::file_mode)?.unwrap_or(0o600),
             cluster_port: port_addresses(raw, "cluster_listen", "cluster_advertise")?,
             sentinel_port: port_addresses(raw, "sentinel_listen", "sentinel_advertise")?,
-            sentinel_name: given(raw, "sentinel_name", value::sentinel_name)?
+            sentinel_name: given(raw, "sentinel_name", value::name)?
                 .unwrap_or_else(|| "mymaster".into()),
             etcd_port: port_addresses(raw, "etcd_listen", "etcd_advertise")?,
             http_listen: given(raw, "http_listen", value::address)?,

@@ -133,7 +133,16 @@ impl RawConfig {
     /// Removes the setting `join`, which a restore ignores. Returns whether it named a server.
     #[doc(hidden)]
     pub fn remove_join(&mut self) -> bool {
-        self.given.remove("join").is_some_and(|join| !join.words.is_empty())
+        self.remove("join").is_some_and(|join| !join.words.is_empty())
+    }
+
+    pub(super) fn remove(&mut self, key: &str) -> Option<Given> {
+        self.given.remove(key)
+    }
+
+    /// Returns the unparsed values, by the names in the file.
+    pub(super) fn into_values(self) -> BTreeMap<&'static str, Vec<String>> {
+        self.given.into_iter().map(|(key, given)| (key, given.words)).collect()
     }
 
     /// Returns the raw value of a setting, by its name in the file.

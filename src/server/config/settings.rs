@@ -4,7 +4,8 @@ use kvorum_etcd::limits::Limits;
 use kvorum_protocol::limits::{TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
 use super::{
-    CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, given, number, size, value,
+    CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, Supervised, given, number, size,
+    value,
 };
 
 /// All settings of one node.
@@ -22,6 +23,8 @@ pub struct Settings {
     /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
     /// `LIST`.
     pub reduces_history: bool,
+    /// Set if a machine runs this node.
+    pub supervised: Option<Supervised>,
 }
 
 /// The settings for etcd clients that are newer than release 0.1.2.
@@ -112,6 +115,7 @@ impl Settings {
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
+            supervised: Supervised::new(raw)?,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
             hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?
@@ -123,6 +127,13 @@ impl Settings {
 impl From<Config> for Settings {
     fn from(base: Config) -> Settings {
         let (redis, etcd) = Default::default();
-        Settings { base, hold_cluster_version: None, redis, etcd, reduces_history: false }
+        Settings {
+            base,
+            hold_cluster_version: None,
+            redis,
+            etcd,
+            reduces_history: false,
+            supervised: None,
+        }
     }
 }

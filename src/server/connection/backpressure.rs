@@ -135,7 +135,7 @@ impl Connection {
             }
             return if self.readable { Next::Again } else { self.idle_step() };
         }
-        if super::opens_link(&first, turn.node) {
+        if super::opens_link(&first, turn) {
             self.rejection = None;
             self.pending_input.push(&first);
             return Next::Again;

@@ -17,7 +17,7 @@ use std::os::fd::AsRawFd as _;
 use std::time::Duration;
 
 use kvorum_commands::SocketFacts;
-use kvorum_core::{Instant, Node};
+use kvorum_core::Instant;
 use kvorum_protocol::binary::{PREFACE, decode_request};
 use kvorum_protocol::limits::BYTES_BEFORE_LOGIN_MAX;
 use kvorum_protocol::{ErrorCode, Limits, LogIndex, Request, Response};
@@ -489,11 +489,11 @@ impl Connection {
 }
 
 /// Whether the first input of a connection is the login of another group.
-fn opens_link(first: &[u8], node: &Node) -> bool {
+fn opens_link(first: &[u8], turn: &Turn<'_>) -> bool {
     let frame = first.strip_prefix(&PREFACE[..]).map(|rest| decode_request(rest, &Limits::MAX));
     let Some(Ok(Some((frame, _)))) = frame else { return false };
     let Ok(Request::Auth { user, password }) = frame.request else { return false };
-    is_group_login(node, user, password.0)
+    is_group_login(turn, user, password.0)
 }
 
 /// One connection's contribution to the server's totals.

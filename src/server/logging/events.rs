@@ -25,6 +25,18 @@ pub enum Style {
 /// Set once when logging starts. The default is `Plain`.
 pub(super) static STYLE: OnceLock<Style> = OnceLock::new();
 
+/// The group of a member that shares its machine's log with others.
+static GROUP: OnceLock<u32> = OnceLock::new();
+
+/// Makes all later lines name a group.
+pub fn set_group(number: u32) {
+    GROUP.get_or_init(|| number);
+}
+
+fn group_prefix() -> String {
+    GROUP.get().map(|number| format!("group {number}: ")).unwrap_or_default()
+}
+
 /// The kind of a message that bypasses the log filter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Tone {
@@ -52,7 +64,9 @@ pub(super) fn line_of(style: Style, tone: Tone, now: Timestamp, message: &str) -
     };
     match style {
         Style::Json => event(style, now, level, "kvorum", &message, &[]),
-        Style::Plain | Style::Colored => format!("{prefix} {}\n", OneLine(message)).into(),
+        Style::Plain | Style::Colored => {
+            format!("{prefix} {}{}\n", group_prefix(), OneLine(message)).into()
+        }
     }
 }
 
@@ -66,7 +80,7 @@ pub(super) fn event(
     fields: &[(&str, Value)],
 ) -> Vec<u8> {
     let message = message.to_string();
-    let message_line = OneLine(&message);
+    let message_line = format!("{}{}", group_prefix(), OneLine(&message));
     let line = match style {
         Style::Plain => format!("[{now:.3} {level:<5} {target}] {message_line}\n"),
         Style::Colored => {
@@ -87,6 +101,7 @@ pub(super) fn event(
             let mut object =
                 json!({ "time": time, "level": level, "target": target, "message": message });
             fields.iter().for_each(|(name, value)| object[name] = value.clone());
+            GROUP.get().inspect(|number| object["group"] = json!(number));
             format!("{object}\n")
         }
     };

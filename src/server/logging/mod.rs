@@ -8,6 +8,6 @@ mod logger;
 mod standard_error;
 
 pub use audit::{AuditFile, AuditLog, Entry};
-pub use events::{Style, Tone, say_event};
+pub use events::{Style, Tone, say_event, set_group};
 pub use logger::{level, log_cluster_event, set_level, start};
 pub use standard_error::{finish, say};

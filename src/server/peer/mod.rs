@@ -25,5 +25,5 @@ pub use keepalive::SharedLinks;
 pub use known_file::{KnownError, load as load_known};
 pub use peers::{Peers, PeersConfig, descriptors, is_peer};
 pub use roster::list_members;
-pub use secret_file::{SecretError, read_password, read_secret};
+pub use secret_file::{SecretError, read_password, read_secret, read_secret_bytes};
 pub use security::Security;

@@ -51,7 +51,7 @@ impl fmt::Display for SecretError {
             ),
             Fault::Short => write!(
                 f,
-                "{path}: the cluster secret must be at least {SECRET_BYTES_MIN} bytes; generate \
+                "{path}: the {what} must be at least {SECRET_BYTES_MIN} bytes; generate \
                  one with `head -c 32 /dev/urandom | base64`"
             ),
         }
@@ -65,8 +65,19 @@ impl std::error::Error for SecretError {}
 /// # Errors
 /// The file is unreadable, accessible to all users, or too short.
 pub fn read_secret(path: &Path) -> Result<Secret, SecretError> {
-    let what = "cluster secret";
-    let secret = read(path).and_then(|bytes| Secret::new(bytes).ok_or(Fault::Short));
+    let bytes = read_secret_bytes(path, "cluster secret")?;
+    Ok(Secret::new(bytes).expect("the length is checked"))
+}
+
+/// Like [`read_secret`], for the secret that messages call `what`.
+///
+/// # Errors
+/// As `read_secret`.
+pub fn read_secret_bytes(path: &Path, what: &'static str) -> Result<Vec<u8>, SecretError> {
+    let secret = read(path).and_then(|bytes| match bytes.len() {
+        ..SECRET_BYTES_MIN => Err(Fault::Short),
+        _ => Ok(bytes),
+    });
     secret.map_err(|fault| SecretError { path: path.to_owned(), what, fault })
 }
 

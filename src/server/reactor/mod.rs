@@ -273,6 +273,9 @@ impl Reactor {
                     log::info!("reloaded the password of the `default` user; new logins need it");
                     server.users.set_password(sha256(&password));
                 }
+                (Control::UseMachinePassword(password), _) => {
+                    server.shards.logins.machine_password = Some(password);
+                }
                 (Control::UseCertificates(loaded), peers) => {
                     log::info!("reloaded the TLS certificate; new connections use it");
                     let tls = server.tls.iter_mut().zip(loaded.clients);

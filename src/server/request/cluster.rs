@@ -8,6 +8,7 @@ use kvorum_core::{ChangeRefusal, Refusal, TransferError};
 use kvorum_protocol::cluster_version::Rules;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::encode_bulk;
+use kvorum_protocol::shards::Message as _;
 use kvorum_protocol::{Change, ErrorCode, LogIndex, NodeId, Response};
 
 use super::execute::ClientState;
@@ -122,14 +123,15 @@ pub(super) fn change_refused<'t>(turn: &'t mut Turn<'_>, refusal: &ChangeRefusal
     }
 }
 
-/// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extension.
+/// Returns this node's encoded [`Status`](kvorum_protocol::shards::Status) and its extensions.
 pub fn shard_status(turn: &mut Turn<'_>, access: &Access) -> Vec<u8> {
     let (recorder, shards) = turn.recorder();
     let mut status = shards::status(shards, recorder.directory());
+    let replication = shards::replication(recorder.directory(), recorder.now.monotonic);
     status.has_password = turn.server.config.password_file.is_some();
     status.unaware_clients = unaware::list(turn);
     let mut extension = turn.node.shard_status_extension();
     let is_administrator = access.has_logged_in() && !access.is_restricted && !access.is_group;
     extension.join_token = turn.server.users.join_token().filter(|_| is_administrator);
-    encode_extended(&status, &extension)
+    [encode_extended(&status, &extension), replication.encode_to_vec()].concat()
 }

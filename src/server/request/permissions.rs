@@ -2,7 +2,7 @@
 //! restricted user is checked; unrestricted users skip the check.
 
 use kvorum_commands::acl::{self, Context, Denial, EtcdUse, Reason, Refusal};
-use kvorum_core::{Instant, Node};
+use kvorum_core::Instant;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::limits::PASSWORD_BYTES_MAX;
 use kvorum_protocol::resp::Arguments;
@@ -348,10 +348,12 @@ impl ClientState {
     }
 }
 
-/// Whether these are the credentials of a group of this node's store.
-pub fn is_group_login(node: &Node, name: &[u8], password: &[u8]) -> bool {
-    let secret = node.store().slots.record().map_or(&b""[..], |record| record.secret.as_bytes());
-    name == GROUP_USER.as_bytes() && !secret.is_empty() && is_same_secret(secret, password)
+/// Whether these are the credentials of a group or a machine of this node's store.
+pub fn is_group_login(turn: &Turn<'_>, name: &[u8], password: &[u8]) -> bool {
+    let secret =
+        turn.node.store().slots.record().map_or(&b""[..], |record| record.secret.as_bytes());
+    let is_group = !secret.is_empty() && is_same_secret(secret, password);
+    name == GROUP_USER.as_bytes() && (is_group || turn.server.shards.logins.is_machine(password))
 }
 
 /// Returns the error response for a refusal. `message` stores its text.

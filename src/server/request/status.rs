@@ -127,6 +127,9 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.node.state().store.slots.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());
     }
+    if turn.server.shards.logins.machine_password.is_some() {
+        line += " machine=yes";
+    }
     if turn.node.suspension().is_some() {
         line += " suspended=yes";
     }

@@ -7,15 +7,21 @@
 use std::time::Duration;
 
 use kvorum_core::Instant;
+use kvorum_placement::Replication;
 use kvorum_protocol::shards::{Group, GroupMember, ROOT, Status};
 use kvorum_protocol::{NodeId, Role};
 
 use super::Shards;
 use crate::config::is_wildcard;
-use crate::discovery::{Directory, Recorder, client_address, cluster_address, on_host_of};
+use crate::discovery::{
+    Directory, Recorder, client_address, cluster_address, has_stalled, on_host_of,
+};
 
 /// The interval at which the members and their reachability are checked.
 const CHECK_INTERVAL: Duration = Duration::from_millis(40);
+
+/// A member that has been silent for this many election timeouts counts as down.
+const SILENT_TIMEOUTS: u32 = 4;
 
 /// The state of the checks of this group's members.
 #[derive(Debug, Default)]
@@ -102,4 +108,30 @@ pub fn status(shards: &mut Shards, directory: Directory<'_>) -> Status {
         members: members(directory, &own),
     };
     status
+}
+
+/// Returns the state of the members, which is empty unless this node is the leader.
+pub fn replication(directory: Directory<'_>, now: Instant) -> Replication {
+    let (raft, config) = (directory.node.raft(), directory.node.config());
+    let mut report = Replication::default();
+    if !directory.node.leads() {
+        return report;
+    }
+    let (index, list) = raft.membership().committed();
+    list.encode(&mut report.members);
+    report.index = index.0;
+    report.responsive.push(config.id.0.into());
+    report.current.push(config.id.0.into());
+    let is_recent = |at| now.since(at) < SILENT_TIMEOUTS * config.election_timeout;
+    for member in raft.progress().filter(|it| it.heard_at.is_some_and(is_recent)) {
+        if directory.peers.is_some_and(|peers| peers.is_connected(member.id)) {
+            let lag = raft.log().committed().0.saturating_sub(member.durable.0);
+            let is_current = member.durable >= index && lag <= config.promotion_lag_max;
+            report.responsive.push(member.id.0.into());
+            report.current.extend(is_current.then_some(u32::from(member.id.0)));
+        }
+    }
+    let stalled = list.voters().filter(|it| has_stalled(directory, it.id));
+    report.stalled = stalled.map(|it| it.id.0.into()).collect();
+    report
 }

@@ -30,11 +30,11 @@ use kvorum_protocol::shards::{Move, Record, Verdict};
 use crate::discovery::Recorder;
 
 pub use delivery::tls_of;
-pub use description::status;
+pub use description::{replication, status};
 pub use links::Links;
 pub use published::PublishedMap;
 pub use routing::{Routing, owner_address, refusal_response, refuse_if_superseded};
-pub use secret::{CLUSTER_PORT_DELAY, check_login, note_denied};
+pub use secret::{CLUSTER_PORT_DELAY, check_login, machine_password, note_denied};
 pub use verifier::Verifier;
 
 use description::Description;

@@ -4,16 +4,18 @@
 //! group logs in once more, with a *query* as the password: the store's id, the expected cluster
 //! id, its own number, and the version of its secret. The text of the denial is the answer.
 
+use std::path::Path;
 use std::time::Duration;
 
-use kvorum_core::shards::{LOST, Rejection, without_code};
+use kvorum_core::shards::{FORMING, LOST, Rejection, without_code};
 use kvorum_core::{Instant, Node};
 use kvorum_protocol::shards::{GROUP_USER, ROOT};
 
 use super::Shards;
 use super::verifier::RETRY_INTERVAL;
-use crate::auth::{DELEGATION, Users, is_same_secret};
+use crate::auth::{DELEGATION, Users, derived_password, is_same_secret};
 use crate::discovery::{Directory, Recorder};
+use crate::peer::{SecretError, read_secret_bytes};
 
 /// The longest time for which the previous secret stays valid, while the groups get the new one.
 const GRACE: Duration = Duration::from_secs(1);
@@ -97,6 +99,8 @@ fn answer(
 /// The state of the logins of other groups.
 #[derive(Default)]
 pub struct GroupLogins {
+    /// The [`machine_password`], if a machine runs this node.
+    pub machine_password: Option<String>,
     /// The secret as of the last refresh.
     secret: Option<String>,
     /// The previous secret, and the end of its grace period.
@@ -116,6 +120,11 @@ impl std::fmt::Debug for GroupLogins {
 }
 
 impl GroupLogins {
+    /// Whether this is the password of the machines.
+    pub fn is_machine(&self, password: &[u8]) -> bool {
+        self.machine_password.as_ref().is_some_and(|it| is_same_secret(it.as_bytes(), password))
+    }
+
     /// Reads the secret again.
     pub(super) fn refresh(&mut self, now: Instant, node: &Node) {
         let Some(secret) = node.store().slots.record().map(|record| &record.secret) else { return };
@@ -156,7 +165,17 @@ impl GroupLogins {
     }
 }
 
-/// Checks the password of a group. Returns the version of the secret if it is correct.
+/// Derives the password with which the machines log in as a group. It does not reveal the secret in
+/// the file, which may also authenticate the peers.
+///
+/// # Errors
+/// The file is unreadable, accessible to all users, or too short.
+pub fn machine_password(secret_file: &Path) -> Result<String, SecretError> {
+    let secret = read_secret_bytes(secret_file, "secret of the machines")?;
+    Ok(derived_password(&secret, "machine"))
+}
+
+/// Checks the password of a group or a machine. Returns the version of the secret if it is correct.
 pub fn check_login(
     shards: &Shards,
     users: &Users,
@@ -164,6 +183,9 @@ pub fn check_login(
     now: Instant,
     password: &[u8],
 ) -> Option<u64> {
+    if shards.logins.is_machine(password) {
+        return Some(node.store().slots.extension().secret_version);
+    }
     let Some(record) = node.store().slots.record() else {
         let token = users.join_token().filter(|_| node.machine().is_blank())?;
         return is_same_secret(token.as_bytes(), password).then_some(0);
@@ -194,7 +216,8 @@ pub fn note_denied(
     let was_blank = logins.lost_until.is_some() || now < logins.blank_until;
     if recorder.node.machine().is_blank() || was_blank && !recorder.node.store().slots.is_sharded()
     {
-        if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() {
+        let is_forming = recorder.node.suspension() == Some(FORMING);
+        if logins.lost_until.replace(now.after(EXPECTED_FOR)).is_none() && !is_forming {
             log::error!("{}", without_code(LOST));
         }
         recorder.node.set_lost(true);

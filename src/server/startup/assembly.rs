@@ -9,6 +9,7 @@ use std::time::Duration;
 use kvorum_commands::Mode;
 use kvorum_core::{Evict, Node, NodeConfig};
 use kvorum_protocol::peer::Secret;
+use kvorum_protocol::shards::ROOT;
 use kvorum_storage::archive::{ArchiveConfig, ArchiveSizes};
 use kvorum_storage::disk::Disk;
 use kvorum_storage::snapshot::SnapshotInfo;
@@ -32,6 +33,7 @@ use crate::reactor::{GroupParts, Parts, Reactor};
 use crate::request::ServerContext;
 use crate::service::{Service, ServiceHandle};
 use crate::service_manager::Reload;
+use crate::shards::machine_password;
 use crate::signals::{ControlReceiver, ControlSender, Loaded};
 
 /// An open connection loses no messages, so resending can wait.
@@ -88,6 +90,9 @@ impl Prepared {
         let awaited = data.recovery.open_change_of_users();
         let node_config = NodeConfig { held_version, ..node_config(&config, start) };
         let mut node = Node::new(node_config, data.recovery, data.writer.room());
+        if settings.supervised.as_ref().is_some_and(|it| it.group != ROOT) {
+            node.await_store();
+        }
         if settings.reduces_history {
             node.state().history.reduce();
         }
@@ -108,6 +113,7 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
+        server.shards.logins.machine_password = credentials.machine_password;
         let (responder, console) = ports.http.map(|http| (http.responder, http.console)).unzip();
         let mut console = console.flatten();
         server.users.published = console.as_ref().map(|console| console.users.clone());
@@ -231,6 +237,8 @@ fn snapshots_config(
 pub struct Credentials {
     /// The secret with which members authenticate.
     pub cluster_secret: Option<Secret>,
+    /// The password with which machines authenticate.
+    pub machine_password: Option<String>,
     /// The hash of the `default` user's password.
     pub password: Option<String>,
     /// The TLS files, to be watched for changes.
@@ -244,7 +252,10 @@ impl Credentials {
     ///
     /// # Errors
     /// A file is unreadable or invalid.
-    pub fn read(config: &Config) -> Result<Credentials, ServeError> {
+    pub fn read(settings: &Settings) -> Result<Credentials, ServeError> {
+        let config = &settings.base;
+        let machine = settings.supervised.as_ref().map(|it| machine_password(&it.secret_file));
+        let machine_password = machine.transpose().map_err(ServeError::Secret)?;
         let secret = config.cluster_secret_file.as_deref().map(read_secret).transpose();
         let cluster_secret = secret.map_err(ServeError::Secret)?;
         let mut certificates = Certificates::new(config);
@@ -252,6 +263,6 @@ impl Credentials {
         let tls = tls.map_err(ServeError::Tls)?.unwrap_or_default();
         let password = config.password_file.as_deref().map(read_password).transpose();
         let password = password.map_err(ServeError::Secret)?.map(|password| sha256(&password));
-        Ok(Credentials { cluster_secret, password, certificates, tls })
+        Ok(Credentials { cluster_secret, machine_password, password, certificates, tls })
     }
 }

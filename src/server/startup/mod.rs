@@ -16,4 +16,5 @@ mod serve;
 pub use data::join::AskMembers;
 pub use data::repair::{Repaired, repair};
 pub use error::ServeError;
+pub use ports::check_port;
 pub use serve::{serve, serve_with};

@@ -190,6 +190,14 @@ pub fn bind(flag: &'static str, address: &str) -> Result<Listener, ServeError> {
     }
 }
 
+/// Checks that `address`, which `flag` sets, is free.
+///
+/// # Errors
+/// It cannot be bound.
+pub fn check_port(flag: &'static str, address: &str) -> Result<(), ServeError> {
+    bind(flag, address).map(drop)
+}
+
 /// Binds the peer port. It must not be reachable from other machines unless peers authenticate.
 fn bind_peers(address: &str, proves_peers: bool) -> Result<Listener, ServeError> {
     let listener = bind("--peer-listen", address)?;

@@ -22,7 +22,8 @@ use crate::config::{Config, LogFormat, Relaxed, Settings};
 use crate::logging::AuditFile;
 use crate::reactor::{Fatal, Reactor, SURPLUS_MAX};
 use crate::service_manager::ServiceManager;
-use crate::{console, peer, signals};
+use crate::signals::{self, Control, ReadSecret};
+use crate::{console, peer, shards};
 
 /// Descriptors are reserved for at least this many peers, since a cluster may grow at runtime.
 const OTHERS_EXPECTED: usize = 8;
@@ -54,11 +55,13 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
     if let Some((level, plan)) = config.memory_plan() {
         log::log!(level, "{plan}");
     }
-    let manager = ServiceManager::from_environment();
+    let manager = match settings.supervised {
+        Some(_) => ServiceManager::of_member(),
+        None => ServiceManager::from_environment(),
+    };
     let (signals, controls) = signals::register(manager.clone())
         .map_err(ServeError::system("install the signal handlers"))?;
-    let (secret_file, password_file) =
-        (config.cluster_secret_file.clone(), config.password_file.clone());
+    let secrets = secret_files(&settings);
     let audit = config.audit_log_file.as_deref().map(|path| {
         AuditFile::open(path).map_err(|source| ServeError::File { path: path.to_owned(), source })
     });
@@ -72,19 +75,24 @@ pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeEr
         let node = thread::Builder::new().name("kvorum-node".into()).stack_size(STACK_BYTES);
         let node = node.spawn_scoped(scope, || run(settings, ask, shared, &manager));
         let node = node.map_err(ServeError::system("start the node thread"))?;
-        let (secret_file, password_file) = (secret_file.as_deref(), password_file.as_deref());
-        signals.watch(
-            shutdown_delay,
-            secret_file,
-            password_file,
-            &read_certificates,
-            audit.as_ref(),
-        );
+        signals.watch(shutdown_delay, &secrets, &read_certificates, audit.as_ref());
         let result = node.join().unwrap_or_else(|panic| panic::resume_unwind(panic));
         manager.stopping();
         audit.iter().for_each(AuditFile::finish);
         result
     })
+}
+
+/// Returns the secret files that SIGHUP reloads.
+fn secret_files(settings: &Settings) -> Vec<(PathBuf, ReadSecret)> {
+    let Config { cluster_secret_file, password_file, .. } = &settings.base;
+    let machine = settings.supervised.as_ref().map(|it| &it.secret_file);
+    let files: [(_, ReadSecret); 3] = [
+        (cluster_secret_file.as_ref(), |file| peer::read_secret(file).map(Control::UseSecret)),
+        (password_file.as_ref(), |file| peer::read_password(file).map(Control::UsePassword)),
+        (machine, |file| shards::machine_password(file).map(Control::UseMachinePassword)),
+    ];
+    files.into_iter().filter_map(|(file, read)| Some((file?.clone(), read))).collect()
 }
 
 /// Runs the startup stages, then the node.
@@ -96,9 +104,12 @@ fn run(
 ) -> Result<(), ServeError> {
     let config = &settings.base;
     kvorum_crash::install(config.log_format == LogFormat::Json);
-    let credentials = Credentials::read(config)?;
+    let credentials = Credentials::read(&settings)?;
     let ports = EarlyPorts::bind(config, credentials.certificates.as_ref())?;
     let opened = data::open(config, ask, manager)?;
+    if settings.supervised.is_none() {
+        data::first_members::warn_if_outdated(config, &opened.start);
+    }
     let (members, recovery) = (&opened.start.members, &opened.data.recovery);
     let addresses = Addresses::find(config, members, recovery)?;
     let others = match addresses.has_peer_address() {

@@ -137,6 +137,17 @@ impl Layout {
         }
     }
 
+    /// Like `balance`, but one group keeps only its pinned slots.
+    pub(super) fn balance_without(&mut self, spared: u32) {
+        self.drain(spared);
+        self.slots
+            .iter_mut()
+            .filter(|slot| slot.is_pinned)
+            .for_each(|slot| slot.target = slot.source);
+        self.leave_out(spared);
+        self.balance();
+    }
+
     fn descending_weights(&self) -> Vec<u64> {
         let mut weights: Vec<u64> = self.weights(|_| true).into_values().collect();
         weights.sort_unstable_by_key(|weight| Reverse(*weight));

@@ -352,7 +352,11 @@ impl User {
         match row.name {
             // Every client must be able to find the group of its keys.
             "shard|map" | "shard|slots" | "shard|aware" => return Ok(()),
-            "shard|status" if self.permits_request(&Request::Status).is_ok() => return Ok(()),
+            "shard|status" | "shard|placement"
+                if self.permits_request(&Request::Status).is_ok() =>
+            {
+                return Ok(());
+            }
             _ => {}
         }
         // Report the denial of the selector that got furthest.
@@ -395,12 +399,12 @@ fn is_hash(word: &str) -> bool {
 
 /// Whether a command affects other users although it names no key: an import can delete all keys,
 /// a step can replace the users, a member's token key can sign an etcd token for any user, and a
-/// record can remove a member.
+/// record or a placement can remove a member.
 #[inline]
 fn needs_administration(row: &CommandSpec, args: Arguments<'_>) -> bool {
     match row.name {
         "import|advance" | "import|end" | "import|flushslots" | "import|prune" => true,
-        "shard|step" | "shard|piece" => true,
+        "shard|step" | "shard|piece" | "shard|place" => true,
         "config|record" => {
             args.len() > 2
                 && (args.get(2).starts_with(b"token-key:") || args.get(2) == b"member-change")

@@ -249,10 +249,9 @@ pub fn command(patterns: &[&str], random: &mut SmallRng) -> Command {
     let mut words = Vec::new();
     fill(patterns.choose(random).expect("a family has patterns"), random, &mut words);
     if random.random_ratio(1, 12) {
-                err(&mut words, random);
+        err(&mut words, random);
     }
     if streams::depends_on_timing(&words) { command(patterns, random) } else { words }
-
 }
 
 fn fill(pattern: &str, random: &mut SmallRng, words: &mut Command) {

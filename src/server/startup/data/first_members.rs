@@ -59,11 +59,6 @@ pub fn at_start(
                 {
                     return Err(other_cluster(Some(logged)));
                 }
-                log::warn!(
-                    "--member differs from the membership in the log and is used only for \
-                     addresses; the members are {}",
-                    list_members(logged)
-                );
             }
             Ok(own(logged.clone()))
         }
@@ -83,6 +78,17 @@ pub fn at_start(
             let lone = advertised(config, &lone(config));
             Ok(own(MemberList::new(vec![lone]).expect("a single member is a valid list")))
         }
+    }
+}
+
+/// Warns if the flags have another member list than the log.
+pub fn warn_if_outdated(config: &Config, start: &Start) {
+    if !start.joins && config.members.as_ref().is_some_and(|list| *list != start.members) {
+        log::warn!(
+            "--member differs from the membership in the log and is used only for addresses; the \
+             members are {}",
+            list_members(&start.members)
+        );
     }
 }
 

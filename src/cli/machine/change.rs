@@ -1,0 +1,148 @@
+//! `kvorum machine add`, `remove`, `replace`, `drain` and `resume`. A command only records its
+//! request in the placement. The controller does the work, and the command follows it.
+
+use std::collections::BTreeMap;
+use std::io::{self, Write as _};
+use std::time::{Duration, Instant};
+
+use kvorum_placement::{Forecast, Placement, Request, State, Survey, listed, needs_machine};
+use serde_json::json;
+
+use super::connection::Connection;
+use super::{PlanFlags, list};
+use crate::Error;
+use crate::output::{counted, warn};
+use crate::servers::pause_until;
+use crate::shard::{confirm, printable};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// A finding is printed once it has lasted this long, because a member takes a moment to start.
+const FINDING_DELAY: Duration = Duration::from_secs(3);
+
+pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
+    let mut connection = Connection::open(&flags.common.client)?;
+    let mut is_confirmed = false;
+    loop {
+        let mut stored = connection.read()?;
+        let (survey, _) = connection.survey(stored.required()?)?;
+        let checked = request.check(stored.required()?, &survey);
+        let (placement, forecast) = checked.map_err(|cause| Error::Refused(printable(&cause)))?;
+        if is_confirmed {
+            if connection.replace(&mut stored, placement)? {
+                return follow(flags, &mut connection, request);
+            }
+            continue;
+        }
+        print_plan(flags, &placement, &survey, &forecast)?;
+        if flags.dry_run {
+            return Ok(());
+        }
+        // The answer may take long, so the request is checked again afterwards.
+        confirm(flags.yes || placement == *stored.required()?)?;
+        is_confirmed = true;
+    }
+}
+
+fn print_plan(
+    flags: &PlanFlags,
+    placement: &Placement,
+    survey: &Survey,
+    forecast: &Forecast,
+) -> io::Result<()> {
+    let changes = list::changes(placement, survey, forecast);
+    let (moves, changes_json) = list::table(&changes);
+    let (machines, machines_json) = list::machines(&forecast.placement, &forecast.survey);
+    let moves = match changes.is_empty() {
+        true => "No voter moves.\n".to_owned(),
+        false => format!("Voters to move:\n{moves}"),
+    };
+    let json = json!({ "changes": changes_json, "machines": machines_json });
+    flags.common.json.print(format!("{moves}\nAfterwards:\n{machines}"), &json)?;
+    for finding in list::findings(&forecast.placement, &forecast.survey) {
+        warn(format_args!("warning: afterwards, {finding}"));
+    }
+    Ok(())
+}
+
+/// Prints the progress until the request is complete.
+fn follow(flags: &PlanFlags, connection: &mut Connection, request: &Request) -> Result<(), Error> {
+    let deadline = flags.wait_ms.map(|ms| Instant::now() + Duration::from_millis(ms.into()));
+    // Each finding has the time at which it is due, until it is printed.
+    let (mut left, mut findings) = (0, BTreeMap::<String, Option<Instant>>::new());
+    loop {
+        let observed = connection.read().and_then(|stored| {
+            let placement = stored.required()?.clone();
+            Ok((connection.survey(&placement)?.0, placement))
+        });
+        let current = match observed {
+            Err(error) => vec![error.to_string()],
+            Ok((survey, placement)) => {
+                let forecast = Forecast::new(&placement, &survey);
+                if let Some(result) = result(request, &placement, &survey, &forecast)? {
+                    return Ok(flags.common.json.print(&result, &json!({ "result": result }))?);
+                }
+                let count = list::changes(&placement, &survey, &forecast).len() as u64;
+                if std::mem::replace(&mut left, count) != count && count > 0 {
+                    writeln!(io::stderr(), "{} left", counted(count, "group", "groups"))?;
+                }
+                list::findings(&placement, &survey)
+            }
+        };
+        let now = Instant::now();
+        findings.retain(|finding, _| current.contains(finding));
+        for finding in current {
+            let due = findings.entry(finding.clone()).or_insert(Some(now + FINDING_DELAY));
+            due.take_if(|due| *due <= now).inspect(|_| warn(&finding));
+        }
+        if deadline.is_some_and(|deadline| now >= deadline) {
+            let message = "the change is not complete after --wait-ms, and the store continues \
+                           with it; see `kvorum machine list`";
+            return Err(Error::Shard(message.to_owned()));
+        }
+        pause_until(now + POLL_INTERVAL);
+    }
+}
+
+/// Describes the result once the request is complete. Fails if another command has undone it.
+fn result(
+    request: &Request,
+    placement: &Placement,
+    survey: &Survey,
+    forecast: &Forecast,
+) -> Result<Option<String>, Error> {
+    let (leaving, arriving) = match request {
+        Request::Drain(id) => return drained(placement, survey, *id),
+        Request::Add(new) => (&[][..], Some(new.id)),
+        Request::Remove(ids) => (&ids[..], None),
+        Request::Replace(id, Some(new)) if new.id != *id => {
+            (std::slice::from_ref(id), Some(new.id))
+        }
+        Request::Replace(id, _) | Request::Resume(id) => (&[][..], Some(*id)),
+    };
+    let stays = |id: &u32| placement.machine(*id).is_some_and(|it| it.state() != State::Leaving);
+    if let Some(id) = leaving.iter().copied().find(stays).or(arriving.filter(|id| !stays(id))) {
+        return Err(undone(id));
+    }
+    let is_complete = leaving.iter().all(|id| placement.machine(*id).is_none())
+        && arriving.is_none_or(|id| survey.reachable(placement).contains(&id))
+        && (arriving.is_none() || list::is_settled(placement, survey, forecast));
+    let removed = (!leaving.is_empty()).then(|| format!("removed {}", listed("machine", leaving)));
+    let active = arriving.map(|id| format!("machine {id} has its share of the members"));
+    Ok(is_complete.then(|| Vec::from_iter(removed.into_iter().chain(active)).join("; ")))
+}
+
+fn drained(placement: &Placement, survey: &Survey, id: u32) -> Result<Option<String>, Error> {
+    if placement.machine(id).is_some_and(|it| it.state() == State::Active) {
+        return Err(undone(id));
+    }
+    let leads = placement.groups.iter().any(|group| survey.leader(group) == Some(id));
+    let can_stop = !leads && needs_machine(placement, survey, id).is_empty();
+    Ok(can_stop.then(|| {
+        format!("machine {id} can be stopped; afterwards, run `kvorum machine resume {id}`")
+    }))
+}
+
+fn undone(id: u32) -> Error {
+    Error::Shard(format!("another command has changed machine {id}; see `kvorum machine list`"))
+}

@@ -1,0 +1,136 @@
+//! Reads and changes the placement, and surveys the groups.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use kvorum_client::{Options, Value};
+use kvorum_placement::{Group, Placement, Report, Survey};
+use kvorum_protocol::shards::{Message as _, ROOT, Status};
+use kvorum_protocol::{MembersLine, Quorum};
+
+use crate::Error;
+use crate::servers::{ClientFlags, ask_all};
+use crate::shard::{self, Remote};
+
+/// The time after which a group counts as having no leader. The other groups wait this long for it.
+pub(super) const GROUP_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The connections to the groups of a store.
+pub(super) struct Connection {
+    /// The servers of the root, with the options of all connections.
+    pub flags: ClientFlags,
+    pub root: Remote,
+    /// The other groups, as of the last survey, with the addresses from which each was created.
+    groups: BTreeMap<u32, (Vec<String>, Remote)>,
+}
+
+/// The state of the root.
+pub(super) struct Stored {
+    pub members: MembersLine,
+    pub placement: Option<Placement>,
+    encoded: Vec<u8>,
+}
+
+impl Connection {
+    /// Creates a connection to the root of these servers, without contacting them.
+    pub fn new(servers: Vec<String>, options: Options) -> Result<Connection, Error> {
+        // Machines delete data because of the placement, so the default quorums must not apply.
+        let majority = Some(Quorum::Majority);
+        let options = Options { read_quorum: majority, write_quorum: majority, ..options };
+        let root = Remote::with_options(options.clone(), &servers, format!("group {ROOT}"))?;
+        Ok(Connection { flags: ClientFlags::new(servers, options), root, groups: BTreeMap::new() })
+    }
+
+    /// Connects to the store that `--servers` belongs to.
+    pub fn open(flags: &ClientFlags) -> Result<Connection, Error> {
+        let (_, status) = shard::root(flags)?;
+        Connection::new(shard::addresses(&status.group), flags.options()?)
+    }
+
+    pub fn read(&self) -> Result<Stored, Error> {
+        let members = self.root.client.members().map_err(|error| self.root.error(error))?;
+        let (encoded, placement) = self.root.placement(members.cluster.map_or(0, |it| it.0))?;
+        Ok(Stored { members, placement, encoded })
+    }
+
+    /// Stores the next version of the placement. Returns false if another party has done so first.
+    pub fn replace(&self, stored: &mut Stored, mut placement: Placement) -> Result<bool, Error> {
+        if stored.placement.as_ref() == Some(&placement) {
+            return Ok(true);
+        }
+        placement.version += 1;
+        let encoded = placement.encode_to_vec();
+        let reply = self.root.command(&[b"SHARD", b"PLACE", &stored.encoded, &encoded])?;
+        let is_replaced = reply == Value::Integer(1);
+        if is_replaced {
+            (stored.placement, stored.encoded) = (Some(placement), encoded);
+        }
+        Ok(is_replaced)
+    }
+
+    /// Returns the connection to a group of the last survey.
+    pub fn group(&self, number: u32) -> &Remote {
+        if number == ROOT { &self.root } else { &self.groups[&number].1 }
+    }
+
+    /// Requests the reports of all groups. Also returns the status of the root.
+    pub fn survey(&mut self, placement: &Placement) -> Result<(Survey, Status), Error> {
+        let options = Options { timeout: GROUP_TIMEOUT, ..self.flags.options()? };
+        let (mut known, mut groups) = (std::mem::take(&mut self.groups), Vec::new());
+        for group in &placement.groups[1..] {
+            let (number, addresses) = (group.number, placement.addresses(group));
+            let remote = match known.remove(&number) {
+                _ if addresses.is_empty() => continue,
+                Some((former, remote)) if former == addresses => remote,
+                _ => Remote::with_options(options.clone(), &addresses, format!("group {number}"))?,
+            };
+            self.groups.insert(number, (addresses, remote));
+            groups.push(group);
+        }
+        let mut survey = Survey::default();
+        for (group, reply) in ask_all(groups, |group| self.report(group)) {
+            match reply {
+                Ok((report, _)) => _ = survey.reports.insert(group.number, report),
+                // The next connection reads the certificate again, and accepts another cluster.
+                Err(_) => _ = self.groups.remove(&group.number),
+            }
+        }
+        let (report, status) = self.report(placement.root())?;
+        survey.reports.insert(ROOT, report);
+        if let Some(map) = &status.map {
+            survey.joined = map.groups.iter().map(|group| group.number).collect();
+            survey.removed = map.removed.iter().copied().collect();
+        }
+        let moves = status.schedule.moves.iter().filter(|order| order.is_open());
+        survey.moving = moves.flat_map(|order| [order.source, order.target]).collect();
+        Ok((survey, status))
+    }
+
+    /// Returns the report of a group's leader, after checking that it is from that group.
+    fn report(&self, group: &Group) -> Result<(Report, Status), Error> {
+        let remote = self.group(group.number);
+        // Leadership can pass on between the request for the leader and that for its report.
+        for _ in 0..3 {
+            let reply = remote.report()?;
+            remote.check_current(&reply)?;
+            let Some(report) = Report::new(&reply.status, &reply.replication) else { continue };
+            let is_forming =
+                reply.extension.suspension.as_deref() == Some(kvorum_core::shards::FORMING);
+            if group.cluster.map_or(is_forming, |cluster| cluster == report.cluster) {
+                return Ok((report, reply.status));
+            }
+        }
+        Err(Error::Shard(format!("group {} has no leader; try again", group.number)))
+    }
+}
+
+impl Stored {
+    /// Returns the placement, which a command needs.
+    pub fn required(&self) -> Result<&Placement, Error> {
+        self.placement.as_ref().ok_or_else(|| {
+            let message = "the cluster has no machines; start its nodes with --groups, or use \
+                           `kvorum member`";
+            Error::Refused(message.to_owned())
+        })
+    }
+}

@@ -1,0 +1,138 @@
+//! `kvorum machine list`, and the tables that plans share with it.
+
+use std::collections::BTreeSet;
+
+use kvorum_client::Options;
+use kvorum_placement::{Forecast, Placement, Survey, listed, needs_machine};
+use serde_json::{Value as Json, json};
+
+use super::Flags;
+use super::connection::{Connection, GROUP_TIMEOUT};
+use crate::Error;
+use crate::output::{align, warn};
+use crate::servers::ClientFlags;
+use crate::shard::{printable, size};
+
+/// The machines that gain and lose a voter of a group.
+#[derive(PartialEq)]
+pub(super) struct Change {
+    group: u32,
+    from: Vec<u32>,
+    to: Vec<u32>,
+    bytes: u64,
+}
+
+pub(super) fn run(flags: &Flags) -> Result<(), Error> {
+    let (placement, survey) = observe(&flags.client)?;
+    let forecast = Forecast::new(&placement, &survey);
+    let (changes, warnings) =
+        (changes(&placement, &survey, &forecast), findings(&placement, &survey));
+    let ((mut text, machines), (pending, changes_json)) =
+        (machines(&placement, &survey), table(&changes));
+    if !changes.is_empty() {
+        text += &format!("\nVoters still to move:\n{pending}");
+    }
+    if placement.policy.is_some() && !placement.is_formed() {
+        text += "\nNew groups are waiting for their slots; see `kvorum shard list`.";
+    }
+    let settled = is_settled(&placement, &survey, &forecast) && placement.is_formed();
+    let json = json!({
+        "machines": machines, "changes": changes_json, "warnings": warnings, "settled": settled,
+    });
+    flags.json.print(text.trim_end(), &json)?;
+    warnings.iter().for_each(warn);
+    Ok(())
+}
+
+/// Returns the problems of the machines for `kvorum status`, which reports an outage by itself.
+pub(crate) fn warnings(flags: &ClientFlags) -> Vec<String> {
+    let Ok(options) = flags.options() else { return Vec::new() };
+    let options = Options { timeout: options.timeout.min(GROUP_TIMEOUT), ..options };
+    let observed = observe(&ClientFlags::new(flags.servers(), options));
+    observed.map(|(placement, survey)| findings(&placement, &survey)).unwrap_or_default()
+}
+
+fn observe(flags: &ClientFlags) -> Result<(Placement, Survey), Error> {
+    let mut connection = Connection::open(flags)?;
+    let placement = connection.read()?.required()?.clone();
+    let (survey, _) = connection.survey(&placement)?;
+    Ok((placement, survey))
+}
+
+pub(super) fn findings(placement: &Placement, survey: &Survey) -> Vec<String> {
+    kvorum_placement::warnings(placement, survey).iter().map(|line| printable(line)).collect()
+}
+
+/// Whether all groups have a leader, and the controller has no member or leader left to move.
+pub(super) fn is_settled(placement: &Placement, survey: &Survey, forecast: &Forecast) -> bool {
+    let mut groups = placement.groups.iter().filter(|group| !group.members.is_empty());
+    forecast.steps.is_empty()
+        && forecast.placement == *placement
+        && groups.all(|group| survey.reports.contains_key(&group.number))
+}
+
+/// Returns the differences between the present voters and the forecast ones.
+pub(super) fn changes(placement: &Placement, survey: &Survey, forecast: &Forecast) -> Vec<Change> {
+    let changes = survey.groups(placement).filter_map(|(group, report)| {
+        let before = group.members.iter().filter(|it| report.is_voter(it.id()));
+        let before: BTreeSet<_> = before.map(|it| (it.machine, it.node)).collect();
+        let after = forecast.placement.group(group.number)?.voters();
+        let after: BTreeSet<_> = after.map(|it| (it.machine, it.node)).collect();
+        let [from, to] =
+            [&before - &after, &after - &before].map(|it| it.iter().map(|it| it.0).collect());
+        (before != after).then_some(Change { group: group.number, from, to, bytes: report.bytes })
+    });
+    changes.collect()
+}
+
+pub(super) fn table(changes: &[Change]) -> (String, Json) {
+    let mut rows = vec![["group", "from", "to", "bytes"].map(str::to_owned)];
+    let machines = |ids: &[u32]| if ids.is_empty() { "-".into() } else { listed("machine", ids) };
+    let json = changes.iter().map(|Change { group, from, to, bytes }| {
+        rows.push([group.to_string(), machines(from), machines(to), size(*bytes)]);
+        json!({ "group": group, "from": from, "to": to, "bytes": bytes })
+    });
+    let json = json.collect();
+    (align(&rows), json)
+}
+
+pub(super) fn machines(placement: &Placement, survey: &Survey) -> (String, Json) {
+    let head =
+        ["id", "address", "zone", "state", "reachable", "voters", "leaders", "bytes", "can stop"];
+    let (mut rows, reachable) = (vec![head.map(str::to_owned)], survey.reachable(placement));
+    let json = placement.machines.iter().map(|machine| {
+        let id = machine.id;
+        let (mut voters, mut leaders, mut bytes) = (Vec::new(), Vec::new(), 0);
+        for (group, member) in placement.members_on(id) {
+            let is_voter = match survey.reports.get(&group.number) {
+                Some(report) => report.is_voter(member.id()),
+                None => group.voters().any(|it| it == member),
+            };
+            voters.extend(is_voter.then_some(group.number));
+            leaders.extend((survey.leader(group) == Some(id)).then_some(group.number));
+            bytes += survey.bytes(group);
+        }
+        let (needing, state) = (needs_machine(placement, survey, id), machine.state().to_string());
+        rows.push([
+            id.to_string(),
+            printable(&machine.client),
+            printable(machine.zone.as_deref().unwrap_or("-")),
+            state.clone(),
+            if reachable.contains(&id) { "yes" } else { "no" }.to_owned(),
+            voters.len().to_string(),
+            leaders.len().to_string(),
+            size(bytes),
+            match needing.is_empty() {
+                true => "yes".to_owned(),
+                false => format!("no: needed by {}", listed("group", &needing)),
+            },
+        ]);
+        json!({
+            "id": id, "client": machine.client, "peer": machine.peer, "zone": machine.zone,
+            "state": state, "reachable": reachable.contains(&id), "voters": voters,
+            "leaders": leaders, "bytes": bytes, "can_stop": needing.is_empty(),
+        })
+    });
+    let json = json.collect();
+    (align(&rows), json)
+}

@@ -1,0 +1,134 @@
+//! Machines, which run the members that the [placement](kvorum_placement) assigns to them.
+//!
+//! `serve` is the process of a machine. `change` and `list` are the `kvorum machine` commands. Both
+//! sides reach the store through a `connection`.
+
+mod change;
+mod connection;
+mod list;
+mod serve;
+
+use clap::Subcommand;
+use kvorum_placement::{Machine, Request};
+use kvorum_protocol::{Member, Role};
+use kvorum_server::config::is_wildcard;
+
+use crate::Error;
+use crate::output::JsonFlag;
+use crate::servers::ClientFlags;
+
+pub(super) use list::warnings;
+pub(super) use serve::{REMOVED, become_member, check_no_machine, serve};
+
+#[derive(Debug, Subcommand)]
+pub(super) enum MachineCommand {
+    /// List the machines, and whether each can be stopped now
+    ///
+    /// A machine can be stopped if every group keeps a majority without it. Problems are reported
+    /// on standard error. --json prints an object with `machines`, `changes`, `warnings` and
+    /// `settled`, which is true if the store has no work left.
+    List(Flags),
+    /// Add a machine, and move its share of the members to it
+    ///
+    /// Start the machine before or after this command, with the settings of the others and its own
+    /// --id.
+    Add {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The new machine with its first ports, such as 4=10.0.0.4:6379/10.0.0.4:7379
+        #[arg(value_name = "ID=CLIENT/PEER", value_parser = new_machine)]
+        machine: Machine,
+        /// The --zone of the new machine, for the plan
+        #[arg(long, value_name = "NAME")]
+        zone: Option<String>,
+    },
+    /// Move the members of machines to the others, and remove the machines
+    ///
+    /// The machines may be running or lost. A removed machine exits.
+    Remove {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The ids of the machines
+        #[arg(required = true, value_name = "ID")]
+        ids: Vec<u32>,
+    },
+    /// Replace a machine by a new one, or rebuild a machine that has lost its data
+    ///
+    /// With a new id, the old machine may be running, and keeps its members until they are
+    /// replaced. Otherwise its data is given up, and the machine starts with an empty data
+    /// directory.
+    Replace {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The id of the old machine
+        id: u32,
+        /// The new machine [default: the same id and addresses]
+        #[arg(value_name = "ID=CLIENT/PEER", value_parser = new_machine)]
+        machine: Option<Machine>,
+    },
+    /// Move the leaders away from a machine before maintenance
+    ///
+    /// The machine keeps its members. Until `kvorum machine resume`, it gets no leaders and no new
+    /// members, and self-repair leaves it alone.
+    Drain {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The id of the machine
+        id: u32,
+    },
+    /// End the draining of a machine, or cancel its removal
+    Resume {
+        #[command(flatten)]
+        flags: PlanFlags,
+        /// The id of the machine
+        id: u32,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Flags {
+    #[command(flatten)]
+    json: JsonFlag,
+    #[command(flatten)]
+    client: ClientFlags,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PlanFlags {
+    /// Do not ask for confirmation
+    #[arg(short, long)]
+    yes: bool,
+    /// Print the plan, and change nothing
+    #[arg(long)]
+    dry_run: bool,
+    /// Maximum time to wait for the result; the store continues afterwards [default: no limit]
+    #[arg(long, value_name = "MS")]
+    wait_ms: Option<u32>,
+    #[command(flatten)]
+    common: Flags,
+}
+
+fn new_machine(text: &str) -> Result<Machine, String> {
+    let Member { id, client, peer, .. } =
+        Member::parse(text, Role::Voter).map_err(|error| error.to_string())?;
+    if peer.is_empty() || is_wildcard(&client) || is_wildcard(&peer) {
+        return Err("expected a client and a peer address that other machines can reach".into());
+    }
+    Ok(Machine { id: id.0.into(), client, peer, ..Machine::default() })
+}
+
+pub(super) fn run(command: &MachineCommand) -> Result<(), Error> {
+    let (flags, request) = match command {
+        MachineCommand::List(flags) => return list::run(flags),
+        MachineCommand::Add { flags, machine, zone } => {
+            (flags, Request::Add(Machine { zone: zone.clone(), ..machine.clone() }))
+        }
+        MachineCommand::Remove { flags, ids } => (flags, Request::Remove(ids.clone())),
+        MachineCommand::Replace { flags, id, machine } => {
+            (flags, Request::Replace(*id, machine.clone()))
+        }
+        MachineCommand::Drain { flags, id } => (flags, Request::Drain(*id)),
+        MachineCommand::Resume { flags, id } => (flags, Request::Resume(*id)),
+    };
+    change::run(flags, &request)
+}

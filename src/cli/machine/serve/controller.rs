@@ -1,0 +1,224 @@
+//! Executes the [plans](kvorum_placement::plan()) of a store, joins its new groups to it, and gives
+//! them their slots. A failed step is simply planned again.
+
+use std::collections::BTreeMap;
+use std::sync::mpsc::Receiver;
+use std::time::{Duration, Instant};
+
+use kvorum_placement::{Placement, Plan, State, Step, Survey, plan};
+use kvorum_protocol::shards::{MoveState, ROOT, Status};
+
+use crate::Error;
+use crate::machine::connection::Connection;
+use crate::servers::{ClientFlags, ask_all};
+use crate::shard;
+
+/// After this long without a round, another machine may have been the controller.
+const HANDOVER: Duration = Duration::from_secs(3);
+
+/// A failure is reported once the rounds have been failing for this long.
+const PROBLEM_DELAY: Duration = Duration::from_secs(5);
+
+/// The shortest time between two attempts to balance the slots.
+const BALANCE_INTERVAL: Duration = Duration::from_secs(5);
+
+/// The pause after a group's transfer. It doubles up to the maximum until the placement changes.
+const TRANSFER_BACKOFF_MIN: Duration = Duration::from_secs(1);
+const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The timers of the controller. A successor starts them again.
+#[derive(Default)]
+struct Controller {
+    /// When each unreachable machine was first found so.
+    down_since: BTreeMap<u32, Instant>,
+    /// By group: the version of the placement at the last transfer, its time, and the pause after
+    /// it.
+    transfers: BTreeMap<u32, (u64, Instant, Duration)>,
+    /// The time of the last attempt to balance the slots, and its failure.
+    balanced: Option<(Instant, Option<String>)>,
+    failing_since: Option<Instant>,
+}
+
+/// Runs a round for each message.
+pub(super) fn run(rounds: &Receiver<ClientFlags>) {
+    let (mut controller, mut connection) = (Controller::default(), None);
+    let mut ended_at = Instant::now();
+    for flags in rounds {
+        if ended_at.elapsed() >= HANDOVER {
+            controller = Controller::default();
+        }
+        let connect = || Connection::new(flags.servers(), flags.options()?);
+        let opened = connection.take().map_or_else(connect, Ok);
+        match opened.and_then(|mut it| controller.round(&mut it).map(|is_sound| (it, is_sound))) {
+            // A new connection has the current credentials.
+            Ok((opened, is_sound)) => connection = is_sound.then_some(opened),
+            Err(error) => {
+                log::debug!("cannot plan: {error}");
+                controller.down_since.clear();
+            }
+        }
+        ended_at = Instant::now();
+    }
+}
+
+impl Controller {
+    /// Returns whether all groups have responded.
+    fn round(&mut self, connection: &mut Connection) -> Result<bool, Error> {
+        let mut stored = connection.read()?;
+        let before = stored.required()?.clone();
+        let (mut survey, root) = connection.survey(&before)?;
+        self.time_outages(&before, &mut survey);
+        let Plan { placement, mut steps } = plan(&before, &survey);
+        if !connection.replace(&mut stored, placement)? {
+            return Ok(true);
+        }
+        let mut placement = stored.required()?.clone();
+        log_changes(&before, &placement);
+        steps.retain(|(group, step)| {
+            !matches!(step, Step::Transfer(_)) || self.may_transfer(*group, placement.version)
+        });
+        let slots = self.divide_slots(connection, &mut placement, &survey, &root);
+        let results = ask_all(steps, |(group, step)| take(connection, *group, step));
+        let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots.err());
+        self.note_failure(&mut placement, failure);
+        let groups = placement.groups.iter().filter(|group| !group.members.is_empty()).count();
+        connection.replace(&mut stored, placement)?;
+        Ok(survey.reports.len() >= groups)
+    }
+
+    fn time_outages(&mut self, placement: &Placement, survey: &mut Survey) {
+        let reachable = survey.reachable(placement);
+        let down = placement.machines.iter().map(|it| it.id).filter(|id| !reachable.contains(id));
+        let since = |id| self.down_since.get(&id).copied().unwrap_or_else(Instant::now);
+        self.down_since = down.map(|id| (id, since(id))).collect();
+        let ms = |since: &Instant| since.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
+        survey.down_ms = self.down_since.iter().map(|(id, since)| (*id, ms(since))).collect();
+    }
+
+    /// Limits the transfers of a group, because one that keeps failing keeps pausing its writes.
+    fn may_transfer(&mut self, group: u32, version: u64) -> bool {
+        let backoff = match self.transfers.get(&group) {
+            Some((_, at, _)) if at.elapsed() < TRANSFER_BACKOFF_MIN => return false,
+            Some((former, at, pause)) if *former == version && at.elapsed() < *pause => {
+                return false;
+            }
+            Some((former, at, pause)) if *former == version && at.elapsed() < 3 * *pause => {
+                2 * *pause
+            }
+            _ => TRANSFER_BACKOFF_MIN,
+        };
+        self.transfers.insert(group, (version, Instant::now(), backoff.min(TRANSFER_BACKOFF_MAX)));
+        true
+    }
+
+    fn note_failure(&mut self, placement: &mut Placement, failure: Option<Error>) {
+        let Some(failure) = failure else {
+            (self.failing_since, placement.problem) = (None, None);
+            return;
+        };
+        let since = self.failing_since.get_or_insert_with(Instant::now);
+        let problem = format!("the placement is held up: {failure}");
+        if since.elapsed() >= PROBLEM_DELAY && placement.problem.as_ref() != Some(&problem) {
+            log::warn!("{problem}");
+            (*since, placement.problem) = (Instant::now(), Some(problem));
+        }
+    }
+
+    /// Joins the formed groups to the store. Once all have joined, moves slots to the new ones.
+    fn divide_slots(
+        &mut self,
+        connection: &Connection,
+        placement: &mut Placement,
+        survey: &Survey,
+        root: &Status,
+    ) -> Result<(), Error> {
+        let have_joined = join_groups(connection, placement, survey, root)?;
+        let Some(map) = root.map.as_ref().filter(|_| have_joined && survey.moving.is_empty())
+        else {
+            return Ok(());
+        };
+        let failed = root.schedule.moves.iter().find(|order| order.state() == MoveState::Failed);
+        let mut new = placement.groups.iter().filter(|group| group.is_new);
+        let is_needed = new.any(|group| failed.is_some() || map.slots_of(group.number).is_empty())
+            || placement.spares_root() && !map.slots_of(ROOT).is_empty();
+        if is_needed {
+            if let Some((_, failure)) =
+                self.balanced.as_ref().filter(|it| it.0.elapsed() < BALANCE_INTERVAL)
+            {
+                let failure = failure.clone().or_else(|| failed.map(|it| it.failure.clone()));
+                return failure.map_or(Ok(()), |failure| Err(Error::Shard(failure)));
+            }
+            let started = shard::start_balance(&connection.flags);
+            self.balanced = Some((Instant::now(), started.as_ref().err().map(Error::to_string)));
+            if started? {
+                log::info!("dividing the slots among {} groups", map.groups.len());
+                return Ok(());
+            }
+        }
+        placement.groups.iter_mut().for_each(|group| group.is_new = false);
+        Ok(())
+    }
+}
+
+/// Returns whether all groups are in the root's map and have its users.
+fn join_groups(
+    connection: &Connection,
+    placement: &Placement,
+    survey: &Survey,
+    root: &Status,
+) -> Result<bool, Error> {
+    let mut have_joined = true;
+    for group in placement.groups[1..].iter().filter(|group| !group.members.is_empty()) {
+        let number = group.number;
+        let known = root.map.as_ref().and_then(|map| map.group(number)).map(shard::addresses);
+        let addresses = placement.addresses(group);
+        match known {
+            _ if group.cluster.is_none() || !survey.reports.contains_key(&number) => {}
+            None => shard::invite(&connection.root, number, connection.group(number))?,
+            Some(known) if !known.iter().any(|address| addresses.contains(address)) => {
+                shard::reconnect(&connection.flags, &connection.root, connection.group(number))?;
+            }
+            Some(_) if root.uninformed.contains(&number) => {}
+            Some(_) => continue,
+        }
+        have_joined = false;
+    }
+    Ok(have_joined)
+}
+
+fn take(connection: &Connection, group: u32, step: &Step) -> Result<(), Error> {
+    let remote = connection.group(group);
+    let result = match step {
+        Step::Change(change, base) => remote.client.change_members(change, Some(*base)).map(drop),
+        Step::Transfer(to) => remote.client.transfer(Some(*to)),
+    };
+    result.map_err(|error| remote.error(error))
+}
+
+/// Logs the decisions of a plan. The groups log the steps.
+fn log_changes(before: &Placement, after: &Placement) {
+    for old in &before.machines {
+        let id = old.id;
+        match (old.state(), after.machine(id).map(|it| it.state())) {
+            (State::Active, Some(State::Lost)) => log::warn!(
+                "self-repair: machine {id} has been unreachable for --repair-after; replacing its \
+                 members on the other machines"
+            ),
+            (State::Lost, Some(State::Active)) => log::info!("machine {id} has returned"),
+            (_, None) => log::info!("machine {id} has been removed"),
+            _ => {}
+        }
+    }
+    for group in &after.groups {
+        let (number, old) = (group.number, before.group(group.number));
+        let is_old = |node| old.is_some_and(|old| old.voters().any(|it| it.node == node));
+        for voter in group.voters().filter(|voter| !is_old(voter.node)) {
+            let from = voter.replaces.map(|id| format!(" instead of machine {id}"));
+            log::info!(
+                "group {number} gets a voter on machine {}{}",
+                voter.machine,
+                from.unwrap_or_default()
+            );
+        }
+    }
+}

@@ -1,0 +1,253 @@
+//! The processes of a machine's members.
+//!
+//! A member inherits standard error, and writes the messages of sd_notify(3) to standard output.
+//! The kernel kills it when the thread that has started it ends, so it never outlives its machine.
+
+use std::collections::BTreeMap;
+use std::io::{self, BufRead as _, BufReader};
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
+use std::process::{Child, Command, ExitStatus, Stdio};
+use std::sync::mpsc::Sender;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use kvorum_protocol::shards::ROOT;
+use kvorum_server::{Reload, ServiceManager};
+use rustix::process::{Pid, Signal, kill_process};
+
+use super::{Event, REMOVED, spawn};
+use crate::Error;
+
+/// The pause before a restart. It doubles up to the maximum while the member keeps failing.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(30);
+
+/// The time that a removed member gets to answer its last requests.
+const REMOVAL_GRACE: Duration = Duration::from_secs(3);
+
+/// The members that the machine has started, shared by its threads.
+pub(super) struct Processes {
+    table: Mutex<Table>,
+    /// Signals that a member is ready or has exited.
+    changed: Condvar,
+    manager: ServiceManager,
+    events: Sender<Event>,
+}
+
+#[derive(Default)]
+struct Table {
+    by_group: BTreeMap<u32, Process>,
+    is_stopping: bool,
+    has_failed_to_stop: bool,
+}
+
+#[derive(Default)]
+struct Process {
+    is_running: bool,
+    /// Cleared before the process is reaped, so that a signal never reaches a reused id.
+    pid: Option<Pid>,
+    /// Whether it has installed its signal handlers.
+    can_reload: bool,
+    reload: Option<Reload>,
+    /// The address in its ready line.
+    listen: Option<String>,
+    /// The time and the exit code of its last exit.
+    exit: Option<(Instant, u8)>,
+    backoff: Duration,
+}
+
+/// The outcome of the first start of all members.
+pub(super) enum Startup {
+    Pending,
+    /// Each member is ready or has failed. Holds the address of the first one that is ready.
+    Ready(String),
+    /// All members have failed. Holds the exit code of the first.
+    Failed(u8),
+}
+
+impl Process {
+    fn signal(&self, signal: Signal) {
+        // The process may be exiting.
+        self.pid.inspect(|pid| _ = kill_process(*pid, signal));
+    }
+}
+
+impl Processes {
+    pub fn new(manager: ServiceManager, events: Sender<Event>) -> Processes {
+        Processes { table: Mutex::default(), changed: Condvar::new(), manager, events }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Table> {
+        self.table.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Whether a group's member is neither running nor waiting for its restart.
+    pub fn is_due(&self, group: u32) -> bool {
+        self.lock().by_group.get(&group).is_none_or(|process| {
+            !process.is_running
+                && process.exit.is_none_or(|(at, _)| at.elapsed() >= process.backoff)
+        })
+    }
+
+    pub fn is_ready(&self, group: u32) -> bool {
+        self.lock().by_group.get(&group).is_some_and(|process| process.listen.is_some())
+    }
+
+    /// Whether a group's member has failed several times in a row.
+    pub fn keeps_failing(&self, group: u32) -> bool {
+        self.lock().by_group.get(&group).is_some_and(|process| {
+            process.backoff > BACKOFF_MIN && process.exit.is_some_and(|(_, code)| code != REMOVED)
+        })
+    }
+
+    pub fn startup(&self) -> Startup {
+        let table = self.lock();
+        let mut all = table.by_group.values();
+        if all.clone().any(|it| it.listen.is_none() && it.exit.is_none()) {
+            return Startup::Pending;
+        }
+        let ready = all.clone().find_map(|it| it.listen.clone()).map(Startup::Ready);
+        let code = all.find_map(|it| it.exit.map(|(_, code)| code).filter(|it| *it != REMOVED));
+        ready.or(code.map(Startup::Failed)).unwrap_or(Startup::Pending)
+    }
+
+    /// Waits until a member is ready or exits, at most for `timeout`. Returns false once the
+    /// machine is stopping.
+    pub fn wait(&self, timeout: Duration) -> bool {
+        let waited = self.changed.wait_timeout(self.lock(), timeout);
+        !waited.unwrap_or_else(PoisonError::into_inner).0.is_stopping
+    }
+
+    /// Runs a group's member once, with these flags of `kvorum serve`.
+    pub fn start(self: &Arc<Self>, group: u32, flags: Vec<String>) -> Result<(), Error> {
+        let (mut table, all) = (self.lock(), Arc::clone(self));
+        if !table.is_stopping {
+            spawn("kvorum-member", move || {
+                let started_at = Instant::now();
+                let status = all.run(group, &flags);
+                all.on_exit(group, status, started_at.elapsed());
+            })?;
+            table.by_group.entry(group).or_default().is_running = true;
+        }
+        Ok(())
+    }
+
+    fn run(&self, group: u32, flags: &[String]) -> io::Result<ExitStatus> {
+        let (messages, output) = UnixStream::pair()?;
+        let mut child = launch(flags, output.into(), self.manager.watchdog_period())?;
+        self.update(group, |process| process.pid = Some(Pid::from_child(&child)));
+        if self.lock().is_stopping {
+            self.update(group, |process| process.signal(Signal::TERM));
+        }
+        if self.listen(group, &messages).is_err() {
+            log::error!("the member of group {group} has missed its watchdog, and is killed");
+            _ = child.kill();
+        }
+        self.update(group, |process| process.pid = None);
+        child.wait()
+    }
+
+    /// Handles a member's messages until it exits.
+    fn listen(&self, group: u32, messages: &UnixStream) -> io::Result<()> {
+        for line in BufReader::new(messages).lines() {
+            let line = line?;
+            let Some((name, value)) = line.split_once('=') else { continue };
+            self.update(group, |process| process.can_reload = true);
+            match name {
+                "EXTEND_TIMEOUT_USEC" => self.manager.progress(),
+                "READY" => self.update(group, |process| process.reload = None),
+                "STOPPING" => messages.set_read_timeout(None)?,
+                "kvorum ready id" => {
+                    let listen = value.split_once("listen=").map(|(_, address)| address.to_owned());
+                    self.update(group, |process| process.listen = listen);
+                    self.changed.notify_all();
+                    messages.set_read_timeout(self.manager.watchdog_period())?;
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn update(&self, group: u32, change: impl FnOnce(&mut Process)) {
+        change(self.lock().by_group.entry(group).or_default());
+    }
+
+    fn on_exit(&self, group: u32, status: io::Result<ExitStatus>, uptime: Duration) {
+        let code = match &status {
+            // The signal has arrived before the member could handle it.
+            Ok(status) if status.signal() == Some(Signal::TERM.as_raw()) => Some(0),
+            status => status.as_ref().ok().and_then(|it| u8::try_from(it.code()?).ok()),
+        };
+        let (code, mut table) = (code.unwrap_or(1), self.lock());
+        let process = table.by_group.entry(group).or_default();
+        let backoff = if uptime < BACKOFF_MAX { 2 * process.backoff } else { Duration::ZERO };
+        let backoff = backoff.clamp(BACKOFF_MIN, BACKOFF_MAX);
+        *process = Process { exit: Some((Instant::now(), code)), backoff, ..Process::default() };
+        let mut event = Event::Exit;
+        match code {
+            REMOVED => log::info!("group {group} has removed its member on this machine"),
+            _ if table.is_stopping => table.has_failed_to_stop |= code != 0,
+            // A client has sent SHUTDOWN to the machine's first port.
+            0 if group == ROOT => event = Event::End(Ok(())),
+            _ => {
+                let cause = status.map_or_else(|error| error.to_string(), |it| it.to_string());
+                log::error!("the member of group {group} has exited ({cause})");
+            }
+        }
+        self.changed.notify_all();
+        _ = self.events.send(event);
+    }
+
+    /// Ends and forgets the member of a group. Returns false if it has not exited yet.
+    pub fn remove(&self, group: u32) -> bool {
+        let runs = |table: &mut Table| table.by_group.get(&group).is_some_and(|it| it.is_running);
+        let waited = self.changed.wait_timeout_while(self.lock(), REMOVAL_GRACE, runs);
+        let (mut table, _) = waited.unwrap_or_else(PoisonError::into_inner);
+        if runs(&mut table) {
+            table.by_group[&group].signal(Signal::KILL);
+            return false;
+        }
+        table.by_group.remove(&group);
+        true
+    }
+
+    /// Passes SIGHUP on. The machine's reload ends with that of its last member.
+    pub fn reload(&self) {
+        let reload = self.manager.reload();
+        for process in self.lock().by_group.values_mut().filter(|process| process.can_reload) {
+            process.reload = process.listen.is_some().then(|| reload.clone());
+            process.signal(Signal::HUP);
+        }
+    }
+
+    /// Passes SIGTERM on, and starts no further member.
+    pub fn terminate(&self) {
+        let mut table = self.lock();
+        table.is_stopping = true;
+        table.by_group.values().for_each(|process| process.signal(Signal::TERM));
+    }
+
+    /// Returns whether all members have stopped cleanly, or `None` while one is running.
+    pub fn have_stopped(&self) -> Option<bool> {
+        let table = self.lock();
+        table.by_group.values().all(|it| !it.is_running).then_some(!table.has_failed_to_stop)
+    }
+}
+
+fn launch(flags: &[String], output: OwnedFd, watchdog: Option<Duration>) -> io::Result<Child> {
+    // This path leads to the running program even after an upgrade has replaced its file.
+    let mut command = Command::new("/proc/self/exe");
+    // In a process group of its own, a member gets a terminal's Ctrl-C only through the machine.
+    command.arg0("kvorum").arg("serve").args(flags).process_group(0);
+    for (name, _) in std::env::vars_os() {
+        let is_own = |prefix: &&str| name.as_encoded_bytes().starts_with(prefix.as_bytes());
+        if ["KVORUM_", "WATCHDOG_"].iter().any(is_own) {
+            command.env_remove(name);
+        }
+    }
+    command.envs(watchdog.map(|period| ("WATCHDOG_USEC", period.as_micros().to_string())));
+    command.stdin(Stdio::null()).stdout(output).spawn()
+}

@@ -1,0 +1,103 @@
+//! Predicts the outcome of the controller's work, on a model in which every step succeeds at once.
+
+use std::collections::BTreeSet;
+
+use kvorum_protocol::{MemberList, Role};
+
+use crate::plan::{Plan, Step, plan};
+use crate::record::{Goal, Placement, Stage};
+use crate::survey::{Report, Survey};
+
+/// The state in which the controller has nothing left that it can do.
+#[derive(Clone, Debug)]
+pub struct Forecast {
+    /// The final placement.
+    pub placement: Placement,
+    /// The final state of the groups.
+    pub survey: Survey,
+    /// The steps that lead there, with their groups.
+    pub steps: Vec<(u32, Step)>,
+}
+
+impl Forecast {
+    /// Assumes that the unreachable machines stay so, and that the added machines start.
+    #[must_use]
+    pub fn new(placement: &Placement, survey: &Survey) -> Forecast {
+        let (mut placement, mut up) = (placement.clone(), survey.reachable(placement));
+        for machine in &mut placement.machines {
+            if machine.directory.is_none() && !machine.is_vacating() {
+                machine.directory = Some(0);
+                up.insert(machine.id);
+            }
+        }
+        let survey = Survey { moving: BTreeSet::new(), ..survey.clone() };
+        let mut forecast = Forecast { placement, survey, steps: Vec::new() };
+        loop {
+            forecast.run_members(&up);
+            let Plan { placement, mut steps } = plan(&forecast.placement, &forecast.survey);
+            steps.retain(|(group, step)| {
+                forecast.survey.reports.get_mut(group).is_some_and(|report| report.apply(step))
+            });
+            if steps.is_empty() && placement == forecast.placement {
+                return forecast;
+            }
+            forecast.placement = placement;
+            forecast.steps.extend(steps);
+        }
+    }
+
+    /// Starts the new members on these machines, and lets all responsive members catch up.
+    fn run_members(&mut self, up: &BTreeSet<u32>) {
+        for group in &self.placement.groups {
+            let members = group.members.iter().filter(|it| it.goal() != Goal::Leaving);
+            for member in members.filter(|it| up.contains(&it.machine)) {
+                let (number, id) = (group.number, member.id());
+                match (member.stage(), self.survey.reports.get_mut(&number)) {
+                    (Stage::Added, Some(report)) => _ = report.responsive.insert(id),
+                    (Stage::Founding, None) => {
+                        let founder = self.placement.host(member).entry(number, id, Role::Voter);
+                        let report = MemberList::new(vec![founder]).map(Report::healthy);
+                        self.survey.reports.extend(report.map(|report| (number, report)));
+                    }
+                    _ => {}
+                }
+            }
+        }
+        self.survey.reports.values_mut().for_each(|it| it.current.clone_from(&it.responsive));
+    }
+}
+
+impl Report {
+    /// Returns the report of an empty group whose members have all caught up.
+    #[must_use]
+    pub fn healthy(members: MemberList) -> Report {
+        let all: BTreeSet<_> = members.members().iter().map(|member| member.id).collect();
+        let leader = members.voters().next().expect("a member list has a voter").id;
+        let (cluster, (index, stalled, bytes)) = (members.cluster_id().0, Default::default());
+        Report {
+            cluster,
+            leader,
+            members,
+            index,
+            responsive: all.clone(),
+            current: all,
+            stalled,
+            bytes,
+        }
+    }
+
+    /// Changes the report as a step would. Returns false if the step does not fit the member list.
+    pub fn apply(&mut self, step: &Step) -> bool {
+        match step {
+            Step::Transfer(to) if self.is_voter(*to) => self.leader = *to,
+            Step::Change(change, base) if *base == self.index => {
+                let Ok(members) = self.members.changed(change) else { return false };
+                self.responsive.retain(|id| members.get(*id).is_some());
+                self.current.retain(|id| members.get(*id).is_some());
+                (self.members, self.index) = (members, self.index.next());
+            }
+            _ => return false,
+        }
+        true
+    }
+}

@@ -1,0 +1,134 @@
+//! The findings that an operator should know about.
+
+use std::collections::BTreeMap;
+
+use kvorum_protocol::Role;
+use kvorum_protocol::shards::ROOT;
+
+use crate::plan::is_changing;
+use crate::record::{Goal, Group, Machine, Placement, State};
+use crate::survey::{Report, Survey};
+
+/// The most numbers that a message lists.
+const LISTED_MAX: usize = 12;
+
+/// Returns the groups that are not known to keep a majority if a machine stops now.
+#[must_use]
+pub fn needs_machine(placement: &Placement, survey: &Survey, machine: u32) -> Vec<u32> {
+    let needing = placement.members_on(machine).filter(|(group, member)| {
+        let Some(report) = survey.reports.get(&group.number) else {
+            return member.goal() != Goal::Learner;
+        };
+        report.is_voter(member.id())
+            && report.current_voters_without(member.id()) <= report.members.voters().count() / 2
+    });
+    needing.map(|(group, _)| group.number).collect()
+}
+
+/// Returns one line for each problem of a store, with its remedy.
+#[must_use]
+pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
+    let mut lines: Vec<String> = placement.disagreement().into_iter().collect();
+    let reachable = survey.reachable(placement);
+    for machine in placement.machines.iter().filter(|it| !reachable.contains(&it.id)) {
+        lines.extend(of_unreachable(machine));
+    }
+    let mut groups: BTreeMap<String, Vec<u32>> = BTreeMap::new();
+    for group in placement.groups.iter().filter(|group| !group.members.is_empty()) {
+        let mut note = |finding| groups.entry(finding).or_default().push(group.number);
+        let Some(report) = survey.reports.get(&group.number) else {
+            note("no leader responds; start the machines that are down".to_owned());
+            continue;
+        };
+        of_voters(placement, group, report).into_iter().for_each(&mut note);
+        for member in group.members.iter().filter(|it| reachable.contains(&it.machine)) {
+            if report.members.get(member.id()).is_some()
+                && !report.responsive.contains(&member.id())
+            {
+                let id = member.machine;
+                note(format!(
+                    "the member on machine {id} does not respond; see that machine's log"
+                ));
+            }
+        }
+    }
+    lines
+        .extend(groups.iter().map(|(text, groups)| format!("{}: {text}", listed("group", groups))));
+    if let Some(zone) = placement.policy.as_ref().and_then(|policy| policy.leader_zone.as_ref())
+        && !placement.machines.iter().any(|machine| machine.zone.as_ref() == Some(zone))
+    {
+        lines.push(format!("no machine is in zone {zone}; correct --leader-zone or --zone"));
+    }
+    lines.extend(placement.problem.clone());
+    lines
+}
+
+fn of_unreachable(machine: &Machine) -> Option<String> {
+    let id = machine.id;
+    let finding = match machine.state() {
+        State::Leaving => return None,
+        _ if machine.directory.is_none() => "has not started yet",
+        State::Lost => "is unreachable, so self-repair moves its members to other machines",
+        State::Active | State::Drained => "is unreachable",
+    };
+    Some(format!("machine {id} {finding}; start it, or see `kvorum machine replace` and `remove`"))
+}
+
+fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<String> {
+    let mut strangers = report.strangers(group);
+    if let Some(stranger) = strangers.find(|it| it.role == Role::Voter || group.number == ROOT) {
+        return Some(format!(
+            "node {} belongs to no machine, which holds up the placement; start it with --groups, \
+             or run `kvorum member remove`",
+            stranger.id
+        ));
+    }
+    let hosts: Vec<&Machine> = group.voters().map(|it| placement.host(it)).collect();
+    let (count, wanted) = (hosts.len(), placement.voters());
+    if is_changing(group, report) || placement.machines.len() == 1 {
+        return None;
+    }
+    if count < wanted {
+        return Some(format!(
+            "only {count} of {wanted} voters exist; add a machine, raise --memory-max, or lower \
+             --voters"
+        ));
+    }
+    let zones = hosts.iter().filter_map(|it| it.zone.as_ref());
+    let is_needed = |zone: &&String| 2 * zones.clone().filter(|it| it == zone).count() >= count;
+    let zone = zones.clone().find(is_needed).filter(|_| count > 1)?;
+    Some(format!("the loss of zone {zone} would leave no majority; add a machine in another zone"))
+}
+
+impl Placement {
+    /// Describes a setting of the policy in which the machines differ.
+    #[must_use]
+    pub fn disagreement(&self) -> Option<String> {
+        let mut values: BTreeMap<&str, BTreeMap<String, Vec<u32>>> = BTreeMap::new();
+        for machine in self.machines.iter().filter(|machine| machine.is_in_service()) {
+            for (name, value) in machine.policy.settings() {
+                let value = value.unwrap_or_else(|| "unset".to_owned());
+                values.entry(name).or_default().entry(value).or_default().push(machine.id);
+            }
+        }
+        let (name, values) = values.into_iter().find(|(_, values)| values.len() > 1)?;
+        let values =
+            values.iter().map(|(value, ids)| format!("{value} on {}", listed("machine", ids)));
+        Some(format!(
+            "--{name} differs between the machines ({}), so it has not taken effect; restart them \
+             with the same value",
+            values.collect::<Vec<_>>().join("; ")
+        ))
+    }
+}
+
+/// Formats numbers as in `groups 1, 2`.
+#[must_use]
+pub fn listed(noun: &str, numbers: &[u32]) -> String {
+    let shown: Vec<String> = numbers.iter().take(LISTED_MAX).map(u32::to_string).collect();
+    match numbers.len() {
+        1 => format!("{noun} {}", shown[0]),
+        count if count == shown.len() => format!("{noun}s {}", shown.join(", ")),
+        count => format!("{noun}s {} and {} more", shown.join(", "), count - shown.len()),
+    }
+}

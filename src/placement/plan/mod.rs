@@ -1,0 +1,198 @@
+//! Computes the next placement, and the steps that bring the groups closer to it.
+//!
+//! This file follows the state of the machines and the members. `voters` chooses the machines of
+//! each group's voters, and `steps` derives the membership changes and leadership transfers.
+
+mod steps;
+mod voters;
+
+use std::collections::BTreeSet;
+
+use kvorum_protocol::NodeId;
+use kvorum_protocol::shards::ROOT;
+
+use crate::record::{Goal, Group, Machine, Member, Placement, Policy, Stage, State};
+use crate::survey::{Report, Survey};
+
+pub use steps::Step;
+
+/// A future voter is given up once its machine has been unreachable for this long.
+const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
+
+/// A member has the id of its machine. If its group has used that id, it gets one from here on.
+pub const SPARE_IDS_START: u16 = 1001;
+
+/// The work of one round.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Plan {
+    /// The next placement, with the version of the current one.
+    pub placement: Placement,
+    /// The steps with their groups. They may be taken only after the placement is stored.
+    pub steps: Vec<(u32, Step)>,
+}
+
+/// Plans one round. The survey must have begun after the placement was read.
+#[must_use]
+pub fn plan(placement: &Placement, survey: &Survey) -> Plan {
+    let reachable = survey.reachable(placement);
+    let mut planner = Planner { placement: placement.clone(), survey, reachable };
+    let mut steps = Vec::new();
+    if let Some(root) = survey.reports.get(&ROOT)
+        && let Some(policy) = planner.agreed_policy(root)
+    {
+        planner.placement.policy = Some(policy.clone());
+        planner.follow_groups();
+        planner.repair(&policy);
+        planner.follow_machines(root);
+        planner.choose_voters(&policy);
+        steps = planner.steps(&policy);
+    }
+    assert!(planner.placement.is_valid(), "a plan keeps the placement valid");
+    Plan { placement: planner.placement, steps }
+}
+
+struct Planner<'a> {
+    placement: Placement,
+    survey: &'a Survey,
+    reachable: BTreeSet<u32>,
+}
+
+impl Planner<'_> {
+    /// Returns the policy on which the reachable machines agree, or else the present one. New
+    /// groups cannot be undone, so they need all machines, and all members of the root must be
+    /// machines.
+    fn agreed_policy(&self, root: &Report) -> Option<Policy> {
+        let present = self.placement.policy.clone();
+        let in_service = self.placement.machines.iter().filter(|it| it.is_in_service());
+        let mut policies = in_service.filter(|it| self.is_up(it)).map(|it| &it.policy);
+        let Some(agreed) = policies.next().filter(|first| policies.all(|it| it == *first)) else {
+            return present;
+        };
+        let groups = present.map(|it| it.groups);
+        let may_grow = self.are_all_up() && root.strangers(self.placement.root()).next().is_none();
+        let groups = if may_grow { groups.max(Some(agreed.groups)) } else { groups }?;
+        Some(Policy { groups, ..agreed.clone() })
+    }
+
+    fn is_up(&self, machine: &Machine) -> bool {
+        self.reachable.contains(&machine.id)
+    }
+
+    fn are_all_up(&self) -> bool {
+        self.placement.machines.iter().all(|it| !it.is_in_service() || self.is_up(it))
+    }
+
+    fn is_down_for(&self, machine: &Machine, ms: u64) -> bool {
+        !self.is_up(machine) && self.survey.down_ms.get(&machine.id).is_some_and(|it| *it >= ms)
+    }
+
+    fn follow_groups(&mut self) {
+        let mut groups = std::mem::take(&mut self.placement.groups);
+        groups.retain_mut(|group| {
+            let (number, is_forming) = (group.number, group.cluster.is_none());
+            let is_taken = is_forming && self.survey.joined.contains(&number);
+            if is_taken || self.survey.removed.contains(&number) {
+                (group.members, group.is_new) = (Vec::new(), false);
+            } else if let Some(report) = self.survey.reports.get(&number) {
+                self.follow_members(group, report);
+            } else if is_forming && number != ROOT {
+                // It has no data, so it can start again on other machines.
+                return !group.members.iter().any(|it| self.cannot_arrive(it));
+            }
+            true
+        });
+        self.placement.groups = groups;
+    }
+
+    fn cannot_arrive(&self, member: &Member) -> bool {
+        let machine = self.placement.host(member);
+        !machine.is_in_service() || self.is_down_for(machine, ARRIVAL_TIMEOUT_MS)
+    }
+
+    /// Records the progress of a group's members.
+    fn follow_members(&self, group: &mut Group, report: &Report) {
+        for member in group.members.iter_mut().filter(|it| report.members.get(it.id()).is_some()) {
+            if report.responsive.contains(&member.id()) {
+                member.set_stage(Stage::Started);
+            } else if member.stage() == Stage::Planned {
+                member.set_stage(Stage::Added);
+            }
+        }
+        for member in group.members.clone().iter().filter(|it| it.goal() == Goal::Voter) {
+            if report.is_voter(member.id()) {
+                group.set_goal(member.machine, Goal::Voter, None);
+                member.replaces.inspect(|machine| group.release(*machine));
+            } else if self.cannot_arrive(member) {
+                group.release(member.machine);
+            }
+        }
+        group.members.retain(|member| {
+            let is_cancelled = (member.goal(), member.stage()) == (Goal::Leaving, Stage::Planned);
+            !is_cancelled && !report.members.is_retired(member.id())
+        });
+        let machines = self.placement.machines.iter().filter(|it| it.is_in_service()).count();
+        let has_voters = group.voters().count() >= self.placement.voters().min(machines);
+        if has_voters && !is_changing(group, report) {
+            group.cluster.get_or_insert(report.cluster);
+        }
+    }
+
+    /// Starts the replacement of a machine's members if it alone has been unreachable for long
+    /// enough. Several unreachable machines suggest a partition, which copying data would not help.
+    fn repair(&mut self, policy: &Policy) {
+        for machine in &mut self.placement.machines {
+            if machine.state() == State::Lost && self.reachable.contains(&machine.id) {
+                machine.set_state(State::Active);
+            }
+        }
+        let placement = &self.placement;
+        let is_needed = |it: &&Machine| {
+            it.is_in_service() || placement.members_on(it.id).any(|it| it.1.goal() == Goal::Voter)
+        };
+        let (up, down): (Vec<_>, Vec<_>) =
+            placement.machines.iter().filter(is_needed).partition(|it| self.is_up(it));
+        if let [machine] = down[..]
+            && machine.state() == State::Active
+            && policy.repair_after_ms.is_some_and(|ms| self.is_down_for(machine, ms))
+            && up.iter().filter(|it| it.is_in_service()).count() >= placement.voters()
+        {
+            self.placement.put_machine(Machine { state: State::Lost.into(), ..machine.clone() });
+        }
+    }
+
+    /// Gives each machine its member of the root. A leaving machine loses that member last.
+    fn follow_machines(&mut self, report: &Report) {
+        for machine in self.placement.machines.clone() {
+            let (id, is_leaving) = (machine.id, machine.state() == State::Leaving);
+            let has_others = self.placement.members_on(id).any(|it| it.0.number != ROOT);
+            let root = &mut self.placement.groups[0];
+            match root.on(id).map(Member::goal) {
+                None if !is_leaving => assign(root, Some(report), id, Goal::Learner),
+                _ if !is_leaving || has_others => {}
+                Some(Goal::Learner) => root.set_goal(id, Goal::Leaving, None),
+                Some(Goal::Voter | Goal::Leaving) => {}
+                None => {
+                    self.placement.machines.retain(|it| it.id != id);
+                    self.placement.removed.push(id);
+                }
+            }
+        }
+    }
+}
+
+/// Whether the voters of a group differ from those in the placement.
+pub(crate) fn is_changing(group: &Group, report: &Report) -> bool {
+    group.members.iter().any(|it| (it.goal() == Goal::Voter) != report.is_voter(it.id()))
+}
+
+/// Adds a member on a machine, with a node id that the group has never used.
+fn assign(group: &mut Group, report: Option<&Report>, machine: u32, goal: Goal) {
+    let is_used = |id: NodeId| {
+        let is_known = |it: &Report| it.members.get(id).is_some() || it.members.is_retired(id);
+        group.member(id).is_some() || report.is_some_and(is_known)
+    };
+    let ids = u16::try_from(machine).into_iter().chain(SPARE_IDS_START..=u16::MAX);
+    let stage = if group.members.is_empty() { Stage::Founding } else { Stage::Planned };
+    let id = ids.map(NodeId).find(|id| !is_used(*id));
+    group.members.extend(id.map(|id| Member::new(id, machine, goal, stage)));
+}

@@ -1,0 +1,209 @@
+//! The changes that an operator requests, and their refusals.
+//!
+//! Repeating a request changes nothing, so an interrupted command can be run again.
+
+use kvorum_protocol::limits::MEMBERS_MAX;
+
+use crate::forecast::Forecast;
+use crate::health::{listed, needs_machine, warnings};
+use crate::record::{Goal, Machine, Placement, Policy, Stage, State, overlap};
+use crate::survey::Survey;
+
+/// A change of the machines. Of a new machine, only the id, the addresses and the zone are used.
+#[derive(Clone, Debug)]
+pub enum Request {
+    /// Adds a machine.
+    Add(Machine),
+    /// Moves the members of these machines to the others, and removes the machines.
+    Remove(Vec<u32>),
+    /// Replaces a machine by a new one. With the same id, or with `None`, the members of a machine
+    /// that has lost its data are rebuilt.
+    Replace(u32, Option<Machine>),
+    /// Moves the leaders away from a machine.
+    Drain(u32),
+    /// Makes a drained or leaving machine active.
+    Resume(u32),
+}
+
+impl Request {
+    /// Returns the placement that records the request, and the forecast for it.
+    ///
+    /// # Errors
+    /// The request is invalid or cannot be completed. The text has the cause and the remedy.
+    pub fn check(
+        &self,
+        before: &Placement,
+        survey: &Survey,
+    ) -> Result<(Placement, Forecast), String> {
+        let Some(policy) = &before.policy else {
+            let cause = warnings(before, survey).into_iter().next();
+            let cause = cause.unwrap_or_else(|| "try again in a moment".to_owned());
+            return Err(format!("the store is still forming: {cause}"));
+        };
+        let mut after = before.clone();
+        let mut vacated = Vec::new();
+        match self {
+            Request::Add(new) => after.add(new, policy)?,
+            Request::Drain(id) if after.known(*id)?.is_vacating() => {}
+            Request::Drain(id) => after.set_state(*id, State::Drained, None)?,
+            Request::Resume(id) => after.set_state(*id, State::Active, None)?,
+            Request::Remove(ids) => {
+                vacated.extend(ids.iter().filter(|id| !before.removed.contains(id)));
+                vacated.iter().try_for_each(|id| after.set_state(*id, State::Leaving, None))?;
+            }
+            Request::Replace(id, Some(new)) if new.id != *id => {
+                let zone = new.zone.clone().or_else(|| before.machine(*id)?.zone.clone());
+                if !before.removed.contains(id) {
+                    after.set_state(*id, State::Leaving, Some(new.id))?;
+                    vacated.push(*id);
+                }
+                after.add(&Machine { zone, ..new.clone() }, policy)?;
+            }
+            Request::Replace(id, new) => {
+                check_leaders(before, survey, *id)?;
+                after.rebuild(survey, new.as_ref().unwrap_or(before.known(*id)?), policy)?;
+            }
+        }
+        let forecast = Forecast::new(&after, survey);
+        if let Some(id) = vacated.into_iter().find(|id| forecast.placement.machine(*id).is_some()) {
+            check_leaders(before, survey, id)?;
+            return Err(obstacle(&forecast, id));
+        }
+        if let Request::Drain(id) = self {
+            let Forecast { placement, survey, .. } = &forecast;
+            let needing = needs_machine(placement, survey, *id);
+            if !needing.is_empty() {
+                return Err(format!(
+                    "machine {id} is needed for a majority of {}; first start the machines that \
+                     are down, or add one",
+                    listed("group", &needing)
+                ));
+            }
+            let led = placement.groups.iter().filter(|group| survey.leader(group) == Some(*id));
+            let led: Vec<u32> = led.map(|group| group.number).collect();
+            if !led.is_empty() {
+                return Err(format!(
+                    "no other active machine has a responsive voter of {}; start, resume or add \
+                     a machine first",
+                    listed("group", &led)
+                ));
+            }
+        }
+        Ok((after, forecast))
+    }
+}
+
+/// Fails if a group with a member on the machine has no leader, and so cannot change its members.
+fn check_leaders(placement: &Placement, survey: &Survey, id: u32) -> Result<(), String> {
+    let formed = placement.members_on(id).filter(|(group, _)| group.cluster.is_some());
+    let mut groups: Vec<u32> = formed.map(|(group, _)| group.number).collect();
+    groups.retain(|group| !survey.reports.contains_key(group));
+    if groups.is_empty() {
+        return Ok(());
+    }
+    Err(format!(
+        "machine {id} is needed for a majority of {}; start the machines that are down, or see \
+         `kvorum shard abandon --help` if they are lost",
+        listed("group", &groups)
+    ))
+}
+
+/// Explains why a leaving machine still has members at the end of a forecast.
+fn obstacle(Forecast { placement, survey, .. }: &Forecast, id: u32) -> String {
+    let remaining = placement.machines.iter().filter(|it| it.state() != State::Leaving);
+    let (count, voters) = (remaining.clone().count(), placement.voters());
+    if count < voters {
+        return format!(
+            "--voters is {voters}, but only {count} of the machines would remain; use `kvorum \
+             machine replace`, or first lower --voters on all machines"
+        );
+    }
+    let stuck = placement.members_on(id).filter(|(_, member)| member.goal() != Goal::Learner);
+    let stuck: Vec<u32> = stuck.map(|(group, _)| group.number).collect();
+    let drained = remaining.into_iter().find(|it| it.state() == State::Drained);
+    let drained = drained.map(|it| format!("machine {} is drained; resume it", it.id));
+    let cause = warnings(placement, survey).into_iter().next().or(drained).unwrap_or_else(|| {
+        "the other machines have too little memory; add one, or raise --memory-max".to_owned()
+    });
+    format!("machine {id} is needed for {}, because {cause}", listed("group", &stuck))
+}
+
+impl Placement {
+    fn known(&self, id: u32) -> Result<&Machine, String> {
+        let unknown = || format!("the store has no machine {id}; see `kvorum machine list`");
+        self.machine(id).ok_or_else(unknown)
+    }
+
+    fn set_state(&mut self, id: u32, state: State, successor: Option<u32>) -> Result<(), String> {
+        self.put_machine(Machine { state: state.into(), successor, ..self.known(id)?.clone() });
+        Ok(())
+    }
+
+    fn add(&mut self, new: &Machine, policy: &Policy) -> Result<(), String> {
+        let id = new.id;
+        if let Some(old) = self.machine(id) {
+            return match ((&old.client, &old.peer) == (&new.client, &new.peer), old.state()) {
+                (false, _) => Err(format!(
+                    "machine {id} already exists at {}; choose another id, or use `kvorum machine \
+                     replace`",
+                    old.client
+                )),
+                (_, State::Leaving) => {
+                    Err(format!("machine {id} is leaving; `kvorum machine resume {id}` keeps it"))
+                }
+                _ => Ok(()),
+            };
+        }
+        if let Some(Machine { id, .. }) = self.machines.iter().find(|it| it.peer.is_empty()) {
+            return Err(format!(
+                "machine {id} has no peer address; restart it with --listen, --peer-listen and \
+                 --cluster-secret-file"
+            ));
+        }
+        if self.machines.len() >= MEMBERS_MAX {
+            return Err(format!("the store has the maximum of {MEMBERS_MAX} machines; remove one"));
+        }
+        if new.zone.is_none() && self.machines.iter().all(|it| it.zone.is_some()) {
+            return Err("the machines have zones; name that of the new one with --zone".to_owned());
+        }
+        self.removed.retain(|it| *it != id);
+        self.await_machine(new, new.zone.clone(), policy)
+    }
+
+    /// Gives up the members of a machine without replacing them first, because the new members may
+    /// need their addresses.
+    fn rebuild(&mut self, survey: &Survey, new: &Machine, policy: &Policy) -> Result<(), String> {
+        let (id, old) = (new.id, self.known(new.id)?.clone());
+        if survey.reachable(self).contains(&id) {
+            return Err(format!(
+                "machine {id} is running with data; to discard that data, stop the machine first"
+            ));
+        }
+        let has_data = self.members_on(id).any(|(_, member)| member.stage() == Stage::Started);
+        if has_data || (&old.client, &old.peer) != (&new.client, &new.peer) {
+            self.groups.iter_mut().for_each(|group| group.set_goal(id, Goal::Leaving, None));
+        }
+        self.await_machine(new, new.zone.clone().or(old.zone), policy)
+    }
+
+    /// Records a machine that has yet to register.
+    fn await_machine(
+        &mut self,
+        new: &Machine,
+        zone: Option<String>,
+        policy: &Policy,
+    ) -> Result<(), String> {
+        let (Machine { id, client, peer, .. }, policy) = (new.clone(), policy.clone());
+        if let Some(old) = self.machines.iter().find(|it| it.id != id && it.client == client) {
+            return Err(format!(
+                "{client} is the address of machine {0}; to reuse it, keep the id: `kvorum machine \
+                 replace {0}`",
+                old.id
+            ));
+        }
+        let groups = policy.groups;
+        self.put_machine(Machine { id, client, peer, zone, policy, ..Machine::default() });
+        let firsts = self.machines.iter().flat_map(|it| [&it.client, &it.peer]);
+        overlap(&firsts.map(|it| (it.as_str(), groups)).collect::<Vec<_>>()).map_or(Ok(()), Err)
+    }
+}

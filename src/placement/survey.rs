@@ -1,0 +1,139 @@
+//! The observed state of a store.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use kvorum_protocol::{LogIndex, MemberList, NodeId, Role};
+
+use crate::record::{Group, Placement};
+
+/// The reports of a store's groups.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Survey {
+    /// The reports by group. A group without a responsive leader has none.
+    pub reports: BTreeMap<u32, Report>,
+    /// The groups in the root's slot map, including those that the operator runs by hand.
+    pub joined: BTreeSet<u32>,
+    /// The groups that have left the store.
+    pub removed: BTreeSet<u32>,
+    /// The groups that take part in an unfinished move of slots.
+    pub moving: BTreeSet<u32>,
+    /// How long the observer has found each unreachable machine in that state, in milliseconds.
+    pub down_ms: BTreeMap<u32, u64>,
+}
+
+/// The report of a group's leader.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Report {
+    /// The cluster id.
+    pub cluster: u64,
+    /// The leader.
+    pub leader: NodeId,
+    /// The committed member list.
+    pub members: MemberList,
+    /// The index of that list.
+    pub index: LogIndex,
+    /// The members that respond to the leader, including itself.
+    pub responsive: BTreeSet<NodeId>,
+    /// Those of them that have caught up.
+    pub current: BTreeSet<NodeId>,
+    /// The members that have stepped down because of their disk.
+    pub stalled: BTreeSet<NodeId>,
+    /// The size of the data.
+    pub bytes: u64,
+}
+
+/// The fields of a [`Report`] that a leader appends to its reply to `SHARD STATUS`.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct Replication {
+    /// The encoded [`Report::members`].
+    #[prost(bytes, tag = 200)]
+    pub members: Vec<u8>,
+    /// [`Report::index`].
+    #[prost(uint64, tag = 201)]
+    pub index: u64,
+    /// [`Report::responsive`].
+    #[prost(uint32, repeated, tag = 202)]
+    pub responsive: Vec<u32>,
+    /// [`Report::current`].
+    #[prost(uint32, repeated, tag = 203)]
+    pub current: Vec<u32>,
+    /// [`Report::stalled`].
+    #[prost(uint32, repeated, tag = 204)]
+    pub stalled: Vec<u32>,
+}
+
+impl Report {
+    /// Combines the parts of a reply. Returns `None` if it is not from a leader.
+    #[must_use]
+    pub fn new(status: &kvorum_protocol::shards::Status, more: &Replication) -> Option<Report> {
+        let id = |id: &u32| u16::try_from(*id).ok().map(NodeId);
+        let ids = |ids: &[u32]| ids.iter().filter_map(id).collect();
+        Some(Report {
+            cluster: status.group.cluster,
+            leader: id(&status.group.leader)?,
+            members: MemberList::decode(&more.members).ok()?,
+            index: LogIndex(more.index),
+            responsive: ids(&more.responsive),
+            current: ids(&more.current),
+            stalled: ids(&more.stalled),
+            // The bound keeps sums from overflowing, whatever a server reports.
+            bytes: status.memory_bytes.min(1 << 48),
+        })
+    }
+
+    /// Whether a node is a voter.
+    #[must_use]
+    pub fn is_voter(&self, id: NodeId) -> bool {
+        self.members.get(id).is_some_and(|member| member.role == Role::Voter)
+    }
+
+    /// Counts the voters other than `id` that have caught up.
+    pub(crate) fn current_voters_without(&self, id: NodeId) -> usize {
+        self.members.voters().filter(|it| it.id != id && self.current.contains(&it.id)).count()
+    }
+
+    /// Yields the members that no machine runs.
+    pub(crate) fn strangers(
+        &self,
+        group: &Group,
+    ) -> impl Iterator<Item = &kvorum_protocol::Member> {
+        self.members.members().iter().filter(|member| group.member(member.id).is_none())
+    }
+}
+
+impl Survey {
+    /// Returns the machines that have a responsive member.
+    #[must_use]
+    pub fn reachable(&self, placement: &Placement) -> BTreeSet<u32> {
+        let members = self.groups(placement).flat_map(|(group, report)| {
+            group.members.iter().filter(|member| report.responsive.contains(&member.id()))
+        });
+        members.map(|member| member.machine).collect()
+    }
+
+    /// Yields the groups that have a report.
+    pub fn groups<'a>(
+        &'a self,
+        placement: &'a Placement,
+    ) -> impl Iterator<Item = (&'a Group, &'a Report)> {
+        placement.groups.iter().filter_map(|group| Some((group, self.reports.get(&group.number)?)))
+    }
+
+    /// Returns the machine of a group's leader.
+    #[must_use]
+    pub fn leader(&self, group: &Group) -> Option<u32> {
+        Some(group.member(self.reports.get(&group.number)?.leader)?.machine)
+    }
+
+    /// Returns the size of a group's data, or 0 without a report.
+    #[must_use]
+    pub fn bytes(&self, group: &Group) -> u64 {
+        self.reports.get(&group.number).map_or(0, |report| report.bytes)
+    }
+
+    /// Returns the report of a group that may be changed, because machines run all its voters.
+    pub(crate) fn managed(&self, group: &Group) -> Option<&Report> {
+        let report = self.reports.get(&group.number)?;
+        report.strangers(group).all(|member| member.role != Role::Voter).then_some(report)
+    }
+}

@@ -1,0 +1,92 @@
+//! The settings of a machine, which runs members of several groups.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use kvorum_placement::Policy;
+use kvorum_protocol::limits::VOTERS_MAX;
+use kvorum_protocol::shards::GROUPS_MAX;
+use kvorum_protocol::{Member, NodeId, Role};
+
+use super::{CgroupLimits, Config, ConfigError, RawConfig, Settings, given, value};
+
+/// The settings of which any one makes `kvorum serve` run a machine.
+const KEYS: [&str; 5] = ["groups", "voters", "zone", "leader_zone", "repair_after"];
+
+/// The settings of a machine.
+#[derive(Clone, Debug)]
+pub struct MachineSettings {
+    /// The settings that its members share. They have no member list if that lacks this machine.
+    pub base: Config,
+    /// The machines in `--member`.
+    pub listed: Vec<Member>,
+    /// The settings that all machines must agree on.
+    pub policy: Policy,
+    /// Its zone.
+    pub zone: Option<String>,
+    /// The file with the secret of the machines, if one is configured.
+    pub secret_file: Option<PathBuf>,
+    /// The unparsed values of all settings, by their names in the file.
+    pub values: BTreeMap<&'static str, Vec<String>>,
+}
+
+/// The settings that a machine adds for a member that it runs.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Supervised {
+    /// The number of the member's group.
+    pub group: u32,
+    /// The file with the secret of the machines.
+    pub secret_file: PathBuf,
+}
+
+impl MachineSettings {
+    /// Parses the raw values. Returns `None` if they describe a single node.
+    ///
+    /// # Errors
+    /// A value is invalid or conflicts with another.
+    pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Option<Self>, ConfigError> {
+        if raw.origin(&KEYS).is_none() || Supervised::new(raw)?.is_some() {
+            return Ok(None);
+        }
+        let id = given(raw, "id", value::node_id)?.unwrap_or(NodeId(1));
+        let listed = raw.get("member").map(|it| it.parse_all(|it| value::member(it, Role::Voter)));
+        let listed = listed.transpose()?.unwrap_or_default();
+        let mut raw = raw.clone();
+        if raw.get("learner").is_none() && listed.iter().all(|member| member.id != id) {
+            // A machine that is added later shares the file of the first ones.
+            raw.remove("member");
+        }
+        let base = Settings::new(&raw, limits)?.base;
+        let repair_after = given(&raw, "repair_after", value::retention)?;
+        let policy = Policy {
+            groups: count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1),
+            voters: count(&raw, "voters", VOTERS_MAX.into())?,
+            leader_zone: given(&raw, "leader_zone", value::name)?,
+            repair_after_ms: repair_after.and_then(|it| it.as_millis().try_into().ok()),
+            spreads_leaders: base.spread_leaders,
+        };
+        let secret_file = given(&raw, "machine_secret_file", value::file)?;
+        Ok(Some(MachineSettings {
+            secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
+            zone: given(&raw, "zone", value::name)?,
+            values: raw.into_values(),
+            base,
+            listed,
+            policy,
+        }))
+    }
+}
+
+impl Supervised {
+    pub(super) fn new(raw: &RawConfig) -> Result<Option<Supervised>, ConfigError> {
+        let group = count(raw, "machine_group", GROUPS_MAX as u64)?;
+        let secret_file = given(raw, "machine_secret_file", value::file)?;
+        Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised { group, secret_file }))
+    }
+}
+
+fn count(raw: &RawConfig, key: &str, max: u64) -> Result<Option<u32>, ConfigError> {
+    let number = given(raw, key, |word| value::number(word, max))?;
+    Ok(number.map(|number| number.try_into().expect("the limits have 32 bits")))
+}
