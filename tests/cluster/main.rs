@@ -13,6 +13,7 @@ mod large_values;
 mod libraries;
 mod listeners;
 mod long_commands;
+mod machines;
 mod many_keys;
 mod membership;
 mod messages;

@@ -20,6 +20,7 @@ pub mod history;
 pub mod http;
 pub mod linearizable;
 pub mod log_workload;
+pub mod machines;
 pub mod memory_disk;
 pub mod mirror;
 pub mod mock;

@@ -12,7 +12,16 @@ use rustix::process::getuid;
 
 /// Returns a free address.
 pub fn free_address() -> String {
-    format!("127.0.0.1:{}", take("ports", 22_000, |at| 10_000 + at, is_free))
+    format!("127.0.0.1:{}", take("ports", 18_000, |at| 10_000 + at, is_free))
+}
+
+/// The length of a machine's port ranges.
+pub const RANGE_PORTS: u16 = 8;
+
+/// Returns the first port of three adjacent free ranges.
+pub fn free_ranges() -> u16 {
+    let are_free = |first| (first..first + 3 * RANGE_PORTS).all(is_free);
+    take("port-ranges", 190, |at| 28_000 + 3 * RANGE_PORTS * at, are_free)
 }
 
 /// Returns the first port for a `kvorum demo` of up to nine nodes, which also listens 1000, 2000

@@ -1,0 +1,91 @@
+//! Mistakes of the operator: each is refused with its cause, and changes nothing.
+
+use std::fs;
+use std::net::TcpListener;
+use std::process::Command;
+
+use super::{assert_filled, column, counts, fill};
+use crate::support::machines::Machines;
+use crate::support::process::Run as _;
+use crate::support::server::kvorum;
+
+#[track_caller]
+fn assert_refused(command: &mut Command, code: i32, cause: &str) {
+    let output = command.run();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(error.lines().last().is_some_and(|line| line.contains(cause)), "{error}");
+    assert_eq!(output.status.code(), Some(code), "{error}");
+}
+
+#[test]
+fn invalid_settings_create_no_data() {
+    let places = Machines::prepare(1, "");
+    let (first, third) = (places.address(1, 1), places.address(1, 3));
+    let _taken = TcpListener::bind(&third).unwrap();
+    for (flags, code, cause) in [
+        ("--groups 0".to_owned(), 2, "--groups: '0' is not"),
+        (format!("--groups 3 --listen {first}"), 1, &format!("cannot listen on {third}")),
+        (
+            format!("--groups 3 --listen {first} --resp-listen {third}"),
+            2,
+            "one port for each group",
+        ),
+        ("--groups 3 --listen 127.0.0.1:65534".to_owned(), 2, "exceeds 65535"),
+        ("--groups 2 --listen 127.0.0.1:0".to_owned(), 2, "replace port 0"),
+        (format!("--voters 3 --listen {first}"), 2, "--voters 3 needs as many machines"),
+        (format!("--groups 2 --join {first}"), 2, "need a shared secret"),
+    ] {
+        assert_refused(
+            kvorum().args(flags.split(' ')).arg("--data").arg(places.data(1)),
+            code,
+            cause,
+        );
+        assert!(!places.data(1).exists(), "{flags}");
+    }
+}
+
+#[test]
+fn a_data_directory_keeps_its_machine_and_its_groups() {
+    let mut machines = Machines::prepare(1, "");
+    machines.run_machine(1, "--groups 3");
+    fill(&machines);
+    machines.terminate(1);
+    assert_refused(kvorum().args(machines.arguments(1, "--groups 2")), 2, "cannot be lowered");
+    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "set --groups 3");
+    fs::rename(machines.data(1), machines.data(2)).unwrap();
+    assert_refused(kvorum().args(machines.arguments(2, "--groups 3")), 2, "data of machine 1");
+    fs::rename(machines.data(2), machines.data(1)).unwrap();
+    machines.run_machine(1, "--groups 3");
+    assert_filled(&machines);
+}
+
+#[test]
+fn no_group_is_created_until_the_first_machines_agree() {
+    let mut machines = Machines::prepare(3, "");
+    for (id, groups) in [(1, 2), (2, 2), (3, 4)] {
+        machines.launch(id, &format!("--groups {groups}"));
+    }
+    machines.process(3).stderr.wait_for("(2 on machines 1, 2; 4 on machine 3)");
+    assert_refused(&mut machines.command("machine drain 1"), 2, "--groups differs");
+    machines.terminate(3);
+    machines.launch(3, "--groups 2");
+    assert_eq!(counts(&machines.settle(), "voters"), [2, 2, 2]);
+}
+
+#[test]
+fn a_machine_that_is_needed_stays() {
+    let mut machines = Machines::start(3, "--groups 2");
+    let reused = machines.entry(3).replacen('3', "4", 1);
+    for (line, cause) in [
+        ("machine remove 3", "--voters is 3, but only 2"),
+        ("machine remove 9", "the store has no machine 9"),
+        ("machine replace 3", "machine 3 is running with data"),
+        (&format!("machine add {reused}"), "is the address of machine 3"),
+    ] {
+        assert_refused(&mut machines.command(line), 2, cause);
+    }
+    machines.kill(3);
+    assert_eq!(column(&machines.settle(), "can_stop"), [false, false, true]);
+    assert_refused(&mut machines.command("machine drain 1"), 2, "needed for a majority");
+    assert_eq!(column(&machines.settle(), "state"), ["active"; 3]);
+}
