@@ -1,4 +1,4 @@
-# Three nodes on one machine. docs/install.md shows how to create the image and the secrets.
+# Three kvorum machines on one host. docs/install.md shows how to create the image and the secrets.
 name: kvorum
 
 x-node: &node
@@ -11,8 +11,10 @@ x-node: &node
   mem_limit: 1g
   secrets: [cluster-secret, default-password]
   environment:
-    # kvorum-0 is node 1.
+    # kvorum-0 is machine 1.
     KVORUM_ID: ordinal
+    # More groups need cluster clients; see docs/machines.md.
+    KVORUM_GROUPS: "1"
     KVORUM_MEMBER: >-
       1=kvorum-0:6379/kvorum-0:7379,
       2=kvorum-1:6379/kvorum-1:7379,

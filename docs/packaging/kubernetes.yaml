@@ -1,4 +1,4 @@
-# Three nodes in the namespace `kvorum`. docs/install.md shows how to create the Secret.
+# Three machines in the namespace `kvorum`. docs/install.md shows how to create the Secret.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -6,8 +6,9 @@ metadata:
   namespace: kvorum
 data:
   kvorum.toml: |
-    # kvorum-0 is node 1.
+    # kvorum-0 is machine 1.
     id = "ordinal"
+    # The first machines. Later pods find the store through them.
     member = [
         "1=kvorum-0.kvorum-peers.kvorum.svc:6379/kvorum-0.kvorum-peers.kvorum.svc:7379",
         "2=kvorum-1.kvorum-peers.kvorum.svc:6379/kvorum-1.kvorum-peers.kvorum.svc:7379",
@@ -57,7 +58,7 @@ metadata:
   namespace: kvorum
 spec:
   serviceName: kvorum-peers
-  # Changing this number does not change the members of the cluster.
+  # Run `kvorum machine add` after raising this number, and `machine remove` before lowering it.
   replicas: 3
   # The first pod is not ready until a second one runs.
   podManagementPolicy: Parallel
@@ -87,15 +88,10 @@ spec:
       containers:
         - name: kvorum
           image: kvorum:local
-          # A pod that joins later has a file of its own in the ConfigMap, such as kvorum-1.toml.
-          command:
-            - sh
-            - -c
-            - |
-              config=/etc/kvorum/$(uname -n).toml
-              [ -e "$config" ] || config=/etc/kvorum/kvorum.toml
-              exec kvorum serve --config "$config"
+          command: [kvorum, serve, --config, /etc/kvorum/kvorum.toml]
           env:
+            # More groups need cluster clients; see docs/machines.md.
+            - { name: KVORUM_GROUPS, value: "1" }
             - { name: KVORUM_PEER_LISTEN, value: "0.0.0.0:7379" }
             - { name: KVORUM_CLUSTER_SECRET_FILE, value: /run/secrets/kvorum/cluster-secret }
             - { name: KVORUM_PASSWORD_FILE, value: /run/secrets/kvorum/default-password }

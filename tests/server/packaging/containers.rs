@@ -89,6 +89,13 @@ fn run(engine: &Engine, at: usize, arguments: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
+fn wait_until_settled(engine: &Engine) {
+    until("the machines have settled", || {
+        let list: Value = serde_json::from_str(&run(engine, 0, "machine list --json")).unwrap();
+        (list["settled"] == true).then_some(())
+    });
+}
+
 fn assert_needs_password(engine: &Engine) {
     let anonymous = engine.exec(0, &["env", "KVORUM_PASSWORD_FILE=", "kvorum", "get", "greeting"]);
     assert!(
@@ -149,6 +156,7 @@ fn the_compose_file_forms_a_cluster_that_survives_the_loss_of_a_node() {
     (0..3).for_each(|at| image.wait_until_healthy(&engine, at));
     run(&engine, 0, "set greeting hello");
     assert_needs_password(&engine);
+    wait_until_settled(&engine);
 
     engine.stop(0, Signal::KILL);
     assert_eq!(run(&engine, 1, "get greeting"), "hello\n");
@@ -226,7 +234,7 @@ impl Manifest {
 }
 
 #[test]
-fn the_stateful_set_forms_a_cluster_and_replaces_a_lost_volume() {
+fn the_stateful_set_forms_a_cluster_replaces_a_lost_volume_and_grows() {
     let Some(mut engine) = engine() else { return };
     let manifest = Manifest(yaml("packaging/kubernetes.yaml"));
     for ordinal in 0..manifest.set()["replicas"].as_u64().unwrap() {
@@ -244,20 +252,26 @@ fn the_stateful_set_forms_a_cluster_and_replaces_a_lost_volume() {
     run(&engine, 0, "set greeting hello");
     assert_needs_password(&engine);
 
-    // The manual has the pod's file and the commands.
     let manual = fs::read_to_string(path("install.md")).unwrap();
-    let file = manual.split("  kvorum-1.toml: |\n").nth(1).unwrap().split("```").next().unwrap();
-    let commands = manual.lines().filter_map(|line| line.split_once(" -- kvorum member "));
+    let commands = manual.lines().filter_map(|line| line.split_once(" -- kvorum machine "));
+    let commands: Vec<_> = commands.map(|(_, rest)| format!("machine {rest}")).collect();
+    let [replace, add] = &commands[..] else { panic!("{commands:?}") };
+    wait_until_settled(&engine);
     engine.stop(1, Signal::KILL);
     fs::remove_dir_all(engine.directory("data-kvorum-1")).unwrap();
     engine.directory("data-kvorum-1");
-    fs::write(engine.directory("config").join("kvorum-1.toml"), file).unwrap();
-    engine.start(1);
-    commands.for_each(|(_, command)| drop(run(&engine, 0, &format!("member {command}"))));
-    manifest.wait_for("readinessProbe", &engine, 1);
-    assert_eq!(run(&engine, 1, "get greeting"), "hello\n");
+    engine.create(manifest.pod(3, &engine));
+    for (at, command) in [(1, replace), (3, add)] {
+        engine.start(at);
+        // The kubelet must not restart a pod that waits for the operator.
+        manifest.wait_for("livenessProbe", &engine, at);
+        assert!(!manifest.passes("readinessProbe", &engine, at));
+        run(&engine, 0, command);
+        manifest.wait_for("readinessProbe", &engine, at);
+        assert_eq!(run(&engine, at, "get greeting"), "hello\n");
+    }
 
-    // The other pods still have the old member list in their configuration.
+    // The rebuilt voter is needed for a majority, and its node id is not in the configuration.
     engine.stop(0, Signal::KILL);
     engine.stop(2, Signal::KILL);
     engine.start(0);
