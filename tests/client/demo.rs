@@ -1,5 +1,6 @@
 //! The output and cleanup of `kvorum demo`.
 
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 
 use rustix::process::{Pid, Signal, kill_process, test_kill_process};
@@ -123,6 +124,7 @@ fn a_sharded_store_is_rebalanced_and_loses_no_write() {
     let port = free_demo_port().to_string();
     let mut process = Process::start(kvorum().args(["demo", "--shards", "3", "--port", &port]));
     process.stdout.wait_for("added group 3");
+    process.stdout.wait_for("$ kvorum shard balance");
     for _ in 0..2 {
         process.stdout.wait_for("): done");
     }
@@ -131,8 +133,13 @@ fn a_sharded_store_is_rebalanced_and_loses_no_write() {
     let verdict = process.stdout.wait_for("read back 10000 loaded keys and ");
     assert!(word_after(&verdict, "and").unwrap().parse::<u64>().unwrap() >= 300, "{verdict}");
     assert!(verdict.contains("none is lost"), "{verdict}");
-    let last = process.stdout.wait_for("group 3  node 3  pid ");
-    let log = Path::new(word_after(&last, "log").unwrap());
+    let lines = [1, 2, 3].map(|id| process.stdout.wait_for(&format!("group 3  node {id}  pid ")));
     assert_eq!(process.stop(Signal::INT).code(), Some(0));
-    assert!(is_gone(word_after(&last, "pid").unwrap().parse().unwrap()) && !log.exists());
+    for line in &lines {
+        // The killed machine has no process until its restart.
+        let pid = word_after(line, "pid").unwrap();
+        assert!(pid == "-" || is_gone(pid.parse().unwrap()), "{line}");
+        assert!(TcpStream::connect(word_after(line, "clients").unwrap()).is_err(), "{line}");
+        assert!(!Path::new(word_after(line, "log").unwrap()).exists());
+    }
 }

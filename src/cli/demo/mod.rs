@@ -1,5 +1,5 @@
-//! `kvorum demo`: runs three local nodes and reports cluster events live. With `--shards`, it runs
-//! several such groups, and begins with a [`tour`].
+//! `kvorum demo`: runs three local nodes and reports cluster events live. With `--shards`, they
+//! are machines with several groups, and the demo begins with a [`tour`].
 //!
 //! The nodes are separate processes, so killing one is a real crash. They exit with the demo,
 //! however it ends; see [`node`].
@@ -9,6 +9,7 @@ mod story;
 mod tour;
 
 use std::io::{self, Write as _};
+use std::iter::repeat;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -26,7 +27,7 @@ use node::{Node, TemporaryDirectory, how};
 pub(super) use node::{NodeFlags, run as run_node};
 use story::{Seen, Story};
 
-/// The number of nodes in a group.
+/// The number of nodes.
 const NODES: u16 = 3;
 
 /// The most groups.
@@ -47,16 +48,16 @@ pub(super) struct DemoFlags {
     /// 1000 higher, and its HTTP port 2000 higher [default: 6381, or any free ports]
     #[arg(long, value_parser = clap::value_parser!(u16).range(1..=i64::from(node::PORT_MAX)))]
     port: Option<u16>,
-    /// Run a sharded store with this many groups of three nodes. Each node's cluster port is 3000
-    /// higher than its client port
+    /// Run a sharded store with this many groups on three machines. Each machine has one client
+    /// port for each group, and its cluster ports are 3000 higher
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(2..=GROUPS_MAX))]
     shards: Option<u16>,
 }
 
 /// An event for the main thread.
 enum Event {
-    /// The status of the node at this position changed; `None` if it stopped answering.
-    Status(usize, Option<Seen>),
+    /// The status of a group's member changed; `None` if it stopped answering.
+    Status { group: u16, id: u16, seen: Option<Seen> },
     /// [`SIGCHLD`], or one that ends the demo: [`SIGHUP`] when its terminal closes.
     Signal(i32),
     /// A line of the tour.
@@ -120,21 +121,20 @@ impl Demo {
         for at in 0..self.nodes.len() {
             self.start_node(at)?;
         }
-        for (at, node) in self.nodes.iter().enumerate() {
-            watch(at, node.client.clone(), sender.clone());
+        for group in self.groups() {
+            self.nodes.iter().for_each(|node| watch(group, node, sender.clone()));
         }
         if self.stories.len() > 1 {
-            let groups = (1..).take(self.stories.len()).map(|group| self.servers(group));
-            tour::start(groups.collect(), sender.clone());
+            tour::start(self.groups().map(|group| self.servers(group)).collect(), sender.clone());
         }
         loop {
             self.kill_victim()?;
             match self.next_event() {
-                Some(Event::Status(at, seen)) => {
-                    let (now, id) = (self.start.elapsed(), self.nodes[at].id);
-                    let lines = self.story(at).on_status(now, id, seen);
-                    lines.iter().try_for_each(|line| self.print_about(at, line))?;
-                    if self.story(at).leader().is_some() {
+                Some(Event::Status { group, id, seen }) => {
+                    let now = self.start.elapsed();
+                    let lines = self.story(group).on_status(now, id, seen);
+                    lines.iter().try_for_each(|line| self.print_about(group, line))?;
+                    if self.story(group).leader().is_some() {
                         self.introduce()?;
                     }
                 }
@@ -169,32 +169,31 @@ impl Demo {
         }
     }
 
-    /// Returns the story of a node's group.
-    fn story(&mut self, at: usize) -> &mut Story {
-        &mut self.stories[at / usize::from(NODES)]
+    fn story(&mut self, group: u16) -> &mut Story {
+        &mut self.stories[usize::from(group) - 1]
     }
 
-    fn group(&self, number: u16) -> impl Iterator<Item = &Node> {
-        self.nodes.iter().filter(move |node| node.group == number)
+    fn groups(&self) -> impl Iterator<Item = u16> + use<> {
+        (1..).take(self.stories.len())
     }
 
     /// Returns the client addresses of a group, separated by commas.
     fn servers(&self, group: u16) -> String {
-        self.group(group).map(|node| node.client.as_str()).collect::<Vec<_>>().join(",")
+        self.nodes.iter().map(|node| node.client(group)).collect::<Vec<_>>().join(",")
     }
 
     fn start_node(&mut self, at: usize) -> io::Result<u32> {
-        let members: Vec<String> = self.group(self.nodes[at].group).map(Node::member).collect();
+        let members: Vec<String> = self.nodes.iter().map(Node::member).collect();
         let (pid, id) = (self.nodes[at].start(&members)?, self.nodes[at].id);
-        self.story(at).started(id, pid);
+        self.stories.iter_mut().for_each(|story| story.started(id, pid));
         Ok(pid)
     }
 
     /// Kills the leader that the tour has asked for, once there is one.
     fn kill_victim(&mut self) -> io::Result<()> {
         let Some((group, _)) = self.victim else { return Ok(()) };
-        let leader = self.stories[usize::from(group) - 1].leader();
-        let Some(node) = self.group(group).find(|node| Some(node.id) == leader) else {
+        let leader = self.story(group).leader();
+        let Some(node) = self.nodes.iter().find(|node| Some(node.id) == leader) else {
             return Ok(());
         };
         node.signal(Signal::KILL);
@@ -207,13 +206,15 @@ impl Demo {
         for at in 0..self.nodes.len() {
             let Some(status) = self.nodes[at].take_exit()? else { continue };
             let (now, id) = (self.start.elapsed(), self.nodes[at].id);
-            if !self.story(at).has_answered(id) {
+            if !self.story(1).has_answered(id) {
                 return Err(Error::Demo { id, last_line: self.nodes[at].last_line() });
             }
-            let line = self.story(at).ended(now, id, &how(status), RESTART_AFTER);
-            self.print_about(at, &line)?;
-            if let Some(line) = self.story(at).majority() {
-                self.print_about(at, &line)?;
+            for group in self.groups() {
+                let line = self.story(group).ended(now, id, &how(status), RESTART_AFTER);
+                self.print_about(group, &line)?;
+                if let Some(line) = self.story(group).majority() {
+                    self.print_about(group, &line)?;
+                }
             }
             self.restarts.push((Instant::now() + RESTART_AFTER, at));
             self.dying = None;
@@ -224,16 +225,17 @@ impl Demo {
     fn restart(&mut self) -> Result<(), Error> {
         let (_, at) = self.restarts.remove(0);
         let pid = self.start_node(at)?;
-        self.print_about(at, &format!("node {} restarted (pid {pid})", self.nodes[at].id))?;
-        self.story(at).majority();
+        for group in self.groups() {
+            self.print_about(group, &format!("node {} restarted (pid {pid})", self.nodes[at].id))?;
+            self.story(group).majority();
+        }
         Ok(())
     }
 
-    /// Prints an event of a node's group.
-    fn print_about(&mut self, at: usize, line: &str) -> io::Result<()> {
+    fn print_about(&mut self, group: u16, line: &str) -> io::Result<()> {
         match self.stories.len() {
             1 => self.print_event(line),
-            _ => self.print_event(&format!("group {}: {line}", self.nodes[at].group)),
+            _ => self.print_event(&format!("group {group}: {line}")),
         }
     }
 
@@ -260,18 +262,18 @@ impl Demo {
                 "  node {}  pid {}  clients {}  peers {}  log {}",
                 node.id,
                 node.pid().unwrap_or_default(),
-                node.client,
-                node.peer,
+                node.client(1),
+                node.peer(),
                 node.log.display()
             )?;
         }
         let leader = self.stories[0].leader();
-        let address = &self.nodes[usize::from(leader.unwrap_or(1)) - 1].client;
+        let address = self.nodes[usize::from(leader.unwrap_or(1)) - 1].client(1);
         let (host, port) = address.rsplit_once(':').expect("host:port");
         let leader_note =
             leader.map(|leader| format!(" (node {leader} is the leader)")).unwrap_or_default();
         let (servers, kvorum) = (self.servers(1), program_name());
-        writeln!(out, "\nStatus page: http://{}/", self.nodes[0].page)?;
+        writeln!(out, "\nStatus page: http://{}/", self.nodes[0].page())?;
         write!(
             out,
             "\nConnect from another terminal{leader_note}:\n
@@ -297,14 +299,12 @@ write is lost. Press Ctrl-C to stop the demo.\n\n{pending}"
     fn introduce_store(&self) -> io::Result<()> {
         let mut out = io::stdout().lock();
         writeln!(out, "\nThe store keeps running. Its data is deleted on exit.\n")?;
-        for node @ Node { group, id, client, log, .. } in &self.nodes {
+        for (group, node) in self.groups().flat_map(|group| repeat(group).zip(&self.nodes)) {
             let pid = node.pid().map_or("-".to_owned(), |pid| pid.to_string());
-            let log = log.display();
+            let (id, client, log) = (node.id, node.client(group), node.log.display());
             writeln!(out, "  group {group}  node {id}  pid {pid}  clients {client}  log {log}")?;
         }
-        let Node { page, cluster, .. } = &self.nodes[0];
-        let port =
-            cluster.iter().flat_map(|address| address.rsplit(':')).next().unwrap_or_default();
+        let (page, port) = (self.nodes[0].page(), self.nodes[0].cluster_port());
         let (servers, kvorum) = (self.servers(1), program_name());
         writeln!(
             out,
@@ -316,6 +316,7 @@ Connect from another terminal:
 
   export KVORUM_SERVERS={servers}
   {kvorum} status
+  {kvorum} machine list
   {kvorum} shard move 0-999 --to 2
   {kvorum} shard balance
 
@@ -349,15 +350,17 @@ Press Ctrl-C to stop the demo.\n"
 /// A node that takes longer to answer is silent.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// Polls the node at `address` and sends its status changes, until the receiver is dropped.
-fn watch(at: usize, address: String, events: Sender<Event>) {
+/// Polls a group's member and sends its status changes, until the receiver is dropped.
+fn watch(group: u16, node: &Node, events: Sender<Event>) {
+    let (id, address) = (node.id, node.client(group));
     thread::spawn(move || {
         let mut connection = None;
         let mut reported = None;
         loop {
             match request_status(&mut connection, &address) {
                 Ok(seen) => {
-                    if seen != reported && events.send(Event::Status(at, seen.clone())).is_err() {
+                    let event = Event::Status { group, id, seen: seen.clone() };
+                    if seen != reported && events.send(event).is_err() {
                         return;
                     }
                     reported = seen;

@@ -1,14 +1,15 @@
 //! The demo's nodes: their ports, processes and cleanup.
 
 use std::fs::{self, DirBuilder, File};
-use std::io;
+use std::io::{self, Write as _};
 use std::net::TcpListener;
-use std::os::unix::fs::DirBuilderExt as _;
+use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, ExitStatus, Stdio};
 
 use kvorum_server::config::SettingFlags;
+use kvorum_server::new_secret;
 use rustix::process::{Pid, Signal, getppid, kill_process, set_parent_process_death_signal};
 
 use super::NODES;
@@ -30,6 +31,12 @@ const CLUSTER_PORTS_ABOVE: u16 = 3000;
 /// The highest first port for which all derived ports of one group are valid.
 pub(super) const PORT_MAX: u16 = u16::MAX - PAGE_PORTS_ABOVE - NODES + 1;
 
+/// The number of random first ports that are tried if the usual ones are taken.
+const PORT_ATTEMPTS: usize = 100;
+
+/// The file with the secret of the machines, next to their data directories.
+const SECRET_NAME: &str = "secret";
+
 /// The flags of a demo node process.
 #[derive(Debug, clap::Args)]
 pub(crate) struct NodeFlags {
@@ -50,72 +57,54 @@ pub(crate) fn run(flags: &NodeFlags) -> Result<(), Error> {
     serve::run(&flags.serve)
 }
 
-/// One node and its process.
+/// One node and its process. With several groups, it is a machine with a member of each.
 #[derive(Debug)]
 pub(super) struct Node {
-    /// The number of its group.
-    pub group: u16,
     pub id: u16,
-    /// Its address for clients.
-    pub client: String,
-    /// Its address for peers.
-    pub peer: String,
-    /// Its HTTP address.
-    pub page: String,
-    /// The address of its cluster port, if there are several groups.
-    pub cluster: Option<String>,
+    groups: u16,
+    /// Its first client port.
+    port: u16,
     /// Where its log lines go.
     pub log: PathBuf,
     data: PathBuf,
     process: Option<Child>,
 }
 
-/// Creates the nodes of all groups, with data below `directory`, at free addresses or from this
-/// port on.
+/// Creates the nodes, with data below `directory`, at free addresses or from this port on.
 pub(super) fn nodes(groups: u16, port: Option<u16>, directory: &Path) -> Result<Vec<Node>, Error> {
-    let offsets = [0, PEER_PORTS_ABOVE, PAGE_PORTS_ABOVE, CLUSTER_PORTS_ABOVE];
-    let (count, offsets) = (groups * NODES, &offsets[..if groups > 1 { 4 } else { 3 }]);
-    let ports = match (ports_from(count, port.unwrap_or(CLIENT_PORT), offsets), port) {
-        (Err(_), None) => free_ports(usize::from(count) * offsets.len())?,
-        (ports, _) => ports?,
+    let mut first = check_ports(groups, port.unwrap_or(CLIENT_PORT));
+    for _ in 0..if port.is_none() { PORT_ATTEMPTS } else { 0 } {
+        first = first.or_else(|_| check_ports(groups, rand::random_range(32_768..PORT_MAX)));
+    }
+    let (first, secret) = (first?, directory.join(SECRET_NAME));
+    let mut secret = File::options().write(true).create_new(true).mode(0o600).open(secret)?;
+    secret.write_all(new_secret().as_bytes())?;
+    let node = |id| Node {
+        id,
+        groups,
+        port: first + (id - 1) * groups,
+        log: directory.join(format!("node{id}.log")),
+        data: directory.join(format!("node{id}")),
+        process: None,
     };
-    let nodes = (0..).zip(ports.chunks(offsets.len())).map(|(at, ports): (u16, _)| {
-        let (group, id) = (at / NODES + 1, at % NODES + 1);
-        let name = if groups > 1 { format!("group{group}-node{id}") } else { format!("node{id}") };
-        let address = |port: &u16| format!("127.0.0.1:{port}");
-        Node {
-            group,
-            id,
-            client: address(&ports[0]),
-            peer: address(&ports[1]),
-            page: address(&ports[2]),
-            cluster: ports.get(3).map(address),
-            log: directory.join(format!("{name}.log")),
-            data: directory.join(name),
-            process: None,
-        }
-    });
-    Ok(nodes.collect())
+    Ok((1..=NODES).map(node).collect())
 }
 
-/// Returns the ports at these offsets for each node, if all can be bound.
-fn ports_from(count: u16, first: u16, offsets: &[u16]) -> Result<Vec<u16>, Error> {
-    let ports = (0..count).flat_map(|node| offsets.iter().map(move |offset| node + offset));
-    let bind = |above: u16| {
+/// Returns `first` if all ports that derive from it can be bound.
+fn check_ports(groups: u16, first: u16) -> Result<u16, Error> {
+    let offsets = [0, PEER_PORTS_ABOVE, PAGE_PORTS_ABOVE, CLUSTER_PORTS_ABOVE];
+    let offsets = &offsets[..if groups > 1 { 4 } else { 3 }];
+    for above in (0..groups * NODES).flat_map(|at| offsets.iter().map(move |offset| at + offset)) {
         let reason = "the ports of the other nodes would exceed 65535; choose a lower one";
         let port =
             first.checked_add(above).ok_or_else(|| Error::Usage(invalid("--port", reason)))?;
         TcpListener::bind(("127.0.0.1", port)).map_err(|source| Error::Port { port, source })?;
-        Ok(port)
-    };
-    ports.map(bind).collect()
+    }
+    Ok(first)
 }
 
-/// Returns free ports. All are bound at once, so that they are distinct.
-fn free_ports(count: usize) -> io::Result<Vec<u16>> {
-    let bind = |_| TcpListener::bind("127.0.0.1:0");
-    let listeners: Vec<TcpListener> = (0..count).map(bind).collect::<Result<_, _>>()?;
-    listeners.iter().map(|listener| Ok(listener.local_addr()?.port())).collect()
+fn address(port: u16) -> String {
+    format!("127.0.0.1:{port}")
 }
 
 /// Returns a command that runs this program without the user's settings and terminal.
@@ -132,6 +121,22 @@ pub(super) fn own_program() -> io::Result<Command> {
 }
 
 impl Node {
+    pub(super) fn client(&self, group: u16) -> String {
+        address(self.port + group - 1)
+    }
+
+    pub(super) fn peer(&self) -> String {
+        address(self.port + PEER_PORTS_ABOVE)
+    }
+
+    pub(super) fn page(&self) -> String {
+        address(self.port + PAGE_PORTS_ABOVE)
+    }
+
+    pub(super) fn cluster_port(&self) -> u16 {
+        self.port + CLUSTER_PORTS_ABOVE
+    }
+
     /// Starts its process, again or for the first time. The process ends with the **thread** that
     /// calls this.
     pub(super) fn start(&mut self, members: &[String]) -> io::Result<u32> {
@@ -139,11 +144,15 @@ impl Node {
         let mut command = own_program()?;
         command.args(["demo-node", "--parent", &std::process::id().to_string()]);
         command.args(["--id", &self.id.to_string(), "--data"]).arg(&self.data);
-        command.args(["--http-listen", &self.page]);
+        command.args(["--http-listen", &self.page()]);
         for member in members {
             command.args(["--member", member]);
         }
-        command.args(self.cluster.iter().flat_map(|address| ["--cluster-listen", address]));
+        if self.groups > 1 {
+            command.args(["--groups", &self.groups.to_string()]);
+            command.args(["--cluster-listen", &address(self.cluster_port())]);
+            command.arg("--machine-secret-file").arg(self.data.with_file_name(SECRET_NAME));
+        }
         let child = command.stdout(log.try_clone()?).stderr(log).spawn()?;
         let pid = child.id();
         self.process = Some(child);
@@ -152,7 +161,7 @@ impl Node {
 
     /// Returns the node's `--member` argument.
     pub(super) fn member(&self) -> String {
-        format!("{}={}/{}", self.id, self.client, self.peer)
+        format!("{}={}/{}", self.id, self.client(1), self.peer())
     }
 
     /// Returns the exit status once, after the process has exited.

@@ -1,18 +1,18 @@
-//! The script of `kvorum demo --shards`: it joins the groups, rebalances them and kills a leader
+//! The script of `kvorum demo --shards`: it rebalances the groups and kills a leader's machine
 //! while clients write, and then checks every acknowledged write.
 
 use std::io::{self, BufRead as _, BufReader};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::{Sender, channel};
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_client::{self as client, Client, Options};
 
 use super::Event;
 use super::node::own_program;
-use crate::Error;
-use crate::servers::{ClientError, pause};
+use crate::servers::{ClientError, ClientFlags, pause, pause_until};
+use crate::{Error, machine};
 
 /// The keys that are loaded first: profiles with their fields. A hash tag puts the fields of a
 /// profile into one slot, so one request writes them.
@@ -27,6 +27,8 @@ const WRITES_PER_STEP: u64 = 100;
 
 /// The timeout of each request, which covers an election on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The group whose leader is killed.
 const VICTIM: u16 = 2;
@@ -62,13 +64,13 @@ impl Tour {
     fn run(&self) -> Result<(), Error> {
         let options = Options { timeout: TIMEOUT, ..Options::default() };
         let client = Client::new(self.groups[0].split(','), options).map_err(ClientError::Call)?;
+        self.await_groups();
+        self.announce("moving all slots to group 1, to show a rebalance afterwards");
+        self.shard(&["move", "0-16383", "--to", "1", "--force"])?;
         self.announce(&format!("loading {} keys into group 1", PROFILES * FIELDS));
         for number in 0..PROFILES {
             client.set_many(&profile(number)).map_err(ClientError::Call)?;
         }
-        self.shard(
-            &["add"].into_iter().chain(self.groups[1..].iter().map(|it| &**it)).collect::<Vec<_>>(),
-        )?;
         self.announce(&format!("{WRITERS} clients write new keys from now on"));
         let (shown, counts) = thread::scope(|scope| {
             let client = &client;
@@ -82,6 +84,18 @@ impl Tour {
         shown?;
         self.verify(&client, &counts.map_err(ClientError::Call)?)?;
         self.shard(&["list"])
+    }
+
+    /// Waits until the machines have created the groups and divided the slots.
+    fn await_groups(&self) {
+        let root = self.groups[0].split(',').map(str::to_owned).collect();
+        let flags = ClientFlags::new(root, Options::default());
+        while !machine::is_formed(&flags) {
+            pause_until(Instant::now() + POLL_INTERVAL);
+        }
+        for (number, servers) in (2..).zip(&self.groups[1..]) {
+            self.announce(&format!("added group {number} ({servers})"));
+        }
     }
 
     fn rebalance_and_fail_over(&self) -> Result<(), Error> {

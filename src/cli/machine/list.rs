@@ -52,6 +52,11 @@ pub(crate) fn warnings(flags: &ClientFlags) -> Vec<String> {
     observed.map(|(placement, survey)| findings(&placement, &survey)).unwrap_or_default()
 }
 
+/// Whether the store responds, and all its groups have their voters and slots.
+pub(crate) fn is_formed(flags: &ClientFlags) -> bool {
+    observe(flags).is_ok_and(|(placement, _)| placement.is_formed())
+}
+
 fn observe(flags: &ClientFlags) -> Result<(Placement, Survey), Error> {
     let mut connection = Connection::open(flags)?;
     let placement = connection.read()?.required()?.clone();

@@ -17,7 +17,7 @@ use crate::Error;
 use crate::output::JsonFlag;
 use crate::servers::ClientFlags;
 
-pub(super) use list::warnings;
+pub(super) use list::{is_formed, warnings};
 pub(super) use serve::{REMOVED, become_member, check_no_machine, serve};
 
 #[derive(Debug, Subcommand)]
