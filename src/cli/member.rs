@@ -11,6 +11,7 @@ use serde_json::json;
 use crate::Error;
 use crate::output::{JsonFlag, align};
 use crate::servers::{ClientError, ClientFlags, pause};
+use crate::shard::is_run_by_machines;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MemberCommand {
@@ -112,6 +113,14 @@ fn add(flags: &AddFlags) -> Result<(), Error> {
         return Ok(writeln!(io::stdout(), "node {id} is a voter already")?);
     }
     if !is_added {
+        // The machines no longer change a group that has a voter which none of them runs.
+        let leader = before.leader.and_then(|id| before.members.get(id));
+        if !flags.learner && leader.is_some_and(|it| is_run_by_machines(&client, &it.client)) {
+            return Err(Error::Refused(format!(
+                "machines choose the voters of this store; use `kvorum machine add {}`",
+                flags.member
+            )));
+        }
         let made = execute(&flags.client, &client, &add);
         made.or_else(|error| unless_done(&client, &add, error)).map_err(ClientError::Call)?;
     }

@@ -1,7 +1,7 @@
 //! `kvorum repair`.
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use kvorum_server::{Repaired, ServeError, repair};
@@ -9,21 +9,25 @@ use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal::IDENTITY_NAME;
 
 use crate::Error;
+use crate::machine::directory::for_members;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct RepairFlags {
-    /// The data directory of a stopped member
+    /// The data directory of a stopped member or machine
     #[arg(long, value_name = "DIR", default_value = "kvorum-data")]
     data: PathBuf,
 }
 
 pub(super) fn run(flags: &RepairFlags) -> Result<(), Error> {
-    let directory = &flags.data;
+    for_members(&flags.data, repair_member)
+}
+
+fn repair_member(directory: &Path) -> Result<(), Error> {
     // Opening would create and lock the directory, so first check that it belongs to a node.
     let read_only = FileDisk::open_read_only(directory);
     let names = read_only.list().unwrap_or_default();
     if !names.iter().any(|name| name == IDENTITY_NAME || name.starts_with("segment-0")) {
-        return Err(ServeError::NoData { directory: directory.clone() }.into());
+        return Err(ServeError::NoData { directory: directory.to_owned() }.into());
     }
     let disk = FileDisk::open(directory, true).map_err(ServeError::Disk)?;
     let disk: Arc<dyn Disk> = Arc::new(disk);

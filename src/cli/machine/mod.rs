@@ -18,7 +18,9 @@ use crate::output::JsonFlag;
 use crate::servers::ClientFlags;
 
 pub(super) use list::{is_formed, warnings};
-pub(super) use serve::{REMOVED, become_member, check_no_machine, serve};
+pub(super) use serve::{
+    REMOVED, VOTERS_DEFAULT, become_member, check_no_machine, directory, serve,
+};
 
 #[derive(Debug, Subcommand)]
 pub(super) enum MachineCommand {

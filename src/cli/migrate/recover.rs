@@ -17,11 +17,10 @@ use kvorum_core::SalvagedState;
 use kvorum_migrate::files::{Bytes, Name, Record};
 use kvorum_migrate::groups::Groups;
 use kvorum_migrate::target::{self, Counts, Mode, Target, TargetError};
+use kvorum_protocol::LogTimeMs;
 use kvorum_protocol::command::TransactionBuilder;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::Map;
-use kvorum_protocol::{LogTimeMs, MemberList, NodeId};
-use kvorum_server::config::LISTEN_DEFAULT;
 use kvorum_storage::archive::ArchiveError;
 use kvorum_storage::snapshot::{Reader, Verified, verify_backup};
 
@@ -29,7 +28,7 @@ use super::import_redis::kept;
 use super::values::{Exported, Shared, Values, Visit, each_item, each_item_in};
 use crate::Error;
 use crate::output::{Progress, counted, warn};
-use crate::restore::{Archived, PointFlags, RestoreError};
+use crate::restore::{History, PointFlags, RestoreError, map_of};
 use crate::servers::ClientFlags;
 use crate::snapshot_file::FileOfDisk;
 use crate::wal::open_catalog;
@@ -50,7 +49,8 @@ const KEY_OVERHEAD_BYTES: usize = 56;
 ///
 /// Adds the keys that are missing, with their expiry times, and keeps those that exist. Expired and
 /// leased keys are skipped. Without --key, --database and --functions, it selects all keys and all
-/// function libraries. `kvorum wal find` prints the point before a command.
+/// function libraries. `kvorum wal find` prints the point before a command. --to-time covers all
+/// groups of a sharded store that are in the sources.
 #[derive(Debug, clap::Args)]
 pub(crate) struct RecoverFlags {
     #[command(flatten)]
@@ -138,6 +138,8 @@ pub(super) fn failed(error: impl std::error::Error + Send + Sync + 'static) -> E
 enum Source {
     Backup(FileOfDisk, Vec<Verified>),
     Point(Box<SalvagedState>),
+    /// Each pass rebuilds the groups again, so that only one is in memory at a time.
+    Groups(History),
 }
 
 impl Source {
@@ -152,10 +154,22 @@ impl Source {
         match (flags.at.point(), &flags.sources[..]) {
             (Some(point), sources) => {
                 kvorum_crash::install(false);
-                let members = MemberList::lone(NodeId(1), LISTEN_DEFAULT).expect("it is valid");
-                let remains = Archived::read(sources, point, flags.at.cluster, &members)?.remains;
-                warn_if_partial(remains.state.store.slots.record().map(|record| &record.map));
-                Ok(Source::Point(Box::new(remains)))
+                let (history, first) = History::open(sources, point, flags.at.cluster)?;
+                let map = map_of(&first.remains);
+                if history.clusters.len() == 1 {
+                    warn_if_partial(map);
+                    return Ok(Source::Point(Box::new(first.remains)));
+                }
+                for group in map.iter().flat_map(|map| &map.groups) {
+                    if history.clusters.iter().all(|it| it.0 != group.cluster) {
+                        warn(format_args!(
+                            "skipped group {}, whose log at {point} is not in the sources; if it \
+                             has had a write since, add the archive of one of its members",
+                            group.number
+                        ));
+                    }
+                }
+                Ok(Source::Groups(history))
             }
             (None, [path]) if path.is_dir() => {
                 let available = open_catalog(&flags.sources)?.coverage();
@@ -179,6 +193,21 @@ impl Source {
         let now = u64::try_from(since_epoch.as_millis()).ok().map(LogTimeMs);
         let selects = |database, name: &[u8]| flags.selects(database, name);
         let mut all = Shared::default();
+        let mut walk = |remains: &mut SalvagedState| {
+            let (head, store) = (&remains.head, &mut remains.state.store);
+            let map = store.slots.record().map(|record| &record.map);
+            let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
+            store.settle();
+            store.begin_walk(head.end.index);
+            let (mut body, mut is_last) = (Vec::new(), false);
+            while !is_last {
+                body.clear();
+                is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
+                each_item_in(&body, |item| values.item(item))?;
+            }
+            drop(store.end_walk());
+            values.finish_large()
+        };
         match self {
             Source::Backup(file, groups) => {
                 for Verified { section, map, .. } in groups.iter() {
@@ -189,20 +218,11 @@ impl Source {
                     values.finish_large()?;
                 }
             }
-            Source::Point(remains) => {
-                let (head, store) = (&remains.head, &mut remains.state.store);
-                let map = store.slots.record().map(|record| &record.map);
-                let mut values = Values::new(head, map, now, &selects, &mut all, &mut *visit);
-                store.settle();
-                store.begin_walk(head.end.index);
-                let (mut body, mut is_last) = (Vec::new(), false);
-                while !is_last {
-                    body.clear();
-                    is_last = store.walk(usize::MAX, SLICE_BYTES, &mut body).is_last;
-                    each_item_in(&body, |item| values.item(item))?;
+            Source::Point(remains) => walk(remains)?,
+            Source::Groups(history) => {
+                for cluster in &history.clusters {
+                    walk(&mut history.read(history.point, *cluster)?.remains)?;
                 }
-                drop(store.end_walk());
-                values.finish_large()?;
             }
         }
         Ok(all)

@@ -1,6 +1,8 @@
 //! `kvorum restore`: creates a data directory for a new cluster from a backup, from a stopped
 //! node's directory, or from a point in an archive.
 
+mod history;
+mod machine;
 mod stopped;
 mod target;
 
@@ -13,27 +15,30 @@ use std::thread;
 
 use kvorum_core::{LogEnd, Record, SalvagedState, SnapshotHead};
 use kvorum_protocol::hash::mix;
-use kvorum_protocol::shards::{Map, ROOT};
+use kvorum_protocol::limits::VOTERS_MAX;
+use kvorum_protocol::shards::{GROUPS_MAX, Map, ROOT};
 use kvorum_protocol::{ClusterId, LogIndex, LogTimeMs, Lsn, Member, MemberList, NodeId, Role};
-use kvorum_server::config::{Config, LISTEN_DEFAULT, RawConfig, ServeFlags};
-use kvorum_state::store::{HashSecret, VERSION_END};
-use kvorum_storage::archive::{ArchiveError, Point, Rebuilt, Rfc3339, is_archive};
+use kvorum_server::config::{
+    CgroupLimits, Config, LISTEN_DEFAULT, MachineSettings, RawConfig, ServeFlags,
+};
+use kvorum_state::store::VERSION_END;
+use kvorum_storage::archive::{ArchiveError, Point, Rfc3339, is_archive};
 use kvorum_storage::disk::{Disk, DiskError, advice};
 use kvorum_storage::snapshot::{self, Reader, Section, SnapshotError};
 use kvorum_storage::wal::{self, Identity, WalConfig, WalError};
 
 use crate::Error;
+use crate::machine::directory;
 use crate::output::Progress;
+use crate::shard::VERSION_MARGIN_DEFAULT;
 use crate::snapshot_file::FileOfDisk;
-use crate::wal::{TIME_HELP, open_catalog, parse_time, warn};
+use crate::wal::{TIME_HELP, open_catalog, parse_time};
+pub(super) use history::{Archived, History, map_of};
 use stopped::Stopped;
 use target::Target;
 
 /// Any odd number without a pattern will do.
 const NEW_CLUSTER: u64 = 0x9e37_79b9_7f4a_7c15;
-
-/// Each log entry takes one version. This covers 11 days at a million writes a second.
-pub(super) const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 
 /// A margin may advance the counter up to here, which leaves half of all versions for writes.
 const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
@@ -45,21 +50,39 @@ const RESTORED_INDEX_MAX: u64 = VERSION_END.0 / 2;
 /// same --member list.
 ///
 /// With --to-time or --to-version, restores the state at that point of an archive (`kvorum serve
-/// --archive-dir`). `kvorum wal find` prints the point before a command. The groups of a sharded
-/// store are restored one by one, and rejoined with `kvorum shard add`.
+/// --archive-dir`). `kvorum wal find` prints the point before a command.
+///
+/// With the settings of a machine, restores its members of all groups, and the machines form the
+/// store when they start. Otherwise the groups of a sharded store are restored one by one, and
+/// rejoined with `kvorum shard add`.
 #[derive(Debug, clap::Args)]
 pub(super) struct RestoreFlags {
     /// A backup file, or a stopped node's data directory, which is not modified and is restored up
     /// to the first damage. With --to-time or --to-version: one or more archives or data
-    /// directories, whose nodes may be running
+    /// directories, whose nodes may be running. A machine also takes the directories of several
+    /// stopped machines and a backup, and restores the newest copy of each group
     #[arg(value_name = "FILE|DIR", required = true)]
     sources: Vec<PathBuf>,
     #[command(flatten)]
     at: PointFlags,
-    /// The group to restore from the backup of a sharded store
+    /// With --to-time on a machine: accept groups whose archives end earlier, because they had no
+    /// later write
+    #[arg(long, requires = "to_time")]
+    allow_idle: bool,
+    /// The group to restore from the backup of a sharded store, or from a machine's directory. On a
+    /// machine: the group of --skip-entry
     #[arg(long, value_name = "N")]
     group: Option<u32>,
-    /// The node's TOML file, as for `kvorum serve`; provides data, id, member and learner
+    /// Restore a machine that has this --groups
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=GROUPS_MAX as i64))]
+    groups: Option<u32>,
+    /// Restore a machine that has this --voters
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..=i64::from(VOTERS_MAX)))]
+    voters: Option<u32>,
+    /// The node's TOML file, as for `kvorum serve`; provides data, id, member, learner, groups and
+    /// voters
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
     /// The data directory to create; it must be empty or not exist
@@ -219,7 +242,8 @@ impl fmt::Display for RestoreError {
             RestoreError::Groups { path, groups, missing: None } => write!(
                 f,
                 "{} is a backup of the groups {}; restore each as its own cluster with --group N, \
-                 start them, and add each other group to group 1 with `kvorum shard add`",
+                 start them, and add each other group to group 1 with `kvorum shard add`; for a \
+                 machine, give its --config or --groups instead",
                 path.display(),
                 list(groups.iter().copied())
             ),
@@ -260,16 +284,26 @@ impl Origin {
         let end = LogEnd { index: LogIndex(index.0 + margin), ..head.end };
         Ok(Origin { cluster, index, end, state_hash: head.state_hash })
     }
+
+    /// Like `new`, but the new log also starts above all versions in the archive.
+    fn of_archived(archived: &Archived, margin: u64) -> Result<Origin, RestoreError> {
+        let Archived { cluster, remains, highest } = archived;
+        let distance = version_distance(remains.head.end.index, *highest, margin);
+        // Any margin up to half of the remaining versions gives a distance that fits.
+        let max = RESTORED_INDEX_MAX.saturating_sub(highest.0) / 2;
+        Origin::new(*cluster, &remains.head, distance).map_err(|_| RestoreError::Margin { max })
+    }
 }
 
 pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
     let node = NewNode::of(flags)?;
     match (flags.at.point(), &flags.sources[..]) {
-        (Some(point), _) => from_point(flags, &node, point),
         (None, [source]) if is_archive(source) => {
             let available = open_catalog(&flags.sources)?.coverage();
             Err(ArchiveError::NotCovered { point: None, available }.into())
         }
+        _ if node.groups.or(node.voters).is_some() => machine::run(flags, &node),
+        (Some(point), _) => from_point(flags, &node, point),
         (None, [source]) if source.is_dir() => from_stopped(flags, &node, source),
         (None, [source]) => from_backup(flags, &node, source),
         (None, _) => Err(RestoreError::Sources.into()),
@@ -279,26 +313,33 @@ pub(super) fn run(flags: &RestoreFlags) -> Result<(), Error> {
 fn from_point(flags: &RestoreFlags, node: &NewNode, point: Point) -> Result<(), Error> {
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
-    let Archived { cluster, mut remains, highest } =
-        Archived::read(&flags.sources, point, flags.at.cluster, &node.members)?;
-    let (end, keys) = (remains.head.end, remains.state.store.keys());
+    let mut archived = Archived::read(&open_catalog(&flags.sources)?, point, flags.at.cluster)?;
+    let (end, keys) = (archived.remains.head.end, archived.remains.state.store.keys());
     let (version, time) = (end.index, Rfc3339(end.time));
     writeln!(io::stdout(), "recovered: version={version} time={time} keys={keys}")?;
-    let distance = version_distance(remains.head.end.index, highest, flags.version_margin);
-    // Any margin up to half of the remaining versions gives a distance that fits.
-    let max = RESTORED_INDEX_MAX.saturating_sub(highest.0) / 2;
-    let origin = Origin::new(cluster, &remains.head, distance);
-    let origin = origin.map_err(|_| RestoreError::Margin { max })?;
-    restore_state(flags, node, target, &origin, &mut remains)
+    let origin = Origin::of_archived(&archived, flags.version_margin)?;
+    let restored = restore_state(node, &target, &origin, &mut archived.remains)?;
+    finish(flags, node, target, &origin, restored)
 }
 
 fn from_stopped(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
+    let members = directory::members(source);
+    let group = if members.len() == 1 { Some(ROOT) } else { flags.group };
+    let source = group.and_then(|group| members.get(&group)).ok_or_else(|| {
+        Error::Refused(format!(
+            "{} is the directory of a machine with the groups {}; restore all with the new \
+             machine's --config or --groups, or one of them with --group N",
+            source.display(),
+            list(members.keys().copied())
+        ))
+    })?;
     let target = Target::lock(&node.data)?;
     kvorum_crash::install(false);
     let mut stopped = Stopped::read(source, &node.members, &flags.skipped)?;
     let origin = Origin::new(stopped.cluster, &stopped.remains.head, flags.version_margin)?;
     stopped.print()?;
-    restore_state(flags, node, target, &origin, &mut stopped.remains)
+    let restored = restore_state(node, &target, &origin, &mut stopped.remains)?;
+    finish(flags, node, target, &origin, restored)
 }
 
 fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<(), Error> {
@@ -308,10 +349,24 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
     if !flags.skipped.is_empty() {
         return Err(RestoreError::NoLog(source.to_owned()).into());
     }
-    let total_bytes = reader.total_bytes();
     let target = Target::lock(&node.data)?;
     let origin = Origin::new(reader.cluster(), reader.head(), flags.version_margin)?;
-    restore(flags, node, target, &origin, |disk, cluster| {
+    let restored = restore_snapshot(node, &target, &origin, reader)?;
+    finish(flags, node, target, &origin, restored)
+}
+
+/// The id of a new cluster, and its map if it is a group.
+type Restored = (ClusterId, Option<Map>);
+
+/// Restores a snapshot without loading it into memory.
+fn restore_snapshot(
+    node: &NewNode,
+    target: &Target,
+    origin: &Origin,
+    reader: Reader<'_>,
+) -> Result<Restored, Error> {
+    let total_bytes = reader.total_bytes();
+    restore(node, target, origin, |disk, cluster| {
         let change = |head: &mut SnapshotHead| {
             head.end = origin.end;
             head.members = node.members.clone();
@@ -327,18 +382,18 @@ fn from_backup(flags: &RestoreFlags, node: &NewNode, source: &Path) -> Result<()
 
 /// Restores a state that is in memory.
 fn restore_state(
-    flags: &RestoreFlags,
     node: &NewNode,
-    target: Target,
+    target: &Target,
     origin: &Origin,
     remains: &mut SalvagedState,
-) -> Result<(), Error> {
+) -> Result<Restored, Error> {
     // An entry takes at most one revision, so the revision must advance as far as the index.
     remains.advance_etcd_revision(origin.end.index.0 - origin.index.0);
     remains.leave_store();
     let SalvagedState { head, state, .. } = remains;
     head.end = origin.end;
-    restore(flags, node, target, origin, |disk, cluster| {
+    head.members = node.members.clone();
+    restore(node, target, origin, |disk, cluster| {
         let mut progress = Progress::new("restore", "keys");
         let report = |keys| progress.at(keys, Some(head.keys));
         snapshot::write(disk, cluster, head, state, report)?;
@@ -355,37 +410,38 @@ fn load_threads() -> usize {
 /// Writes the snapshot with `write`, then a log that continues after it. `write` must detach a
 /// group from its store, and return its map.
 fn restore(
+    node: &NewNode,
+    target: &Target,
+    origin: &Origin,
+    write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<Option<Map>, SnapshotError>,
+) -> Result<Restored, Error> {
+    let cluster = cluster(origin, &node.members);
+    // Snapshot first: a node with a log but no snapshot would start empty.
+    let map = write(target.disk(), cluster)?;
+    begin_log(node.id, target.disk(), cluster, origin.end)?;
+    let (disk, name) = (target.disk(), snapshot::snapshot_name(origin.end.index));
+    wal::guard(&*disk, snapshot::Reader::open(&*disk, &name, None)?.head().metadata.version)?;
+    Ok((cluster, map))
+}
+
+/// Keeps the directory of a single node, and prints the next steps.
+fn finish(
     flags: &RestoreFlags,
     node: &NewNode,
     target: Target,
     origin: &Origin,
-    write: impl FnOnce(Arc<dyn Disk>, ClusterId) -> Result<Option<Map>, SnapshotError>,
+    (cluster, map): Restored,
 ) -> Result<(), Error> {
-    let cluster = cluster(origin, &node.members);
-    // Snapshot first: a node with a log but no snapshot would start empty.
-    let map = write(target.disk(), cluster)?;
     let found = map.as_ref().map(|map| map.own);
     if flags.group.is_some() && flags.group != found {
         return Err(RestoreError::OtherGroup { found }.into());
     }
-    begin_log(node.id, target.disk(), cluster, origin.end)?;
-    let (disk, name) = (target.disk(), snapshot::snapshot_name(origin.end.index));
-    wal::guard(&*disk, snapshot::Reader::open(&*disk, &name, None)?.head().metadata.version)?;
     target.keep();
     let mut out = io::stdout().lock();
     let (data, index) = (node.data.display(), origin.index);
     writeln!(out, "restored {data}: index={index} cluster={:016x}", cluster.0)?;
     writeln!(out, "new versions and fencing tokens are higher than {}", origin.end.index)?;
-    let listed = flags.members.iter().map(|member| format!(" --member {member}"));
-    let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
-    // `serve` refuses a member list beside `join`, and reads the members from the snapshot.
-    let listed: String = listed.chain(learners).filter(|_| !node.has_join).collect();
-    let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
-    let (config, id) = (config.unwrap_or_default(), node.id);
-    writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{listed}")?;
-    if flags.config.is_none() {
-        writeln!(out, "  (add the node's other settings, such as TLS and further ports)")?;
-    }
+    print_start(flags, node, &mut out)?;
     if node.members.members().len() > 1 {
         let source = match flags.at.point() {
             Some(_) => "to the same point",
@@ -398,6 +454,22 @@ fn restore(
         }
     }
     Ok(map.map_or(Ok(()), |map| print_steps(&map, &mut out))?)
+}
+
+fn print_start(flags: &RestoreFlags, node: &NewNode, out: &mut dyn Write) -> io::Result<()> {
+    let listed = flags.members.iter().map(|member| format!(" --member {member}"));
+    let learners = flags.learners.iter().map(|member| format!(" --learner {member}"));
+    // `serve` refuses a member list beside `join`, and reads the members from the snapshot.
+    let mut more: String = listed.chain(learners).filter(|_| !node.has_join).collect();
+    more.extend(flags.groups.map(|groups| format!(" --groups {groups}")));
+    more.extend(flags.voters.map(|voters| format!(" --voters {voters}")));
+    let config = flags.config.as_ref().map(|file| format!(" --config {}", file.display()));
+    let (config, id, data) = (config.unwrap_or_default(), node.id, node.data.display());
+    writeln!(out, "start it: kvorum serve{config} --id {id} --data {data}{more}")?;
+    if flags.config.is_none() {
+        writeln!(out, "  (add the node's other settings, such as TLS and further ports)")?;
+    }
+    Ok(())
 }
 
 fn begin_log(
@@ -426,17 +498,22 @@ struct NewNode {
     members: MemberList,
     /// Whether its configuration file has `join`.
     has_join: bool,
+    /// A machine has this setting or the next one.
+    groups: Option<u32>,
+    voters: Option<u32>,
 }
 
 impl NewNode {
     /// Merges the flags and the configuration file. The environment is ignored, because it may
     /// describe a node of the old cluster.
     fn of(flags: &RestoreFlags) -> Result<NewNode, Error> {
+        let (mut groups, mut voters) = (flags.groups, flags.voters);
         if flags.config.is_none() {
             let id = NodeId(flags.id.unwrap_or(1));
             let listed = flags.members.iter().chain(&flags.learners).cloned().collect();
             let data = flags.data.clone().expect("required without --config");
-            return Ok(NewNode { id, data, members: members(id, listed)?, has_join: false });
+            let members = members(id, listed)?;
+            return Ok(NewNode { id, data, members, has_join: false, groups, voters });
         }
         let serve = ServeFlags {
             config: flags.config.clone(),
@@ -452,9 +529,24 @@ impl NewNode {
                           of the new cluster with --member ID=CLIENT/PEER";
             return Err(RestoreError::Members(reason.to_owned()).into());
         }
-        let Config { id, data, members: list, .. } = Config::new(&raw)?;
+        let config = match MachineSettings::new(&raw, CgroupLimits::read())? {
+            Some(MachineSettings { base, listed, policy, .. }) => {
+                if !listed.is_empty() && listed.iter().all(|it| it.id != base.id) {
+                    return Err(Error::Refused(format!(
+                        "machine {} is not in the member list; name all machines with --member on \
+                         each of them, or add this one later with `kvorum machine add`",
+                        base.id
+                    )));
+                }
+                (groups, voters) = (groups.or(Some(policy.groups)), voters.or(policy.voters));
+                base
+            }
+            None => Config::new(&raw)?,
+        };
+        let Config { id, data, members: list, .. } = config;
         let members = list.map_or_else(|| members(id, Vec::new()), Ok)?;
-        Ok(NewNode { id, data: flags.data.clone().unwrap_or(data), members, has_join })
+        let data = flags.data.clone().unwrap_or(data);
+        Ok(NewNode { id, data, members, has_join, groups, voters })
     }
 }
 
@@ -537,35 +629,6 @@ impl PointFlags {
 fn cluster_id(text: &str) -> Result<ClusterId, &'static str> {
     let id = u64::from_str_radix(text, 16);
     id.map(ClusterId).map_err(|_| "expected a cluster ID as `kvorum wal ranges` prints it")
-}
-
-/// The state at a point in a cluster's history.
-pub(super) struct Archived {
-    pub cluster: ClusterId,
-    pub remains: SalvagedState,
-    /// The highest version in the sources.
-    pub highest: LogIndex,
-}
-
-impl Archived {
-    /// Rebuilds the state at `point` for a new cluster of `members`.
-    pub(crate) fn read(
-        sources: &[PathBuf],
-        point: Point,
-        cluster: Option<ClusterId>,
-        members: &MemberList,
-    ) -> Result<Archived, Error> {
-        let catalog = open_catalog(sources)?;
-        let range = catalog.select(point, cluster)?;
-        let mut progress = Progress::new("replaying the log", "MiB");
-        let mut report = |bytes: u64| progress.at(bytes >> 20, None);
-        let secret = HashSecret(rand::random());
-        let Rebuilt { remains, avoided } =
-            range.rebuild(point, members.clone(), secret, load_threads(), &mut report)?;
-        progress.end();
-        warn(&avoided)?;
-        Ok(Archived { cluster: range.cluster, remains, highest: catalog.highest() })
-    }
 }
 
 /// Returns the distance from the restored version `index` to the start of the new log, which is

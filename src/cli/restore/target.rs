@@ -13,6 +13,9 @@ use kvorum_storage::snapshot;
 
 use super::RestoreError;
 
+/// Selects the entries of a directory by name.
+type Filter = fn(&str) -> bool;
+
 /// An exclusively locked data directory. If it is dropped before [`keep`](Target::keep), it removes
 /// the files created through its [`disk`](Target::disk), and no others.
 pub(super) struct Target {
@@ -27,12 +30,17 @@ pub(super) struct Target {
 impl Target {
     /// Locks a directory that is missing or empty, and makes it if it is missing.
     pub(super) fn lock(path: &Path) -> Result<Target, RestoreError> {
-        // Check first, so that no lock file is created in a directory that holds data.
-        refuse_used(path)?;
-        Target::lock_unused(path)
+        Target::lock_beside(path, |_| false)
     }
 
-    fn lock_unused(path: &Path) -> Result<Target, RestoreError> {
+    /// Like `lock`, for a directory that may have the entries which `is_ignored` accepts.
+    pub(super) fn lock_beside(path: &Path, is_ignored: Filter) -> Result<Target, RestoreError> {
+        // Check first, so that no lock file is created in a directory that holds data.
+        refuse_used(path, is_ignored)?;
+        Target::lock_unused(path, is_ignored)
+    }
+
+    fn lock_unused(path: &Path, is_ignored: Filter) -> Result<Target, RestoreError> {
         let missing = path.ancestors().filter(|path| !path.as_os_str().is_empty());
         let made: Vec<PathBuf> =
             missing.take_while(|path| !path.exists()).map(Path::to_owned).collect();
@@ -43,7 +51,8 @@ impl Target {
         })?;
         // A node may have used the directory between the check and the lock.
         let names = disk.list().map_err(|source| failed(path, source))?;
-        if names.iter().any(|name| name != FileDisk::LOCK_NAME && !is_of_volume(name)) {
+        if names.iter().any(|it| it != FileDisk::LOCK_NAME && !is_of_volume(it) && !is_ignored(it))
+        {
             return Err(RestoreError::NotEmpty(path.to_owned()));
         }
         let disk = Arc::new(Recorded { disk, names: Mutex::default() });
@@ -103,7 +112,7 @@ fn is_of_volume(name: &str) -> bool {
 }
 
 /// Fails unless the directory is missing or empty, ignoring the volume's own files.
-fn refuse_used(path: &Path) -> Result<(), RestoreError> {
+pub(super) fn refuse_used(path: &Path, is_ignored: Filter) -> Result<(), RestoreError> {
     let entries = match fs::read_dir(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(source) => return Err(failed(path, source)),
@@ -111,7 +120,7 @@ fn refuse_used(path: &Path) -> Result<(), RestoreError> {
     };
     let names: io::Result<Vec<_>> = entries.map(|entry| Ok(entry?.file_name())).collect();
     let mut names = names.map_err(|source| failed(path, source))?;
-    names.retain(|name| !name.to_str().is_some_and(is_of_volume));
+    names.retain(|name| !name.to_str().is_some_and(|it| is_of_volume(it) || is_ignored(it)));
     // A node that failed to start may have left its lock file.
     if names.iter().all(|name| name == FileDisk::LOCK_NAME) {
         return Ok(());
@@ -278,12 +287,12 @@ mod tests {
         let temp = tempfile::tempdir().unwrap();
         let server = FileDisk::open(temp.path(), false).unwrap();
         server.write_file("identity", b"theirs").unwrap();
-        let refused = Target::lock_unused(temp.path()).map(|_| ());
+        let refused = Target::lock_unused(temp.path(), |_| false).map(|_| ());
         assert!(matches!(refused, Err(RestoreError::Disk(DiskError::Locked { .. }))));
         assert_eq!(names(temp.path()), ["LOCK", "identity"]);
         // And has ended.
         drop(server);
-        let refused = Target::lock_unused(temp.path()).map(|_| ());
+        let refused = Target::lock_unused(temp.path(), |_| false).map(|_| ());
         assert!(matches!(refused, Err(RestoreError::NotEmpty(_))));
         assert_eq!(names(temp.path()), ["LOCK", "identity"]);
     }

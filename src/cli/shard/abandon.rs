@@ -18,10 +18,10 @@ use super::format::size;
 use super::moves::{can_ask, confirm};
 use super::refill::Backup;
 use super::repair::{Survey, describe, union};
-use super::store::{Remote, Store, addresses, decode};
-use super::{Flags, secret};
+use super::store::{Remote, Store, decode, is_run_by_machines};
+use super::{Flags, VERSION_MARGIN_DEFAULT, secret};
 use crate::Error;
-use crate::restore::VERSION_MARGIN_DEFAULT;
+use crate::output::warn;
 use crate::servers::ClientError;
 
 /// A host that accepts no connection in this time counts as down.
@@ -163,19 +163,32 @@ fn lost_groups(flags: &AbandonFlags, store: &Store<'_>) -> Result<Vec<u32>, Erro
             let message = "group 1 is the root, which cannot be abandoned; restore it instead";
             return Err(Error::Refused(message.to_owned()));
         }
-        for address in map.group(number).map(addresses).unwrap_or_default() {
-            let Ok(report) = store.root.report_of(&address) else {
-                warn_if_listening(number, &address)?;
+        let members = map.group(number).map_or(&[][..], |group| &group.members);
+        let (mut running, mut has_leader) = (Vec::new(), false);
+        for member in members {
+            let Ok(report) = store.root.report_of(&member.client) else {
+                warn_if_listening(number, &member.client)?;
                 continue;
             };
             let is_it = store.root.check_identity(&report.status, map.store, number).is_ok();
             if is_it && report.extension.suspension.is_none() {
-                return Err(Error::Refused(format!(
-                    "group {number} responds at {address}; `kvorum shard remove {number}` keeps \
-                     its keys. To give them up, stop all its nodes first"
-                )));
+                running.push(&member.client);
+                has_leader |= report.status.group.leader == member.id;
             }
         }
+        let Some(address) = running.first() else { continue };
+        // The operator cannot stop one member of a machine. The machine does so after the removal.
+        let is_minority = !has_leader && 2 * running.len() <= members.len();
+        if !is_minority || !is_run_by_machines(&store.root.client, address) {
+            return Err(Error::Refused(format!(
+                "group {number} responds at {address}; `kvorum shard remove {number}` keeps its \
+                 keys. To give them up, stop all its nodes first"
+            )));
+        }
+        warn(format_args!(
+            "warning: {address} still has the keys of group {number}; to keep them, restore the \
+             store from the directories of the remaining machines instead"
+        ));
     }
     Ok(lost)
 }

@@ -31,7 +31,10 @@ pub(super) use add::{invite, reconnect};
 pub(super) use format::{printable, running_move, size};
 use moves::Goal;
 pub(super) use moves::{confirm, start_balance};
-pub(super) use store::{Remote, addresses, root, status_of, suspension_of};
+pub(super) use store::{Remote, addresses, is_run_by_machines, root, status_of, suspension_of};
+
+/// Each log entry takes one version. This covers 11 days at a million writes a second.
+pub(super) const VERSION_MARGIN_DEFAULT: u64 = 1_000_000_000_000;
 
 #[derive(Debug, Subcommand)]
 pub(super) enum ShardCommand {
@@ -94,7 +97,8 @@ pub(super) enum ShardCommand {
     /// Give up groups that are lost for good, and serve their slots from another
     ///
     /// Shows the slots that lose their keys, and asks for confirmation. The nodes of the groups
-    /// must be stopped. If the command is interrupted, run it again.
+    /// must be stopped, except for a minority that machines run. If the command is interrupted, run
+    /// it again.
     ///
     /// --json prints the plan as an object with `target`, `empty`, `refilled` and `kept`, and then
     /// one with `abandoned` and `refilled_keys`.

@@ -13,10 +13,9 @@ use kvorum_server::new_secret;
 
 use super::add::wait_until_known;
 use super::repair::{Survey, describe, union};
-use super::secret;
 use super::store::{Remote, Report, addresses};
+use super::{VERSION_MARGIN_DEFAULT, secret};
 use crate::Error;
-use crate::restore::VERSION_MARGIN_DEFAULT;
 use crate::servers::ClientFlags;
 
 /// The most restores between two ids of one store.

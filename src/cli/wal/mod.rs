@@ -12,7 +12,8 @@ use kvorum_storage::wal::{Summary, WalError, dump, outline, verify};
 use serde_json::{Value, json};
 
 use crate::Error;
-use crate::output::{JsonFlag, number_or_string};
+use crate::machine::directory::{for_members, members};
+use crate::output::{self, JsonFlag, number_or_string};
 
 /// Describes the input of [`parse_time`].
 pub(super) const TIME_HELP: &str =
@@ -58,7 +59,7 @@ pub(super) enum WalCommand {
     Verify {
         #[command(flatten)]
         json: JsonFlag,
-        /// The data directory of a node, or an archive
+        /// The data directory of a node or a machine, or an archive
         directory: PathBuf,
     },
 }
@@ -67,12 +68,22 @@ pub(super) fn run(command: &WalCommand) -> Result<(), Error> {
     match command {
         WalCommand::Find(flags) => find::run(flags),
         WalCommand::Ranges { json, sources } => print_ranges(&open_catalog(sources)?, json),
-        WalCommand::Dump { brief: false, json, directory } => print_log(dump, directory, json),
-        WalCommand::Dump { brief: true, json, directory } => print_log(outline, directory, json),
+        WalCommand::Dump { brief, json, directory } => {
+            if let Some(other) = members(directory).values().nth(1) {
+                output::warn(format_args!(
+                    "note: this is the log of group 1; for another group, give its directory, such \
+                     as {}",
+                    other.display()
+                ));
+            }
+            print_log(if *brief { outline } else { dump }, directory, json)
+        }
         WalCommand::Verify { json, directory } if is_archive(directory) => {
             verify_archive(directory, json)
         }
-        WalCommand::Verify { json, directory } => print_log(verify, directory, json),
+        WalCommand::Verify { json, directory } => {
+            for_members(directory, |member| print_log(verify, member, json))
+        }
     }
 }
 
@@ -94,7 +105,8 @@ fn print_log(
 
 /// Reads the headers in archives and data directories, and warns about unreadable files.
 pub(super) fn open_catalog(sources: &[PathBuf]) -> Result<Catalog, Error> {
-    let catalog = Catalog::open(sources)?;
+    let sources = Vec::from_iter(sources.iter().flat_map(|path| members(path).into_values()));
+    let catalog = Catalog::open(&sources)?;
     warn(&catalog.unreadable)?;
     Ok(catalog)
 }

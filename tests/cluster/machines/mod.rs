@@ -4,6 +4,7 @@ mod changes;
 mod growth;
 mod process;
 mod refusals;
+mod restore;
 
 use serde_json::Value as Json;
 

@@ -41,7 +41,7 @@ const OUTAGE_DELAY: Duration = Duration::from_secs(5);
 const REMINDER: Duration = Duration::from_secs(60);
 
 /// The number of voters if neither the settings nor an existing cluster have one.
-const VOTERS_DEFAULT: usize = 3;
+pub(crate) const VOTERS_DEFAULT: usize = 3;
 
 pub(super) struct Agent {
     layout: Layout,
@@ -75,13 +75,15 @@ impl Agent {
         let root = directory::identity(&data, ROOT)?;
         let saved =
             directory::read_state(&data)?.filter(|it| root.is_some() || it.placement.is_some());
+        // After the deletion of a damaged state, the same settings must start again.
+        let is_recreated = directory::is_machine(&data) && settings.base.cluster_port.is_none();
         let state = saved.clone().unwrap_or_else(|| State {
             id: root
                 .map(|it| it.node.0)
                 .filter(|it| *it < placement::SPARE_IDS_START)
                 .map_or(id, u32::from),
             is_adopted: root.is_some(),
-            began_sharded: root.is_none() && settings.policy.groups > 1,
+            began_sharded: (root.is_none() || is_recreated) && settings.policy.groups > 1,
             placement: None,
         });
         if state.id != id {

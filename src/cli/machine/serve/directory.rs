@@ -6,7 +6,9 @@
 //! | `group-N/` | the member of group N; it may be a link or a mount point |
 //! | `machine/state` | the CRC-32 of a [`State`] in little-endian order, and that message |
 //! | `machine/secret` | the secret of a single machine that has no configured one |
+//! | `machine/restoring` | an empty file that exists until a restore has written all members |
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
@@ -14,14 +16,16 @@ use std::path::{Path, PathBuf};
 use kvorum_placement::Placement;
 use kvorum_protocol::shards::{Message as _, ROOT};
 use kvorum_server::{ServeError, new_secret};
-use kvorum_storage::disk::{Disk as _, FileDisk};
+use kvorum_storage::disk::{Disk, FileDisk};
 use kvorum_storage::wal::{self, IDENTITY_NAME, Identity};
 
 use crate::Error;
+use crate::output::warn;
 
-const OWN_DIRECTORY: &str = "machine";
+pub(crate) const OWN_DIRECTORY: &str = "machine";
 const STATE_NAME: &str = "state";
 const SECRET_NAME: &str = "secret";
+const RESTORING_NAME: &str = "restoring";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
@@ -60,17 +64,76 @@ pub(super) struct OwnFiles(FileDisk);
 /// Fails if a single node is about to start in the directory of a machine.
 pub(crate) fn check_no_machine(data: &Path) -> Result<(), Error> {
     // The node itself reports a directory that it cannot use.
-    let exists = data.join(OWN_DIRECTORY).join(STATE_NAME).exists();
-    let state = if exists { read_state(data)? } else { None };
-    state.and_then(|state| state.placement?.policy).map_or(Ok(()), |policy| {
-        let (data, groups) = (data.display(), policy.groups);
+    if !is_machine(data) {
+        return Ok(());
+    }
+    let placed = read_state(data)?.and_then(|state| Some(state.placement?.policy?.groups));
+    placed.or_else(|| groups(data).into_iter().max()).map_or(Ok(()), |groups| {
+        let data = data.display();
         Err(Error::Refused(format!(
             "{data} is the data directory of a machine; set --groups {groups}"
         )))
     })
 }
 
-pub(super) fn of_group(data: &Path, group: u32) -> PathBuf {
+/// Whether a machine has used the directory, even if its state has been deleted since.
+pub(super) fn is_machine(data: &Path) -> bool {
+    let names = [STATE_NAME, FileDisk::LOCK_NAME];
+    names.iter().any(|name| data.join(OWN_DIRECTORY).join(name).exists())
+}
+
+/// Whether a name in the data directory is that of one of the machine's subdirectories.
+pub(crate) fn is_subdirectory(name: &str) -> bool {
+    name == OWN_DIRECTORY || group_of(name).is_some()
+}
+
+fn group_of(name: &str) -> Option<u16> {
+    name.strip_prefix(GROUP_PREFIX)?.parse().ok()
+}
+
+/// Returns the directory of each member by its group. Any other path than that of a machine is
+/// returned alone, as the root.
+pub(crate) fn members(data: &Path) -> BTreeMap<u32, PathBuf> {
+    let others = if is_machine(data) { groups(data) } else { Vec::new() };
+    others.into_iter().chain([ROOT]).map(|group| (group, of_group(data, group))).collect()
+}
+
+/// Runs a command for each of the [`members`], and reports all its errors.
+pub(crate) fn for_members(
+    data: &Path,
+    run: impl Fn(&Path) -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut errors = Vec::from_iter(members(data).values().filter_map(|path| run(path).err()));
+    let last = errors.pop();
+    errors.iter().for_each(warn);
+    last.map_or(Ok(()), Err)
+}
+
+/// Keeps the machine from starting until [`end_restore`]. `own` is its [`OWN_DIRECTORY`].
+pub(crate) fn begin_restore(own: &dyn Disk) -> Result<(), Error> {
+    replace(own, RESTORING_NAME, &[])
+}
+
+/// Gives a restored machine the state of a new one, and lets it start.
+pub(crate) fn end_restore(own: &dyn Disk, id: u32, groups: u32) -> Result<(), Error> {
+    save(own, &State { id, began_sharded: groups > 1, ..State::default() })?;
+    let removed = own.remove(RESTORING_NAME).and_then(|()| own.sync_dir());
+    removed.map_err(failed("delete", &own.path(RESTORING_NAME)))
+}
+
+/// Fails if the directory may lack some of its restored members.
+pub(crate) fn check_no_restore(data: &Path) -> Result<(), Error> {
+    if !data.join(OWN_DIRECTORY).join(RESTORING_NAME).exists() {
+        return Ok(());
+    }
+    Err(Error::Refused(format!(
+        "the restore of {} has not finished; if it was interrupted, empty the directory, and run \
+         `kvorum restore` again",
+        data.display()
+    )))
+}
+
+pub(crate) fn of_group(data: &Path, group: u32) -> PathBuf {
     if group == ROOT { data.to_owned() } else { data.join(format!("{GROUP_PREFIX}{group}")) }
 }
 
@@ -79,9 +142,9 @@ pub(super) fn generated_secret(data: &Path) -> PathBuf {
 }
 
 /// Returns the numbers of the groups that have a member with data here, other than the root.
-pub(super) fn groups(data: &Path) -> Vec<u32> {
+pub(crate) fn groups(data: &Path) -> Vec<u32> {
     let names = FileDisk::open_read_only(data).list().unwrap_or_default();
-    let numbers = names.iter().filter_map(|it| it.strip_prefix(GROUP_PREFIX)?.parse::<u16>().ok());
+    let numbers = names.iter().filter_map(|name| group_of(name));
     let has_data =
         |group: &u32| *group > ROOT && of_group(data, *group).join(IDENTITY_NAME).exists();
     numbers.map(u32::from).filter(has_data).collect()
@@ -117,6 +180,7 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
 }
 
 pub(super) fn read_state(data: &Path) -> Result<Option<State>, Error> {
+    check_no_restore(data)?;
     let path = data.join(OWN_DIRECTORY).join(STATE_NAME);
     let bytes = match fs::read(&path) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
@@ -140,22 +204,25 @@ impl OwnFiles {
     }
 
     pub fn save(&self, state: &State) -> Result<(), Error> {
-        let message = state.encode_to_vec();
-        self.replace(STATE_NAME, &[&crc32fast::hash(&message).to_le_bytes(), &message[..]].concat())
+        save(&self.0, state)
     }
 
     /// Creates the secret, unless it exists.
     pub fn generate_secret(&self) -> Result<(), Error> {
         let exists = self.0.path(SECRET_NAME).exists();
-        if exists { Ok(()) } else { self.replace(SECRET_NAME, new_secret().as_bytes()) }
+        if exists { Ok(()) } else { replace(&self.0, SECRET_NAME, new_secret().as_bytes()) }
     }
+}
 
-    fn replace(&self, name: &str, bytes: &[u8]) -> Result<(), Error> {
-        let (disk, temporary) = (&self.0, format!("{name}.tmp"));
-        let written =
-            disk.write_file(&temporary, bytes).and_then(|()| disk.rename(&temporary, name));
-        written.and_then(|()| disk.sync_dir()).map_err(failed("write", &disk.path(name)))
-    }
+fn save(disk: &dyn Disk, state: &State) -> Result<(), Error> {
+    let message = state.encode_to_vec();
+    replace(disk, STATE_NAME, &[&crc32fast::hash(&message).to_le_bytes(), &message[..]].concat())
+}
+
+fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), Error> {
+    let temporary = format!("{name}.tmp");
+    let written = disk.write_file(&temporary, bytes).and_then(|()| disk.rename(&temporary, name));
+    written.and_then(|()| disk.sync_dir()).map_err(failed("write", &disk.path(name)))
 }
 
 fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {

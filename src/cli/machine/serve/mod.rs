@@ -14,7 +14,7 @@
 
 mod agent;
 mod controller;
-mod directory;
+pub(crate) mod directory;
 mod layout;
 mod processes;
 
@@ -38,6 +38,7 @@ use crate::Error;
 use agent::Agent;
 use processes::Processes;
 
+pub(crate) use agent::VOTERS_DEFAULT;
 pub(crate) use directory::check_no_machine;
 
 /// The exit code of a member that its group has removed.
