@@ -16,7 +16,7 @@ use serde_json::{Value as Json, json};
 use super::follow::follow;
 use super::format::{self, Share, printable, ranges, size};
 use super::planner::Layout;
-use super::store::{Store, addresses, decode};
+use super::store::{Store, addresses, decode, is_run_by_machines};
 use super::{PlanFlags, secret};
 use crate::Error;
 use crate::output::align;
@@ -239,6 +239,13 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
         let (usage, status) = reply?;
         layout.measure(&usage);
         reports.insert(group, status);
+    }
+    let root = &store.status.group;
+    if let Some(memory_max) = reports.values().filter_map(|it| it.memory_max).min()
+        && let Some(leader) = root.members.iter().find(|it| it.id == root.leader)
+        && is_run_by_machines(&store.root.client, &leader.client)
+    {
+        layout.fit_moves_into(memory_max);
     }
     match goal {
         Goal::Balance if reports.len() > 1 && spares_root(store) => layout.balance_without(ROOT),

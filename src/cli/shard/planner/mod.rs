@@ -10,10 +10,14 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
-use kvorum_protocol::shards::{Map, Move, SLOTS, SlotSet, SlotUsage, Totals};
+use kvorum_protocol::shards::{MOVES_MAX, Map, Move, SLOTS, SlotSet, SlotUsage, Totals};
 
 /// A larger move is split, unless it has one slot. This bounds the work that a failure repeats.
 const MOVE_BYTES_MAX: u64 = 1 << 30;
+
+/// On machines, a move has at most the memory limit divided by this, but at least this many bytes.
+const MEMORY_DIVISOR: u64 = 16;
+const MOVE_BYTES_MIN: u64 = 1 << 20;
 
 /// The weight of an empty slot, by which a nearly empty store is balanced.
 const SLOT_WEIGHT: u64 = 16;
@@ -30,6 +34,7 @@ pub(super) struct Layout {
     /// The group numbers, in ascending order.
     groups: Vec<u32>,
     slots: Vec<Slot>,
+    move_bytes_max: u64,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -70,6 +75,7 @@ impl Layout {
         Layout {
             groups: map.groups.iter().map(|group| group.number).collect(),
             slots: (0..SLOTS).map(|number| slot(map.owner(number))).collect(),
+            move_bytes_max: MOVE_BYTES_MAX,
         }
     }
 
@@ -79,6 +85,15 @@ impl Layout {
             self.slots[usize::from(slot)].totals = *totals;
         }
         usage.pinned.iter().for_each(|slot| self.slots[usize::from(slot)].is_pinned = true);
+    }
+
+    /// Keeps the moves small, because a machine with both groups holds the moving keys twice, and
+    /// the copy does not count against its limit.
+    pub(super) fn fit_moves_into(&mut self, memory_max: u64) {
+        // Moves may be only half full, and must still fit into one plan.
+        let needed = 4 * self.slots.iter().map(Slot::weight).sum::<u64>() / MOVES_MAX as u64;
+        self.move_bytes_max =
+            needed.max(memory_max / MEMORY_DIVISOR).clamp(MOVE_BYTES_MIN, MOVE_BYTES_MAX);
     }
 
     /// Plans as if the store did not have a group and its slots.
@@ -175,7 +190,10 @@ impl Layout {
         let mut batches: BTreeMap<(u32, u32), Vec<Batch>> = BTreeMap::new();
         for (number, slot) in (0..SLOTS).zip(&self.slots).filter(|(_, it)| it.source != it.target) {
             let batches = batches.entry((slot.source, slot.target)).or_default();
-            match batches.last_mut().filter(|(bytes, _)| bytes + slot.weight() <= MOVE_BYTES_MAX) {
+            match batches
+                .last_mut()
+                .filter(|(bytes, _)| bytes + slot.weight() <= self.move_bytes_max)
+            {
                 Some((bytes, slots)) => {
                     *bytes += slot.weight();
                     slots.push(number);

@@ -147,3 +147,13 @@ fn a_new_group_among_many_receives_slots() {
     balance(&mut layout);
     assert!((80..=83).contains(&layout.slots_of(201).len()));
 }
+
+#[test]
+fn moves_fit_into_the_memory_of_a_machine_and_into_one_plan() {
+    for (memory_max, moves) in [(u64::MAX, 8), (1 << 30, 128), (0, 512)] {
+        let mut layout = layout(2, |_| (1 << 20) - SLOT_WEIGHT);
+        layout.fit_moves_into(memory_max);
+        layout.assign(&(0..SLOTS / 2).collect(), 2);
+        assert_eq!(layout.moves().len(), moves);
+    }
+}
