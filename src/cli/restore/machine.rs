@@ -106,7 +106,9 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
 
     let mut out = io::stdout().lock();
     writeln!(out, "{}", lines.join("\n"))?;
-    if others.is_empty() && count > 1 {
+    if !others.is_empty() {
+        writeln!(out, "the groups join after the start, and need no `kvorum shard add`")?;
+    } else if count > 1 {
         writeln!(out, "the keys will be divided among {count} groups, for Redis Cluster clients")?;
     }
     print_start(flags, machine, &mut out)?;

@@ -308,7 +308,12 @@ impl Agent {
             if self.delete_members(&placement)? {
                 let state = State { placement: Some(placement), ..self.layout.state.clone() };
                 self.files.save(&state)?;
+                let had_port = self.layout.first("cluster_listen").is_some();
                 self.layout.state = state;
+                // A machine that is not in its --member learns its address only now.
+                if !had_port && self.layout.first("cluster_listen").is_some() {
+                    self.processes.restart(ROOT);
+                }
             }
         }
         Ok(())

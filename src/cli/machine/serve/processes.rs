@@ -46,6 +46,7 @@ struct Table {
 #[derive(Default)]
 struct Process {
     is_running: bool,
+    is_restarting: bool,
     /// Cleared before the process is reaped, so that a signal never reaches a reused id.
     pid: Option<Pid>,
     /// Whether it has installed its signal handlers.
@@ -134,6 +135,14 @@ impl Processes {
         Ok(())
     }
 
+    /// Stops a group's member if it runs, so that it is started with new flags.
+    pub fn restart(&self, group: u32) {
+        if let Some(process) = self.lock().by_group.get_mut(&group).filter(|it| it.pid.is_some()) {
+            process.is_restarting = true;
+            process.signal(Signal::TERM);
+        }
+    }
+
     fn run(&self, group: u32, flags: &[String]) -> io::Result<ExitStatus> {
         let (messages, output) = UnixStream::pair()?;
         let mut child = launch(flags, output.into(), self.manager.watchdog_period())?;
@@ -185,11 +194,13 @@ impl Processes {
         let process = table.by_group.entry(group).or_default();
         let backoff = if uptime < BACKOFF_MAX { 2 * process.backoff } else { Duration::ZERO };
         let backoff = backoff.clamp(BACKOFF_MIN, BACKOFF_MAX);
-        *process = Process { exit: Some((Instant::now(), code)), backoff, ..Process::default() };
+        let exit = (!process.is_restarting).then(|| (Instant::now(), code));
+        *process = Process { exit, backoff, ..Process::default() };
         let mut event = Event::Exit;
         match code {
             REMOVED => log::info!("group {group} has removed its member on this machine"),
             _ if table.is_stopping => table.has_failed_to_stop |= code != 0,
+            _ if exit.is_none() => {}
             // A client has sent SHUTDOWN to the machine's first port.
             0 if group == ROOT => event = Event::End(Ok(())),
             _ => {
