@@ -97,9 +97,9 @@ pub use script::{ScriptKeys, Writes, run_for_script, table_work};
 pub use spec::traits::{Blocking, Role};
 pub use stats::commands::{CommandStats, CommandUse, ErrorReply, Work, is_rejection};
 pub use stats::facts::{
-    ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, LocalSettings, NodeRole,
-    REDIS_VERSION, ReplicaFacts, ServerFacts, SnapshotFacts, SocketFacts, StatsFacts, UserFacts,
-    VersionFacts,
+    ClientFacts, ClientVisitor, ClusterFacts, Facts, Fsync, LeaderFacts, LocalSettings,
+    MachineMemory, NodeRole, REDIS_VERSION, ReplicaFacts, ServerFacts, SnapshotFacts, SocketFacts,
+    StatsFacts, UserFacts, VersionFacts,
 };
 pub use stats::hot_keys::{HotKey, HotKeys, REQUESTS_PER_SAMPLE};
 pub use stats::slow_log::{SlowCommand, SlowLog};

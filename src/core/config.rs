@@ -39,6 +39,17 @@ pub enum Evict {
     Lfu,
 }
 
+/// A memory limit that a node shares with members of other groups.
+#[derive(Clone, Debug)]
+pub struct MemoryPool {
+    /// The limit of all of them together.
+    pub total: u64,
+    /// This node's usual part of it. Unlike its limit, this rarely changes.
+    pub share: u64,
+    /// Their groups.
+    pub groups: Vec<u32>,
+}
+
 /// The configuration of a node.
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
@@ -59,6 +70,8 @@ pub struct NodeConfig {
     pub quorum_timeout: Duration,
     /// Bytes of keys, values, table and sessions beyond which writes are refused.
     pub memory_max: Option<u64>,
+    /// The pool of which `memory_max` is the part that is available now, if any.
+    pub memory_pool: Option<MemoryPool>,
     /// The policy for evicting keys at the memory limit.
     pub evict: Evict,
     /// Maximum size of the watch history in bytes.
@@ -107,6 +120,7 @@ impl NodeConfig {
             read_quorum: Quorum::Majority,
             quorum_timeout: Duration::from_secs(5),
             memory_max: None,
+            memory_pool: None,
             evict: Evict::None,
             history_bytes: HISTORY_BYTES_DEFAULT,
             history_ms: None,
@@ -138,9 +152,28 @@ impl NodeConfig {
         }
     }
 
+    /// Returns the memory from which the sizes of the histories and the usage table derive.
+    pub(crate) fn memory_share(&self) -> Option<u64> {
+        self.memory_pool.as_ref().map(|pool| pool.share).or(self.memory_max)
+    }
+
+    /// Returns the most memory that the node can get.
+    #[must_use]
+    pub fn memory_total(&self) -> Option<u64> {
+        self.memory_pool.as_ref().map(|pool| pool.total).or(self.memory_max)
+    }
+
+    /// Returns the limit within which slots from the group `source` must fit. In a pool, that group
+    /// or eviction may free the memory for them.
+    pub(crate) fn memory_for_move(&self, source: u32) -> Option<u64> {
+        let is_freed = matches!(self.evict, Evict::Lru | Evict::Lfu)
+            || self.memory_pool.as_ref().is_some_and(|pool| pool.groups.contains(&source));
+        if is_freed { self.memory_total() } else { self.memory_max }
+    }
+
     /// Returns the size limit of the watch history, reduced under a memory limit in favour of keys.
     pub(super) fn history_bytes_max(&self) -> usize {
-        let part = self.memory_max.map_or(u64::MAX, |max| max / HISTORY_PART);
+        let part = self.memory_share().map_or(u64::MAX, |max| max / HISTORY_PART);
         usize::try_from(part).unwrap_or(usize::MAX).min(self.history_bytes)
     }
 

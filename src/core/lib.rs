@@ -56,7 +56,7 @@ pub mod shards;
 pub mod snapshot;
 mod time;
 
-pub use config::{Evict, NodeConfig};
+pub use config::{Evict, MemoryPool, NodeConfig};
 pub use duties::hash_check::Disagreement;
 pub use kvorum_etcd as etcd;
 pub use kvorum_state as state;

@@ -21,6 +21,7 @@
 //! - `workers`: the threads that write and read the log and the snapshots, and the watchdog;
 //! - `peer`: connections to the other cluster members;
 //! - `stats`: counters, latencies, MONITOR and the feed of the audit log;
+//! - `memory_pool`: the memory limit that the members of a machine share;
 //! - `busy_poll`: keeps the reactor and the log thread awake between writes;
 //! - `logging`, `listener`, `clock`, `config` and `allocator`.
 //!
@@ -41,6 +42,7 @@ mod discovery;
 mod frontends;
 mod listener;
 mod logging;
+mod memory_pool;
 mod output;
 mod peer;
 mod presence;
@@ -59,6 +61,7 @@ pub use logging::{
     Style as LogStyle, Tone, finish as finish_log, say, say_event, set_group as set_log_group,
     start as start_log,
 };
+pub use memory_pool::MemoryTable;
 pub use service_manager::{Reload, ServiceManager};
 pub use shards::{machine_password, new_secret, tls_of};
 pub use startup::{AskMembers, Repaired, ServeError, check_port, repair, serve, serve_with};

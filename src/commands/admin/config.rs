@@ -277,6 +277,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
     let leader = leader.map(|leader| host_and_port(leader.address));
     let leader = leader.map_or_else(String::new, |(host, port)| format!("{host} {port}"));
     let read_only = if facts.forwarded_writes.is_some() { "no" } else { "yes" };
+    let memory_max = facts.settings.machine_memory.map_or(server.memory_max, |it| it.max);
     let mut settings = vec![
         ("appendfsync", fsync.to_owned()),
         ("appendonly", "yes".to_owned()),
@@ -290,7 +291,7 @@ fn settings(facts: &Facts<'_>) -> Vec<(&'static str, String)> {
         ("latency-monitor-threshold", facts.slow_log.latency.threshold_ms.to_string()),
         ("loglevel", facts.log_level.word().to_owned()),
         ("maxclients", server.connections_max.to_string()),
-        ("maxmemory", server.memory_max.unwrap_or(0).to_string()),
+        ("maxmemory", memory_max.unwrap_or(0).to_string()),
         ("maxmemory-policy", server.memory_policy.to_owned()),
         ("min-replicas-to-write", "0".to_owned()),
         ("min-slaves-to-write", "0".to_owned()),

@@ -178,6 +178,15 @@ pub struct SocketFacts {
 /// The Redis version that kvorum reports. Clients choose their commands by it.
 pub const REDIS_VERSION: &str = "7.4.0";
 
+/// The memory of all members of a machine.
+#[derive(Clone, Copy, Debug)]
+pub struct MachineMemory {
+    /// The bytes that count against the limit.
+    pub used: u64,
+    /// The limit.
+    pub max: Option<u64>,
+}
+
 /// The settings of a node that only `CONFIG SET` changes.
 #[derive(Debug)]
 pub struct LocalSettings {
@@ -185,12 +194,14 @@ pub struct LocalSettings {
     pub tracked_keys_max: usize,
     /// The tuning parameters that have been set, by their first name.
     pub tuning: BTreeMap<&'static str, String>,
+    /// `maxmemory` and its use, if the node shares it with the other members of a machine.
+    pub machine_memory: Option<MachineMemory>,
 }
 
 impl Default for LocalSettings {
     /// Redis's defaults.
     fn default() -> LocalSettings {
-        LocalSettings { tracked_keys_max: 1_000_000, tuning: BTreeMap::new() }
+        LocalSettings { tracked_keys_max: 1_000_000, tuning: BTreeMap::new(), machine_memory: None }
     }
 }
 

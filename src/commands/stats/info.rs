@@ -134,6 +134,10 @@ fn memory(text: &mut String, facts: &Facts<'_>) -> fmt::Result {
     write!(text, "maxmemory:{memory_max}\r\n")?;
     write!(text, "maxmemory_human:{}\r\n", Human(memory_max))?;
     write!(text, "maxmemory_policy:{}\r\n", facts.server.memory_policy)?;
+    if let Some(machine) = facts.settings.machine_memory {
+        write!(text, "machine_used_memory:{}\r\n", machine.used)?;
+        write!(text, "machine_maxmemory:{}\r\n", machine.max.unwrap_or(0))?;
+    }
     let ratio = stats.resident_memory as f64 / stats.used_memory.max(1) as f64;
     write!(text, "mem_fragmentation_ratio:{ratio:.2}\r\n")?;
     let beyond_used = stats.resident_memory.saturating_sub(stats.used_memory);

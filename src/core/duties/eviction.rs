@@ -107,7 +107,7 @@ impl Evictor {
             *leader != machine.config.id
                 && machine.raft.version_of(*leader).is_some_and(|it| Rules::of(it).shares_key_usage)
         });
-        let tracking = machine.config.memory_max.map(|max| (measure, max));
+        let tracking = machine.config.memory_share().map(|max| (measure, max));
         machine.state.store.usage.track(tracking, leader.is_some());
         machine.state.store.usage.set_time(machine.state.read_time);
         let count_min =

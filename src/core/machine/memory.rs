@@ -12,7 +12,7 @@ use kvorum_protocol::Command;
 use kvorum_protocol::batch::{MemoryLimit, WhenFull};
 use kvorum_protocol::cluster_version::{NEWEST, Rules};
 
-use crate::config::Evict;
+use crate::config::{Evict, MemoryPool};
 use crate::machine::Machine;
 use crate::refusal::Refusal;
 
@@ -30,6 +30,12 @@ impl Machine {
     pub fn set_memory_max(&mut self, bytes: Option<u64>) {
         self.config.memory_max = bytes;
         self.state.history.set_bytes_max(self.config.history_bytes_max());
+    }
+
+    /// Sets a shared memory limit, and the part of it that this node may use now.
+    pub fn set_memory_pool(&mut self, pool: Option<MemoryPool>, bytes: Option<u64>) {
+        self.config.memory_pool = pool;
+        self.set_memory_max(bytes);
     }
 
     /// Returns whether eviction is expected to free memory for further writes.

@@ -238,7 +238,7 @@ impl Machine {
     /// Keeps the history from `revision` on for the readers on this node, even if it is compacted.
     /// Returns whether another call would release more of the older history.
     pub fn retain_etcd_history(&mut self, revision: i64) -> bool {
-        let part = self.config.memory_max.map_or(u64::MAX, |max| max / ETCD_RETAINED_PART);
+        let part = self.config.memory_total().map_or(u64::MAX, |max| max / ETCD_RETAINED_PART);
         let bytes_max = usize::try_from(part.min(ETCD_RETAINED_BYTES_MAX)).expect("it is small");
         self.state.store.etcd.retain(revision, bytes_max)
     }

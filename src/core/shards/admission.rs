@@ -126,7 +126,9 @@ impl Shards {
                 ));
             }
         }
-        if let (Some(Step::Open(offer)), Some(max)) = (&envelope.step, machine.config.memory_max) {
+        if let Some(Step::Open(offer)) = &envelope.step
+            && let Some(max) = machine.config.memory_for_move(offer.source)
+        {
             // The keys of an earlier attempt are deleted first, and the offer is then repeated.
             let is_clean = record.arrival.is_none() && machine.state.store.slots.leftovers() == 0;
             if is_clean && offer.memory_bytes.saturating_add(machine.state.bytes() as u64) > max {

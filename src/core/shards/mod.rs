@@ -349,7 +349,7 @@ impl Shards {
             time_ms: store.time().max(machine.state.read_time).0,
             totals,
             memory_bytes: machine.state.bytes() as u64,
-            memory_max: machine.config.memory_max,
+            memory_max: machine.config.memory_total(),
             uninformed: leader
                 .map(|leader| self.uninformed(machine, &leader.announcer))
                 .unwrap_or_default(),

@@ -1,7 +1,8 @@
 //! Fits a node into the memory limit and the CPU quota of its container.
 //!
 //! `--memory-max` limits the data. The rest of the container's limit, the *headroom*, has to hold
-//! the buffers, the program, and what the allocator wastes.
+//! the buffers, the program, and what the allocator wastes. The members of a machine get equal
+//! parts of it.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -23,23 +24,40 @@ const ROOMY_BYTES: u64 = 512 * MIB;
 impl Config {
     /// Lowers the defaults that do not fit into these limits. Settings that `raw` gives are kept.
     #[must_use]
-    pub fn within(mut self, raw: &RawConfig, limits: CgroupLimits) -> Config {
+    pub fn within(self, raw: &RawConfig, limits: CgroupLimits) -> Config {
+        self.shared_by(1, raw, limits)
+    }
+
+    /// Like `within`, for one of a machine's `members`, which also divide `--history-bytes` and
+    /// `--client-output-max`.
+    pub(super) fn shared_by(
+        mut self,
+        members: u32,
+        raw: &RawConfig,
+        limits: CgroupLimits,
+    ) -> Config {
         self.container_bytes = limits.memory_bytes;
         if limits.has_cpu_quota {
             // Polling would use up the quota, and the kernel would then pause the whole node.
             self.busy_poll_us.get_or_insert(0);
         }
-        let Some(headroom) = self.headroom() else { return self };
-        let fit = |bytes: &mut usize, part: u64, min: u64| {
-            *bytes =
-                usize::try_from((headroom / part).max(min)).map_or(*bytes, |it| it.min(*bytes));
+        // The largest value still has to pass in both directions.
+        let transfer_min = 2 * self.limits.value_bytes_max as u64 + MIB;
+        let lower = |bytes: &mut usize, max: u64| {
+            *bytes = usize::try_from(max).map_or(*bytes, |max| max.min(*bytes));
         };
+        for (bytes, min) in
+            [(&mut self.history_bytes, MIB), (&mut self.client_output_bytes_max, transfer_min / 2)]
+        {
+            let part = *bytes as u64 / u64::from(members);
+            lower(bytes, part.max(min));
+        }
+        let Some(headroom) = self.headroom(members) else { return self };
+        let fit = |bytes: &mut usize, part: u64, min: u64| lower(bytes, (headroom / part).max(min));
         if raw.get("history_bytes").is_none() {
             fit(&mut self.history_bytes, 16, MIB);
         }
         fit(&mut self.log_cache_bytes, 16, MIB);
-        // The largest value still has to pass in both directions.
-        let transfer_min = 2 * self.limits.value_bytes_max as u64 + MIB;
         if raw.get("client_output_max").is_none() {
             fit(&mut self.client_output_bytes_max, 4, transfer_min / 2);
         }
@@ -48,24 +66,37 @@ impl Config {
     }
 
     /// Without `--memory-max`, the data is assumed to take half of the container.
-    fn headroom(&self) -> Option<u64> {
+    fn headroom(&self, members: u32) -> Option<u64> {
         let limit = self.container_bytes?;
-        Some(limit.saturating_sub(self.memory_bytes_max.unwrap_or(limit / 2)))
+        Some(limit.saturating_sub(self.memory_bytes_max.unwrap_or(limit / 2)) / u64::from(members))
     }
 
     /// Returns whether the allocator has to save memory rather than time.
     #[must_use]
     pub fn is_memory_tight(&self) -> bool {
-        self.headroom().is_some_and(|headroom| headroom < ROOMY_BYTES)
+        self.is_tight_for(1)
+    }
+
+    pub(crate) fn is_tight_for(&self, members: u32) -> bool {
+        self.headroom(members).is_some_and(|headroom| headroom < ROOMY_BYTES)
     }
 
     /// Returns a log line about the memory that the node needs, if it runs under a limit. The line
     /// is a warning if the node does not fit.
     #[must_use]
     pub fn memory_plan(&self) -> Option<(log::Level, String)> {
+        self.plan_for(1)
+    }
+
+    pub(super) fn plan_for(&self, members: u32) -> Option<(log::Level, String)> {
         let limit = self.container_bytes?;
         // The history and the log cache share their batches.
         let fixed = BASE_BYTES.saturating_add(self.history_bytes.max(self.log_cache_bytes) as u64);
+        let fixed = fixed.saturating_mul(members.into());
+        let subject = match members {
+            1 => "the node".to_owned(),
+            _ => format!("the machine with {members} members"),
+        };
         let fits = (limit / 5 * 4).min(limit.saturating_sub(fixed) / (WASTE_PART + 1) * WASTE_PART);
         let fits = (fits / MIB).max(1);
         let start = format!("the container's memory limit (cgroup) is {} MiB", limit / MIB);
@@ -79,11 +110,11 @@ impl Config {
         let needed = data.saturating_add(data / WASTE_PART).saturating_add(fixed);
         let clients = self.client_output_bytes_max.saturating_add(self.client_input_bytes_max);
         let line = format!(
-            "{start}; with --memory-max full ({} MiB) the node needs about {} MiB, and up to {} \
+            "{start}; with --memory-max full ({} MiB) {subject} needs about {} MiB, and up to {} \
              MiB more for slow clients",
             data / MIB,
             needed.div_ceil(MIB),
-            clients as u64 / MIB
+            (clients as u64).saturating_mul(members.into()) / MIB
         );
         Some(match needed <= limit {
             true => (log::Level::Info, line),
@@ -241,6 +272,16 @@ mod tests {
             let size = line.split([' ', ',']).find(|word| word.ends_with("mb")).unwrap();
             assert_eq!(plan(&with_data(size)).0, log::Level::Info, "{line}");
         }
+    }
+
+    #[test]
+    fn the_members_of_a_machine_divide_the_headroom() {
+        let raw = RawConfig::gather(&with_data("3gb"), []).unwrap();
+        let limits = CgroupLimits { memory_bytes: Some(4096 * MIB), has_cpu_quota: false };
+        let config = Config::new(&raw).unwrap().shared_by(8, &raw, limits);
+        assert_eq!((buffers_mib(&config), config.is_tight_for(8)), ([4, 8, 32, 64], true));
+        let (_, line) = config.plan_for(8).unwrap();
+        assert!(line.contains("8 members needs about 3604 MiB, and up to 768 MiB"), "{line}");
     }
 
     /// Reads the limits from a tree of these files, for which `@` stands in `mounts`.

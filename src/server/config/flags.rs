@@ -76,6 +76,10 @@ pub struct SettingFlags {
     /// The group of a member that a machine has started.
     #[arg(long, value_name = "N", hide = true)]
     pub machine_group: Option<String>,
+
+    /// The number of members among which a machine divides its buffers.
+    #[arg(long, value_name = "N", hide = true)]
+    pub machine_members: Option<String>,
 }
 
 /// Pairs the names of a struct's fields with their values. It does not compile if one is missing.
@@ -106,7 +110,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
-            machine_secret_file machine_group
+            machine_secret_file machine_group machine_members
         };
         base.into_iter().chain(own).collect()
     }

@@ -22,6 +22,8 @@ pub struct MachineSettings {
     pub listed: Vec<Member>,
     /// The settings that all machines must agree on.
     pub policy: Policy,
+    /// The number of members that it is expected to run.
+    pub members: u32,
     /// Its zone.
     pub zone: Option<String>,
     /// The file with the secret of the machines, if one is configured.
@@ -36,6 +38,8 @@ pub struct MachineSettings {
 pub struct Supervised {
     /// The number of the member's group.
     pub group: u32,
+    /// The number of members among which the machine divides its buffers.
+    pub members: u32,
     /// The file with the secret of the machines.
     pub secret_file: PathBuf,
 }
@@ -67,7 +71,10 @@ impl MachineSettings {
             spreads_leaders: base.spread_leaders,
         };
         let secret_file = given(&raw, "machine_secret_file", value::file)?;
+        let members = expected_members(&policy, listed.len());
+        let base = Config::new(&raw)?.shared_by(members, &raw, limits);
         Ok(Some(MachineSettings {
+            members,
             secret_file: secret_file.or_else(|| base.cluster_secret_file.clone()),
             zone: given(&raw, "zone", value::name)?,
             values: raw.into_values(),
@@ -76,13 +83,32 @@ impl MachineSettings {
             policy,
         }))
     }
+
+    /// Like [`Config::memory_plan`], for all members together.
+    #[must_use]
+    pub fn memory_plan(&self) -> Option<(log::Level, String)> {
+        self.base.plan_for(self.members)
+    }
+}
+
+/// Every machine has a member of the root, and its part of the voters of the other groups.
+/// Without `--voters`, an adopted cluster may have a voter on each machine.
+fn expected_members(policy: &Policy, machines: usize) -> u32 {
+    let machines = u32::try_from(machines.max(1)).unwrap_or(u32::MAX);
+    let voters = policy.voters.unwrap_or(machines.min(VOTERS_MAX.into())).min(machines);
+    1 + ((policy.groups - 1) * voters).div_ceil(machines)
 }
 
 impl Supervised {
     pub(super) fn new(raw: &RawConfig) -> Result<Option<Supervised>, ConfigError> {
         let group = count(raw, "machine_group", GROUPS_MAX as u64)?;
         let secret_file = given(raw, "machine_secret_file", value::file)?;
-        Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised { group, secret_file }))
+        let members = count(raw, "machine_members", GROUPS_MAX as u64)?.unwrap_or(1);
+        Ok(group.zip(secret_file).map(|(group, secret_file)| Supervised {
+            group,
+            members,
+            secret_file,
+        }))
     }
 }
 

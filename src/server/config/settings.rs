@@ -111,11 +111,13 @@ impl Settings {
     /// # Errors
     /// A value is invalid or conflicts with another.
     pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Settings, ConfigError> {
-        let base = Config::new(raw)?.within(raw, limits);
+        let supervised = Supervised::new(raw)?;
+        let members = supervised.as_ref().map_or(1, |it| it.members);
+        let base = Config::new(raw)?.shared_by(members, raw, limits);
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
-            supervised: Supervised::new(raw)?,
+            supervised,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
             hold_cluster_version: given(raw, "hold_cluster_version", value::held_version)?

@@ -202,6 +202,7 @@ impl Reactor {
         self.group.activity.begin_turn();
         let now = clock::now();
         self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
+        self.clients.server.refresh_memory_limit(now.monotonic, &mut self.group.replica.node);
         let is_idle = self.events.is_empty() && !has_log_status;
         self.dispatch_events(&now);
         if self.group.replica.has_expired_timer(&now)
@@ -225,6 +226,8 @@ impl Reactor {
             return Some(SHUTDOWN_POLL);
         }
         let deadline = self.group.deadline().min(self.clients.deadline());
+        let pool = self.clients.server.memory_pool.as_ref();
+        let deadline = pool.map_or(deadline, |pool| deadline.min(pool.deadline));
         if deadline == Instant::NEVER && !self.admin.is_enabled() {
             return None;
         }
@@ -383,6 +386,9 @@ impl Host for Reactor {
             self.deliver_replies();
         }
         self.clients.sweep(now, &mut self.group.replica);
+        if let Some(pool) = &mut self.clients.server.memory_pool {
+            pool.publish(now.monotonic, &self.group.replica.node);
+        }
         Ok(())
     }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
-use kvorum_core::Instant;
+use kvorum_core::{Instant, Node};
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
@@ -19,6 +19,7 @@ use crate::auth::Users;
 use crate::config::{Config, RedisSettings};
 use crate::discovery::Discovery;
 use crate::logging::AuditLog;
+use crate::memory_pool::PoolMember;
 use crate::shards::Shards;
 use crate::stats::Counters;
 use crate::stats::latencies::Latencies;
@@ -58,6 +59,8 @@ pub struct ServerContext {
     pub admission: Admission,
     /// The memory of all connections' buffers, and its limits.
     pub buffers: BufferTotals,
+    /// The shared memory limit; `None` unless a machine runs this node.
+    pub memory_pool: Option<Box<PoolMember>>,
     /// Users and their permissions.
     pub users: Users,
     /// State that clients control at runtime.
@@ -98,6 +101,7 @@ impl ServerContext {
             tls: None,
             admission: Admission::new(&config, connections_max),
             buffers: BufferTotals::new(&config),
+            memory_pool: None,
             users,
             control: Control::default(),
             has_python_workers: false,
@@ -120,6 +124,17 @@ impl ServerContext {
     pub fn begin_turn(&mut self, now: Instant, state_bytes: usize) {
         self.counters.sample(now, state_bytes + self.buffers.bytes());
         self.latencies.begin_turn(now, self.counters.requests);
+    }
+
+    /// Adapts the node's memory limit to the usage of the other members of its machine.
+    #[inline]
+    pub fn refresh_memory_limit(&mut self, now: Instant, node: &mut Node) {
+        if let Some(pool) = &mut self.memory_pool
+            && let Some((own, machine)) = pool.refresh(now, node)
+        {
+            self.config.memory_bytes_max = own;
+            self.control.settings.machine_memory = Some(machine);
+        }
     }
 
     /// Ends a turn's statistics.

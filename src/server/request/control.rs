@@ -224,8 +224,13 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
     match setting {
         Setting::ClientOutputMax(bytes) => server.buffers.output_max = bytes,
         Setting::MemoryMax(bytes) => {
-            server.config.memory_bytes_max = bytes;
-            turn.node.machine_mut().set_memory_max(bytes);
+            if let Some(pool) = &mut server.memory_pool {
+                pool.set_limit(bytes);
+                server.refresh_memory_limit(turn.now.monotonic, turn.node);
+            } else {
+                server.config.memory_bytes_max = bytes;
+                turn.node.machine_mut().set_memory_max(bytes);
+            }
         }
         Setting::Notices(notices) => turn.node.machine_mut().set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),

@@ -412,7 +412,7 @@ impl ClientState {
             },
             WriteOutcome::Refused(refusal) => {
                 if refusal == Refusal::MemoryLimit {
-                    let limit = turn.server.config.memory_bytes_max.unwrap_or_default();
+                    let limit = turn.node.config().memory_total().unwrap_or_default();
                     turn.group.warn_about_memory_limit(limit);
                 }
                 refusal

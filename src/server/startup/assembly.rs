@@ -28,6 +28,7 @@ use crate::config::{self, Config, Settings, TlsMode};
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
 use crate::logging::{AuditFile, AuditLog};
+use crate::memory_pool::PoolMember;
 use crate::peer::{PeersConfig, load_known, read_password, read_secret};
 use crate::reactor::{GroupParts, Parts, Reactor};
 use crate::request::ServerContext;
@@ -113,6 +114,9 @@ impl Prepared {
         let mut server = ServerContext::new(config, address, connections_max, audit, users);
         server.is_reachable = is_reachable;
         server.redis = redis;
+        let pool = settings.supervised.as_ref().map(|it| PoolMember::join(it, &node).map(Box::new));
+        server.memory_pool =
+            pool.transpose().map_err(ServeError::system("open the machine's memory table"))?;
         server.shards.logins.machine_password = credentials.machine_password;
         let (responder, console) = ports.http.map(|http| (http.responder, http.console)).unzip();
         let mut console = console.flatten();

@@ -49,10 +49,10 @@ pub fn serve(config: Config, ask: AskMembers<'_>) -> Result<(), ServeError> {
 /// A one-line message with the failure, its location and the remedy.
 pub fn serve_with(settings: Settings, ask: AskMembers<'_>) -> Result<(), ServeError> {
     let config = &settings.base;
-    if config.is_memory_tight() {
+    if config.is_tight_for(settings.supervised.as_ref().map_or(1, |it| it.members)) {
         crate::allocator::save_memory();
     }
-    if let Some((level, plan)) = config.memory_plan() {
+    if let Some((level, plan)) = config.memory_plan().filter(|_| settings.supervised.is_none()) {
         log::log!(level, "{plan}");
     }
     let manager = match settings.supervised {

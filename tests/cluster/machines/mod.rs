@@ -2,6 +2,7 @@
 
 mod changes;
 mod growth;
+mod memory;
 mod process;
 mod refusals;
 mod restore;

@@ -107,6 +107,7 @@ impl Agent {
         if saved.is_none() {
             files.save(&layout.state)?;
         }
+        processes.memory.set_reserve(layout.needs_memory_reserve());
         let must_search = was_blank && layout.is_founder() && !layout.is_alone();
         Ok(Agent {
             may_found: (!must_search).then(|| was_blank && layout.is_founder()),
@@ -314,6 +315,7 @@ impl Agent {
                 if !had_port && self.layout.first("cluster_listen").is_some() {
                     self.processes.restart(ROOT);
                 }
+                self.processes.memory.set_reserve(self.layout.needs_memory_reserve());
             }
         }
         Ok(())
@@ -346,7 +348,7 @@ impl Agent {
             zone: zone.clone(),
             directory: Some(incarnation),
             policy: policy.clone(),
-            capacity: base.memory_bytes_max.filter(|_| base.evict == Evict::None),
+            capacity: self.processes.memory.limit().filter(|_| base.evict == Evict::None),
             ..record.unwrap_or_default()
         });
         Some(placement)

@@ -28,7 +28,9 @@ use std::time::{Duration, Instant};
 use kvorum_client::{Login, Options};
 use kvorum_protocol::shards::GROUP_USER;
 use kvorum_server::config::{Config, MachineSettings, Supervised};
-use kvorum_server::{ServeError, ServiceManager, machine_password, set_log_group, tls_of};
+use kvorum_server::{
+    MemoryTable, ServeError, ServiceManager, machine_password, set_log_group, tls_of,
+};
 use rustix::process::{Signal, set_parent_process_death_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -60,7 +62,10 @@ enum Event {
 /// Runs a machine until a signal stops it.
 pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
     let (manager, (sender, events)) = (ServiceManager::from_environment(), channel());
-    let processes = Arc::new(Processes::new(manager.clone(), sender.clone()));
+    settings.memory_plan().inspect(|(level, plan)| log::log!(*level, "{plan}"));
+    let memory = MemoryTable::create(settings.base.memory_bytes_max);
+    let memory = memory.map_err(system("create the memory table"))?;
+    let processes = Arc::new(Processes::new(manager.clone(), sender.clone(), memory));
     let delay = Duration::from_millis(settings.base.shutdown_delay_ms);
     // A member that hangs is restarted alone, so the machine itself always counts as alive.
     let _feeder = manager.feed_watchdog(|| true).map_err(system("start a thread"))?;

@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::shards::ROOT;
-use kvorum_server::{Reload, ServiceManager};
+use kvorum_server::{MemoryTable, Reload, ServiceManager};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Event, REMOVED, spawn};
@@ -34,6 +34,8 @@ pub(super) struct Processes {
     changed: Condvar,
     manager: ServiceManager,
     events: Sender<Event>,
+    /// The members' standard input.
+    pub memory: MemoryTable,
 }
 
 #[derive(Default)]
@@ -76,8 +78,8 @@ impl Process {
 }
 
 impl Processes {
-    pub fn new(manager: ServiceManager, events: Sender<Event>) -> Processes {
-        Processes { table: Mutex::default(), changed: Condvar::new(), manager, events }
+    pub fn new(manager: ServiceManager, events: Sender<Event>, memory: MemoryTable) -> Processes {
+        Processes { table: Mutex::default(), changed: Condvar::new(), manager, events, memory }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -145,7 +147,8 @@ impl Processes {
 
     fn run(&self, group: u32, flags: &[String]) -> io::Result<ExitStatus> {
         let (messages, output) = UnixStream::pair()?;
-        let mut child = launch(flags, output.into(), self.manager.watchdog_period())?;
+        let input = self.memory.for_member()?.into();
+        let mut child = launch(flags, input, output.into(), self.manager.watchdog_period())?;
         self.update(group, |process| process.pid = Some(Pid::from_child(&child)));
         if self.lock().is_stopping {
             self.update(group, |process| process.signal(Signal::TERM));
@@ -222,6 +225,7 @@ impl Processes {
             return false;
         }
         table.by_group.remove(&group);
+        self.memory.release(group);
         true
     }
 
@@ -248,7 +252,12 @@ impl Processes {
     }
 }
 
-fn launch(flags: &[String], output: OwnedFd, watchdog: Option<Duration>) -> io::Result<Child> {
+fn launch(
+    flags: &[String],
+    input: Stdio,
+    output: OwnedFd,
+    watchdog: Option<Duration>,
+) -> io::Result<Child> {
     // This path leads to the running program even after an upgrade has replaced its file.
     let mut command = Command::new("/proc/self/exe");
     // In a process group of its own, a member gets a terminal's Ctrl-C only through the machine.
@@ -260,5 +269,5 @@ fn launch(flags: &[String], output: OwnedFd, watchdog: Option<Duration>) -> io::
         }
     }
     command.envs(watchdog.map(|period| ("WATCHDOG_USEC", period.as_micros().to_string())));
-    command.stdin(Stdio::null()).stdout(output).spawn()
+    command.stdin(input).stdout(output).spawn()
 }
