@@ -7,6 +7,9 @@
 //! For an administrative command, `keys` names the affected users, settings or members. Names are
 //! escaped as in the text protocol. A transaction has one line per command. Authentication by
 //! certificate has the protocol `tls` and the command `auth`.
+//!
+//! The members of a machine share the file. They lock it for each write, because a long write to a
+//! pipe is not atomic, and they remove a partial line, which another member would continue.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, ErrorKind, Write as _};
@@ -22,6 +25,7 @@ use kvorum_commands::{AuditClass, Observed};
 use kvorum_protocol::text::Escaped;
 use serde_json::json;
 
+use super::events::GROUP;
 use super::lines::LineQueue;
 
 /// Lines that may wait for the disk.
@@ -85,6 +89,7 @@ impl AuditFile {
             queue: Arc::clone(&queue),
             lost: 0,
             is_torn: false,
+            partial_bytes: 0,
         };
         thread::Builder::new().name("kvorum-audit".into()).spawn(move || writer.run())?;
         Ok(AuditFile { queue })
@@ -165,11 +170,14 @@ fn put_line(entry: &Entry<'_>, time: &str, out: &mut Vec<u8>) {
     }
     out.extend_from_slice(b",\"outcome\":");
     text(out, outcome);
+    GROUP.get().inspect(|group| write!(out, ",\"group\":{group}").expect(MEMORY));
     out.extend_from_slice(b"}\n");
 }
 
 fn lost_line(lost: u64) -> Vec<u8> {
-    format!("{}\n", json!({ "time": format!("{:.3}", Timestamp::now()), "lost": lost })).into()
+    let mut line = json!({ "time": format!("{:.3}", Timestamp::now()), "lost": lost });
+    GROUP.get().inspect(|group| line["group"] = json!(group));
+    format!("{line}\n").into()
 }
 
 fn time(at_ms: u64) -> String {
@@ -190,6 +198,8 @@ struct Writer {
     lost: u64,
     /// The file ends with a partial line.
     is_torn: bool,
+    /// The length of the partial line that the last failed write has left.
+    partial_bytes: usize,
 }
 
 impl Writer {
@@ -206,8 +216,21 @@ impl Writer {
                 }
             }
             if !lines.is_empty() {
+                let is_locked = GROUP.get().is_some() && self.file.lock().is_ok();
                 self.write(&lines);
+                if is_locked {
+                    self.remove_partial_line();
+                    _ = self.file.unlock();
+                }
             }
+        }
+    }
+
+    fn remove_partial_line(&mut self) {
+        let bytes = std::mem::take(&mut self.partial_bytes) as u64;
+        if bytes > 0 {
+            let length = self.file.metadata().map(|it| it.len().saturating_sub(bytes));
+            self.is_torn = length.and_then(|length| self.file.set_len(length)).is_err();
         }
     }
 
@@ -242,6 +265,8 @@ impl Writer {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,
                 Err(error) => error,
             };
+            self.partial_bytes =
+                bytes[..written].iter().rev().take_while(|it| **it != b'\n').count();
             return Err((written, error));
         }
         Ok(())
@@ -294,7 +319,14 @@ mod tests {
         let path = directory.path().join("audit");
         let queue = Arc::new(LineQueue::new(WAITING_BYTES_MAX, lost_line));
         let full = OpenOptions::new().write(true).open("/dev/full").unwrap();
-        let mut writer = Writer { path: path.clone(), file: full, queue, lost: 0, is_torn: false };
+        let mut writer = Writer {
+            path: path.clone(),
+            file: full,
+            queue,
+            lost: 0,
+            is_torn: false,
+            partial_bytes: 0,
+        };
         writer.write(b"one\ntwo\n");
         writer.write(b"three\n");
         writer.file = open(&path).unwrap();

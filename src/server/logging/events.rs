@@ -26,7 +26,7 @@ pub enum Style {
 pub(super) static STYLE: OnceLock<Style> = OnceLock::new();
 
 /// The group of a member that shares its machine's log with others.
-static GROUP: OnceLock<u32> = OnceLock::new();
+pub(super) static GROUP: OnceLock<u32> = OnceLock::new();
 
 /// Makes all later lines name a group.
 pub fn set_group(number: u32) {
