@@ -15,15 +15,16 @@ groups:
             --http-listen and the network between them and Prometheus.
 
       # A node that is still starting is up, but has no kvorum_has_leader.
-      # In a sharded store, give the scrape targets of each group their own shard label.
+      # In a sharded store without machines, give the scrape targets of each group their own shard label.
       - alert: KvorumNoLeader
         expr: >-
-          max by (job, shard) (kvorum_has_leader) == 0
+          max by (job, shard, group) (kvorum_has_leader) == 0
+          or (max by (job, shard, group) (kvorum_machine_member_up) unless on (job, shard, group) kvorum_has_leader)
           or (max by (job, shard) (up{job="kvorum"}) == 1 unless max by (job, shard) (kvorum_has_leader))
         for: 15s
         labels: { severity: critical }
         annotations:
-          summary: "The cluster has no leader and cannot accept writes"
+          summary: "{{ with $labels.group }}Group {{ . }}{{ else }}The cluster{{ end }} has no leader and cannot accept writes"
           description: >-
             A majority of the voters must be running and able to reach each other on their peer ports. Start the nodes
             that are down. kvorum status --servers with all addresses shows which nodes respond.
@@ -42,7 +43,7 @@ groups:
         expr: kvorum_loop_silent_seconds > 5
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.instance }} is running but not serving requests"
+          summary: "{{ $labels.instance }} is running but not serving requests{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             Its event loop has been stalled for {{ $value | humanizeDuration }}. Check whether the machine is swapping
             or its disk hangs (vmstat 1, dmesg), then restart the node.
@@ -52,38 +53,38 @@ groups:
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.member }} is unreachable from the leader"
+          summary: "Node {{ $labels.member }} is unreachable from the leader{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             Restart the node, or check the network between the peer ports. If the node is permanently lost, replace it
-            with kvorum member remove and kvorum member add.
+            with kvorum member remove and kvorum member add, or its machine with kvorum machine replace.
 
       - alert: KvorumMemberLags
         expr: kvorum_member_lag_entries > 100000 and kvorum_member_connected == 1
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "Node {{ $labels.member }} lags by {{ $value | humanize }} entries"
+          summary: "Node {{ $labels.member }} lags by {{ $value | humanize }} entries{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             It cannot become the leader until it catches up. Compare its disk (kvorum_log_sync_duration_seconds) and its
             network with the leader's.
 
       - alert: KvorumElections
-        expr: max by (job) (increase(kvorum_term[15m])) > 3
+        expr: max by (job, group) (increase(kvorum_term[15m])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "{{ $value | humanize }} elections in 15 minutes"
+          summary: "{{ $value | humanize }} elections in 15 minutes{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             The leader changes repeatedly. The usual causes are CPU starvation and packet loss; the node logs give the
             reason for each election. On slow links, raise --heartbeat-ms and --election-timeout-ms.
 
       - alert: KvorumWritesSlow
         expr: >-
-          histogram_quantile(0.99, sum by (job, le)
+          histogram_quantile(0.99, sum by (job, shard_group, le)
           (rate(kvorum_request_duration_seconds_bucket{group="write"}[5m]))) > 0.25
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The p99 write latency is {{ $value | humanizeDuration }}"
+          summary: "The p99 write latency is {{ $value | humanizeDuration }}{{ with $labels.shard_group }} (group {{ . }}){{ end }}"
           description: >-
             Check whether the disks are slow (kvorum_log_sync_duration_seconds) or the leader's event loop is saturated
             (rate of kvorum_turn_duration_seconds_sum near 1).
@@ -104,7 +105,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time"
+          summary: "The event loop of {{ $labels.instance }} is busy {{ $value | humanizePercentage }} of the time{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             More load will raise latency. Spread reads over the followers, pipeline requests, and look for slow commands
             with SLOWLOG GET.
@@ -125,12 +126,12 @@ groups:
         for: 10s
         labels: { severity: critical }
         annotations:
-          summary: "A disk write on {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}"
+          summary: "A disk write on {{ $labels.instance }} has been pending for {{ $value | humanizeDuration }}{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             Check dmesg for disk errors. Transfer leadership to another node (kvorum transfer), and replace the disk.
 
       - alert: KvorumDiskAlmostFull
-        expr: kvorum_disk_free_bytes / kvorum_disk_size_bytes < 0.1
+        expr: min without (group) (kvorum_disk_free_bytes / kvorum_disk_size_bytes) < 0.1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -141,8 +142,8 @@ groups:
 
       - alert: KvorumMemoryAlmostFull
         expr: >-
-          sum by (job, instance) (kvorum_memory_bytes{kind=~"keys|sessions"})
-          / on (job, instance) kvorum_memory_max_bytes > 0.9
+          max without (group) (sum by (job, instance, group) (kvorum_memory_bytes{kind=~"keys|sessions"})
+          / on (job, instance, group) kvorum_memory_max_bytes) > 0.9
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -156,7 +157,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} is close to its connection limit"
+          summary: "{{ $labels.instance }} is close to its connection limit{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             Use connection pools in the clients, or raise --connections-max and the file descriptor limit (ulimit -n).
 
@@ -164,7 +165,7 @@ groups:
         expr: increase(kvorum_snapshot_failures_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot write a snapshot, so its log keeps growing"
+          summary: "{{ $labels.instance }} cannot write a snapshot, so its log keeps growing{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             The node's log gives the cause, which is usually a full disk.
 
@@ -173,7 +174,7 @@ groups:
         for: 1m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} cannot write to its archive"
+          summary: "{{ $labels.instance }} cannot write to its archive{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             The node's log gives the cause. Check that the disk of --archive-dir is mounted and has free space. Until
             then, new writes cannot be restored from this node's archive.
@@ -183,7 +184,7 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "The archive of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}"
+          summary: "The archive of {{ $labels.instance }} lags by {{ $value | humanizeDuration }}{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             The disk of --archive-dir hangs or is slower than the write load, or the node is still copying its first
             snapshot. If the lag keeps growing, the archive will have a gap.
@@ -192,13 +193,13 @@ groups:
         expr: increase(kvorum_archive_gaps_total[1h]) > 0
         labels: { severity: warning }
         annotations:
-          summary: "The archive of {{ $labels.instance }} has a gap"
+          summary: "The archive of {{ $labels.instance }} has a gap{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             The node compacted entries before it could archive them, or received a snapshot from the leader. Run kvorum
             wal ranges on the archives of all members to see which points can be restored.
 
       - alert: KvorumCertificateEnds
-        expr: kvorum_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        expr: min without (group) (kvorum_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
@@ -207,7 +208,7 @@ groups:
             why it could not load them.
 
       - alert: KvorumClocksApart
-        expr: abs(kvorum_member_clock_ahead_seconds) > 1
+        expr: max without (group) (abs(kvorum_member_clock_ahead_seconds)) > 1
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -220,13 +221,49 @@ groups:
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "A move of slots from the group of {{ $labels.instance }} makes no progress"
+          summary: "A move of slots from the group of {{ $labels.instance }} makes no progress{{ with $labels.group }} (group {{ . }}){{ end }}"
           description: >-
             Run kvorum shard list to see what the move waits for, usually a target group without a majority or clocks
             that differ. The move continues by itself once the cause is gone; kvorum shard cancel aborts it.
 
+      - alert: KvorumMemberFails
+        expr: kvorum_machine_member_up == 0 or increase(kvorum_machine_member_restarts_total[15m]) > 2
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The member of group {{ $labels.group }} on {{ $labels.instance }} is down or keeps restarting"
+          description: >-
+            The machine's log gives the cause and the remedy.
+
+      - alert: KvorumMachineLost
+        expr: max by (job, machine) (kvorum_machine_state{state="lost"})
+        labels: { severity: warning }
+        annotations:
+          summary: "Self-repair replaces the members of machine {{ $labels.machine }}"
+          description: >-
+            The machine has been unreachable for --repair-after. Start it, or run kvorum machine replace or remove.
+
+      - alert: KvorumMachineWaits
+        expr: kvorum_machine_waiting == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.instance }} is waiting for the operator"
+          description: >-
+            Its /readyz and its log give the cause and the remedy.
+
+      - alert: KvorumPlacementHeldUp
+        expr: max by (job) (kvorum_machine_placement_held_up) == 1
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: The store cannot place its members or slots
+          description: >-
+            kvorum machine list gives the cause and the remedy. This is expected during a rolling restart that changes
+            --groups or another setting that the machines must agree on.
+
       - alert: KvorumPromiseRelaxed
-        expr: kvorum_relaxed == 1
+        expr: max without (group) (kvorum_relaxed) == 1
         for: 10m
         labels: { severity: info }
         annotations:

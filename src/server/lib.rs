@@ -57,6 +57,7 @@ mod startup;
 mod stats;
 mod workers;
 
+pub use admin::MachineMonitor;
 pub use logging::{
     Style as LogStyle, Tone, finish as finish_log, say, say_event, set_group as set_log_group,
     start as start_log,

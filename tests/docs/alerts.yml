@@ -175,3 +175,31 @@ tests:
         eval_time: 3m
         exp_samples:
           - { labels: '{alertname="KvorumNoLeader", severity="critical"}', value: 1 }
+
+  - name: a machine with a healthy group, one without a leader, and one that is down
+    interval: 15s
+    input_series:
+      - { series: 'up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_machine_member_up{job="kvorum", instance="a", group="1"}', values: 1x80 }
+      - { series: 'kvorum_machine_member_up{job="kvorum", instance="a", group="2"}', values: 1x80 }
+      - { series: 'kvorum_machine_member_up{job="kvorum", instance="a", group="3"}', values: 0x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a", group="1"}', values: 1x80 }
+      - { series: 'kvorum_memory_bytes{job="kvorum", instance="a", group="1", kind="keys"}', values: 95x80 }
+      - { series: 'kvorum_memory_max_bytes{job="kvorum", instance="a", group="1"}', values: 100x80 }
+      - { series: 'kvorum_has_leader{job="kvorum", instance="a", group="2"}', values: 0x80 }
+      - { series: 'kvorum_memory_bytes{job="kvorum", instance="a", group="2", kind="keys"}', values: 95x80 }
+      - { series: 'kvorum_memory_max_bytes{job="kvorum", instance="a", group="2"}', values: 100x80 }
+      - { series: 'kvorum_machine_state{job="kvorum", instance="a", machine="2", state="lost"}', values: 1x80 }
+      - { series: 'kvorum_machine_placement_held_up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_machine_waiting{job="kvorum", instance="a"}', values: 1x80 }
+    promql_expr_test:
+      - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{alertname="KvorumNoLeader", group="2"}', value: 1 }
+          - { labels: '{alertname="KvorumNoLeader", group="3"}', value: 1 }
+          - { labels: '{alertname="KvorumMemberFails", group="3"}', value: 1 }
+          - { labels: '{alertname="KvorumMemoryAlmostFull"}', value: 1 }
+          - { labels: '{alertname="KvorumMachineLost"}', value: 1 }
+          - { labels: '{alertname="KvorumMachineWaits"}', value: 1 }
+          - { labels: '{alertname="KvorumPlacementHeldUp"}', value: 1 }

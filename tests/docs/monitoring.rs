@@ -9,14 +9,18 @@ use serde_json::Value;
 use crate::root;
 use crate::support::cluster::Place;
 use crate::support::http::get;
+use crate::support::machines::Machines;
 use crate::support::process::Run as _;
-use crate::support::server::Server;
+use crate::support::until;
 
-/// Returns the name, type and help text of each metric of a server.
+/// Returns the name, type and help text of each metric of a machine, which include those of a node.
 pub fn metrics() -> Vec<[String; 3]> {
     let http = Place::free().client;
-    let _server = Server::start(&["--http-listen", &http]);
-    let text = get(&http, "/metrics").body;
+    let mut machines = Machines::prepare(1, "--groups 1");
+    machines.run_machine(1, &format!("--http-listen {http}"));
+    let text = until("the member responds", || {
+        Some(get(&http, "/metrics").body).filter(|text| text.contains("kvorum_build_info"))
+    });
     let lines: Vec<&str> = text.lines().filter(|line| line.starts_with("# ")).collect();
     let metric = |pair: &[&str]| {
         let help = pair[0].strip_prefix("# HELP ").expect("first its meaning");

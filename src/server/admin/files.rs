@@ -13,6 +13,7 @@ const SHARED: &[(&str, &str)] = page_files![
     "format.js",
     "groups.js",
     "icon.svg",
+    "machines.js",
     "overview.css",
     "overview.js",
     "plots.js",

@@ -5,14 +5,14 @@ use std::fmt::Write as _;
 use std::time::Duration;
 
 use kvorum_core::Refusal;
-use kvorum_core::shards::RESTORED;
+use kvorum_core::shards::{FORMING, RESTORED};
 use kvorum_http::Response;
 
 use super::pages::View;
 use super::query::ShutdownReason;
 
 /// A reactor that has not responded for this long counts as stuck.
-const STUCK: Duration = Duration::from_secs(5);
+pub const STUCK: Duration = Duration::from_secs(5);
 
 /// A check's name and result.
 pub type Check = (&'static str, Result<String, String>);
@@ -52,8 +52,8 @@ pub fn ready(view: &View) -> Vec<Check> {
     };
     let leader = report.node.leader.map(|leader| format!("node {leader} is the leader"));
     let leader = leader.ok_or_else(|| "no leader is known".to_owned());
-    // A restored group must be reachable for `kvorum shard add`.
-    let suspension = report.suspension.filter(|cause| *cause != RESTORED);
+    // A restored or new group must be reachable in order to join its store.
+    let suspension = report.suspension.filter(|cause| ![RESTORED, FORMING].contains(cause));
     let read = match suspension.map_or(view.read, |cause| Err(Refusal::Sharded(cause))) {
         Ok(()) => Ok(format!("served at index {}", report.node.applied.0)),
         Err(Refusal::ReadTimeout) => {

@@ -7,11 +7,13 @@
 //!
 //! The port has no authentication, so it never exposes keys, values or client addresses.
 //!
-//! The [console](super::console) shares the page's [`files`].
+//! The [console](super::console) shares the page's [`files`]. A [`machine`] combines the endpoints
+//! of its members.
 
 pub mod files;
 mod health;
 mod history;
+mod machine;
 mod metrics;
 mod pages;
 mod query;
@@ -20,6 +22,7 @@ mod server;
 mod status;
 mod warnings;
 
+pub use machine::MachineMonitor;
 pub use query::{READ_MAX, ShutdownReason, StatusResponder};
 pub use report::Report;
 pub use server::{MonitorHandle, open};

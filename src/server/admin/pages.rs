@@ -39,6 +39,12 @@ impl View {
         let is_now = self.has_started && self.silent_for.is_none();
         self.reading.as_ref().filter(|_| is_now).map(|reading| &*reading.status)
     }
+
+    /// Whether the node was a voter in its last status.
+    fn is_voter(&self) -> bool {
+        let mut reports = self.reading.iter().map(|reading| &reading.status.report);
+        reports.any(|report| report.members.iter().any(|it| it.id == report.id && it.is_voter))
+    }
 }
 
 /// Returns the reactor queries that a path needs.
@@ -52,21 +58,38 @@ pub fn topics(path: &str) -> &'static [Topic] {
 
 /// Answers a request.
 pub fn answer(request: &Request, view: &View, history: &History) -> Response {
-    let is_verbose = request.query.split('&').any(|word| word.split('=').next() == Some("verbose"));
+    let is_verbose = parameter(request, "verbose").is_some();
     match request.path.as_str() {
-        "/" => files::page(include_str!("page/index.html")),
         "/status.json" => Response::json("200 OK", &status::status(view, history)),
         "/history.json" => Response::json("200 OK", &history.json()),
-        "/metrics" => {
-            let mut response = Response::text("200 OK", metrics::print(view, history));
-            response.content_type = "text/plain; version=0.0.4; charset=utf-8";
-            response
-        }
+        "/metrics" => exposition(metrics::print(view, history)),
         "/livez" => health::answer("livez", &health::live(view), is_verbose),
+        // A machine sends this for a member that it is adding.
+        "/readyz" if parameter(request, "unless-learner").is_some() && !view.is_voter() => {
+            Response::text("200 OK", "the member is not a voter yet\n")
+        }
         "/readyz" => health::answer("readyz", &health::ready(view), is_verbose),
-        path => files::find(&[], path).unwrap_or_else(|| {
-            let body = "not found; the paths are /, /metrics, /livez and /readyz\n";
-            Response::text("404 Not Found", body)
-        }),
+        path => file(path),
     }
+}
+
+/// Returns the value of a query parameter, which may be empty.
+pub fn parameter<'a>(request: &'a Request, name: &str) -> Option<&'a str> {
+    let mut pairs = request.query.split('&').map(|it| it.split_once('=').unwrap_or((it, "")));
+    pairs.find(|pair| pair.0 == name).map(|pair| pair.1)
+}
+
+/// Returns the response with metrics in Prometheus's text format.
+pub fn exposition(metrics: String) -> Response {
+    let content_type = "text/plain; version=0.0.4; charset=utf-8";
+    Response { content_type, ..Response::text("200 OK", metrics) }
+}
+
+/// Returns a file of the status page, or 404.
+pub fn file(path: &str) -> Response {
+    let page = (path == "/").then(|| files::page(include_str!("page/index.html")));
+    page.or_else(|| files::find(&[], path)).unwrap_or_else(|| {
+        let body = "not found; the paths are /, /metrics, /livez and /readyz\n";
+        Response::text("404 Not Found", body)
+    })
 }

@@ -19,7 +19,7 @@ use crate::workers::wal::SyncTimes;
 use crate::workers::watchdog::Activity;
 
 /// How long an answer is cached.
-const CACHE_TTL: Duration = Duration::from_millis(100);
+pub const CACHE_TTL: Duration = Duration::from_millis(100);
 
 /// How long a request waits for the reactor. Health probes usually time out after one second.
 const QUERY_TIMEOUT: Duration = Duration::from_millis(600);

@@ -24,7 +24,7 @@ use crate::workers::wal::SyncTimes;
 const SAMPLE_RETRY: Duration = Duration::from_millis(100);
 
 /// Accepts only GET and HEAD without a body.
-struct ReadOnly;
+pub struct ReadOnly;
 
 impl Policy for ReadOnly {
     fn admit(&self, head: &Request) -> Result<(), Response> {

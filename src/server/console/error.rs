@@ -80,6 +80,8 @@ fn status_of_reply(message: &str) -> &'static str {
     match message.split(' ').next() {
         Some("NOPERM") => "403 Forbidden",
         Some("TRYAGAIN") => "503 Service Unavailable",
+        // A client port in cluster mode sends this in place of TRYAGAIN.
+        _ if message == "CLUSTERDOWN The cluster is down" => "503 Service Unavailable",
         Some("INDOUBT") => "504 Gateway Timeout",
         _ => "422 Unprocessable Content",
     }

@@ -1,6 +1,6 @@
 //! A node's ports: client, RESP-only, cluster, Sentinel, etcd, HTTP and peer, and its Unix socket.
 
-use std::io;
+use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -10,8 +10,8 @@ use kvorum_storage::wal::IDENTITY_NAME;
 use super::addresses::Addresses;
 use super::certificates::Certificates;
 use super::error::ServeError;
-use crate::admin::{MonitorHandle, StatusResponder};
-use crate::config::{Config, PortAddresses, is_wildcard};
+use crate::admin::{MachineMonitor, MonitorHandle, StatusResponder};
+use crate::config::{Config, PortAddresses, Settings, is_wildcard};
 use crate::console::{Console, Guard};
 use crate::listener::Listener;
 use crate::{admin, console, discovery};
@@ -59,9 +59,10 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound.
     pub fn bind(
-        config: &Config,
+        settings: &Settings,
         certificates: Option<&Certificates>,
     ) -> Result<EarlyPorts, ServeError> {
+        let config = &settings.base;
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
@@ -69,7 +70,7 @@ impl EarlyPorts {
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
-            http: HttpPorts::open(config, certificates)?,
+            http: HttpPorts::open(settings, certificates)?,
         })
     }
 
@@ -225,22 +226,18 @@ impl HttpPorts {
     /// # Errors
     /// An address cannot be bound, or would expose the console without TLS.
     pub fn open(
-        config: &Config,
+        settings: &Settings,
         certificates: Option<&Certificates>,
     ) -> Result<Option<HttpPorts>, ServeError> {
+        let config = &settings.base;
         if config.http_listen.is_none() && config.console_listen.is_none() {
             return Ok(None);
         }
-        let listener = config.http_listen.as_deref().map(|at| bind("--http-listen", at));
-        let listener = listener.transpose()?;
-        let monitoring = listener.as_ref().map(Listener::local_addr).transpose();
-        let monitoring = monitoring.map_err(ServeError::system("read the HTTP port"))?;
+        let bind = if settings.supervised.is_some() { bind_member_http } else { bind_http };
+        let (listener, monitoring) = config.http_listen.as_deref().map(bind).transpose()?.unzip();
         let expiry_s = certificates.map(|it| it.expiry_s.clone());
         let (responder, monitor) =
             admin::open(listener, config, expiry_s).map_err(ServeError::system("serve HTTP"))?;
-        if let Some(local) = monitoring {
-            log::info!("metrics, health checks and web page at http://{local}/");
-        }
         let console = config.console_listen.as_deref();
         let console = console.map(|address| open_console(address, config, certificates, monitor));
         Ok(Some(HttpPorts { responder, monitoring, console: console.transpose()? }))
@@ -253,6 +250,34 @@ impl HttpPorts {
             |local: &SocketAddr| !is_loopback(*local) || client.parse().is_ok_and(is_loopback);
         self.monitoring.filter(is_found).map_or(0, |local| local.port())
     }
+}
+
+impl MachineMonitor {
+    /// Starts serving a machine's `--http-listen`. Returns the value of that flag for its members.
+    ///
+    /// # Errors
+    /// The address cannot be bound.
+    pub fn open(&self, address: &str) -> Result<String, ServeError> {
+        let (listener, local) = bind_http(address)?;
+        self.serve(listener).map_err(ServeError::system("serve HTTP"))?;
+        Ok(local.to_string())
+    }
+}
+
+fn bind_http(address: &str) -> Result<(Listener, SocketAddr), ServeError> {
+    let listener = bind("--http-listen", address)?;
+    let local = listener.local_addr().map_err(ServeError::system("read the HTTP port"))?;
+    log::info!("metrics, health checks and web page at http://{local}/");
+    Ok((listener, local))
+}
+
+/// Binds an ephemeral port, and announces it to the machine. Returns the address of the machine's
+/// endpoint, to which the pages of the other members link.
+fn bind_member_http(machine: &str) -> Result<(Listener, SocketAddr), ServeError> {
+    let listener = bind("--http-listen", "127.0.0.1:0")?;
+    let announced = listener.local_addr().and_then(|it| writeln!(io::stdout(), "HTTP={it}"));
+    let machine = announced.and_then(|()| machine.parse().map_err(io::Error::other));
+    Ok((listener, machine.map_err(ServeError::system("announce the HTTP port"))?))
 }
 
 fn open_console(

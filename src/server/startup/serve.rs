@@ -105,7 +105,7 @@ fn run(
     let config = &settings.base;
     kvorum_crash::install(config.log_format == LogFormat::Json);
     let credentials = Credentials::read(&settings)?;
-    let ports = EarlyPorts::bind(config, credentials.certificates.as_ref())?;
+    let ports = EarlyPorts::bind(&settings, credentials.certificates.as_ref())?;
     let opened = data::open(config, ask, manager)?;
     if settings.supervised.is_none() {
         data::first_members::warn_if_outdated(config, &opened.start);

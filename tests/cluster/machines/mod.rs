@@ -3,6 +3,7 @@
 mod changes;
 mod growth;
 mod memory;
+mod monitoring;
 mod process;
 mod refusals;
 mod restore;

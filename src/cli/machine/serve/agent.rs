@@ -94,11 +94,15 @@ impl Agent {
             )));
         }
         let was_blank = root.is_none() && saved.is_none();
-        let layout = Layout { settings, state };
+        let mut layout = Layout { settings, state };
         layout.refusal(was_blank).map_or(Ok(()), |cause| Err(Error::Refused(cause)))?;
         layout.check_ports()?;
         if let Some(secret_file) = &layout.settings.secret_file {
             access(&layout.settings.base, secret_file)?;
+        }
+        layout.publish(&processes.monitor);
+        if let Some(address) = &layout.settings.base.http_listen {
+            layout.settings.values.insert("http_listen", vec![processes.monitor.open(address)?]);
         }
         let files = OwnFiles::open(&data)?;
         if layout.settings.secret_file.is_none() {
@@ -170,6 +174,7 @@ impl Agent {
     /// Logs why the machine has no members. The operator acts after `systemctl start` has returned.
     fn wait_for_operator(&mut self, problem: String) {
         self.manager.ready(&problem);
+        self.processes.monitor.set_waiting(Some(problem.clone()));
         self.warn(problem);
     }
 
@@ -285,6 +290,7 @@ impl Agent {
             self.wait_for_operator(problem);
             return Ok(());
         }
+        self.processes.monitor.set_waiting(None);
         let root = root.filter(|_| self.processes.is_ready(ROOT));
         if let Some(mut placement) =
             root.and_then(|it| self.registered(&stored, it.node, it.incarnation))
@@ -316,6 +322,7 @@ impl Agent {
                     self.processes.restart(ROOT);
                 }
                 self.processes.memory.set_reserve(self.layout.needs_memory_reserve());
+                self.layout.publish(&self.processes.monitor);
             }
         }
         Ok(())

@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 use kvorum_placement::{Machine, Placement, address_in_range, overlap};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Member, NodeId, Quorum};
-use kvorum_server::check_port;
 use kvorum_server::config::{LISTEN_DEFAULT, MachineSettings, is_wildcard};
+use kvorum_server::{MachineMonitor, check_port};
 
 use super::directory::{self, State};
 use crate::Error;
@@ -17,7 +17,7 @@ use crate::servers::pause;
 const RANGES: [&str; 6] =
     ["listen", "peer_listen", "cluster_listen", "advertise", "peer_advertise", "cluster_advertise"];
 
-/// The ports of which a machine has one. The root's member serves them.
+/// The ports of which a machine has one. The root's member serves all but the HTTP port.
 const SINGLE_PORTS: [&str; 5] =
     ["resp_listen", "sentinel_listen", "etcd_listen", "console_listen", "http_listen"];
 
@@ -56,6 +56,10 @@ pub(super) struct Layout {
 impl Layout {
     pub fn placement(&self) -> Option<&Placement> {
         self.state.placement.as_ref()
+    }
+
+    pub fn publish(&self, monitor: &MachineMonitor) {
+        monitor.set_state(self.state.id, self.state.began_sharded, self.placement().cloned());
     }
 
     fn record(&self) -> Option<&Machine> {
@@ -139,6 +143,10 @@ impl Layout {
         set("machine_secret_file", self.secret_file().display().to_string());
         set("id", node.to_string());
         set("data", directory::of_group(&base.data, group).display().to_string());
+        if base.audit_log_file.as_ref().is_some_and(|path| path.as_os_str() == "/dev/stdout") {
+            // A member's own standard output leads to the machine.
+            set("audit_log_file", format!("/proc/{}/fd/1", std::process::id()));
+        }
         // The controller spreads the leaders, with regard to zones and drained machines.
         set("spread_leaders", false.to_string());
         // The root's member takes its addresses from its log, and the machine registers those.
@@ -150,7 +158,8 @@ impl Layout {
             self.first(key).map(|first| set(key, address_in_range(first, group)));
         }
         if group != ROOT {
-            values.retain(|key, _| !SINGLE_PORTS.contains(key) && !ROOT_ONLY.contains(key));
+            let is_shared = |key| !SINGLE_PORTS.contains(&key) && !ROOT_ONLY.contains(&key);
+            values.retain(|key, _| is_shared(*key) || *key == "http_listen");
         }
         for (key, value) in SHARED_DEFAULTS.into_iter().filter(|_| policy.groups > 1) {
             values.entry(key).or_insert_with(|| vec![value.to_owned()]);

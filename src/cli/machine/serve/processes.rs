@@ -14,7 +14,7 @@ use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use kvorum_protocol::shards::ROOT;
-use kvorum_server::{MemoryTable, Reload, ServiceManager};
+use kvorum_server::{MachineMonitor, MemoryTable, Reload, ServiceManager};
 use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Event, REMOVED, spawn};
@@ -36,6 +36,7 @@ pub(super) struct Processes {
     events: Sender<Event>,
     /// The members' standard input.
     pub memory: MemoryTable,
+    pub monitor: MachineMonitor,
 }
 
 #[derive(Default)]
@@ -79,7 +80,8 @@ impl Process {
 
 impl Processes {
     pub fn new(manager: ServiceManager, events: Sender<Event>, memory: MemoryTable) -> Processes {
-        Processes { table: Mutex::default(), changed: Condvar::new(), manager, events, memory }
+        let (table, changed, monitor) = Default::default();
+        Processes { table, changed, manager, events, memory, monitor }
     }
 
     fn lock(&self) -> MutexGuard<'_, Table> {
@@ -127,6 +129,7 @@ impl Processes {
     pub fn start(self: &Arc<Self>, group: u32, flags: Vec<String>) -> Result<(), Error> {
         let (mut table, all) = (self.lock(), Arc::clone(self));
         if !table.is_stopping {
+            self.monitor.on_start(group);
             spawn("kvorum-member", move || {
                 let started_at = Instant::now();
                 let status = all.run(group, &flags);
@@ -169,6 +172,7 @@ impl Processes {
             self.update(group, |process| process.can_reload = true);
             match name {
                 "EXTEND_TIMEOUT_USEC" => self.manager.progress(),
+                "HTTP" => self.monitor.on_listen(group, value),
                 "READY" => self.update(group, |process| process.reload = None),
                 "STOPPING" => messages.set_read_timeout(None)?,
                 "kvorum ready id" => {
@@ -199,6 +203,7 @@ impl Processes {
         let backoff = backoff.clamp(BACKOFF_MIN, BACKOFF_MAX);
         let exit = (!process.is_restarting).then(|| (Instant::now(), code));
         *process = Process { exit, backoff, ..Process::default() };
+        self.monitor.on_exit(group, code == REMOVED);
         let mut event = Event::Exit;
         match code {
             REMOVED => log::info!("group {group} has removed its member on this machine"),
@@ -217,6 +222,7 @@ impl Processes {
 
     /// Ends and forgets the member of a group. Returns false if it has not exited yet.
     pub fn remove(&self, group: u32) -> bool {
+        self.monitor.on_exit(group, true);
         let runs = |table: &mut Table| table.by_group.get(&group).is_some_and(|it| it.is_running);
         let waited = self.changed.wait_timeout_while(self.lock(), REMOVAL_GRACE, runs);
         let (mut table, _) = waited.unwrap_or_else(PoisonError::into_inner);
@@ -242,6 +248,7 @@ impl Processes {
     pub fn terminate(&self) {
         let mut table = self.lock();
         table.is_stopping = true;
+        self.monitor.set_stopping();
         table.by_group.values().for_each(|process| process.signal(Signal::TERM));
     }
 

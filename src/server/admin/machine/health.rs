@@ -1,0 +1,50 @@
+//! The liveness and the readiness of a machine.
+
+use kvorum_protocol::shards::ROOT;
+
+use super::Machine;
+use super::fetch::{Replies, Reply};
+use crate::admin::health::{Check, STUCK};
+
+/// Fails only for a member that is stuck. The machine itself restarts a member that has exited.
+pub fn live(replies: &Replies) -> Vec<Check> {
+    let checks = replies.iter().map(|(group, reply)| match reply {
+        Reply::Silent(since) => check(*group, reply, since.elapsed() >= STUCK),
+        _ => check(*group, reply, !matches!(reply, Reply::Down)),
+    });
+    checks.collect()
+}
+
+/// Returns the path of a member's readiness. The placement does not show the promotion of a new
+/// member. A restarted member gets no such exception, because its log may lack its promotion.
+pub fn ready_path(machine: &Machine, group: u32) -> &'static str {
+    let is_new = group != ROOT && machine.process(group).is_new;
+    if is_new { "/readyz?unless-learner" } else { "/readyz" }
+}
+
+/// Checks that the machine is in service, and that all its established members are ready.
+pub fn ready(machine: &Machine, replies: &Replies) -> Vec<Check> {
+    let own = if machine.is_stopping {
+        Err("the machine is stopping".to_owned())
+    } else if let Some(problem) = &machine.waits_for {
+        Err(problem.clone())
+    } else if machine.is_forming() {
+        let cause = machine.held_up().map(|cause| format!(": {cause}")).unwrap_or_default();
+        Err(format!("the store has not formed yet{cause}"))
+    } else {
+        Ok("the machine is in service".to_owned())
+    };
+    let members =
+        replies.iter().map(|(group, it)| check(*group, it, !machine.is_in_transit(*group)));
+    [("machine", own)].into_iter().chain(members).collect()
+}
+
+fn check(group: u32, reply: &Reply, is_required: bool) -> Check {
+    let finding = match reply {
+        Reply::Ok(body) | Reply::Failed(body) => body.trim_end(),
+        Reply::Silent(_) => "the member does not respond",
+        Reply::Down => "the member is not running; see the machine's log",
+    };
+    let finding = format!("group {group}: {finding}");
+    ("member", if is_required && reply.body().is_none() { Err(finding) } else { Ok(finding) })
+}
