@@ -17,7 +17,8 @@ use super::sizes::ValueSizes;
 /// the scheduled time, even if the server delays sending.
 ///
 /// The benchmark overwrites the keys that it uses, and leaves them on the server. It connects only
-/// over TCP, and stops at the first MOVED; for a sharded store, use `redis-benchmark --cluster`.
+/// over TCP. In a sharded store, the connections are spread over the leaders, at least one for each
+/// group, and each sends only the keys of its group. A MOVED stops the run.
 #[derive(Clone, Debug, clap::Args)]
 pub struct Args {
     /// Comma-separated addresses or redis:// URLs; connections are spread over them. With the

@@ -4,6 +4,7 @@
 use std::cell::RefCell;
 use std::str::FromStr;
 
+use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::{self, split_inline};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -35,6 +36,8 @@ const DESTRUCTIVE: [&str; 4] = ["FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB"];
 #[derive(Clone, Debug)]
 pub struct CommandTemplate {
     words: Vec<Vec<u8>>,
+    /// The argument by which the request is routed. Its numbers are those of the request's key.
+    routed_by: Option<Vec<u8>>,
 }
 
 impl CommandTemplate {
@@ -78,7 +81,7 @@ impl FromStr for CommandTemplate {
         }
         match UNSUPPORTED.into_iter().find(is_named) {
             Some(name) => Err(format!("cannot measure {name}: each command needs one RESP2 reply")),
-            None => Ok(CommandTemplate { words }),
+            None => Ok(CommandTemplate { words, routed_by: None }),
         }
     }
 }
@@ -112,10 +115,14 @@ struct Encoded {
 impl Encoded {
     fn new(templates: &[CommandTemplate], key: &[u8], value: &[u8]) -> Encoded {
         let mut request = Encoded::default();
-        for CommandTemplate { words } in templates {
+        for CommandTemplate { words, routed_by } in templates {
             request.bytes.extend(format!("*{}\r\n", words.len()).bytes());
             for word in words {
-                let word = Encoded::word(word, key, value);
+                let is_routed = routed_by.as_ref() == Some(word);
+                let mut word = Encoded::word(word, key, value);
+                if is_routed {
+                    word.placeholders.iter_mut().for_each(|(kind, _)| *kind = Placeholder::Key);
+                }
                 request.bytes.extend(format!("${}\r\n", word.bytes.len()).bytes());
                 let start = request.bytes.len();
                 let moved = word.placeholders.into_iter().map(|(kind, end)| (kind, start + end));
@@ -142,6 +149,36 @@ impl Encoded {
             rest = &rest[name.len()..];
         }
         word
+    }
+}
+
+/// The name that decides the slot of a request.
+#[derive(Debug)]
+pub(crate) struct KeyName {
+    word: Encoded,
+    keys: KeyFormat,
+}
+
+impl KeyName {
+    /// Makes the first key of `templates` depend only on the request's key, and returns its name.
+    /// Without such a key, the name is that of GET and SET.
+    pub(crate) fn bind(templates: &mut [CommandTemplate], keys: &KeyFormat) -> KeyName {
+        let word = templates.iter().find_map(|it| {
+            let mut call = Vec::new();
+            Call::encode(0, it.words.iter().map(Vec::as_slice), &mut call);
+            Call::trusted(&call).likely_key().map(<[u8]>::to_vec)
+        });
+        templates.iter_mut().for_each(|it| it.routed_by.clone_from(&word));
+        let word = Encoded::word(word.as_deref().unwrap_or(KEY), keys.zero(), b"");
+        KeyName { word, keys: keys.clone() }
+    }
+
+    #[inline]
+    pub(crate) fn of(&mut self, key: u32) -> &[u8] {
+        for (_, end) in &self.word.placeholders {
+            self.keys.write(key, &mut self.word.bytes[..*end]);
+        }
+        &self.word.bytes
     }
 }
 

@@ -1,7 +1,7 @@
 //! One non-blocking connection to a server: bytes out, bytes in.
 
 use std::collections::VecDeque;
-use std::io::{self, Read, Write};
+use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::ops::Range;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use kvorum_client as client;
 use kvorum_client::greeting::Home;
 use kvorum_protocol::MembersLine;
 use kvorum_protocol::binary::PrefaceError;
+use kvorum_protocol::shards::{Map, Message as _};
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
@@ -67,7 +68,7 @@ pub(crate) struct Connection {
     server: SocketAddr,
     /// The connection's role when following a cluster.
     pub(crate) assignment: Assignment,
-    /// The index of its server when following a cluster.
+    /// The index of its server when following a cluster, or of its group in a sharded store.
     pub(crate) at: usize,
     /// Always [`State::Up`] unless following a cluster.
     pub(crate) state: State,
@@ -279,6 +280,24 @@ fn write_some(stream: &mut impl Write, bytes: &[u8]) -> io::Result<usize> {
 pub(crate) fn members(server: SocketAddr, home: &Home, timeout: Duration) -> Option<MembersLine> {
     let (_, line) = connect(server, home, Protocol::Binary, timeout).ok()?;
     MembersLine::parse(&line?).ok()
+}
+
+/// Returns the map of a server's store, if another group owns a slot.
+pub(crate) fn shard_map(
+    server: SocketAddr,
+    home: &Home,
+    protocol: Protocol,
+    timeout: Duration,
+) -> Option<Map> {
+    if protocol != Protocol::Resp {
+        connect(server, home, protocol, timeout).ok().filter(|_| home.is_sharded())?;
+    }
+    let (mut stream, _) = connect(server, home, Protocol::Resp, timeout).ok()?;
+    stream.write_all(b"*2\r\n$5\r\nSHARD\r\n$3\r\nMAP\r\n").ok()?;
+    let (mut reader, mut head, mut map) = (BufReader::new(stream), String::new(), Vec::new());
+    reader.read_line(&mut head).ok()?;
+    reader.take(head.strip_prefix('$')?.trim_end().parse().ok()?).read_to_end(&mut map).ok()?;
+    Map::decode(map.as_slice()).ok().filter(Map::is_split)
 }
 
 /// Asks a server for the leader's address. Returns `None` if it is unknown or is that server.

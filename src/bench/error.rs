@@ -49,8 +49,8 @@ pub enum BenchError {
     },
     /// A server has redirected a request by its slot.
     #[error(
-        "{server} replied MOVED, and this benchmark does not route by slot; for a sharded \
-         store, run redis-benchmark --cluster against a cluster port"
+        "{server} replied MOVED; repeat the run when no slot or leader is moving, without \
+         --follow and with one key per request, or use redis-benchmark --cluster"
     )]
     Moved {
         /// The server.

@@ -73,7 +73,7 @@ impl KeyChooser {
             KeyChooser::Zipf(zipf) => zipf.draw(rng),
             KeyChooser::Sequential { next } => {
                 let this = *next;
-                *next = this.wrapping_add(1);
+                *next = this.saturating_add(1);
                 this
             }
         }

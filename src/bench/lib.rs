@@ -25,6 +25,7 @@
 //! - `side`, `servers`: setting up a run
 //! - `recorder`, `cpu`, `report`: results
 //! - `cluster`, `engine::follow`: leader tracking
+//! - `groups`: routing in a sharded store
 //! - `timeline`, `svg`: results over time
 //! - `comparison`: `--beside`, which measures two sides alternately
 //!
@@ -42,6 +43,7 @@ mod connection;
 mod cpu;
 mod engine;
 mod error;
+mod groups;
 mod in_flight;
 mod keys;
 mod pacer;

@@ -5,9 +5,11 @@ use std::net::{SocketAddr, ToSocketAddrs};
 use std::time::Duration;
 
 use kvorum_client::greeting::Home;
+use kvorum_protocol::shards::{Group, Map};
 
 use super::cluster::Cluster;
 use super::connection::{self, Assignment, Connection};
+use super::groups::Router;
 use super::workload::{Mix, Part};
 use super::{Args, BenchError, Protocol};
 
@@ -21,17 +23,29 @@ pub(crate) struct Connected {
     pub(crate) connections: Vec<Connection>,
     /// Set when following a cluster's leader.
     pub(crate) cluster: Option<Cluster>,
+    /// Set for a sharded store.
+    pub(crate) router: Option<Router>,
 }
 
 /// Connects to the servers on the command line, or to their leaders.
-pub(crate) fn connect(args: &Args, mix: Mix) -> Result<Connected, BenchError> {
+pub(crate) fn connect(
+    args: &Args,
+    mix: Mix,
+    route: impl FnOnce(&Map) -> Router,
+) -> Result<Connected, BenchError> {
     let home = Home::new(&args.access).map_err(BenchError::Access)?;
     let servers = resolve(&args.servers, &home)?;
+    let first = servers.first().filter(|_| !args.follow);
+    if let Some(map) =
+        first.and_then(|it| connection::shard_map(*it, &home, args.protocol, CONNECT_TIMEOUT))
+    {
+        return connect_to_groups(args, map.store, route(&map), &home);
+    }
     if let Some(servers) = to_follow(args, mix, &servers, &home) {
         let cluster = Cluster::watch(servers, &home)?;
         let connections = connect_to_cluster(args, mix, &cluster, &home)?;
         let servers = cluster.addresses().to_vec();
-        return Ok(Connected { servers, connections, cluster: Some(cluster) });
+        return Ok(Connected { servers, connections, cluster: Some(cluster), router: None });
     }
     let asked = if mix.has_writes() || args.preload {
         led(args.protocol, &servers, &home)
@@ -40,7 +54,32 @@ pub(crate) fn connect(args: &Args, mix: Mix) -> Result<Connected, BenchError> {
     };
     let open = |index| connect_one(args, asked[index % asked.len()], &home);
     let connections = (0..usize::from(args.connections)).map(open).collect::<Result<_, _>>()?;
-    Ok(Connected { servers: [servers, asked].concat(), connections, cluster: None })
+    Ok(Connected { servers: [servers, asked].concat(), connections, cluster: None, router: None })
+}
+
+/// Spreads the connections over the leaders of the groups.
+fn connect_to_groups(
+    args: &Args,
+    store: u64,
+    router: Router,
+    home: &Home,
+) -> Result<Connected, BenchError> {
+    let address = |group: &Group| {
+        let leader = group.leader().or(group.members.first())?;
+        let cluster = leader.cluster.as_ref().filter(|_| args.protocol == Protocol::Resp);
+        Some(cluster.unwrap_or(&leader.client).clone())
+    };
+    let leaders: Option<Vec<_>> = router.groups.iter().map(address).collect();
+    let servers = resolve(&leaders.filter(|it| !it.is_empty()).ok_or(BenchError::NoLeader)?, home)?;
+    let open = |index| {
+        let at: usize = index % servers.len();
+        let home = home.of_group(store, router.groups[at].number);
+        let assignment = Assignment { part: Part::All, home: at };
+        connect_one(args, servers[at], &home).map(|it| it.assigned(assignment, at))
+    };
+    let count = servers.len().max(args.connections.into());
+    let connections = (0..count).map(open).collect::<Result<_, _>>()?;
+    Ok(Connected { servers, connections, cluster: None, router: Some(router) })
 }
 
 fn resolve(servers: &[String], home: &Home) -> Result<Vec<SocketAddr>, BenchError> {

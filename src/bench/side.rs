@@ -2,8 +2,10 @@
 
 use std::time::Duration;
 
+use super::commands::KeyName;
 use super::engine::{self, Engine, Measurement, Plan, Progress};
 use super::error::WINDOW_BYTES_MAX;
+use super::groups::Router;
 use super::keys::{KeyChooser, KeyFormat};
 use super::pacer::Amount;
 use super::report::progress_line;
@@ -47,22 +49,25 @@ impl<'a> Side<'a> {
             Distribution::Uniform => KeyChooser::Uniform(args.key_space),
             Distribution::Zipf => KeyChooser::Zipf(Zipf::new(args.key_space, YCSB_EXPONENT)),
         };
-        let requests = Requests::new(args.protocol, keys, sizes, options).with_commands(
-            commands,
-            chooser.clone(),
-            args.seed,
-        );
+        let mut requests = Requests::new(args.protocol, keys.clone(), sizes, options)
+            .with_commands(commands, chooser.clone(), args.seed);
         let window_bytes = requests.bytes_max() * args.pipeline as usize;
         if window_bytes > WINDOW_BYTES_MAX {
             return Err(BenchError::Window { bytes: window_bytes });
         }
-        let Connected { servers, connections, cluster } = servers::connect(args, mix)?;
+        let mut routed = commands.to_vec();
+        let name = KeyName::bind(&mut routed, &keys);
+        let Connected { servers, connections, cluster, router } =
+            servers::connect(args, mix, |map| Router::new(map, name, args.key_space))?;
+        if router.is_some() {
+            requests = requests.with_commands(&routed, chooser.clone(), args.seed);
+        }
         let server_pids = if args.server_pid.is_empty() {
             servers.iter().filter_map(|&server| cpu::find_listener(server)).collect()
         } else {
             args.server_pid.clone()
         };
-        let engine = Engine::new(connections, requests, server_pids, cluster)?;
+        let engine = Engine::new(connections, requests, server_pids, cluster, router)?;
         Ok(Side { args, engine, mix, keys: chooser, commands: commands.len() })
     }
 
@@ -95,6 +100,10 @@ impl<'a> Side<'a> {
         let args = self.args;
         if !args.preload {
             return Ok(());
+        }
+        if self.commands > 0 && self.engine.router.is_some() {
+            // The keys of the commands may belong to other groups.
+            return Side::open(args, &[])?.preload();
         }
         let affordable = WINDOW_BYTES_MAX / self.engine.request_bytes_max();
         let deepest = u32::try_from(affordable).unwrap_or(u32::MAX).max(args.pipeline);

@@ -112,6 +112,9 @@ fn serve(mut stream: TcpStream, protocol: Protocol, manner: Manner, store: &Stor
     let mut buffer = [0; 4096];
     while let Ok(read @ 1..) = stream.read(&mut buffer) {
         input.extend_from_slice(&buffer[..read]);
+        if input.ends_with(b"SHARD\r\n$3\r\nMAP\r\n") {
+            return stream.write_all(b"-ERR unknown command\r\n").unwrap();
+        }
         let mut replies = Vec::new();
         let mut at = 0;
         while let Some((asked, id, length)) = decode(protocol, &input[at..]) {

@@ -91,7 +91,7 @@ impl Mix {
 /// An endless, reproducible sequence of requests.
 #[derive(Clone, Debug)]
 pub(crate) struct Workload {
-    keys: KeyChooser,
+    pub(crate) keys: KeyChooser,
     rng: SmallRng,
     /// A random `u32` below the first bound is a GET, below the second a SET.
     get_below: u64,
@@ -128,20 +128,29 @@ impl Workload {
     /// The next request of a part that it [has](Workload::has).
     #[inline]
     pub(crate) fn draw(&mut self, part: Part) -> (Kind, u32) {
+        (self.draw_kind(part), self.draw_key())
+    }
+
+    #[inline]
+    pub(crate) fn draw_key(&mut self) -> u32 {
+        self.keys.draw(&mut self.rng)
+    }
+
+    #[inline]
+    pub(crate) fn draw_kind(&mut self, part: Part) -> Kind {
         let random = u64::from(self.rng.random::<u32>());
         let random = match part {
             Part::All => random,
             Part::Reads => 0,
             Part::Writes => self.get_below + ((random * ((1 << 32) - self.get_below)) >> 32),
         };
-        let kind = if random < self.get_below {
+        if random < self.get_below {
             Kind::Get
         } else if random < self.set_below {
             Kind::Set
         } else {
             Kind::Delete
-        };
-        (kind, self.keys.draw(&mut self.rng))
+        }
     }
 }
 

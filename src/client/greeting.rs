@@ -82,13 +82,13 @@ impl Home {
     }
 
     /// Returns an aware copy that accepts only the members of one group of a store.
-    pub(crate) fn of_group(&self, store: u64, number: u32) -> Home {
+    pub fn of_group(&self, store: u64, number: u32) -> Home {
         Home { group: Some(format!("{store:016x}:{number}").into()), ..self.elsewhere().aware() }
     }
 
     /// Whether the cluster is known to be a group of a store.
     #[inline]
-    pub(crate) fn is_sharded(&self) -> bool {
+    pub fn is_sharded(&self) -> bool {
         self.is_sharded.load(Ordering::Relaxed)
     }
 

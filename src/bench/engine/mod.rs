@@ -17,6 +17,7 @@ use rustix::time::{Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, 
 use super::cluster::{Cluster, Leader};
 use super::connection::{Connection, Queued, State};
 use super::cpu::{CpuTimes, CpuUse};
+use super::groups::Router;
 use super::in_flight::Sent;
 use super::pacer::{Amount, Closed, Pacer, Schedule, Span};
 use super::recorder::Recorder;
@@ -100,6 +101,7 @@ pub(crate) struct Engine {
     server_pids: Vec<u32>,
     /// With `None`, connections do not follow the leader, and losing one ends the run.
     cluster: Option<Cluster>,
+    pub(crate) router: Option<Router>,
     input: Vec<u8>,
     output: Vec<u8>,
     origin: Instant,
@@ -112,6 +114,7 @@ impl Engine {
         requests: Requests,
         server_pids: Vec<u32>,
         cluster: Option<Cluster>,
+        router: Option<Router>,
     ) -> Result<Engine, BenchError> {
         let poll = Poll::new().map_err(BenchError::Poll)?;
         for (index, connection) in connections.iter_mut().enumerate() {
@@ -125,7 +128,17 @@ impl Engine {
         }
         let (input, output) = (Vec::new(), Vec::new());
         let origin = Instant::now();
-        Ok(Engine { poll, connections, requests, server_pids, cluster, input, output, origin })
+        Ok(Engine {
+            poll,
+            connections,
+            requests,
+            server_pids,
+            cluster,
+            router,
+            input,
+            output,
+            origin,
+        })
     }
 
     /// The length of the longest request, in bytes.
@@ -191,6 +204,7 @@ impl<'a> Run<'a> {
         for connection in &mut engine.connections {
             connection.prepare(plan.pipeline);
         }
+        engine.router.iter_mut().for_each(Router::clear);
         let start_ns = engine.now_ns();
         let measured_from_ns = start_ns + nanoseconds(plan.warmup);
         let span = Span { start_ns, measured_from_ns, amount: plan.amount };
@@ -349,7 +363,7 @@ impl<'a> Run<'a> {
             return Ok(());
         }
         let now_ns = self.engine.now_ns();
-        let Engine { connections, requests, output, .. } = &mut *self.engine;
+        let Engine { connections, requests, router, output, .. } = &mut *self.engine;
         let connection = &mut connections[index];
         let allowance = match &self.pacer {
             Pacer::Closed(closed) => closed.allowance(now_ns),
@@ -357,6 +371,8 @@ impl<'a> Run<'a> {
                 schedule.due_on(index as u64, schedule.due(now_ns)) - connection.sent
             }
         };
+        let mut keys = router.as_mut().map(|it| it.keys(connection.at, capacity, self.workload));
+        let capacity = keys.as_ref().map_or(capacity, |keys| keys.len().min(capacity));
         let count = allowance.min(capacity as u64);
         if count == 0 {
             return Ok(());
@@ -367,7 +383,10 @@ impl<'a> Run<'a> {
                 Pacer::Closed(_) => now_ns,
                 Pacer::Open(schedule) => schedule.time_of(index as u64, number),
             };
-            let (kind, key) = self.workload.draw(part);
+            let (kind, key) = match keys.as_mut().and_then(|keys| keys.pop_front()) {
+                Some(key) => (self.workload.draw_kind(part), key),
+                None => self.workload.draw(part),
+            };
             let kind = if self.plan.commands > 0 { Kind::Command } else { kind };
             let id = connection.in_flight.push(Sent { kind, key, at_ns });
             connection.queue(Queued::Request { kind, key, id });

@@ -67,9 +67,18 @@ fn the_commands_cover_all_groups() {
         assert!(output.contains(store.group(2).address(1)), "{line}: {output}");
         assert!(!output.contains(store.root().address(1)), "{line}: {output}");
     }
+    let bench = "bench --json --warmup-seconds 0 -c 3 -p 4 --requests 200 --key-space 50";
     for protocol in ["binary", "text", "resp"] {
-        assert_fails(try_run(&format!("bench --protocol {protocol}")), 1, "does not route by slot");
+        let report = run(&format!("{bench} --preload --check --protocol {protocol}"));
+        let report: Value = serde_json::from_str(&report).unwrap();
+        assert_eq!([&report["requests"], &report["errors"]], [200, 0]);
+        assert_eq!(run("delete --prefix key:"), "OK 50\n");
     }
+    for key in ["n:__rand_int__", "n"] {
+        run(&format!("{bench} --preload --command INCR\t{key}"));
+    }
+    assert_eq!(run("incr n"), "201\n");
+    assert_fails(try_run("bench --follow"), 1, "replied MOVED");
     let directory = tempfile::tempdir().unwrap();
     let [file, data] = ["backup", "data"].map(|name| directory.path().join(name));
     run(&format!("backup {}", file.display()));
