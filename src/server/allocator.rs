@@ -64,6 +64,9 @@ const PURGE_INTERVAL_MAX: Duration = Duration::from_secs(30);
 /// A process counts as idle if it uses less CPU time than this per `PURGE_INTERVAL`.
 const QUIET_CPU_TIME: Duration = Duration::from_millis(50);
 
+/// An idle process looks for full pages only after one in this many purges, including the first.
+const QUIET_PURGES_PER_PASS: u64 = 10;
+
 /// `mi_option_purge_delay` of mimalloc.h, in milliseconds; the crate has no name for it.
 const PURGE_DELAY_OPTION: libmimalloc_sys::mi_option_t = 15;
 
@@ -258,7 +261,7 @@ fn spawn(run: fn()) -> Option<Thread> {
 
 fn maintain() {
     let (mut runs, start) = (None, Instant::now());
-    let mut purges = Purges { last: start, looked: (start, cpu_time()) };
+    let mut purges = Purges { last: start, looked: (start, cpu_time()), quiet: 0 };
     let (mut collapser, mut step_at) = (Collapser::new(), start);
     loop {
         thread::park_timeout(step_at.saturating_duration_since(Instant::now()));
@@ -267,7 +270,9 @@ fn maintain() {
         }
         if Instant::now() >= step_at {
             let pages = BOTTOM.load(Relaxed)..=TOP.load(Relaxed);
-            let goes_on = collapser.as_mut().is_some_and(|collapser| collapser.step(pages));
+            let is_due = purges.quiet == 0 || purges.quiet % QUIET_PURGES_PER_PASS == 1;
+            let goes_on =
+                is_due && collapser.as_mut().is_some_and(|collapser| collapser.step(pages));
             step_at = if goes_on { Instant::now() + COLLAPSE_PAUSE } else { purges.next_look() };
         }
         leave_core(CORE.load(Relaxed));
@@ -287,6 +292,8 @@ struct Purges {
     last: Instant,
     /// Time of the last check, and the process CPU time at that point.
     looked: (Instant, Duration),
+    /// The number of consecutive checks that have found the process idle.
+    quiet: u64,
 }
 
 impl Purges {
@@ -301,6 +308,7 @@ impl Purges {
         }
         let (_, before) = std::mem::replace(&mut self.looked, (now, cpu_time()));
         let is_quiet = self.looked.1.saturating_sub(before) < QUIET_CPU_TIME;
+        self.quiet = if is_quiet { self.quiet + 1 } else { 0 };
         let is_due = is_quiet || now >= self.last + PURGE_INTERVAL_MAX;
         if is_due {
             self.last = now;
@@ -378,7 +386,7 @@ mod tests {
     #[test]
     fn a_busy_process_purges_rarely_and_a_quiet_one_at_once() {
         let start = Instant::now();
-        let mut purges = Purges { last: start, looked: (start, Duration::ZERO) };
+        let mut purges = Purges { last: start, looked: (start, Duration::ZERO), quiet: 0 };
         let busy_seconds = 70;
         let is_due = |second: &u32| {
             let cpu_time = QUIET_CPU_TIME * busy_seconds.min(*second);

@@ -3,8 +3,13 @@
 //! One thread for each address logs in as a group, asks for the server's map, and holds the
 //! connection, whose end shows that the process has ended. The core learns which addresses it may
 //! name, and what the other groups know about this one.
+//!
+//! A machine has members of many groups, so the number of checks between two machines is quadratic
+//! in the groups. Its members therefore ping less often, at random times: each sends and receives
+//! as many pings as in a store of two groups.
 
 use std::collections::HashMap;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
 use std::thread;
@@ -31,6 +36,9 @@ pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The longest time for which a node that has started holds requests back for the first answers.
 const ASKING_MAX: Duration = Duration::from_millis(300);
+
+/// The time in which a new voter may still be applying the entry with the store's secret.
+const JOINING_MAX: Duration = Duration::from_secs(5);
 
 /// A member according to the map.
 #[derive(Clone, PartialEq, Eq, Hash)]
@@ -68,6 +76,10 @@ struct Check {
     has_answered: bool,
     /// Whether any finding was not silence. Until then, the core trusts the address by default.
     is_conclusive: bool,
+    /// Until this time, the member may lack the secret without a warning, because it is joining.
+    joins_until: core::Instant,
+    /// Whether the last message about the address was a warning.
+    has_warned: bool,
 }
 
 /// The checks of all members of the other groups.
@@ -80,14 +92,16 @@ pub struct Verifier {
     /// The end of the wait for the first answers; `None` before it begins.
     asking_until: Option<core::Instant>,
     published: Option<PublishedMap>,
+    /// The mean interval between two pings, in units of [`PING_INTERVAL`].
+    spacing: Arc<AtomicU32>,
 }
 
 impl Verifier {
     /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings.
     pub fn new(tls: Option<Tls>, waker: Arc<Waker>, published: Option<PublishedMap>) -> Verifier {
         let (sender, findings) = channel();
-        let checks = HashMap::new();
-        Verifier { checks, tls, waker, sender, findings, asking_until: None, published }
+        let (checks, spacing) = (HashMap::new(), Arc::default());
+        Verifier { checks, tls, waker, sender, findings, asking_until: None, published, spacing }
     }
 
     /// Returns when [`receive`](Verifier::receive) has work without an event.
@@ -95,24 +109,30 @@ impl Verifier {
         self.asking_until.unwrap_or(core::Instant::NEVER)
     }
 
-    /// Starts and ends the checks as the record requires.
-    pub fn follow(&mut self, now: core::Instant, node: &mut Node) {
+    /// Starts and ends the checks as the record requires. A machine's member `shares_hosts`.
+    pub fn follow(&mut self, now: core::Instant, node: &mut Node, shares_hosts: bool) {
         let Some((credentials, record)) = Credentials::of(node).zip(node.store().slots.record())
         else {
             return;
         };
         let map = &record.map;
         let others = map.groups.iter().filter(|group| group.number != map.own);
+        let spacing = if shares_hosts { others.clone().count().max(1) } else { 1 };
+        self.spacing.store(spacing.try_into().expect("groups are few"), Relaxed);
         let members = others.flat_map(|it| it.members.iter().map(move |member| (it, member)));
         let mut former = std::mem::take(&mut self.checks);
         for (group, member) in members {
             let (store, cluster, address) = (map.store, group.cluster, member.client.clone());
             let expected = Expected { store, cluster, group: group.number, address };
-            let Some(check) =
+            let Some(mut check) =
                 former.remove(&expected).or_else(|| self.start(&expected, &credentials))
             else {
                 continue;
             };
+            if member.is_voter {
+                let end = if self.asking_until.is_some() { now.after(JOINING_MAX) } else { now };
+                check.joins_until = check.joins_until.min(end);
+            }
             let mut shared = check.credentials.lock().unwrap_or_else(PoisonError::into_inner);
             shared.clone_from(&credentials);
             drop(shared);
@@ -149,13 +169,20 @@ impl Verifier {
             tls: self.tls.clone(),
             sender: self.sender.clone(),
             waker: Arc::clone(&self.waker),
+            spacing: Arc::clone(&self.spacing),
         };
         let builder = thread::Builder::new().name("kvorum-verifier".into()).stack_size(STACK_BYTES);
         let started = builder.spawn(move || thread.run());
         started
             .inspect_err(|error| log::error!("cannot check {}: {error}", expected.address))
             .ok()?;
-        Some(Check { credentials, has_answered: false, is_conclusive: false })
+        Some(Check {
+            credentials,
+            has_answered: false,
+            is_conclusive: false,
+            joins_until: core::Instant::NEVER,
+            has_warned: false,
+        })
     }
 
     /// Passes the findings to the core.
@@ -165,7 +192,7 @@ impl Verifier {
             let Some(check) = self.checks.get_mut(&expected) else { continue };
             check.has_answered = true;
             check.is_conclusive |= !matches!(finding, Finding::Silent);
-            note(node, &expected, finding);
+            note(node, &expected, finding, check, now);
             self.publish(node);
         }
         let Some(until) = self.asking_until.filter(|it| *it != core::Instant::NEVER) else {
@@ -179,7 +206,14 @@ impl Verifier {
 }
 
 #[cold]
-fn note(node: &mut Node, Expected { store, group, address, .. }: &Expected, finding: Finding) {
+fn note(
+    node: &mut Node,
+    Expected { store, group, address, .. }: &Expected,
+    finding: Finding,
+    check: &mut Check,
+    now: core::Instant,
+) {
+    let is_excused = now < check.joins_until && !matches!(finding, Finding::Answer(_));
     let before = node.trust(*group, address);
     let mut cause = "another group responds there; check its --data".to_owned();
     let trust = match finding {
@@ -204,13 +238,14 @@ fn note(node: &mut Node, Expected { store, group, address, .. }: &Expected, find
         Finding::Down => Trust::Down,
         Finding::Silent => before,
     };
-    match (before, trust) {
-        (Trust::Foreign, Trust::Member) => log::info!("group {group} responds at {address} again"),
-        (Trust::Member | Trust::Down, Trust::Foreign) => {
+    match (check.has_warned, trust) {
+        (true, Trust::Member) => log::info!("group {group} responds at {address} again"),
+        (false, Trust::Foreign) if !is_excused => {
             log::warn!("no client is sent to {address}, an address of group {group}: {cause}");
         }
         _ => {}
     }
+    check.has_warned = trust == Trust::Foreign && (check.has_warned || !is_excused);
     node.set_trust(*group, address, trust);
 }
 
@@ -221,6 +256,7 @@ struct Thread {
     tls: Option<Tls>,
     sender: Sender<(Expected, Finding)>,
     waker: Arc<Waker>,
+    spacing: Arc<AtomicU32>,
 }
 
 impl Thread {
@@ -229,7 +265,7 @@ impl Thread {
     }
 
     fn run(self) {
-        let mut delay = Duration::ZERO;
+        let (mut delay, mut was_down) = (Duration::ZERO, false);
         while let Some(credentials) = self.credentials() {
             let began = Instant::now();
             let (finding, connection) = match self.check(&credentials) {
@@ -240,12 +276,17 @@ impl Thread {
                 // Each failed login is an entry in the member's ACL LOG. Any other server may
                 // restart as an empty node, which must be found before it opens its cluster port.
                 Finding::Denial(..) => 2 * delay,
+                // The members of many groups check this address, so each can slow down.
+                Finding::Down if self.spacing.load(Relaxed) > 1 => delay + delay / 32,
                 _ => Duration::ZERO,
             }
             .clamp(RETRY_INTERVAL, PING_INTERVAL);
-            // The reactor is gone when the process exits.
-            let _ = self.sender.send((self.expected.clone(), finding));
-            let _ = self.waker.wake();
+            let is_down = matches!(finding, Finding::Down);
+            if !(std::mem::replace(&mut was_down, is_down) && is_down) {
+                // The reactor is gone when the process exits.
+                let _ = self.sender.send((self.expected.clone(), finding));
+                let _ = self.waker.wake();
+            }
             connection.into_iter().for_each(|connection| self.hold(connection));
             thread::sleep(delay.saturating_sub(began.elapsed()));
         }
@@ -283,8 +324,9 @@ impl Thread {
 
     /// Returns when the connection or the check has ended.
     fn hold(&self, mut connection: Connection) {
+        let pause = || PING_INTERVAL * rand::random_range(1..2 * self.spacing.load(Relaxed));
         while let Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) =
-            connection.receive(Instant::now() + PING_INTERVAL)
+            connection.receive(Instant::now() + pause())
         {
             let deadline = Instant::now() + CONNECT_MAX;
             if self.credentials.strong_count() == 0

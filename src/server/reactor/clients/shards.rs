@@ -51,7 +51,8 @@ impl Clients {
     #[cold]
     fn refresh_shards(&mut self, now: &Now, replica: &mut Replica) {
         let Replica { node, waiters, .. } = replica;
-        self.verifier.follow(now.monotonic, node);
+        let shares_hosts = self.server.shards.logins.machine_password.is_some();
+        self.verifier.follow(now.monotonic, node, shares_hosts);
         let changes = self.server.shards.refresh(now.monotonic, node);
         node.store().slots.record().into_iter().for_each(|record| self.links.note_map(&record.map));
         if changes.has_split {
