@@ -4,14 +4,30 @@ use std::fmt;
 use std::ops::RangeInclusive;
 use std::str::FromStr;
 
-use crc::{CRC_16_XMODEM, Crc, Table};
+use crc::{CRC_16_XMODEM, Crc};
 
 use crate::types::LogIndex;
 
 /// The number of Redis Cluster's hash slots.
 pub const SLOTS: u16 = 16_384;
 
-static CRC16: Crc<u16, Table<16>> = Crc::<u16, Table<16>>::new(&CRC_16_XMODEM);
+/// The number of bytes that one step of the CRC covers.
+const CHUNK_BYTES: usize = 8;
+
+/// The CRC-16 of a chunk of zeros with one other byte, by its position and value. For `{`, each
+/// position also has its own bit above the CRC, which saves a search for the tag.
+static TERMS: [[u32; 256]; CHUNK_BYTES] = {
+    let (crc, mut terms) = (Crc::<u16>::new(&CRC_16_XMODEM), [[0; 256]; CHUNK_BYTES]);
+    let mut index = 0_u16;
+    while (index as usize) < 256 * CHUNK_BYTES {
+        let ([at, byte], mut chunk) = (index.to_be_bytes(), [0; CHUNK_BYTES]);
+        chunk[at as usize] = byte;
+        let brace = ((byte == b'{') as u32) << (16 + at);
+        terms[at as usize][byte as usize] = crc.checksum(&chunk) as u32 | brace;
+        index += 1;
+    }
+    terms
+};
 
 /// The lowest id of a lease that belongs to a slot. Any other lease has a log index as its id.
 const SLOT_LEASES: u64 = 1 << 48;
@@ -19,11 +35,32 @@ const SLOT_LEASES: u64 = 1 << 48;
 /// Returns the hash slot of a key. If the key has a non-empty `{tag}`, only the first is hashed.
 #[must_use]
 pub fn hash_slot(key: &[u8]) -> u16 {
-    let tag = || {
-        let rest = &key[memchr::memchr(b'{', key)? + 1..];
-        Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty())
+    let (crc, has_brace) = crc16(key);
+    (if has_brace { crc_of_tag(key).unwrap_or(crc) } else { crc }) % SLOTS
+}
+
+#[inline(never)]
+fn crc_of_tag(key: &[u8]) -> Option<u16> {
+    let rest = &key[memchr::memchr(b'{', key)? + 1..];
+    Some(&rest[..memchr::memchr(b'}', rest)?]).filter(|tag| !tag.is_empty()).map(|tag| crc16(tag).0)
+}
+
+/// Returns the CRC-16 of some bytes, and whether one of them is `{`.
+#[inline(always)]
+fn crc16(bytes: &[u8]) -> (u16, bool) {
+    let sum = |part: &[u8], terms: &[[u32; 256]]| {
+        part.iter().zip(terms).fold(0, |sum, (byte, terms)| sum ^ terms[usize::from(*byte)])
     };
-    CRC16.checksum(tag().unwrap_or(key)) % SLOTS
+    // Leading zeros do not change this CRC, so the first chunk may be short.
+    let (head, chunks) = bytes.as_rchunks::<CHUNK_BYTES>();
+    let mut crc = sum(head, &TERMS[CHUNK_BYTES - head.len()..]);
+    let mut braces = crc;
+    for chunk in chunks {
+        let own = sum(chunk, &TERMS);
+        braces |= own;
+        crc = own ^ sum(&crc.to_be_bytes()[2..], &TERMS);
+    }
+    ((crc & 0xffff) as u16, braces > 0xffff)
 }
 
 /// Returns the id of the lease that the entry at `index` grants in a slot. Within a slot, ids grow
@@ -147,6 +184,11 @@ mod tests {
         assert_eq!(hash_slot(b"123456789"), 0x31c3);
         assert_eq!(hash_slot(b"{user1000}.following"), hash_slot(b"user1000"));
         assert_ne!(hash_slot(b"foo{}{bar}"), hash_slot(b"bar"));
+        let crc = Crc::<u16>::new(&CRC_16_XMODEM);
+        let bytes: Vec<u8> = (0..=255).chain(*b"{{{{{{{{{{{{{{{{{a{").collect();
+        for key in (1..40).flat_map(|length| bytes.windows(length)).chain([&[][..]]) {
+            assert_eq!(crc16(key), (crc.checksum(key), key.contains(&b'{')), "{key:?}");
+        }
     }
 
     #[test]

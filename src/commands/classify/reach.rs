@@ -9,7 +9,25 @@ use crate::data::leases;
 pub use crate::keyspace::Target;
 use crate::spec::CommandSpec;
 use crate::spec::traits::{Reach, Role};
+use crate::table::plain::PlainCommand;
 use crate::table::resolve_in;
+
+/// Returns the slot of a common request with one key, which is its only [target](each_target).
+#[inline(always)]
+#[must_use]
+pub fn only_slot(request: &Request<'_>, cluster_version: u16) -> Option<u16> {
+    let call = match request {
+        Request::Read(Read::Get(key)) => return Some(hash_slot(key)),
+        Request::Read(Read::Call(call)) => *call,
+        Request::Write(command) => match command.op {
+            Op::Set { key, .. } => return Some(hash_slot(key)),
+            Op::Call(call) if !call.is_etcd() => call,
+            _ => return None,
+        },
+        _ => return None,
+    };
+    PlainCommand::only_key(call, cluster_version).map(hash_slot)
+}
 
 /// Calls `each` for the parts that a request touches under a cluster version. A script may touch
 /// further parts, which are checked while it runs. `args` is a scratch buffer.

@@ -118,7 +118,7 @@ impl ConnectionState {
     #[inline]
     #[must_use]
     pub fn is_plain(&self) -> bool {
-        self.mode == Mode::Standalone
+        self.mode != Mode::Sentinel
             && self.reply_mode == ReplyMode::All
             && self.queue.is_none()
             && self.subscriptions.is_none()

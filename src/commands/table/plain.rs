@@ -1,11 +1,14 @@
 //! Plain commands, which are most of what clients send. They skip the checks that only other
 //! commands need.
 
+use kvorum_protocol::command::Call;
 use kvorum_protocol::resp::Arguments;
+use kvorum_protocol::shards::hash_slot;
 
 use super::{NUMBERED, NUMBERS, numbered};
 use crate::connection::CommandNumber;
 use crate::spec::flag::Flag;
+use crate::spec::key_spec::{Find, KeySpec};
 use crate::spec::traits::{Reach, Role};
 use crate::spec::{CommandSpec, Handler, StateHandler};
 
@@ -16,6 +19,8 @@ pub struct PlainCommand {
     pub(crate) number: CommandNumber,
     pub(crate) row: &'static CommandSpec,
     reads: bool,
+    /// Whether its first argument is its only key.
+    has_one_key: bool,
 }
 
 /// The plain commands by their numbers.
@@ -44,15 +49,43 @@ impl PlainCommand {
             && about.blocking.is_none()
             && about.reads_unnamed_keys.is_none()
             && !row.has(Flag::RunsScript);
-        if is_plain { Some(PlainCommand { number, row, reads }) } else { None }
+        let has_one_key = matches!(
+            about.keys,
+            [KeySpec { first: 1, find: Find::Range { last: 1, .. }, locate: None, .. }]
+        );
+        if is_plain { Some(PlainCommand { number, row, reads, has_one_key }) } else { None }
     }
 
     /// Returns the command that `args` name, if it is plain.
     #[inline]
     #[must_use]
     pub fn of(args: Arguments<'_>) -> Option<&'static PlainCommand> {
-        let (number, row) = numbered(args.get(0))?;
-        PLAIN[usize::from(number)].as_ref().filter(|_| row.takes(args.len()))
+        PlainCommand::named(args.get(0), args.len())
+    }
+
+    #[inline(always)]
+    fn named(name: &[u8], count: usize) -> Option<&'static PlainCommand> {
+        let (number, row) = numbered(name)?;
+        PLAIN[usize::from(number)].as_ref().filter(|_| row.takes(count))
+    }
+
+    /// Returns the key of a call, if its command is plain and always has one key.
+    #[inline]
+    pub(crate) fn only_key(call: Call<'_>, cluster_version: u16) -> Option<&[u8]> {
+        let mut words = call.iter();
+        let command = PlainCommand::named(words.next()?, call.len())?;
+        words.next().filter(|_| command.has_one_key && command.row.exists_in(cluster_version))
+    }
+
+    /// Returns the slot of its keys, unless they have none or several.
+    #[inline]
+    #[must_use]
+    pub fn slot(&self, args: Arguments<'_>) -> Option<u16> {
+        if self.has_one_key && args.len() > 1 {
+            return Some(hash_slot(args.get(1)));
+        }
+        let mut slots = self.keys(args).map(hash_slot);
+        slots.next().filter(|first| slots.all(|slot| slot == *first))
     }
 
     /// Whether it only reads.

@@ -103,6 +103,14 @@ impl Node {
             && self.requests.may_read_now(&self.machine, quorum, after)
     }
 
+    /// Like [`may_read_now`](Node::may_read_now) for keys of one slot, even in a sharded store.
+    #[inline]
+    pub fn admit_read_now(&mut self, slot: u16, quorum: Option<Quorum>, after: LogIndex) -> bool {
+        let Node { machine, requests, shards, .. } = self;
+        requests.may_read_now(machine, quorum, after)
+            && (!shards.checks_slots(machine) || shards.admit_read_now(machine, slot))
+    }
+
     /// Executes a GET that [need not wait](Node::may_read_now).
     ///
     /// # Errors

@@ -157,6 +157,14 @@ impl Shards {
         Ok(true)
     }
 
+    /// Admits a read of one slot, if it is known to be served. Otherwise `admit_read_to_slots`
+    /// decides.
+    #[inline]
+    pub(crate) fn admit_read_now(&mut self, machine: &Machine, slot: u16) -> bool {
+        self.client_requests += 1;
+        self.is_serving(machine) && machine.state.store.slots.state(slot).is_owned()
+    }
+
     /// Returns whether a read may go on now. If not, it must be retried.
     ///
     /// # Errors

@@ -277,12 +277,24 @@ impl Shards {
         }
     }
 
+    /// Whether the last result still applies, and lets the requests for slots go on.
+    #[inline]
+    pub(super) fn is_serving(&self, machine: &Machine) -> bool {
+        let version = machine.state.store.slots.record_version();
+        matches!(self.findings.cached, Some((cached, None)) if cached == version)
+            && !self.findings.is_asking
+            && !self.lacks_users(machine)
+    }
+
     /// Returns whether a request for slots may go on now. If not, it must be retried.
     ///
     /// # Errors
     /// The node is suspended.
     #[inline]
     pub(super) fn check_suspension(&mut self, machine: &Machine) -> Result<bool, Refusal> {
+        if self.is_serving(machine) {
+            return Ok(true);
+        }
         match self.update_suspension(machine) {
             None => Ok(!self.findings.is_asking),
             // Any node but a ready leader may merely be catching up with its own group.

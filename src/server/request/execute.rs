@@ -515,10 +515,20 @@ impl ClientState {
     }
 
     /// Whether an authorized read of named keys may run on the state, without a request. The first
-    /// one may not, because its request marks the connection as a user of the data.
+    /// one may not, because its request marks the connection as a user of the data. That does not
+    /// apply on a cluster port, which passes the `slot` of the keys.
     #[inline]
-    pub fn may_read_now(&self, turn: &Turn<'_>, level: Option<Quorum>) -> bool {
-        self.has_used_data && turn.node.may_read_now(level.or(self.read_quorum), self.last_write)
+    pub fn may_read_now(
+        &self,
+        turn: &mut Turn<'_>,
+        level: Option<Quorum>,
+        slot: Option<u16>,
+    ) -> bool {
+        let quorum = level.or(self.read_quorum);
+        match slot {
+            Some(slot) => turn.node.admit_read_now(slot, quorum, self.last_write),
+            None => self.has_used_data && turn.node.may_read_now(quorum, self.last_write),
+        }
     }
 
     /// Whether the connection's R is 1. `default` is the node's read quorum.

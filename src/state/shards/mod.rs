@@ -4,7 +4,7 @@
 pub mod items;
 
 use kvorum_commands::keyspace::ShardGroup;
-use kvorum_commands::reach::{Target, each_target};
+use kvorum_commands::reach::{Target, each_target, only_slot};
 use kvorum_protocol::Request;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::shards::{Map, Phase, ROOT, Record, SlotUsage};
@@ -28,6 +28,7 @@ pub enum Route {
 }
 
 /// Returns the route of a request in a sharded store. `note` is called for each target.
+#[inline]
 pub fn route(
     store: &Store,
     request: &Request<'_>,
@@ -35,6 +36,10 @@ pub fn route(
     mut note: impl FnMut(Target),
 ) -> Route {
     let (mut route, writes) = (Route::Serve, matches!(request, Request::Write(_)));
+    if let Some(target) = only_slot(request, cluster_version).map(Target::Slot) {
+        note(target);
+        return route_of(store, target, writes);
+    }
     each_target(request, cluster_version, args, &mut |target| {
         note(target);
         route = route.max(route_of(store, target, writes));

@@ -1,6 +1,6 @@
 //! The behaviour of cluster ports and Sentinel ports that differs from that of the client port.
 
-use kvorum_commands::{Destination, Mode, reject_by_mode};
+use kvorum_commands::{Destination, Mode, PlainCommand, reject_by_mode};
 use kvorum_protocol::resp::{Arguments, Shape};
 use kvorum_protocol::{ErrorCode, LogIndex, Response};
 use kvorum_replica::slots::{Place, place};
@@ -14,6 +14,18 @@ const CLUSTER_DOWN: Response<'_> =
     Response::Reply { version: LogIndex(0), reply: b"-CLUSTERDOWN The cluster is down\r\n" };
 
 impl RespFrontend {
+    /// Returns the slot of a command that a cluster port certainly neither rejects nor redirects.
+    #[inline]
+    pub(super) fn served_slot(
+        &self,
+        turn: &Turn<'_>,
+        command: &PlainCommand,
+        args: Arguments<'_>,
+    ) -> Option<u16> {
+        let is_served = turn.node.leads() || command.reads() && self.state.is_read_only();
+        command.slot(args).filter(|slot| is_served && place(turn.node, *slot) == Place::Here)
+    }
+
     /// Returns true, and appends the error to `reply`, if the port does not serve the command here.
     #[inline(never)]
     pub(super) fn reject_by_mode(

@@ -3,7 +3,7 @@
 //! Such a command needs no dispatch. If it is a read that need not wait, it needs no request
 //! either: its handler takes the decoded arguments, and writes to the connection's output.
 
-use kvorum_commands::{Action, CommandNumber, PlainCommand};
+use kvorum_commands::{Action, CommandNumber, Mode, PlainCommand};
 use kvorum_protocol::resp::{Arguments, Reply, Shape};
 use kvorum_protocol::{LogIndex, Quorum, Response};
 use kvorum_state::store::KeyHash;
@@ -35,10 +35,14 @@ impl RespFrontend {
         {
             return None;
         }
+        let slot = match self.state.mode() {
+            Mode::Cluster => Some(self.served_slot(turn, command, args)?),
+            _ => None,
+        };
         let (number, start) = (command.begin(&mut self.state), out.len());
         let is_timed = turn.server.control.slow_log.times(number, args.len());
         let began = (is_timed && command.reads()).then(clock::monotonic);
-        if hash.is_some_and(|hash| self.read_now(client, turn, (command, args), hash, out)) {
+        if hash.is_some_and(|hash| self.read_now(client, turn, (command, args), hash, slot, out)) {
             client.admission_deadline = None;
             turn.server.latencies.answer(Group::Read);
         } else {
@@ -71,10 +75,11 @@ impl RespFrontend {
         turn: &mut Turn<'_>,
         (command, args): (&PlainCommand, Arguments<'_>),
         hash: KeyHash,
+        slot: Option<u16>,
         out: &mut Replies<'_>,
     ) -> bool {
         let level = self.state.is_read_only().then_some(Quorum::Count(1));
-        if !self.replies.is_empty() || !client.may_read_now(turn, level) {
+        if !self.replies.is_empty() || !client.may_read_now(turn, level, slot) {
             return false;
         }
         let (version, database) = (self.state.version(), self.state.database());
