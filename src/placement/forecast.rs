@@ -1,6 +1,6 @@
 //! Predicts the outcome of the controller's work, on a model in which every step succeeds at once.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kvorum_protocol::{MemberList, Role};
 
@@ -24,15 +24,19 @@ impl Forecast {
     #[must_use]
     pub fn new(placement: &Placement, survey: &Survey) -> Forecast {
         let (mut placement, mut up) = (placement.clone(), survey.reachable(placement));
+        let mut down_ms = BTreeMap::new();
         for machine in &mut placement.machines {
             if machine.directory.is_none() && !machine.is_vacating() {
                 machine.directory = Some(0);
                 up.insert(machine.id);
+                down_ms.insert(machine.id, 0);
             }
         }
-        let survey = Survey { moving: BTreeSet::new(), ..survey.clone() };
+        let survey = Survey { moving: BTreeSet::new(), down_ms, ..survey.clone() };
         let mut forecast = Forecast { placement, survey, steps: Vec::new() };
-        loop {
+        let size = forecast.placement.groups.iter().map(|it| it.members.len()).sum::<usize>();
+        // The bound is far above the rounds of any plan. It keeps a bug from hanging a command.
+        for _ in 0..1000 + 20 * size {
             forecast.run_members(&up);
             let Plan { placement, mut steps } = plan(&forecast.placement, &forecast.survey);
             steps.retain(|(group, step)| {
@@ -44,13 +48,18 @@ impl Forecast {
             forecast.placement = placement;
             forecast.steps.extend(steps);
         }
+        let last = forecast.steps.last_chunk::<8>();
+        debug_assert!(false, "the forecast does not end: {last:?}\n{:?}", forecast.placement);
+        forecast
     }
 
     /// Starts the new members on these machines, and lets all responsive members catch up.
     fn run_members(&mut self, up: &BTreeSet<u32>) {
         for group in &self.placement.groups {
             let members = group.members.iter().filter(|it| it.goal() != Goal::Leaving);
-            for member in members.filter(|it| up.contains(&it.machine)) {
+            for member in
+                members.filter(|it| it.stage() != Stage::Started && up.contains(&it.machine))
+            {
                 let (number, id) = (group.number, member.id());
                 match (member.stage(), self.survey.reports.get_mut(&number)) {
                     (Stage::Added, Some(report)) => _ = report.responsive.insert(id),
@@ -63,7 +72,8 @@ impl Forecast {
                 }
             }
         }
-        self.survey.reports.values_mut().for_each(|it| it.current.clone_from(&it.responsive));
+        let lagging = self.survey.reports.values_mut().filter(|it| it.current != it.responsive);
+        lagging.for_each(|it| it.current.clone_from(&it.responsive));
     }
 }
 

@@ -78,7 +78,7 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
     let mut strangers = report.strangers(group);
     if let Some(stranger) = strangers.find(|it| it.role == Role::Voter || group.number == ROOT) {
         return Some(format!(
-            "node {} belongs to no machine, which holds up the placement; start it with --groups, \
+            "node {} belongs to no machine, which blocks the placement; start it with --groups, \
              or run `kvorum member remove`",
             stranger.id
         ));

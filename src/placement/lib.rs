@@ -21,7 +21,8 @@
 //!   its removal. Only then does its machine delete the data.
 //!
 //! A deposed controller may still take a step. That is safe, because a membership change names the
-//! member list that it was planned for, and a member's [`Goal::Leaving`] is final.
+//! member list that it was planned for, and a member's [`Goal::Leaving`] is final. Even a member
+//! that is no longer wanted is added before it is removed, so that no late step can add it.
 
 mod forecast;
 mod health;

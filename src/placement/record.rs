@@ -88,6 +88,9 @@ pub struct Machine {
     /// The machine for whose start the members of this leaving machine wait.
     #[prost(uint32, optional, tag = 9)]
     pub successor: Option<u32>,
+    /// A random number of the machine that has claimed this record; `None` until one has.
+    #[prost(uint64, optional, tag = 10)]
+    pub token: Option<u64>,
 }
 
 /// The state of a machine.
@@ -215,12 +218,21 @@ impl Placement {
         let is_number = |number: u32| (1..=GROUPS_MAX).contains(&(number as usize));
         let is_id = |id: u32| (1..=u16::MAX.into()).contains(&id);
         let is_member = |it: &Member| is_id(it.node) && self.machine(it.machine).is_some();
+        let is_group = |group: &Group| {
+            group.members.iter().enumerate().all(|(at, it)| {
+                let differs = |other: &Member| other.node != it.node && other.machine != it.machine;
+                is_member(it)
+                    && group.members[..at].iter().all(differs)
+                    && (it.goal() != Goal::Learner || group.number == ROOT)
+                    && (it.goal() == Goal::Voter || it.replaces.is_none())
+            })
+        };
         let mut policies = self.machines.iter().map(|it| &it.policy).chain(&self.policy);
         self.machines.is_sorted_by(|one, next| one.id < next.id)
             && self.machines.iter().all(|it| is_id(it.id))
             && self.groups.first().is_some_and(|it| it.number == ROOT)
             && self.groups.is_sorted_by(|one, next| one.number < next.number)
-            && self.groups.iter().all(|it| is_number(it.number) && it.members.iter().all(is_member))
+            && self.groups.iter().all(|it| is_number(it.number) && is_group(it))
             && policies.all(|it| is_number(it.groups) && it.voters != Some(0))
             && self.default_voters > 0
             && self.version < u64::MAX
@@ -250,10 +262,15 @@ impl Placement {
         self.machine(member.machine).expect("every member has a machine")
     }
 
+    /// Returns the position that a machine has, or would have, among the machines.
+    pub(crate) fn position(&self, id: u32) -> usize {
+        self.machines.partition_point(|it| it.id < id)
+    }
+
     /// Adds a machine, or replaces the one with its id.
     pub fn put_machine(&mut self, machine: Machine) {
         self.machines.retain(|it| it.id != machine.id);
-        self.machines.insert(self.machines.partition_point(|it| it.id < machine.id), machine);
+        self.machines.insert(self.position(machine.id), machine);
     }
 
     /// Adds a group, or replaces the one with its number.
@@ -365,7 +382,7 @@ impl Group {
         }
     }
 
-    /// Gives up the voter on a machine.
+    /// Discards the voter on a machine.
     pub(crate) fn release(&mut self, machine: u32) {
         let goal = if self.number == ROOT { Goal::Learner } else { Goal::Leaving };
         self.set_goal(machine, goal, None);

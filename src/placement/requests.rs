@@ -2,6 +2,8 @@
 //!
 //! Repeating a request changes nothing, so an interrupted command can be run again.
 
+use std::cell::LazyCell;
+
 use kvorum_protocol::limits::MEMBERS_MAX;
 
 use crate::forecast::Forecast;
@@ -64,18 +66,27 @@ impl Request {
                 after.rebuild(survey, new.as_ref().unwrap_or(before.known(*id)?), policy)?;
             }
         }
+        if !after.is_valid() {
+            return Err("the id of a machine is a number from 1 to 65535".to_owned());
+        }
         let forecast = Forecast::new(&after, survey);
         if let Some(id) = vacated.into_iter().find(|id| forecast.placement.machine(*id).is_some()) {
             check_leaders(before, survey, id)?;
             return Err(obstacle(&forecast, id));
         }
+        if after != *before {
+            check_removals(before, survey, &forecast)?;
+        }
         if let Request::Drain(id) = self {
             let Forecast { placement, survey, .. } = &forecast;
             let needing = needs_machine(placement, survey, *id);
             if !needing.is_empty() {
+                let remedy = match placement.voters() {
+                    2 => "raise --voters to 3",
+                    _ => "start the machines that are down, or add one",
+                };
                 return Err(format!(
-                    "machine {id} is needed for a majority of {}; first start the machines that \
-                     are down, or add one",
+                    "machine {id} is needed for a majority of {}; first {remedy}",
                     listed("group", &needing)
                 ));
             }
@@ -106,6 +117,18 @@ fn check_leaders(placement: &Placement, survey: &Survey, id: u32) -> Result<(), 
          `kvorum shard abandon --help` if they are lost",
         listed("group", &groups)
     ))
+}
+
+/// Fails if a request would keep an earlier removal from completing.
+fn check_removals(before: &Placement, survey: &Survey, after: &Forecast) -> Result<(), String> {
+    let without = LazyCell::new(|| Forecast::new(before, survey).placement);
+    let mut stuck = after.placement.machines.iter().filter(|it| it.state() == State::Leaving);
+    stuck.find(|it| without.machine(it.id).is_none()).map_or(Ok(()), |Machine { id, .. }| {
+        Err(format!(
+            "the members of machine {id}, which is leaving, would have no machine to move to; wait \
+             until it has left, or run `kvorum machine resume {id}`"
+        ))
+    })
 }
 
 /// Explains why a leaving machine still has members at the end of a forecast.
@@ -170,17 +193,26 @@ impl Placement {
         self.await_machine(new, new.zone.clone(), policy)
     }
 
-    /// Gives up the members of a machine without replacing them first, because the new members may
+    /// Discards the members of a machine without replacing them first, because the new members may
     /// need their addresses.
     fn rebuild(&mut self, survey: &Survey, new: &Machine, policy: &Policy) -> Result<(), String> {
         let (id, old) = (new.id, self.known(new.id)?.clone());
+        let has_moved = (&old.client, &old.peer) != (&new.client, &new.peer);
         if survey.reachable(self).contains(&id) {
-            return Err(format!(
-                "machine {id} is running with data; to discard that data, stop the machine first"
-            ));
+            let forecast = Forecast::new(self, survey).placement;
+            let awaits_voters = survey.groups(&forecast).any(|(group, report)| {
+                group.voters().any(|it| it.machine == id && !report.is_voter(it.id()))
+            });
+            // The request is a repetition if the rebuild is under way.
+            return match !has_moved && (old.directory.is_none() || awaits_voters) {
+                true => Ok(()),
+                false => Err(format!("machine {id} is running with data, and needs no rebuild")),
+            };
         }
-        let has_data = self.members_on(id).any(|(_, member)| member.stage() == Stage::Started);
-        if has_data || (&old.client, &old.peer) != (&new.client, &new.peer) {
+        let has_data = self
+            .members_on(id)
+            .any(|(_, it)| it.stage() == Stage::Started && it.goal() != Goal::Leaving);
+        if has_data || has_moved {
             self.groups.iter_mut().for_each(|group| group.set_goal(id, Goal::Leaving, None));
         }
         self.await_machine(new, new.zone.clone().or(old.zone), policy)

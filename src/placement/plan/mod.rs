@@ -1,11 +1,13 @@
 //! Computes the next placement, and the steps that bring the groups closer to it.
 //!
 //! This file follows the state of the machines and the members. `voters` chooses the machines of
-//! each group's voters, and `steps` derives the membership changes and leadership transfers.
+//! each group's voters, `steps` derives the membership changes, and `leaders` the transfers.
 
+mod leaders;
 mod steps;
 mod voters;
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 
 use kvorum_protocol::NodeId;
@@ -16,7 +18,7 @@ use crate::survey::{Report, Survey};
 
 pub use steps::Step;
 
-/// A future voter is given up once its machine has been unreachable for this long.
+/// The time for which a future voter waits for its unreachable machine.
 const ARRIVAL_TIMEOUT_MS: u64 = 10_000;
 
 /// A member has the id of its machine. If its group has used that id, it gets one from here on.
@@ -34,20 +36,29 @@ pub struct Plan {
 /// Plans one round. The survey must have begun after the placement was read.
 #[must_use]
 pub fn plan(placement: &Placement, survey: &Survey) -> Plan {
-    let reachable = survey.reachable(placement);
+    // A machine runs an earlier attempt to form a group until it has read the placement.
+    let mut current = Cow::Borrowed(survey);
+    for (group, report) in survey.groups(placement) {
+        if group.members.iter().any(|it| it.stage() == Stage::Founding && it.id() != report.leader)
+        {
+            current.to_mut().reports.remove(&group.number);
+        }
+    }
+    let (survey, reachable) = (&*current, current.reachable(placement));
     let mut planner = Planner { placement: placement.clone(), survey, reachable };
     let mut steps = Vec::new();
-    if let Some(root) = survey.reports.get(&ROOT)
-        && let Some(policy) = planner.agreed_policy(root)
-    {
-        planner.placement.policy = Some(policy.clone());
+    if let Some(root) = survey.reports.get(&ROOT) {
+        let policy = planner.agreed_policy(root);
+        planner.placement.policy.clone_from(&policy);
+        // The first policy needs all machines, so their root members cannot wait for it.
         planner.follow_groups();
-        planner.repair(&policy);
         planner.follow_machines(root);
-        planner.choose_voters(&policy);
-        steps = planner.steps(&policy);
+        if let Some(policy) = &policy {
+            planner.repair(policy);
+            planner.choose_voters(policy);
+        }
+        steps = planner.steps();
     }
-    assert!(planner.placement.is_valid(), "a plan keeps the placement valid");
     Plan { placement: planner.placement, steps }
 }
 
@@ -86,27 +97,29 @@ impl Planner<'_> {
         !self.is_up(machine) && self.survey.down_ms.get(&machine.id).is_some_and(|it| *it >= ms)
     }
 
+    /// Whether a machine is up, or has been down so briefly that it may be restarting.
+    fn is_expected(&self, machine: &Machine) -> bool {
+        self.is_up(machine)
+            || self.survey.down_ms.get(&machine.id).is_some_and(|ms| *ms < ARRIVAL_TIMEOUT_MS)
+    }
+
     fn follow_groups(&mut self) {
         let mut groups = std::mem::take(&mut self.placement.groups);
-        groups.retain_mut(|group| {
+        for group in &mut groups {
             let (number, is_forming) = (group.number, group.cluster.is_none());
             let is_taken = is_forming && self.survey.joined.contains(&number);
             if is_taken || self.survey.removed.contains(&number) {
                 (group.members, group.is_new) = (Vec::new(), false);
             } else if let Some(report) = self.survey.reports.get(&number) {
                 self.follow_members(group, report);
-            } else if is_forming && number != ROOT {
-                // It has no data, so it can start again on other machines.
-                return !group.members.iter().any(|it| self.cannot_arrive(it));
             }
-            true
-        });
+        }
         self.placement.groups = groups;
     }
 
     fn cannot_arrive(&self, member: &Member) -> bool {
         let machine = self.placement.host(member);
-        !machine.is_in_service() || self.is_down_for(machine, ARRIVAL_TIMEOUT_MS)
+        !machine.is_in_service() || !self.is_expected(machine)
     }
 
     /// Records the progress of a group's members.
@@ -118,22 +131,28 @@ impl Planner<'_> {
                 member.set_stage(Stage::Added);
             }
         }
-        for member in group.members.clone().iter().filter(|it| it.goal() == Goal::Voter) {
+        for at in 0..group.members.len() {
+            let member = group.members[at];
             if report.is_voter(member.id()) {
-                group.set_goal(member.machine, Goal::Voter, None);
-                member.replaces.inspect(|machine| group.release(*machine));
-            } else if self.cannot_arrive(member) {
+                group.members[at].replaces.take().inspect(|machine| group.release(*machine));
+            } else if member.goal() == Goal::Voter && self.cannot_arrive(&member) {
                 group.release(member.machine);
             }
         }
-        group.members.retain(|member| {
-            let is_cancelled = (member.goal(), member.stage()) == (Goal::Leaving, Stage::Planned);
+        let number = group.number;
+        let stays = |member: &Member| {
+            let is_cancelled = (member.goal(), member.stage()) == (Goal::Leaving, Stage::Planned)
+                && report.members.changed(&self.addition(number, member)).is_err();
             !is_cancelled && !report.members.is_retired(member.id())
-        });
-        let machines = self.placement.machines.iter().filter(|it| it.is_in_service()).count();
-        let has_voters = group.voters().count() >= self.placement.voters().min(machines);
-        if has_voters && !is_changing(group, report) {
-            group.cluster.get_or_insert(report.cluster);
+        };
+        // A group without members would count as removed from the store.
+        if group.members.iter().any(stays) {
+            group.members.retain(stays);
+        }
+        if group.cluster.is_none() && !is_changing(group, report) {
+            let machines = self.placement.machines.iter().filter(|it| it.is_in_service()).count();
+            let has_voters = group.voters().count() >= self.placement.voters().min(machines);
+            group.cluster = has_voters.then_some(report.cluster);
         }
     }
 
@@ -162,13 +181,14 @@ impl Planner<'_> {
 
     /// Gives each machine its member of the root. A leaving machine loses that member last.
     fn follow_machines(&mut self, report: &Report) {
-        for machine in self.placement.machines.clone() {
-            let (id, is_leaving) = (machine.id, machine.state() == State::Leaving);
-            let has_others = self.placement.members_on(id).any(|it| it.0.number != ROOT);
+        let machines = self.placement.machines.iter();
+        let machines: Vec<_> = machines.map(|it| (it.id, it.state() == State::Leaving)).collect();
+        for (id, is_leaving) in machines {
+            let stays = !is_leaving || self.placement.members_on(id).any(|it| it.0.number != ROOT);
             let root = &mut self.placement.groups[0];
             match root.on(id).map(Member::goal) {
                 None if !is_leaving => assign(root, Some(report), id, Goal::Learner),
-                _ if !is_leaving || has_others => {}
+                _ if stays => {}
                 Some(Goal::Learner) => root.set_goal(id, Goal::Leaving, None),
                 Some(Goal::Voter | Goal::Leaving) => {}
                 None => {

@@ -11,7 +11,8 @@ use std::collections::BTreeMap;
 use kvorum_protocol::shards::ROOT;
 
 use super::{Planner, assign, is_changing};
-use crate::record::{Goal, Group, Machine, Policy, State};
+use crate::record::{Goal, Group, Machine, Placement, Policy, State};
+use crate::survey::Report;
 
 /// The weight of an empty group, by which a nearly empty store is balanced.
 const GROUP_WEIGHT: u64 = 64 << 20;
@@ -22,6 +23,9 @@ const ARRIVALS_MAX: usize = 2;
 /// The most groups with data that change at a time.
 const CHANGES_MAX: usize = 8;
 
+/// The founder of a repeated attempt to form a group has one of this many ids, from this one on.
+const RETRY_IDS: u32 = 1 << 15;
+
 /// The load of a machine once the current changes have ended.
 #[derive(Clone, Copy, Default)]
 struct Load {
@@ -31,30 +35,41 @@ struct Load {
     arrivals: usize,
 }
 
+/// The rank of a machine for a voter: its misfit, whether the voter must wait, and its weight.
+type Rank = ((usize, bool), bool, u64);
+
 /// A change of a group's voters, by machine.
 struct Move {
     from: Option<u32>,
     to: Option<u32>,
 }
 
-/// The view of the store from which one move is chosen.
+/// The view of the store from which the moves of a round are chosen.
 struct Chooser<'a> {
     planner: &'a Planner<'a>,
     policy: &'a Policy,
-    loads: BTreeMap<u32, Load>,
+    /// The loads, in the order of the machines.
+    loads: Vec<Load>,
+    /// For each zone, the positions of the machines that may get voters, by ascending weight.
+    zones: Vec<Vec<usize>>,
 }
 
 impl Planner<'_> {
     pub(super) fn choose_voters(&mut self, policy: &Policy) {
-        for number in ROOT..=policy.groups {
+        for number in ROOT + 1..=policy.groups {
             let is_known = [&self.survey.joined, &self.survey.removed];
             let is_known = is_known.iter().any(|numbers| numbers.contains(&number));
-            if !is_known && self.placement.group(number).is_none() {
+            // A forming group has no data, so it can start again on other machines.
+            let has_failed = |group: &Group| {
+                group.cluster.is_none()
+                    && !self.survey.reports.contains_key(&number)
+                    && group.members.iter().any(|it| self.cannot_arrive(it))
+            };
+            if !is_known && self.placement.group(number).is_none_or(has_failed) {
                 self.create_group(policy, number);
             }
         }
-        for _ in 0..CHANGES_MAX {
-            let Some((at, Move { from, to })) = Chooser::new(self, policy).next() else { break };
+        for (at, Move { from, to }) in Chooser::new(self, policy).moves() {
             let group = &mut self.placement.groups[at];
             let Some(to) = to else {
                 from.inspect(|from| group.release(*from));
@@ -75,31 +90,55 @@ impl Planner<'_> {
             let Some(machine) = chooser.target(&group, None) else { break };
             assign(&mut group, None, machine.id, Goal::Voter);
         }
-        if !group.members.is_empty() {
-            self.placement.put_group(group);
+        let Some(founder) = group.members.first_mut() else { return };
+        if self.placement.group(number).is_some() {
+            // Members of the last attempt may still run. Their reports must not count for this one.
+            let offset = u32::try_from(created % u64::from(RETRY_IDS)).expect("below RETRY_IDS");
+            founder.node = RETRY_IDS + offset;
+            let founder = *founder;
+            group.members.retain(|it| *it == founder || it.node != founder.node);
         }
+        self.placement.put_group(group);
     }
 }
 
 impl<'a> Chooser<'a> {
     fn new(planner: &'a Planner<'a>, policy: &'a Policy) -> Chooser<'a> {
-        let loads = planner.placement.machines.iter().map(|it| (it.id, Load::default())).collect();
-        let mut chooser = Chooser { planner, policy, loads };
-        for group in &planner.placement.groups {
-            let (weight, report) =
-                (chooser.weight(group), planner.survey.reports.get(&group.number));
+        let Planner { placement, survey, .. } = planner;
+        let mut zones: BTreeMap<_, Vec<usize>> = BTreeMap::new();
+        for (at, machine) in placement.machines.iter().enumerate() {
+            if machine.state() == State::Active && planner.is_expected(machine) {
+                zones.entry(&machine.zone).or_default().push(at);
+            }
+        }
+        let loads = vec![Load::default(); placement.machines.len()];
+        let mut chooser = Chooser { planner, policy, loads, zones: zones.into_values().collect() };
+        for group in &placement.groups {
+            let (weight, report) = (chooser.weight(group), survey.reports.get(&group.number));
             for member in &group.members {
-                chooser.loads.entry(member.machine).or_default().bytes +=
-                    planner.survey.bytes(group);
+                chooser.load_mut(member.machine).bytes += report.map_or(0, |it| it.bytes);
             }
             for voter in group.voters() {
-                let load = chooser.loads.entry(voter.machine).or_default();
+                let load = chooser.load_mut(voter.machine);
                 let is_arriving = report.is_some_and(|it| !it.is_voter(voter.id()));
                 load.weight += weight;
                 load.arrivals += usize::from(is_arriving && !group.is_new);
             }
         }
+        chooser.sort();
         chooser
+    }
+
+    fn load(&self, machine: u32) -> Load {
+        self.loads[self.planner.placement.position(machine)]
+    }
+
+    fn load_mut(&mut self, machine: u32) -> &mut Load {
+        &mut self.loads[self.planner.placement.position(machine)]
+    }
+
+    fn sort(&mut self) {
+        self.zones.iter_mut().for_each(|zone| zone.sort_by_key(|at| self.loads[*at].weight));
     }
 
     /// The root is on every machine, so its voters do not affect the balance.
@@ -107,36 +146,66 @@ impl<'a> Chooser<'a> {
         if group.number == ROOT { 0 } else { self.planner.survey.bytes(group) + GROUP_WEIGHT }
     }
 
-    /// Returns the most urgent move that can start now, with the position of its group.
-    fn next(&self) -> Option<(usize, Move)> {
+    /// Returns the moves that start now, with the positions of their groups.
+    fn moves(mut self) -> Vec<(usize, Move)> {
         let Planner { placement, survey, .. } = self.planner;
-        let groups = placement.groups.iter().enumerate();
-        let groups = groups.filter_map(|(at, group)| Some((at, group, survey.managed(group)?)));
-        let (changing, idle): (Vec<_>, Vec<_>) = groups.partition(|it| is_changing(it.1, it.2));
-        if changing.iter().filter(|it| !it.1.is_new).count() >= CHANGES_MAX {
-            return None;
-        }
-        let can_start = |it: &Move| it.to.is_none_or(|to| self.loads[&to].arrivals < ARRIVALS_MAX);
-        let needed = idle.iter().filter_map(|it| Some((it.0, self.needed_move(it.1)?)));
-        let mut needed = needed.peekable();
-        if needed.peek().is_some() {
-            return needed.find(|it| can_start(&it.1));
-        }
+        let (mut idle, mut moves, mut moves_max) = (Vec::new(), Vec::new(), CHANGES_MAX);
         // The loads are uncertain while a machine or a group is down, and while slots move.
-        let is_complete = |it: &Group| it.members.is_empty() || survey.managed(it).is_some();
-        if !self.planner.are_all_up()
-            || !placement.groups.iter().all(is_complete)
-            || !survey.moving.is_empty()
-        {
-            return None;
+        let mut may_improve = self.planner.are_all_up() && survey.moving.is_empty();
+        for (at, group) in placement.groups.iter().enumerate() {
+            match survey.managed(group) {
+                None => may_improve &= group.members.is_empty(),
+                Some(report) if !is_changing(group, report) => idle.push((at, group, report)),
+                Some(report) if is_blocked(group, report) => {
+                    idle.push((at, group, report));
+                    may_improve = false;
+                }
+                Some(_) => moves_max = moves_max.saturating_sub(usize::from(!group.is_new)),
+            }
         }
-        let moves = idle.iter().flat_map(|(at, group, _)| {
-            group
-                .voters()
-                .filter_map(|it| Some((self.improvement(group, placement.host(it))?, *at)))
+        if moves_max == 0 {
+            return moves;
+        }
+        // The groups with the fewest responsive voters are the most urgent. Among them the large
+        // ones go first, so that the small ones can even out the loads.
+        idle.sort_by_cached_key(|(_, group, report)| {
+            (responsive_voters(group, report), Reverse(report.bytes))
         });
-        let ((_, best), at) = moves.max_by_key(|((gain, _), _)| *gain)?;
-        can_start(&best).then_some((at, best))
+        for (at, group, _) in &idle {
+            if moves.len() < moves_max
+                && let Some(needed) = self.needed_move(group)
+            {
+                may_improve = false;
+                moves.extend(self.start(group, &needed).then_some((*at, needed)));
+            }
+        }
+        while may_improve && moves.len() < moves_max {
+            let voters = idle.iter().flat_map(|it| it.1.voters().map(move |voter| (it, voter)));
+            let options = voters.filter_map(|((at, group, _), voter)| {
+                Some((self.improvement(group, placement.host(voter))?, *at))
+            });
+            let Some(((_, best), at)) = options.max_by_key(|((gain, _), _)| *gain) else { break };
+            may_improve = self.start(&placement.groups[at], &best);
+            moves.extend(may_improve.then_some((at, best)));
+            idle.retain(|it| it.0 != at);
+        }
+        moves
+    }
+
+    /// Adds a move to the loads. Returns false if it must wait for the other moves to its machine.
+    fn start(&mut self, group: &Group, change: &Move) -> bool {
+        let (weight, bytes) = (self.weight(group), self.planner.survey.bytes(group));
+        if let Some(load) = change.to.map(|to| self.load_mut(to)) {
+            if load.arrivals >= ARRIVALS_MAX {
+                return false;
+            }
+            load.weight += weight;
+            load.bytes += if group.number == ROOT { 0 } else { bytes };
+            load.arrivals += usize::from(!group.is_new);
+        }
+        change.from.inspect(|from| self.load_mut(*from).weight -= weight);
+        self.sort();
+        true
     }
 
     /// Returns the move that a group needs to have its number of voters on machines that stay.
@@ -146,14 +215,16 @@ impl<'a> Chooser<'a> {
         if hosts.len() > placement.voters() {
             let worst = hosts.iter().max_by_key(|it| {
                 let fit = self.misfit(group, Some(it.id))(it);
-                (it.is_vacating(), !self.planner.is_up(it), fit, self.loads[&it.id].weight)
+                (it.is_vacating(), !self.planner.is_up(it), fit, self.load(it.id).weight)
             });
             return Some(Move { from: worst.map(|it| it.id), to: None });
         }
         let can_vacate = |machine: &&&Machine| {
             let successor = machine.successor.and_then(|id| placement.machine(id));
-            let is_awaited = |it: &Machine| !it.is_vacating() && !self.planner.is_up(it);
-            machine.is_vacating() && !successor.is_some_and(is_awaited)
+            let is_awaited = |it: &Machine| !it.is_vacating() && !self.is_ready(it);
+            // The leadership of a group with one voter can only move together with that voter.
+            let is_drained = machine.state() == State::Drained && placement.voters() == 1;
+            is_drained || machine.is_vacating() && !successor.is_some_and(is_awaited)
         };
         let from = hosts.iter().filter(can_vacate).min_by_key(|it| self.planner.is_up(it));
         let from = from.map(|it| it.id);
@@ -164,40 +235,62 @@ impl<'a> Chooser<'a> {
     }
 
     /// Returns the best move of a voter if it is worth making. Its gain is whether it improves the
-    /// zones, and the difference between the two loads.
-    fn improvement(&self, group: &Group, from: &Machine) -> Option<((bool, u64), Move)> {
-        let to = self.target(group, Some(from.id)).filter(|_| from.state() == State::Active)?;
+    /// zones, the difference between the two loads, and whether it needs no leadership transfer.
+    fn improvement(&self, group: &Group, from: &Machine) -> Option<((bool, u64, bool), Move)> {
+        let Planner { placement, survey, .. } = self.planner;
         let (misfit, weight) = (self.misfit(group, Some(from.id)), self.weight(group));
-        let gap = self.loads[&from.id].weight.saturating_sub(self.loads[&to.id].weight);
-        // Any gap above the weight would narrow. The margin keeps changing sizes from causing
-        // moves.
-        let balances = misfit(to) == misfit(from) && weight > 0 && gap > weight + weight / 2;
-        let spreads = misfit(to) < misfit(from);
-        let change = Move { from: Some(from.id), to: Some(to.id) };
-        (spreads || balances).then_some(((spreads, gap), change))
+        let (present, load) = (misfit(from), self.load(from.id).weight);
+        let gain = |to: usize| {
+            let misfit = misfit(&placement.machines[to]);
+            let gap = load.saturating_sub(self.loads[to].weight);
+            // Any gap above the weight would narrow. The margin keeps changing sizes from causing
+            // moves.
+            let balances = misfit == present && weight > 0 && gap > weight + weight / 2;
+            (misfit < present || balances).then_some((misfit < present, gap))
+        };
+        // No machine of a zone gains more than its lightest, which rules out most voters quickly.
+        self.zones.iter().find_map(|zone| gain(zone[0]))?;
+        let to = self.target(group, Some(from.id)).filter(|_| from.state() == State::Active)?;
+        let (spreads, gap) = gain(placement.position(to.id))?;
+        let is_follower = survey.leader(group) != Some(from.id);
+        Some(((spreads, gap, is_follower), Move { from: Some(from.id), to: Some(to.id) }))
     }
 
-    /// Returns the best machine for a new voter, which replaces the one on `from`.
+    fn is_ready(&self, machine: &Machine) -> bool {
+        machine.is_in_service() && self.planner.is_up(machine)
+    }
+
+    /// Returns the best machine for a new voter, which replaces the one on `from`. Returns `None`
+    /// if a better zone will soon have a machine for it, because the data would be copied twice.
     fn target(&self, group: &Group, from: Option<u32>) -> Option<&'a Machine> {
-        let Planner { placement, survey, .. } = self.planner;
-        let (bytes, misfit) = (survey.bytes(group), self.misfit(group, from));
-        let has_space = |machine: &Machine| match group.on(machine.id) {
-            Some(member) => member.goal() == Goal::Learner,
-            None if group.number == ROOT => false,
-            None if group.is_new => true,
-            None => machine.capacity.is_none_or(|max| self.loads[&machine.id].bytes + bytes <= max),
-        };
-        let is_active = |it: &Machine| it.is_in_service() && it.state() == State::Active;
-        let machines = placement.machines.iter().enumerate();
-        let machines =
-            machines.filter(|(_, it)| is_active(it) && self.planner.is_up(it) && has_space(it));
+        let Planner { placement: Placement { machines, .. }, survey, .. } = self.planner;
+        let (report, misfit) = (survey.reports.get(&group.number), self.misfit(group, from));
+        let bytes = report.map_or(0, |it| it.bytes);
         // Ties go to another machine for each group, which spreads the founders and their
         // leadership.
-        let turn = |at: usize| (at + group.number as usize) % placement.machines.len();
-        let rank = |(at, it): &(usize, &Machine)| {
-            (misfit(it), self.loads[&it.id].weight, Reverse(turn(*at)))
-        };
-        machines.min_by_key(rank).map(|(_, machine)| machine)
+        let turn = |at: usize| Reverse((at + group.number as usize) % machines.len());
+        let mut best: Option<(Rank, _, usize)> = None;
+        for zone in &self.zones {
+            let misfit = misfit(&machines[zone[0]]);
+            for &at in zone {
+                let (machine, load) = (&machines[at], self.loads[at]);
+                if best.is_some_and(|(rank, _, _)| rank < (misfit, false, load.weight)) {
+                    break;
+                }
+                let has_space = machine.capacity.is_none_or(|max| load.bytes + bytes <= max);
+                let must_wait = match group.on(machine.id).map(|it| (it.goal(), it.id())) {
+                    Some((Goal::Learner, _)) => !self.is_ready(machine),
+                    Some((Goal::Leaving, id)) if report.is_some_and(|it| !it.is_voter(id)) => true,
+                    None if group.number != ROOT && (has_space || group.is_new) => {
+                        !self.is_ready(machine)
+                    }
+                    _ => continue,
+                };
+                let option = ((misfit, must_wait, load.weight), turn(at), at);
+                best = Some(best.map_or(option, |best| option.min(best)));
+            }
+        }
+        best.and_then(|((_, must_wait, _), _, at)| (!must_wait).then_some(&machines[at]))
     }
 
     /// Returns how badly a machine suits the voters other than the one on `from`: how many of them
@@ -212,4 +305,14 @@ impl<'a> Chooser<'a> {
             (neighbours, lacks_preferred && machine.zone != *preferred)
         }
     }
+}
+
+fn responsive_voters(group: &Group, report: &Report) -> usize {
+    group.voters().filter(|it| report.responsive.contains(&it.id())).count()
+}
+
+/// Whether a change needs another move to end, because the voters that stay have no majority.
+fn is_blocked(group: &Group, report: &Report) -> bool {
+    group.voters().all(|it| report.is_voter(it.id()))
+        && responsive_voters(group, report) <= group.voters().count() / 2
 }

@@ -1,0 +1,151 @@
+//! Situations that need a certain outcome, or that random histories rarely reach.
+
+use kvorum_placement::{Goal, Request, Stage, Step, plan};
+use kvorum_protocol::Change;
+use rand::seq::IteratorRandom;
+
+use crate::checks;
+use crate::world::{World, host_of, machine, policy};
+
+fn start(zones: &[u32], groups: u32, voters: u32) -> World {
+    let policy = policy(groups, voters);
+    World::new(0, (1..).zip(zones).map(|(id, zone)| machine(id, *zone, &policy)))
+}
+
+fn settled(zones: &[u32], groups: u32, voters: u32) -> World {
+    let mut world = start(zones, groups, voters);
+    world.settle();
+    world.taken.clear();
+    world
+}
+
+/// Returns the machines that have received a member.
+fn receivers(world: &World) -> Vec<u32> {
+    Vec::from_iter(world.taken.iter().filter_map(|(_, step)| match step {
+        Step::Change(Change::Add(entry), _) => Some(host_of(entry)),
+        _ => None,
+    }))
+}
+
+#[test]
+fn leaders_spread_evenly_from_random_starts() {
+    for count in 4..9 {
+        let mut world = settled(&vec![0; count as usize], count, 3);
+        for _ in 0..30 {
+            for raft in world.store.rafts.values_mut() {
+                raft.leader = raft.members.voters().choose(&mut world.random).unwrap().id;
+            }
+            (0..4).for_each(|_| world.tick());
+            checks::settled(&mut world);
+        }
+    }
+}
+
+#[test]
+fn a_member_waits_for_its_zone_during_a_restart_but_not_during_an_outage() {
+    for (ticks, waits) in [(0, true), (4, true), (10, false)] {
+        let mut world = settled(&[0, 1, 2, 0, 1, 2], 12, 3);
+        world.request(&Request::Remove(vec![3])).unwrap();
+        world.host(6).is_up = false;
+        (0..ticks).for_each(|_| world.tick());
+        world.host(6).is_up = true;
+        world.settle();
+        assert_eq!(receivers(&world).iter().all(|id| *id == 6), waits);
+        checks::settled(&mut world);
+    }
+}
+
+#[test]
+fn the_members_of_a_replaced_machine_wait_until_its_successor_has_registered() {
+    let mut world = settled(&[0; 4], 6, 3);
+    world.request(&Request::Replace(1, Some(machine(5, 0, &policy(6, 3))))).unwrap();
+    while world.store.placement.machine(5).unwrap().directory.is_none() {
+        assert!(receivers(&world).iter().all(|id| *id == 5));
+        world.tick();
+    }
+}
+
+#[test]
+fn a_drain_moves_single_voters_and_is_refused_with_two() {
+    let mut world = settled(&[0; 3], 6, 1);
+    world.request(&Request::Drain(1)).unwrap();
+    world.settle();
+    world.host(1).is_up = false;
+    assert_eq!(world.observe().1.reports.len(), 6);
+    let refusal = settled(&[0; 3], 6, 2).request(&Request::Drain(1)).unwrap_err();
+    assert!(refusal.contains("raise --voters"), "{refusal}");
+}
+
+#[test]
+fn a_request_cannot_block_an_earlier_removal() {
+    let mut world = settled(&[0; 4], 1, 3);
+    world.request(&Request::Remove(vec![1])).unwrap();
+    let refusal = world.request(&Request::Remove(vec![4])).unwrap_err();
+    assert!(refusal.contains("machine 1, which is leaving"), "{refusal}");
+}
+
+#[test]
+fn a_late_step_cannot_add_the_member_of_a_removed_machine() {
+    let mut world = settled(&[0; 3], 1, 3);
+    world.request(&Request::Add(machine(4, 0, &policy(1, 3)))).unwrap();
+    let (placement, survey) = world.observe();
+    let mut late = plan(&placement, &survey);
+    world.store.placement = late.placement.into();
+    world.request(&Request::Remove(vec![4])).unwrap();
+    world.settle();
+    world.take((1, 0), late.steps.remove(0).1);
+    world.settle();
+    checks::settled(&mut world);
+}
+
+#[test]
+fn a_repeated_rebuild_keeps_the_new_members() {
+    let mut world = settled(&[0; 3], 2, 3);
+    world.host(3).is_up = false;
+    world.request(&Request::Replace(3, None)).unwrap();
+    world.bug = |plan, _, _| plan.steps.retain(|it| it.0 == 1);
+    world.settle();
+    world.request(&Request::Replace(3, None)).unwrap();
+    assert_eq!(world.store.placement.root().on(3).unwrap().goal(), Goal::Learner);
+    world.host(3).is_up = true;
+    world.settle();
+    let before = world.store.placement.clone();
+    world.request(&Request::Replace(3, None)).unwrap();
+    assert_eq!(world.store.placement, before);
+}
+
+#[test]
+fn a_move_ends_although_the_operator_removes_the_only_new_voter() {
+    let mut world = settled(&[0; 2], 2, 1);
+    let old = world.store.placement.groups[1].members[0];
+    world.request(&Request::Remove(vec![old.machine])).unwrap();
+    while world.store.placement.groups[1].members[0].goal() == Goal::Voter {
+        world.tick();
+    }
+    let new = world.store.placement.groups[1].members[1].id();
+    let (key, raft) = world.store.rafts.last_key_value().unwrap();
+    world.take(*key, Step::Change(Change::Remove(new), raft.index));
+    world.settle();
+    assert_eq!(world.store.placement.removed, [old.machine]);
+}
+
+#[test]
+fn the_report_of_an_earlier_attempt_to_form_a_group_is_ignored() {
+    let mut world = start(&[0; 3], 2, 3);
+    world.tick();
+    world.tick();
+    let down = world.store.placement.groups[1].members[2].machine;
+    world.host(down).is_up = false;
+    let (placement, survey) = world.observe();
+    let mut partial = survey.clone();
+    partial.reports.remove(&2);
+    partial.down_ms.insert(down, 60_000);
+    let again = plan(&placement, &partial).placement;
+    assert_eq!(plan(&again, &survey).placement.groups[1].members[0].stage(), Stage::Founding);
+}
+
+#[test]
+fn a_machine_with_an_invalid_id_is_refused() {
+    let request = Request::Add(machine(0, 0, &policy(1, 3)));
+    assert!(settled(&[0; 3], 1, 3).request(&request).is_err());
+}
