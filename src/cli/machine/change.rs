@@ -128,8 +128,22 @@ fn result(
         && arriving.is_none_or(|id| survey.reachable(placement).contains(&id))
         && (arriving.is_none() || list::is_settled(placement, survey, forecast));
     let removed = (!leaving.is_empty()).then(|| format!("removed {}", listed("machine", leaving)));
-    let active = arriving.map(|id| format!("machine {id} has its share of the members"));
+    let active = arriving.map(|id| arrived(placement, survey, id));
     Ok(is_complete.then(|| Vec::from_iter(removed.into_iter().chain(active)).join("; ")))
+}
+
+/// Describes an active machine. The controller balances only while all machines are reachable.
+fn arrived(placement: &Placement, survey: &Survey, id: u32) -> String {
+    let reachable = survey.reachable(placement);
+    let in_service = placement.machines.iter().filter(|it| {
+        it.directory.is_some() && matches!(it.state(), State::Active | State::Drained)
+    });
+    let down: Vec<u32> = in_service.map(|it| it.id).filter(|id| !reachable.contains(id)).collect();
+    if down.is_empty() {
+        return format!("machine {id} has its share of the members");
+    }
+    let down = listed("machine", &down);
+    format!("machine {id} is active, but balancing waits for {down} to return or be removed")
 }
 
 fn drained(placement: &Placement, survey: &Survey, id: u32) -> Result<Option<String>, Error> {
