@@ -4,13 +4,15 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
-use kvorum::client::{Client, Options};
+use kvorum::client::{Client, Options, Value};
 use kvorum_protocol::cluster_version::NEWEST;
+use rustix::process::Signal;
 
 use crate::support::cluster::Cluster;
 use crate::support::http::{get, metric};
+use crate::support::machines::Machines;
 use crate::support::ports::free_address;
-use crate::support::process::Run as _;
+use crate::support::process::{Process, Run as _};
 use crate::support::resp::Resp;
 use crate::support::server::{Server, kvorum, kvorum_at};
 use crate::support::store::{Group, Store};
@@ -246,13 +248,10 @@ mod previous_release {
         }
     }
 
-    #[test]
-    fn an_upgrade_under_load_is_undone_repeated_and_released() {
-        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
-        let mut cluster = Cluster::prepare(3, 0, &[]);
-        (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+    /// Runs `act` while two threads write rounds. Returns the number of rounds.
+    fn under_load(servers: &str, act: impl FnOnce(&AtomicU64)) -> u64 {
         let options = Options { timeout: PATIENCE, ..Options::default() };
-        let client = Client::connect(cluster.servers().split(','), options).unwrap();
+        let client = Client::connect(servers.split(','), options).unwrap();
         until("all members have reported", || client.command(&["SADD", "set", "m"]).ok());
         let (is_done, rounds) = (AtomicBool::new(false), AtomicU64::new(0));
         thread::scope(|scope| {
@@ -266,10 +265,21 @@ mod previous_release {
                     }
                 });
             }
+            act(&rounds);
+        });
+        rounds.into_inner()
+    }
+
+    #[test]
+    fn an_upgrade_under_load_is_undone_repeated_and_released() {
+        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let mut cluster = Cluster::prepare(3, 0, &[]);
+        (1..=3).for_each(|id| start_old(&mut cluster, id, &old));
+        let rounds = under_load(&cluster.servers(), |rounds| {
             let upgrade = |cluster: &mut Cluster, flags: &[&str], version| {
                 for id in 1..=3 {
                     restart(cluster, id, flags);
-                    await_rounds(&rounds, 20);
+                    await_rounds(rounds, 20);
                 }
                 await_version(cluster, version);
             };
@@ -285,7 +295,7 @@ mod previous_release {
                 cluster.kill(id);
                 start_old(&mut cluster, id, &old);
                 cluster.wait_until_applied(&[id]);
-                await_rounds(&rounds, 20);
+                await_rounds(rounds, 20);
             }
             upgrade(&mut cluster, &[HOLD, "8"], 8);
             upgrade(&mut cluster, &[], NEWEST);
@@ -313,7 +323,6 @@ mod previous_release {
         assert!(restore(&directory.path().join("backup"), "restored"));
         cluster.start_node(1);
 
-        let rounds = rounds.load(SeqCst);
         for id in 1..=3 {
             for count in ["HLEN hash", "LLEN list", "XLEN stream"] {
                 assert_eq!(ask(&cluster, id, count), format!(":{rounds}"), "{count}");
@@ -323,6 +332,37 @@ mod previous_release {
             }
             assert_eq!(ask(&cluster, id, "DBSIZE"), format!(":{}", rounds + 6));
         }
+    }
+
+    #[test]
+    fn one_rolling_restart_upgrades_a_cluster_and_splits_it_into_groups() {
+        let Some(old) = program("kvorum-0.1.2", "kvorum") else { return };
+        let mut machines = Machines::prepare(3, "");
+        let start =
+            |id| Process::start(kvorum_at(Path::new(&old)).args(machines.arguments(id, "")));
+        let mut nodes = [1, 2, 3].map(start);
+        nodes.iter_mut().for_each(|node| _ = node.stdout.wait_for("kvorum ready"));
+        let rounds = under_load(&[1, 2, 3].map(|id| machines.address(id, 1)).join(","), |rounds| {
+            for (id, mut node) in (1..).zip(nodes) {
+                await_rounds(rounds, 20);
+                assert!(node.stop(Signal::TERM).success());
+                let flags = format!("--groups 2 --cluster-listen {}", machines.spare_range(id));
+                machines.run_machine(id, &flags);
+            }
+            for machine in machines.settle()["machines"].as_array().unwrap() {
+                assert_eq!(machine["voters"].to_string(), "[1,2]");
+            }
+            await_rounds(rounds, 20);
+        });
+
+        let (client, rounds) = (machines.client(), i64::try_from(rounds).unwrap());
+        let map = client.shard_map().unwrap().unwrap();
+        assert!([1, 2].iter().all(|group| !map.slots_of(*group).is_empty()));
+        for count in [["HLEN", "hash"], ["LLEN", "list"], ["XLEN", "stream"]] {
+            assert_eq!(client.command(&count).unwrap(), Value::Integer(rounds), "{count:?}");
+        }
+        assert_eq!(client.incr("count", 0).unwrap(), rounds);
+        assert_eq!(client.command(&["DBSIZE"]).unwrap(), Value::Integer(rounds + 6));
     }
 
     #[test]
