@@ -8,6 +8,8 @@
 //! Each scenario prints one line. Scenarios that need unavailable features (network namespaces,
 //! loop mounts) are skipped, and each line shows the number skipped. `KVORUM_CHAOS_SECONDS=600
 //! cargo test --test chaos` repeats each scenario for ten minutes.
+//!
+//! [`machines`] tests a store of several groups, and runs once with its own clients.
 
 mod anything;
 mod balancer;
@@ -16,6 +18,7 @@ mod cuts;
 mod disks;
 mod learners;
 mod links;
+mod machines;
 mod namespace;
 mod network;
 mod proxy;

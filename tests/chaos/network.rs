@@ -68,7 +68,22 @@ impl Network {
         self.cut_one_way(other, one);
     }
 
-    /// Removes all partitions.
+    /// Drops the TCP packets that a node receives from or for a range of ports.
+    pub fn block_ports(&self, id: usize, first: u16, last: u16) {
+        let ports = format!("{first}:{last}");
+        for side in ["--sport", "--dport"] {
+            let rule = ["-A", "INPUT", "-p", "tcp", side, &ports, "-j", "DROP"];
+            self.node(id).inside(|| tool("iptables", &rule));
+        }
+    }
+
+    /// Permanently drops all packets that a node sends. It still answers ARP, so connections to it
+    /// time out instead of failing.
+    pub fn unplug(&self, id: usize) {
+        self.node(id).inside(|| tool("iptables", &["-A", "OUTPUT", "-j", "DROP"]));
+    }
+
+    /// Removes all partitions, and unblocks all ports.
     pub fn heal(&self) {
         for node in &self.nodes {
             node.inside(|| tool("iptables", &["-F", "INPUT"]));

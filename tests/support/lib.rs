@@ -14,6 +14,7 @@ pub mod browser;
 pub mod certificates;
 pub mod client;
 pub mod cluster;
+pub mod counters;
 pub mod disk;
 pub mod driver;
 pub mod history;

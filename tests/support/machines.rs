@@ -27,6 +27,7 @@ pub struct Machines {
     pub environment: Vec<(String, String)>,
     founders: usize,
     processes: [Option<Process>; MACHINES_MAX],
+    host: fn(usize) -> String,
     first_ports: [u16; MACHINES_MAX],
     directory: TempDir,
 }
@@ -40,7 +41,8 @@ impl Machines {
         fs::set_permissions(secret, Permissions::from_mode(0o600)).unwrap();
         let (processes, environment) = Default::default();
         let first_ports = std::array::from_fn(|_| free_ranges());
-        Machines { flags: words(flags), environment, founders, processes, first_ports, directory }
+        let (flags, host) = (words(flags), |_| "127.0.0.1".to_owned());
+        Machines { flags, environment, founders, processes, host, first_ports, directory }
     }
 
     /// Starts the founders, and waits until the store has settled.
@@ -60,8 +62,13 @@ impl Machines {
         self.first_ports = std::array::from_fn(|_| free_ranges());
     }
 
+    /// Gives each machine its own host, and all the same ports.
+    pub fn use_hosts(&mut self, host: fn(usize) -> String, first_port: u16) {
+        (self.host, self.first_ports) = (host, [first_port; MACHINES_MAX]);
+    }
+
     fn port(&self, id: usize, offset: u16) -> String {
-        format!("127.0.0.1:{}", self.first_ports[id - 1] + offset)
+        format!("{}:{}", (self.host)(id), self.first_ports[id - 1] + offset)
     }
 
     /// Returns the client address of a group on a machine.
@@ -142,7 +149,7 @@ impl Machines {
         assert_eq!(process.stop(Signal::TERM).code(), Some(0));
     }
 
-    fn running(&self) -> impl Iterator<Item = usize> {
+    pub fn running(&self) -> impl Iterator<Item = usize> {
         (1..=MACHINES_MAX).filter(|id| self.processes[id - 1].is_some())
     }
 

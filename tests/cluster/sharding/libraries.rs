@@ -5,7 +5,7 @@ use std::process::{Command, Stdio};
 use kvorum_protocol::shards::{SlotSet, hash_slot};
 
 use super::STABLE;
-use super::counters::{Counters, LIBRARIES, QUEUE_TAGS};
+use crate::support::counters::{Counters, LIBRARIES, QUEUE_TAGS};
 use crate::support::process::Run as _;
 use crate::support::resp::Resp;
 use crate::support::server::kvorum;

@@ -1,7 +1,6 @@
 //! Stores of several groups.
 
 mod backup;
-mod counters;
 mod failures;
 mod functions;
 mod kills;

@@ -13,7 +13,7 @@ use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Envelope, MoveState, ROOT, Step};
 use kvorum_protocol::{Command, Op, Request};
 
-use super::counters::Counters;
+use crate::support::counters::Counters;
 use crate::support::process::Process;
 use crate::support::resp::{Resp, numbered};
 use crate::support::server::copy_fixture;

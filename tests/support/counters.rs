@@ -1,15 +1,15 @@
 //! Unmodified cluster clients that count with INCR while a test disturbs the store. `tests/run`
-//! installs the libraries, and `counter.py` describes their reports.
+//! installs the libraries, and `tests/cluster/sharding/counter.py` describes their reports.
 
 use std::process::Command;
 
-use crate::support::process::Process;
+use crate::process::Process;
 
 pub const LIBRARIES: [&str; 6] =
     ["redis-cli", "redis-py", "valkey-glide", "ioredis", "node-redis", "bullmq"];
 
 /// Hash tags with one slot in each quarter of the slots.
-const TAGS: [&str; 4] = ["{3}", "{2}", "{1}", "{0}"];
+pub const TAGS: [&str; 4] = ["{3}", "{2}", "{1}", "{0}"];
 
 /// BullMQ has fewer keys, because each queue has its own connections to all groups.
 pub const QUEUE_TAGS: [&str; 2] = [TAGS[2], TAGS[3]];
@@ -60,7 +60,7 @@ impl Counter {
             _ => ("python3", "counter.py", &TAGS[..]),
         };
         let mut command = Command::new(interpreter);
-        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/cluster/sharding"));
+        command.current_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../cluster/sharding"));
         command.args([script, library, seeds]).args(tags.iter().map(|it| library.to_owned() + it));
         Counter { library, process: Process::start(&mut command) }
     }
