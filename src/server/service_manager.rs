@@ -160,6 +160,21 @@ impl ServiceManager {
         Reload { _end: end }
     }
 
+    /// Whether this is the connection of a member to its machine.
+    pub(crate) fn is_of_member(&self) -> bool {
+        let mut is_of_member = false;
+        self.with(|connection| is_of_member = connection.socket.is_none());
+        is_of_member
+    }
+
+    /// Reports a stop signal. A machine restarts such a member, but stops after a `SHUTDOWN`.
+    pub(crate) fn signalled(&self) {
+        if self.is_of_member() {
+            self.with(|connection| connection.send(&[NotifyState::Custom("X_SIGNAL=1")]));
+        }
+        self.stopping();
+    }
+
     /// Reports the start of the shutdown, once.
     pub fn stopping(&self) {
         self.with(|connection| {

@@ -207,7 +207,7 @@ impl Signals {
             }
             let has_signal = self.stop.read(&mut signals).is_ok();
             if has_signal {
-                self.manager.stopping();
+                self.manager.signalled();
             }
             phase = self.next_phase(phase, has_signal, shutdown_delay);
         }
@@ -220,8 +220,10 @@ impl Signals {
             self.node.send(Control::Stop);
             Phase::Stopping(now)
         };
+        // A supervisor may signal all processes of a machine, which passes the signal on as well.
+        let is_duplicate = |end| self.manager.is_of_member() && now + delay < end + SECOND_AFTER;
         match phase {
-            Phase::Delaying(end) if has_signal || now >= end => stop(),
+            Phase::Delaying(end) if has_signal && !is_duplicate(end) || now >= end => stop(),
             _ if !has_signal => phase,
             _ if !self.is_serving.load(Ordering::Acquire) => end(0, "stopped while starting"),
             Phase::Serving if delay.is_zero() => stop(),

@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
-use kvorum_placement::{Forecast, Placement, Request, State, Survey, listed, needs_machine};
+use kvorum_placement::{
+    Forecast, Machine, Placement, Request, State, Survey, listed, needs_machine,
+};
 use serde_json::json;
 
 use super::connection::Connection;
@@ -13,7 +15,7 @@ use super::{PlanFlags, list};
 use crate::Error;
 use crate::output::{counted, warn};
 use crate::servers::pause_until;
-use crate::shard::{confirm, printable};
+use crate::shard::{can_ask, confirm, printable};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -37,6 +39,20 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         print_plan(flags, &placement, &survey, &forecast)?;
         if flags.dry_run {
             return Ok(());
+        }
+        let discards = |it: &Machine| {
+            it.directory.is_some()
+                && placement.machine(it.id).is_some_and(|it| it.directory.is_none())
+        };
+        if let Some(Machine { id, .. }) = stored.required()?.machines.iter().find(|it| discards(it))
+        {
+            let effect = format!("this discards all data of machine {id}");
+            if !flags.yes && !can_ask() {
+                return Err(Error::Refused(format!("{effect}; confirm with --yes")));
+            }
+            warn(format_args!(
+                "{effect}; start it with an empty --data, and other machines in --member or --join"
+            ));
         }
         // The answer may take long, so the request is checked again afterwards.
         confirm(flags.yes || placement == *stored.required()?)?;

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use kvorum_client::{Options, Value};
+use kvorum_core::shards::FORMING;
 use kvorum_placement::{Group, Placement, Report, Survey};
 use kvorum_protocol::shards::{Message as _, ROOT, Status};
 use kvorum_protocol::{MembersLine, Quorum};
@@ -59,6 +60,14 @@ impl Connection {
             return Ok(true);
         }
         placement.version += 1;
+        if stored.placement.as_ref().is_some_and(|it| it.encoded_len() != stored.encoded.len()) {
+            return Err(Error::Shard(
+                "the placement has fields of a newer release; upgrade kvorum".into(),
+            ));
+        }
+        if !placement.is_valid() {
+            return Err(Error::Shard("the next placement is invalid; report this as a bug".into()));
+        }
         let encoded = placement.encode_to_vec();
         let reply = self.root.command(&[b"SHARD", b"PLACE", &stored.encoded, &encoded])?;
         let is_replaced = reply == Value::Integer(1);
@@ -88,14 +97,14 @@ impl Connection {
             groups.push(group);
         }
         let mut survey = Survey::default();
-        for (group, reply) in ask_all(groups, |group| self.report(group)) {
+        for (group, reply) in ask_all(groups, |group| report(self.group(group.number), group)) {
             match reply {
                 Ok((report, _)) => _ = survey.reports.insert(group.number, report),
                 // The next connection reads the certificate again, and accepts another cluster.
                 Err(_) => _ = self.groups.remove(&group.number),
             }
         }
-        let (report, status) = self.report(placement.root())?;
+        let (report, status) = report(&self.root, placement.root())?;
         survey.reports.insert(ROOT, report);
         if let Some(map) = &status.map {
             survey.joined = map.groups.iter().map(|group| group.number).collect();
@@ -106,22 +115,26 @@ impl Connection {
         Ok((survey, status))
     }
 
-    /// Returns the report of a group's leader, after checking that it is from that group.
-    fn report(&self, group: &Group) -> Result<(Report, Status), Error> {
-        let remote = self.group(group.number);
-        // Leadership can pass on between the request for the leader and that for its report.
-        for _ in 0..3 {
-            let reply = remote.report()?;
-            remote.check_current(&reply)?;
-            let Some(report) = Report::new(&reply.status, &reply.replication) else { continue };
-            let is_forming =
-                reply.extension.suspension.as_deref() == Some(kvorum_core::shards::FORMING);
-            if group.cluster.map_or(is_forming, |cluster| cluster == report.cluster) {
-                return Ok((report, reply.status));
-            }
-        }
-        Err(Error::Shard(format!("group {} has no leader; try again", group.number)))
+    /// Returns the report of one group, over a new connection to these servers.
+    pub fn report_at(&self, group: &Group, servers: &[String]) -> Result<(Report, Status), Error> {
+        let name = format!("group {}", group.number);
+        report(&Remote::with_options(self.flags.options()?, servers, name)?, group)
     }
+}
+
+/// Returns the report of a group's leader, after checking that it is from that group.
+fn report(remote: &Remote, group: &Group) -> Result<(Report, Status), Error> {
+    // Leadership can pass on between the request for the leader and that for its report.
+    for _ in 0..3 {
+        let reply = remote.report()?;
+        remote.check_current(&reply)?;
+        let Some(report) = Report::new(&reply.status, &reply.replication) else { continue };
+        let is_forming = reply.extension.suspension.as_deref() == Some(FORMING);
+        if group.cluster.map_or(is_forming, |cluster| cluster == report.cluster) {
+            return Ok((report, reply.status));
+        }
+    }
+    Err(Error::Shard(format!("group {} has no leader; try again", group.number)))
 }
 
 impl Stored {

@@ -46,7 +46,8 @@ pub(super) enum MachineCommand {
     },
     /// Move the members of machines to the others, and remove the machines
     ///
-    /// The machines may be running or lost. A removed machine exits.
+    /// The machines may be running or lost. A removed machine exits. It keeps full access to the
+    /// store until you replace the secret file on the others, and send them SIGHUP.
     Remove {
         #[command(flatten)]
         flags: PlanFlags,
@@ -57,7 +58,7 @@ pub(super) enum MachineCommand {
     /// Replace a machine by a new one, or rebuild a machine that has lost its data
     ///
     /// With a new id, the old machine may be running, and keeps its members until they are
-    /// replaced. Otherwise its data is given up, and the machine starts with an empty data
+    /// replaced. Otherwise its data is discarded, and the machine starts with an empty data
     /// directory.
     Replace {
         #[command(flatten)]

@@ -30,7 +30,7 @@ use crate::servers::ClientFlags;
 pub(super) use add::{invite, reconnect};
 pub(super) use format::{printable, running_move, size};
 use moves::Goal;
-pub(super) use moves::{confirm, start_balance};
+pub(super) use moves::{can_ask, confirm, start_balance};
 pub(super) use store::{Remote, addresses, is_run_by_machines, root, status_of, suspension_of};
 
 /// Each log entry takes one version. This covers 11 days at a million writes a second.
@@ -105,7 +105,8 @@ pub(super) enum ShardCommand {
     Abandon(abandon::AbandonFlags),
     /// Replace the secret with which the groups authenticate to each other
     ///
-    /// The root also does so by itself when a group or a member is removed.
+    /// The root also does so by itself when a group or a member is removed. The secret file of
+    /// machines stays valid.
     RotateSecret(Flags),
 }
 

@@ -403,7 +403,7 @@ fn enumerate(clients: &[String]) -> String {
 }
 
 /// Whether there is a terminal for a question and its answer.
-pub(super) fn can_ask() -> bool {
+pub(crate) fn can_ask() -> bool {
     io::stdin().is_terminal() && io::stderr().is_terminal()
 }
 

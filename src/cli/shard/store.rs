@@ -194,8 +194,13 @@ impl Remote {
     pub(crate) fn placement(&self, cluster: u64) -> Result<(Vec<u8>, Option<Placement>), Error> {
         let reply = self.command(&[b"SHARD", b"PLACEMENT"])?;
         let placement = decode(&reply).ok().filter(Placement::is_valid);
-        let placement = placement.filter(|it| it.root().cluster == Some(cluster));
-        Ok((reply.as_bytes().unwrap_or_default().to_vec(), placement))
+        let encoded = reply.as_bytes().unwrap_or_default().to_vec();
+        if placement.is_none() && !encoded.is_empty() {
+            return Err(Error::Shard(
+                "the placement is invalid for this release; upgrade kvorum".into(),
+            ));
+        }
+        Ok((encoded, placement.filter(|it| it.root().cluster == Some(cluster))))
     }
 
     pub(super) fn usage(&self) -> Result<SlotUsage, Error> {

@@ -23,7 +23,8 @@ use crate::shards::Shards;
 
 /// The error of a restored group.
 pub const RESTORED: &str = "CLUSTERDOWN this group was restored, and its store is not complete \
-    yet; run `kvorum shard add` for each restored group, with the restored root in --servers";
+    yet; run `kvorum shard add` for each restored group, with the restored root in --servers, or \
+    start all machines";
 
 pub(crate) const REMOVED: &str = "CLUSTERDOWN the store has abandoned this group, and other groups \
     serve its slots; stop its nodes";

@@ -8,6 +8,7 @@ use kvorum_protocol::limits::VOTERS_MAX;
 use kvorum_protocol::shards::GROUPS_MAX;
 use kvorum_protocol::{Member, NodeId, Role};
 
+use super::error::Conflict;
 use super::{CgroupLimits, Config, ConfigError, RawConfig, Settings, given, value};
 
 /// The settings of which any one makes `kvorum serve` run a machine.
@@ -50,8 +51,13 @@ impl MachineSettings {
     /// # Errors
     /// A value is invalid or conflicts with another.
     pub fn new(raw: &RawConfig, limits: CgroupLimits) -> Result<Option<Self>, ConfigError> {
-        if raw.origin(&KEYS).is_none() || Supervised::new(raw)?.is_some() {
+        if Supervised::new(raw)?.is_some() {
             return Ok(None);
+        }
+        if raw.origin(&KEYS).is_none() {
+            let unused =
+                |origin| Err(Conflict::NoEffectWithout { required: "groups" }.at(Some(origin)));
+            return raw.origin(&["machine_secret_file"]).map_or(Ok(None), unused);
         }
         let id = given(raw, "id", value::node_id)?.unwrap_or(NodeId(1));
         let listed = raw.get("member").map(|it| it.parse_all(|it| value::member(it, Role::Voter)));

@@ -262,7 +262,7 @@ impl Reactor {
     }
 
     fn on_signals(&mut self) {
-        let server = &mut self.clients.server;
+        let (server, mut has_new_secret) = (&mut self.clients.server, false);
         for command in self.signals.take() {
             match (command, &mut self.group.peers) {
                 (Control::AnnounceStop, _) => self.admin.is_stopping = true,
@@ -277,7 +277,8 @@ impl Reactor {
                     server.users.set_password(sha256(&password));
                 }
                 (Control::UseMachinePassword(password), _) => {
-                    server.shards.logins.machine_password = Some(password);
+                    let former = server.shards.logins.machine_password.replace(password);
+                    has_new_secret |= former != server.shards.logins.machine_password;
                 }
                 (Control::UseCertificates(loaded), peers) => {
                     log::info!("reloaded the TLS certificate; new connections use it");
@@ -286,6 +287,9 @@ impl Reactor {
                     peers.iter_mut().for_each(|peers| peers.set_security(loaded.peers.clone()));
                 }
             }
+        }
+        if has_new_secret {
+            self.clients.close_groups(&mut self.group.replica, None);
         }
     }
 

@@ -55,12 +55,24 @@ fn lost_data_is_rebuilt_only_on_request() {
 
     machines.kill(3);
     machines.settle();
-    fs::remove_dir_all(machines.data(3)).unwrap();
+    fs::rename(machines.data(3), machines.data(4)).unwrap();
     machines.launch(3, "");
     machines.process(3).stderr.wait_for("run `kvorum machine replace 3`");
-    machines.run("machine replace 3");
+    assert_eq!(machines.command("machine replace 3").run().status.code(), Some(2));
+    machines.run("machine replace 3 --yes");
     machines.kill(1);
     assert_filled(&machines);
+
+    // The old disk must not act as its successor.
+    machines.launch(1, "");
+    machines.kill(3);
+    machines.settle();
+    fs::remove_dir_all(machines.data(3)).unwrap();
+    fs::rename(machines.data(4), machines.data(3)).unwrap();
+    machines.launch(3, "");
+    machines.process(3).stderr.wait_for("machine 3 has been replaced");
+    assert_eq!(machines.process(3).wait().code(), Some(2));
+    assert!(machines.data(3).join("group-2/identity").exists());
 }
 
 #[test]

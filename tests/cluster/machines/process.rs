@@ -63,11 +63,17 @@ fn a_member_is_restarted_alone_and_starts_while_the_root_is_down() {
     assert_filled(&machines);
     assert_eq!(machines.member(1, 1), Some(root));
 
+    kill_process(root, Signal::TERM).unwrap();
+    until("the root runs again", || machines.member(1, 1).filter(|pid| *pid != root));
+
     machines.client().set("a", "kept").unwrap();
     machines.kill(1);
     fs::write(machines.data(1).join("outvoted"), "a test").unwrap();
     machines.run_machine(1, "");
     assert!(ask(&mut Resp::connect(&machines.address(1, 2)), "GET a").contains("kept"));
+
+    Resp::connect(&machines.address(1, 2)).send(&["SHUTDOWN"]);
+    machines.process(1).wait();
 }
 
 #[test]

@@ -60,6 +60,20 @@ fn a_data_directory_keeps_its_machine_and_its_groups() {
 }
 
 #[test]
+fn a_first_machine_that_has_lost_its_root_founds_no_second_store() {
+    let mut machines = Machines::start(1, "--groups 2");
+    machines.launch(2, "");
+    machines.run(&format!("machine add {}", machines.entry(2)));
+    machines.kill(1);
+    fs::rename(machines.data(1), machines.data(3)).unwrap();
+    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "expects this machine");
+
+    fs::create_dir(machines.data(1)).unwrap();
+    fs::rename(machines.data(3).join("group-2"), machines.data(1).join("group-2")).unwrap();
+    assert_refused(kvorum().args(machines.arguments(1, "")), 2, "but not that of group 1");
+}
+
+#[test]
 fn no_group_is_created_until_the_first_machines_agree() {
     let mut machines = Machines::prepare(3, "");
     for (id, groups) in [(1, 2), (2, 2), (3, 4)] {

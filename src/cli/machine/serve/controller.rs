@@ -29,8 +29,8 @@ const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(30);
 /// The timers of the controller. A successor starts them again.
 #[derive(Default)]
 struct Controller {
-    /// When each unreachable machine was first found so.
-    down_since: BTreeMap<u32, Instant>,
+    /// When each unreachable machine was first found so, by its id and its directory.
+    down_since: BTreeMap<(u32, Option<u64>), Instant>,
     /// By group: the version of the placement at the last transfer, its time, and the pause after
     /// it.
     transfers: BTreeMap<u32, (u64, Instant, Duration)>,
@@ -88,11 +88,15 @@ impl Controller {
 
     fn time_outages(&mut self, placement: &Placement, survey: &mut Survey) {
         let reachable = survey.reachable(placement);
-        let down = placement.machines.iter().map(|it| it.id).filter(|id| !reachable.contains(id));
+        let down = placement
+            .machines
+            .iter()
+            .filter(|it| !reachable.contains(&it.id))
+            .map(|it| (it.id, it.directory));
         let since = |id| self.down_since.get(&id).copied().unwrap_or_else(Instant::now);
         self.down_since = down.map(|id| (id, since(id))).collect();
         let ms = |since: &Instant| since.elapsed().as_millis().try_into().unwrap_or(u64::MAX);
-        survey.down_ms = self.down_since.iter().map(|(id, since)| (*id, ms(since))).collect();
+        survey.down_ms = self.down_since.iter().map(|((id, _), since)| (*id, ms(since))).collect();
     }
 
     /// Limits the transfers of a group, because one that keeps failing keeps pausing its writes.
@@ -117,7 +121,7 @@ impl Controller {
             return;
         };
         let since = self.failing_since.get_or_insert_with(Instant::now);
-        let problem = format!("the placement is held up: {failure}");
+        let problem = format!("the placement is blocked: {failure}");
         if since.elapsed() >= PROBLEM_DELAY && placement.problem.as_ref() != Some(&problem) {
             log::warn!("{problem}");
             (*since, placement.problem) = (Instant::now(), Some(problem));

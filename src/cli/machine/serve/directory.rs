@@ -17,6 +17,7 @@ use kvorum_placement::Placement;
 use kvorum_protocol::shards::{Message as _, ROOT};
 use kvorum_server::{ServeError, new_secret};
 use kvorum_storage::disk::{Disk, FileDisk};
+use kvorum_storage::snapshot;
 use kvorum_storage::wal::{self, IDENTITY_NAME, Identity};
 
 use crate::Error;
@@ -26,20 +27,12 @@ pub(crate) const OWN_DIRECTORY: &str = "machine";
 const STATE_NAME: &str = "state";
 const SECRET_NAME: &str = "secret";
 const RESTORING_NAME: &str = "restoring";
+const JOIN_NAME: &str = "join";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
-const NODE_FILES: [&str; 9] = [
-    "archive.json",
-    "hash-secret",
-    "install",
-    "join",
-    "outvoted",
-    "peers",
-    "repair",
-    "snapshot",
-    "spare",
-];
+const NODE_FILES: [&str; 8] =
+    ["archive.json", "hash-secret", "install", JOIN_NAME, "outvoted", "peers", "repair", "spare"];
 
 /// The facts that a machine keeps across restarts.
 #[derive(Clone, PartialEq, prost::Message)]
@@ -56,6 +49,23 @@ pub(super) struct State {
     /// The last placement that the machine has read.
     #[prost(message, optional, tag = 4)]
     pub placement: Option<Placement>,
+    /// A random number that distinguishes this machine from others that have had its id.
+    #[prost(uint64, tag = 5)]
+    pub token: u64,
+    /// The members that the machine has created for groups without a cluster id in the placement:
+    /// the group, and its `created` field.
+    #[prost(btree_map = "uint32, uint64", tag = 6)]
+    pub forming: BTreeMap<u32, u64>,
+}
+
+impl State {
+    /// Replaces the placement. From now on, a group that has formed may have keys.
+    pub fn follow(&mut self, placement: Placement) {
+        self.forming.retain(|number, created| {
+            placement.group(*number).is_none_or(|it| it.created != *created || it.cluster.is_none())
+        });
+        self.placement = Some(placement);
+    }
 }
 
 /// The machine's own files, which are locked against a second machine.
@@ -116,7 +126,7 @@ pub(crate) fn begin_restore(own: &dyn Disk) -> Result<(), Error> {
 
 /// Gives a restored machine the state of a new one, and lets it start.
 pub(crate) fn end_restore(own: &dyn Disk, id: u32, groups: u32) -> Result<(), Error> {
-    save(own, &State { id, began_sharded: groups > 1, ..State::default() })?;
+    save(own, &State { id, token: rand::random(), began_sharded: groups > 1, ..State::default() })?;
     let removed = own.remove(RESTORING_NAME).and_then(|()| own.sync_dir());
     removed.map_err(failed("delete", &own.path(RESTORING_NAME)))
 }
@@ -163,7 +173,7 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
     let disk = FileDisk::open(&path, false).map_err(ServeError::Disk)?;
     let is_own = |name: &&String| {
         name.starts_with("segment-")
-            || name.starts_with("snapshot-") && name.contains(".kv")
+            || snapshot::is_named(name.trim_end_matches(".damaged"))
             || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
     };
     let deleted = disk.list().and_then(|names| {
@@ -177,6 +187,15 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
     // A link, a mount point or a directory with other files stays.
     _ = fs::remove_dir(path);
     Ok(())
+}
+
+/// Deletes the servers that an earlier member without data has recorded for joining its group.
+pub(super) fn forget_join(data: &Path, group: u32) -> Result<(), Error> {
+    let path = of_group(data, group).join(JOIN_NAME);
+    match fs::remove_file(&path) {
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        result => result.map_err(failed("delete", &path)),
+    }
 }
 
 pub(super) fn read_state(data: &Path) -> Result<Option<State>, Error> {

@@ -3,7 +3,8 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use kvorum_placement::{Machine, Placement, address_in_range, overlap};
+use kvorum_client::Options;
+use kvorum_placement::{Group, Machine, Placement, address_in_range, overlap};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Member, NodeId, Quorum};
 use kvorum_server::config::{LISTEN_DEFAULT, MachineSettings, is_wildcard};
@@ -38,13 +39,14 @@ const SHARED_DEFAULTS: [(&str, &str); 2] =
 const RELEASE_MAX: Duration = Duration::from_secs(1);
 
 /// How a member finds its group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// It has data.
     Data,
     /// It starts the group.
     Founder,
-    /// It joins the group of these servers.
-    Join(Vec<String>),
+    /// It joins the group.
+    Join,
 }
 
 /// A machine's settings, and its knowledge of the store.
@@ -62,7 +64,22 @@ impl Layout {
         monitor.set_state(self.state.id, self.state.began_sharded, self.placement().cloned());
     }
 
-    fn record(&self) -> Option<&Machine> {
+    pub fn group(&self, number: u32) -> Option<&Group> {
+        self.placement()?.group(number)
+    }
+
+    /// Returns the client addresses of a group.
+    pub fn servers(&self, number: u32) -> Vec<String> {
+        let placed = self.placement().zip(self.group(number));
+        placed.map(|(placement, group)| placement.addresses(group)).unwrap_or_default()
+    }
+
+    /// Returns the machine's client options, with the present contents of its secret file.
+    pub fn access(&self) -> Result<Options, Error> {
+        super::access(&self.settings.base, &self.secret_file())
+    }
+
+    pub fn record(&self) -> Option<&Machine> {
         self.placement()?.machine(self.state.id)
     }
 
@@ -94,7 +111,7 @@ impl Layout {
         peers.any(|peer| (own + 1..=2 * own).contains(&groups(peer.machine).count()))
     }
 
-    pub fn secret_file(&self) -> PathBuf {
+    fn secret_file(&self) -> PathBuf {
         let MachineSettings { secret_file, base, .. } = &self.settings;
         secret_file.clone().unwrap_or_else(|| directory::generated_secret(&base.data))
     }
@@ -127,7 +144,10 @@ impl Layout {
         let mut seeds = Vec::from_iter(own.map(str::to_owned));
         let recorded = self.placement().iter().flat_map(|it| &it.machines).collect::<Vec<_>>();
         let recorded = recorded.iter().filter(|it| it.id != self.state.id).map(|it| &it.client);
-        for seed in listed.iter().map(|it| &it.client).chain(&base.join).chain(recorded) {
+        // The address of a removed machine may have passed to a stranger.
+        let removed = self.placement().map_or(&[][..], |placement| &placement.removed);
+        let listed = listed.iter().filter(|it| !removed.contains(&it.id.0.into()));
+        for seed in listed.map(|it| &it.client).chain(&base.join).chain(recorded) {
             seeds.extend((!seeds.contains(seed)).then(|| seed.clone()));
         }
         seeds
@@ -165,7 +185,7 @@ impl Layout {
             values.entry(key).or_insert_with(|| vec![value.to_owned()]);
         }
         let (members, join) = match origin {
-            Origin::Join(servers) => (Vec::new(), servers),
+            Origin::Join => (Vec::new(), self.servers(group)),
             Origin::Founder if group != ROOT => Default::default(),
             Origin::Founder | Origin::Data => (self.members(group, node), Vec::new()),
         };
@@ -178,7 +198,7 @@ impl Layout {
 
     /// Translates `--member` for a group, so that its members find each other at changed addresses.
     fn members(&self, group: u32, own: NodeId) -> Vec<String> {
-        let placed = self.placement().and_then(|placement| placement.group(group));
+        let placed = self.group(group);
         let members = self.settings.listed.iter().filter_map(|machine| {
             let node = placed.and_then(|it| it.on(machine.id.0.into())).map(|it| it.id());
             let id = node.or((group == ROOT).then_some(machine.id))?;

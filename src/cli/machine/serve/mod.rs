@@ -37,7 +37,6 @@ use signal_hook::iterator::Signals;
 
 use super::connection::GROUP_TIMEOUT;
 use crate::Error;
-use agent::Agent;
 use processes::Processes;
 
 pub(crate) use agent::VOTERS_DEFAULT;
@@ -47,8 +46,8 @@ pub(crate) use directory::check_no_machine;
 pub(crate) const REMOVED: u8 = 3;
 
 /// The time after `--shutdown-delay` at which the members that still run are killed. A member
-/// exits within two seconds by itself.
-const STOP_MAX: Duration = Duration::from_millis(2500);
+/// exits within two seconds by itself, or within four after a long command.
+const STOP_MAX: Duration = Duration::from_millis(4500);
 
 /// An event for the main thread.
 enum Event {
@@ -79,8 +78,7 @@ pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
     spawn("kvorum-control", move || controller::run(&rounds))?;
     let (members, for_agent) = (Arc::clone(&processes), manager.clone());
     spawn("kvorum-agent", move || {
-        let agent = Agent::start(settings, members, for_agent, to_controller);
-        _ = sender.send(Event::End(agent.and_then(Agent::run)));
+        _ = sender.send(Event::End(agent::run(settings, members, for_agent, to_controller)));
     })?;
 
     let result = loop {

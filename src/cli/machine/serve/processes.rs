@@ -13,7 +13,6 @@ use std::sync::mpsc::Sender;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use kvorum_protocol::shards::ROOT;
 use kvorum_server::{MachineMonitor, MemoryTable, Reload, ServiceManager};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -25,7 +24,7 @@ const BACKOFF_MIN: Duration = Duration::from_secs(1);
 const BACKOFF_MAX: Duration = Duration::from_secs(30);
 
 /// The time that a removed member gets to answer its last requests.
-const REMOVAL_GRACE: Duration = Duration::from_secs(3);
+const REMOVAL_GRACE: Duration = Duration::from_secs(2);
 
 /// The members that the machine has started, shared by its threads.
 pub(super) struct Processes {
@@ -50,6 +49,11 @@ struct Table {
 struct Process {
     is_running: bool,
     is_restarting: bool,
+    /// When the machine has found that it must not run any more.
+    removed_at: Option<Instant>,
+    /// Whether it has reported readiness, which it also does while it waits to join its group.
+    has_started: bool,
+    is_signalled: bool,
     /// Cleared before the process is reaped, so that a signal never reaches a reused id.
     pid: Option<Pid>,
     /// Whether it has installed its signal handlers.
@@ -64,7 +68,10 @@ struct Process {
 
 /// The outcome of the first start of all members.
 pub(super) enum Startup {
+    /// A member is still loading its data.
     Pending,
+    /// No member is ready, or has failed.
+    Idle,
     /// Each member is ready or has failed. Holds the address of the first one that is ready.
     Ready(String),
     /// All members have failed. Holds the exit code of the first.
@@ -110,12 +117,12 @@ impl Processes {
     pub fn startup(&self) -> Startup {
         let table = self.lock();
         let mut all = table.by_group.values();
-        if all.clone().any(|it| it.listen.is_none() && it.exit.is_none()) {
+        if all.clone().any(|it| it.is_running && !it.has_started && it.exit.is_none()) {
             return Startup::Pending;
         }
         let ready = all.clone().find_map(|it| it.listen.clone()).map(Startup::Ready);
         let code = all.find_map(|it| it.exit.map(|(_, code)| code).filter(|it| *it != REMOVED));
-        ready.or(code.map(Startup::Failed)).unwrap_or(Startup::Pending)
+        ready.or(code.map(Startup::Failed)).unwrap_or(Startup::Idle)
     }
 
     /// Waits until a member is ready or exits, at most for `timeout`. Returns false once the
@@ -173,12 +180,17 @@ impl Processes {
             match name {
                 "EXTEND_TIMEOUT_USEC" => self.manager.progress(),
                 "HTTP" => self.monitor.on_listen(group, value),
-                "READY" => self.update(group, |process| process.reload = None),
+                "READY" => {
+                    self.update(group, |process| {
+                        (process.has_started, process.reload) = (true, None)
+                    });
+                    self.changed.notify_all();
+                }
+                "X_SIGNAL" => self.update(group, |process| process.is_signalled = true),
                 "STOPPING" => messages.set_read_timeout(None)?,
                 "kvorum ready id" => {
                     let listen = value.split_once("listen=").map(|(_, address)| address.to_owned());
                     self.update(group, |process| process.listen = listen);
-                    self.changed.notify_all();
                     messages.set_read_timeout(self.manager.watchdog_period())?;
                 }
                 _ => {}
@@ -201,7 +213,9 @@ impl Processes {
         let process = table.by_group.entry(group).or_default();
         let backoff = if uptime < BACKOFF_MAX { 2 * process.backoff } else { Duration::ZERO };
         let backoff = backoff.clamp(BACKOFF_MIN, BACKOFF_MAX);
-        let exit = (!process.is_restarting).then(|| (Instant::now(), code));
+        let is_shutdown = process.has_started && !process.is_signalled;
+        let exit = (!process.is_restarting && process.removed_at.is_none())
+            .then(|| (Instant::now(), code));
         *process = Process { exit, backoff, ..Process::default() };
         self.monitor.on_exit(group, code == REMOVED);
         let mut event = Event::Exit;
@@ -209,8 +223,8 @@ impl Processes {
             REMOVED => log::info!("group {group} has removed its member on this machine"),
             _ if table.is_stopping => table.has_failed_to_stop |= code != 0,
             _ if exit.is_none() => {}
-            // A client has sent SHUTDOWN to the machine's first port.
-            0 if group == ROOT => event = Event::End(Ok(())),
+            // A client has sent SHUTDOWN.
+            0 if is_shutdown => event = Event::End(Ok(())),
             _ => {
                 let cause = status.map_or_else(|error| error.to_string(), |it| it.to_string());
                 log::error!("the member of group {group} has exited ({cause})");
@@ -223,11 +237,11 @@ impl Processes {
     /// Ends and forgets the member of a group. Returns false if it has not exited yet.
     pub fn remove(&self, group: u32) -> bool {
         self.monitor.on_exit(group, true);
-        let runs = |table: &mut Table| table.by_group.get(&group).is_some_and(|it| it.is_running);
-        let waited = self.changed.wait_timeout_while(self.lock(), REMOVAL_GRACE, runs);
-        let (mut table, _) = waited.unwrap_or_else(PoisonError::into_inner);
-        if runs(&mut table) {
-            table.by_group[&group].signal(Signal::KILL);
+        let mut table = self.lock();
+        if let Some(process) = table.by_group.get_mut(&group).filter(|it| it.is_running) {
+            if process.removed_at.get_or_insert_with(Instant::now).elapsed() >= REMOVAL_GRACE {
+                process.signal(Signal::KILL);
+            }
             return false;
         }
         table.by_group.remove(&group);

@@ -37,7 +37,8 @@ impl Clients {
             self.refresh_shards(now, replica);
         }
         if self.server.shards.logins.end_grace(now.monotonic) {
-            self.close_outdated_groups(replica);
+            let current = replica.node.store().slots.extension().secret_version;
+            self.close_groups(replica, Some(current));
         }
         let Replica { node, out, .. } = replica;
         if !out.steps.is_empty() {
@@ -67,15 +68,14 @@ impl Clients {
         }
     }
 
-    /// Closes the connections of the groups that have presented an earlier secret.
+    /// Closes the connections of groups and machines, except those with one version of the secret.
     #[cold]
-    fn close_outdated_groups(&mut self, replica: &mut Replica) {
+    pub fn close_groups(&mut self, replica: &mut Replica, kept_version: Option<u64>) {
         let Replica { node, out, waiters, .. } = replica;
-        let (secret_version, mut closed) =
-            (node.store().slots.extension().secret_version, Vec::new());
+        let mut closed = Vec::new();
         self.connections.enqueue_if(|connection| {
             let access = &connection.client().access;
-            let is_outdated = access.is_group && access.secret_version != secret_version;
+            let is_outdated = access.is_group && Some(access.secret_version) != kept_version;
             if is_outdated {
                 connection.close();
                 waiters.end(connection.id(), &End::Closed);

@@ -1,0 +1,75 @@
+//! Decides whether this machine is the one that the placement has under its id.
+//!
+//! An id and an address can pass to another host or disk. So a machine stores its random token in
+//! its record before it runs any assigned member, and `kvorum machine replace` clears that token.
+
+use kvorum_placement::Machine;
+use kvorum_storage::wal::Identity;
+
+use crate::machine::connection::Stored;
+use crate::machine::serve::layout::{Layout, lowered};
+
+pub(super) enum Admission {
+    /// The machine may register, and follow the placement.
+    Follow,
+    /// It runs only the members that it has, until the operator acts.
+    Wait(String),
+    Exit(String),
+}
+
+/// `root` is the identity of the machine's member of the root.
+pub(super) fn admit(
+    layout: &Layout,
+    root: Option<Identity>,
+    is_founding: bool,
+    stored: &Stored,
+) -> Admission {
+    let (id, data) = (layout.state.id, layout.settings.base.data.display());
+    let (saved, placement) = (layout.placement(), stored.placement.as_ref());
+    if saved.zip(placement).is_some_and(|(saved, placement)| saved.id != placement.id)
+        || root.is_some_and(|it| Some(it.cluster) != stored.members.cluster)
+    {
+        return Admission::Wait(format!(
+            "the servers belong to another store than {data}; check --data, --member and --join"
+        ));
+    }
+    let is_removed = placement.is_some_and(|it| it.removed.contains(&id));
+    let has_served = saved.is_some() && root.is_some() || layout.state.is_adopted;
+    let is_own = |record: &Machine| {
+        record.token == Some(layout.state.token)
+            || root.is_some_and(|it| record.directory == Some(it.incarnation))
+    };
+    match placement.and_then(|it| it.machine(id)) {
+        None if is_removed && saved.is_some() => Admission::Exit(format!(
+            "machine {id} was removed from its store; to use it again, empty {data} and run \
+             `kvorum machine add`"
+        )),
+        None if !is_removed && (root.is_some() || is_founding) => Admission::Follow,
+        None => Admission::Wait(format!(
+            "machine {id} is not in the store yet; run `kvorum machine add {id}=CLIENT/PEER`"
+        )),
+        Some(record) if is_own(record) => Admission::Follow,
+        Some(_) if has_served => Admission::Exit(format!(
+            "machine {id} has been replaced, so {data} is no longer in use; to run the replacement \
+             here, empty that directory"
+        )),
+        Some(Machine { token: Some(_), .. }) => Admission::Wait(format!(
+            "machine {id} is registered with a different data directory than {data}; check --id \
+             and --data, or run `kvorum machine replace {id}` if that data is lost"
+        )),
+        Some(record) => admit_new(layout, record),
+    }
+}
+
+/// Checks the settings of a machine that the operator has added.
+fn admit_new(layout: &Layout, Machine { id, client, policy, .. }: &Machine) -> Admission {
+    let groups = layout.settings.policy.groups;
+    match layout.first("advertise").filter(|own| own != client) {
+        Some(own) => Admission::Exit(format!(
+            "machine {id} was added at {client}, but its settings have {own}; correct --member or \
+             --advertise, or run `kvorum machine replace {id} {id}=CLIENT/PEER`"
+        )),
+        None if groups < policy.groups => Admission::Exit(lowered(groups, policy.groups)),
+        None => Admission::Follow,
+    }
+}

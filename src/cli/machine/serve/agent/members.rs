@@ -1,0 +1,220 @@
+//! Starts, stops and deletes a machine's members.
+//!
+//! The placement alone never deletes keys. A member's data is deleted only if its group's leader
+//! reports its removal, or if this machine has created it for a group that never joined the store.
+
+use std::collections::BTreeSet;
+
+use kvorum_placement::{Goal, Group, Stage, State};
+use kvorum_protocol::NodeId;
+use kvorum_protocol::shards::ROOT;
+use kvorum_storage::wal::Identity;
+
+use super::Agent;
+use crate::Error;
+use crate::machine::connection::Connection;
+use crate::machine::serve::directory;
+use crate::machine::serve::layout::Origin;
+
+/// The treatment of one group on this machine.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Action {
+    Run(NodeId, Origin),
+    Stop,
+    Delete,
+    /// The data is of a node without an assignment, which was removed or has yet to be adopted.
+    Unassigned(NodeId),
+    /// The data of this node is missing.
+    Lost(NodeId),
+    /// The data is of another cluster.
+    Foreign,
+}
+
+/// `found` is the identity in the group's directory. `forming` identifies the attempt to form the
+/// group for which this machine has created that directory, unless the attempt has succeeded.
+fn decide(
+    machine: u32,
+    group: Option<&Group>,
+    found: Option<Identity>,
+    forming: Option<u64>,
+) -> Action {
+    let member = group.and_then(|group| group.on(machine));
+    let Some(Identity { node, cluster, .. }) = found else {
+        return match member.filter(|it| it.goal() != Goal::Leaving).map(|it| (it.id(), it.stage()))
+        {
+            None | Some((_, Stage::Planned)) => Action::Stop,
+            Some((node, Stage::Founding)) => Action::Run(node, Origin::Founder),
+            Some((node, Stage::Added)) => Action::Run(node, Origin::Join),
+            Some((node, Stage::Started)) => Action::Lost(node),
+        };
+    };
+    let (is_assigned, run) =
+        (member.is_some_and(|it| it.id() == node), Action::Run(node, Origin::Data));
+    match group {
+        Some(group) if forming == Some(group.created) && is_assigned => run,
+        _ if forming.is_some() => Action::Delete,
+        None => run,
+        // The data of an abandoned group may be the last copy.
+        Some(group) if group.members.is_empty() => Action::Stop,
+        Some(group) if group.cluster != Some(cluster.0) => Action::Foreign,
+        Some(_) if is_assigned => run,
+        Some(_) => Action::Unassigned(node),
+    }
+}
+
+impl Agent {
+    pub(super) fn update_members(&mut self, connection: Option<&Connection>) {
+        let mut groups = BTreeSet::from_iter(directory::groups(self.data()));
+        groups.extend(self.started.keys().chain(&[ROOT]));
+        if let Some(placement) = self.layout.placement() {
+            groups
+                .extend(placement.members_on(self.layout.state.id).map(|(group, _)| group.number));
+        }
+        let errors = groups.into_iter().filter_map(|it| self.update_member(connection, it).err());
+        Vec::from_iter(errors).iter().for_each(|error| self.readiness.warn(error.to_string()));
+    }
+
+    fn update_member(&mut self, connection: Option<&Connection>, number: u32) -> Result<(), Error> {
+        let (id, found) = (self.layout.state.id, directory::identity(self.data(), number)?);
+        let group = self.layout.group(number);
+        let action = match decide(id, group, found, self.layout.state.forming.get(&number).copied())
+        {
+            Action::Stop if number == ROOT && group.is_none() && self.is_founding => {
+                Action::Run(self.layout.settings.base.id, Origin::Founder)
+            }
+            // The root's files show a removed machine that it must not found a store.
+            Action::Unassigned(_) if number == ROOT && self.is_leaving() => Action::Stop,
+            Action::Unassigned(node) if self.is_removed(connection, number, node) => Action::Delete,
+            action => action,
+        };
+        let path = directory::of_group(self.data(), number).display().to_string();
+        let has_left = group.is_some_and(|it| it.members.is_empty());
+        match action {
+            Action::Run(node, origin) => self.start(number, node, origin)?,
+            Action::Unassigned(node) => self.start(number, node, Origin::Data)?,
+            Action::Stop => {
+                if self.started.contains_key(&number) && self.stop(number) && has_left {
+                    log::info!("group {number} has left the store; {path} is no longer used");
+                }
+            }
+            Action::Delete => {
+                if let Some(Identity { node, .. }) = found.filter(|_| self.stop(number)) {
+                    directory::delete(self.data(), number)?;
+                    log::info!("deleted the data of node {node}, which has left group {number}");
+                    self.save(|state| _ = state.forming.remove(&number))?;
+                }
+            }
+            Action::Foreign => {
+                self.stop(number);
+                return Err(self.foreign(number));
+            }
+            Action::Lost(node) => {
+                return Err(Error::Shard(format!(
+                    "{path} has lost the member of group {number}; put its files back, or {}",
+                    self.rebuild(number, node)
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    fn is_leaving(&self) -> bool {
+        self.layout.record().is_some_and(|record| record.state() == State::Leaving)
+    }
+
+    fn is_removed(&self, connection: Option<&Connection>, number: u32, node: NodeId) -> bool {
+        let Some((connection, group)) = connection.zip(self.layout.group(number)) else {
+            return false;
+        };
+        let report = connection.report_at(group, &self.layout.servers(number));
+        report.is_ok_and(|(report, _)| report.members.is_retired(node))
+    }
+
+    fn start(&mut self, number: u32, node: NodeId, origin: Origin) -> Result<(), Error> {
+        let has_ports = number == ROOT || self.layout.first("advertise").is_some();
+        let is_other = self.started.get(&number).is_some_and(|started| *started != node);
+        if !has_ports || is_other && !self.stop(number) || !self.processes.is_due(number) {
+            return Ok(());
+        }
+        if origin != Origin::Data && number != ROOT {
+            directory::forget_join(self.data(), number)?;
+            let attempt =
+                self.layout.group(number).filter(|it| it.cluster.is_none()).map(|it| it.created);
+            self.save(|state| {
+                state.forming.remove(&number);
+                state.forming.extend(attempt.map(|created| (number, created)));
+            })?;
+        }
+        if self.processes.keeps_failing(number) && self.layout.group(number).is_some() {
+            self.readiness.warn(format!(
+                "the member of group {number} keeps failing; if its data is damaged, {}",
+                self.rebuild(number, node)
+            ));
+        }
+        self.started.insert(number, node);
+        self.processes.start(number, self.layout.flags(number, node, origin))
+    }
+
+    /// Returns whether the member has exited.
+    fn stop(&mut self, number: u32) -> bool {
+        let has_exited = self.processes.remove(number);
+        self.started.retain(|group, _| !has_exited || *group != number);
+        has_exited
+    }
+
+    /// Returns the remedy for a member without usable data.
+    fn rebuild(&self, number: u32, node: NodeId) -> String {
+        match &self.layout.servers(number)[..] {
+            [] | [_] => "restore the store from a backup".to_owned(),
+            all => {
+                format!("rebuild it with `kvorum member remove {node} --servers {}`", all.join(","))
+            }
+        }
+    }
+
+    pub(super) fn foreign(&self, number: u32) -> Error {
+        Error::Shard(format!(
+            "{} is not a member of group {number} of this store; check --data, or move those files \
+             away",
+            directory::of_group(self.data(), number).display()
+        ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use kvorum_placement::Member;
+    use kvorum_protocol::ClusterId;
+
+    use super::*;
+
+    #[test]
+    fn only_data_that_the_machine_has_created_is_deleted_without_asking_its_group() {
+        let node = NodeId(2);
+        let found = Some(Identity { cluster: ClusterId(7), node, incarnation: 1 });
+        let group = |cluster, machine| {
+            let members = vec![Member::new(node, machine, Goal::Voter, Stage::Started)];
+            Some(Group { number: 2, created: 5, cluster, members, ..Group::default() })
+        };
+        let run = Action::Run(node, Origin::Data);
+        for (group, found, forming, expected) in [
+            (group(Some(7), 2), found, None, run),
+            (group(Some(7), 2), None, None, Action::Lost(node)),
+            (group(Some(7), 3), found, None, Action::Unassigned(node)),
+            (group(Some(8), 2), found, None, Action::Foreign),
+            (group(None, 2), found, None, Action::Foreign),
+            (group(None, 2), found, Some(5), run),
+            (group(None, 2), found, Some(4), Action::Delete),
+            (group(None, 3), found, Some(5), Action::Delete),
+            (None, found, Some(5), Action::Delete),
+            (None, found, None, run),
+            (Some(Group::default()), found, None, Action::Stop),
+        ] {
+            assert_eq!(
+                decide(2, group.as_ref(), found, forming),
+                expected,
+                "{group:?} {forming:?}"
+            );
+        }
+    }
+}

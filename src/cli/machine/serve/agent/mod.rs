@@ -1,0 +1,168 @@
+//! Keeps a machine in line with the placement.
+//!
+//! After `startup`, each round reads the placement, checks this machine's `admission`, updates its
+//! `registration`, and starts and deletes `members`. The members follow a saved copy of the
+//! placement, so they also start while the root is down. `readiness` reports the outcome.
+
+mod admission;
+mod members;
+mod readiness;
+mod registration;
+mod startup;
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::mpsc::SyncSender;
+use std::time::{Duration, Instant};
+
+use kvorum_placement::Placement;
+use kvorum_protocol::NodeId;
+use kvorum_protocol::shards::ROOT;
+use kvorum_server::ServiceManager;
+use kvorum_server::config::MachineSettings;
+
+use super::directory::{self, OwnFiles, State};
+use super::layout::Layout;
+use super::processes::{Processes, Startup};
+use crate::Error;
+use crate::machine::connection::{Connection, Stored};
+use crate::servers::ClientFlags;
+use admission::{Admission, admit};
+use readiness::Readiness;
+
+pub(crate) use registration::VOTERS_DEFAULT;
+
+/// The interval between two rounds: short for some time after a change, and long otherwise.
+const BUSY_INTERVAL: Duration = Duration::from_millis(100);
+const BUSY_FOR: Duration = Duration::from_secs(3);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The root may be unreachable for this long without a warning, as in an election.
+const OUTAGE_DELAY: Duration = Duration::from_secs(5);
+
+struct Agent {
+    layout: Layout,
+    files: OwnFiles,
+    processes: Arc<Processes>,
+    readiness: Readiness,
+    /// Starts a round of the controller, which connects with these flags if it has to.
+    controller: SyncSender<ClientFlags>,
+    /// Whether this start creates the root's member from `--member`.
+    is_founding: bool,
+    /// The node that was last started for each group.
+    started: BTreeMap<u32, NodeId>,
+    changed_at: Instant,
+}
+
+/// Runs until the machine stops.
+pub(super) fn run(
+    settings: MachineSettings,
+    processes: Arc<Processes>,
+    manager: ServiceManager,
+    controller: SyncSender<ClientFlags>,
+) -> Result<(), Error> {
+    let (layout, files, is_founding) = startup::open(settings, &processes)?;
+    let readiness = Readiness::new(manager, Arc::clone(&processes));
+    let (started, changed_at) = (BTreeMap::new(), Instant::now());
+    Agent { layout, files, processes, readiness, controller, is_founding, started, changed_at }
+        .run()
+}
+
+impl Agent {
+    fn run(mut self) -> Result<(), Error> {
+        let (mut connection, mut read_at) = (None, Instant::now());
+        loop {
+            self.update_members(connection.as_ref());
+            let is_busy = self.changed_at.elapsed() < BUSY_FOR;
+            if !self.processes.wait(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }) {
+                return Ok(());
+            }
+            self.readiness.announce(&self.layout, self.is_founding)?;
+            if is_busy && self.readiness.is_starting() {
+                // A request to a root without a leader would delay the ready line.
+                continue;
+            }
+            // After a failure, a new connection reads the credentials again, and tries all seeds.
+            let connect = || Connection::new(self.layout.seeds(), self.layout.access()?);
+            let opened = connection.take().map_or_else(connect, Ok);
+            match opened.and_then(|it| it.read().map(|stored| (it, stored))) {
+                Ok((opened, stored)) => {
+                    read_at = Instant::now();
+                    connection = self.follow(&opened, stored)?.then_some(opened);
+                }
+                Err(error) => match self.processes.startup() {
+                    // Without the root, no command can replace the members.
+                    Startup::Failed(code) if !self.readiness.has_served() => {
+                        return Err(Error::Exited(code));
+                    }
+                    _ if read_at.elapsed() < OUTAGE_DELAY => {}
+                    _ => self.readiness.warn(format!(
+                        "cannot read the placement: {error}; check that the other machines run, \
+                         with --groups and the same secret"
+                    )),
+                },
+            }
+        }
+    }
+
+    fn data(&self) -> &Path {
+        &self.layout.settings.base.data
+    }
+
+    /// Takes over the stored placement. Returns false if it does not apply to this machine.
+    fn follow(&mut self, connection: &Connection, mut stored: Stored) -> Result<bool, Error> {
+        // `update_members` reports an unreadable identity.
+        let Ok(root) = directory::identity(self.data(), ROOT) else { return Ok(true) };
+        match admit(&self.layout, root, self.is_founding, &stored) {
+            Admission::Exit(cause) => return Err(Error::Refused(cause)),
+            Admission::Wait(cause) => {
+                self.readiness.wait_for_operator(cause);
+                return Ok(false);
+            }
+            Admission::Follow => self.readiness.end_wait(),
+        }
+        let root = root.filter(|_| self.processes.is_ready(ROOT));
+        if let Err(error) = self.register(connection, &mut stored, root) {
+            self.readiness.warn(format!("cannot register this machine: {error}"));
+        }
+        if root.is_some_and(|it| stored.members.leader == Some(it.node))
+            && let Ok(options) = self.layout.access()
+        {
+            // The channel is full while the controller is busy.
+            _ = self.controller.try_send(ClientFlags::new(self.layout.seeds(), options));
+        }
+        let State { id, token, .. } = self.layout.state;
+        let is_own = |it: &Placement| it.machine(id).is_some_and(|it| it.token == Some(token));
+        if let Some(placement) = stored.placement.filter(is_own) {
+            placement.disagreement().into_iter().for_each(|problem| self.readiness.warn(problem));
+            if let Err(error) = self.save(|state| state.follow(placement)) {
+                self.readiness.warn(error.to_string());
+            }
+        }
+        Ok(true)
+    }
+
+    /// Changes the state once the change is durable.
+    fn save(&mut self, change: impl FnOnce(&mut State)) -> Result<(), Error> {
+        let mut state = self.layout.state.clone();
+        change(&mut state);
+        if state != self.layout.state {
+            self.files.save(&state)?;
+            let had_port = self.layout.first("cluster_listen").is_some();
+            (self.layout.state, self.changed_at) = (state, Instant::now());
+            publish(&self.layout, &self.processes);
+            // A restored machine that is not in its --member learns its address only now.
+            if !had_port && self.layout.first("cluster_listen").is_some() {
+                self.processes.restart(ROOT);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Passes the state to the monitoring endpoint and to the members.
+fn publish(layout: &Layout, processes: &Processes) {
+    layout.publish(&processes.monitor);
+    processes.memory.set_reserve(layout.needs_memory_reserve());
+}

@@ -1,0 +1,112 @@
+//! Records a machine's own facts in the placement.
+
+use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
+use kvorum_protocol::shards::ROOT;
+use kvorum_protocol::{MembersLine, Role};
+use kvorum_server::config::{Evict, MachineSettings};
+use kvorum_storage::wal::Identity;
+
+use super::Agent;
+use crate::Error;
+use crate::machine::connection::{Connection, Stored};
+use crate::machine::serve::directory;
+
+/// The number of voters if neither the settings nor an existing cluster have one.
+pub(crate) const VOTERS_DEFAULT: usize = 3;
+
+impl Agent {
+    /// Stores the machine's token, and the rest once it has a running `root` member. If another
+    /// party changes the placement first, the next round repeats this.
+    pub(super) fn register(
+        &mut self,
+        connection: &Connection,
+        stored: &mut Stored,
+        root: Option<Identity>,
+    ) -> Result<(), Error> {
+        let first = || root.map(|root| self.first_placement(&stored.members, root));
+        let Some(mut placement) = stored.placement.clone().or_else(first) else { return Ok(()) };
+        if root.is_some_and(|root| self.describe(&mut placement, &stored.members, root)) {
+            for number in directory::groups(self.data()) {
+                self.adopt(connection, &mut placement, number);
+            }
+        }
+        if let Some(record) = placement.machine(self.layout.state.id).cloned() {
+            placement.put_machine(Machine { token: Some(self.layout.state.token), ..record });
+            connection.replace(stored, placement)?;
+        }
+        Ok(())
+    }
+
+    fn first_placement(&self, line: &MembersLine, root: Identity) -> Placement {
+        // A root with a relaxed --fsync can lose a placement that the machine has saved.
+        self.layout.placement().cloned().unwrap_or_else(|| {
+            let keeps_voters =
+                self.layout.state.is_adopted || self.layout.settings.policy.groups == 1;
+            let kept = if keeps_voters { line.members.voters().count() } else { 0 };
+            let voters = kept.max(VOTERS_DEFAULT).try_into().expect("voters are few");
+            Placement::new(rand::random(), root.cluster.0, voters)
+        })
+    }
+
+    /// Records the addresses and the settings. Returns false if `root` is not the assigned member.
+    fn describe(&self, placement: &mut Placement, line: &MembersLine, root: Identity) -> bool {
+        let MachineSettings { base, policy, zone, .. } = &self.layout.settings;
+        let (id, node) = (self.layout.state.id, root.node);
+        let Some(entry) = line.members.get(node).cloned() else { return false };
+        let record = placement.machine(id).cloned();
+        match placement.root().member(node) {
+            Some(member) if member.machine == id && member.goal() != Goal::Leaving => {}
+            None if record.is_none() => {
+                let goal = if entry.role == Role::Voter { Goal::Voter } else { Goal::Learner };
+                placement.groups[0].members.push(Member::new(node, id, goal, Stage::Started));
+            }
+            _ => return false,
+        }
+        placement.put_machine(Machine {
+            id,
+            client: entry.client,
+            peer: entry.peer,
+            zone: zone.clone(),
+            directory: Some(root.incarnation),
+            policy: policy.clone(),
+            capacity: self.processes.memory.limit().filter(|_| base.evict == Evict::None),
+            ..record.unwrap_or_default()
+        });
+        true
+    }
+
+    /// Assigns to this machine a member that the operator or a restore has put into its directory,
+    /// once the leader of that member confirms it.
+    fn adopt(
+        &mut self,
+        connection: &Connection,
+        placement: &mut Placement,
+        number: u32,
+    ) -> Option<()> {
+        let (id, known) = (self.layout.state.id, placement.group(number).cloned());
+        if known.as_ref().is_some_and(|it| it.members.is_empty() || it.on(id).is_some())
+            || self.layout.state.forming.contains_key(&number)
+            || !self.processes.is_ready(number)
+        {
+            return None;
+        }
+        let Identity { node, cluster, .. } = directory::identity(self.data(), number).ok()??;
+        let first = &placement.machine(id)?.client;
+        let [root, own] = [ROOT, number].map(|group| address_in_range(first, group));
+        let store =
+            connection.root.report_of(&root).ok()?.status.map.map(|map| (map.store, number));
+        let mut group =
+            known.unwrap_or(Group { number, cluster: Some(cluster.0), ..Group::default() });
+        let (report, status) = connection.report_at(&group, &[own]).ok()?;
+        report.members.get(node)?;
+        if status.map.is_some_and(|it| store == Some((it.store, it.own)))
+            && group.member(node).is_none()
+        {
+            group.members.push(Member::new(node, id, Goal::Voter, Stage::Started));
+            placement.put_group(group);
+        } else {
+            self.readiness.warn(self.foreign(number).to_string());
+        }
+        Some(())
+    }
+}
