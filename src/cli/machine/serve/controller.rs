@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use std::sync::mpsc::Receiver;
 use std::time::{Duration, Instant};
 
-use kvorum_placement::{Placement, Plan, State, Step, Survey, plan};
+use kvorum_core::shards::is_complete;
+use kvorum_placement::{Group, Placement, Plan, State, Step, Survey, plan};
 use kvorum_protocol::shards::{MoveState, ROOT, Status};
 
 use crate::Error;
@@ -15,6 +16,9 @@ use crate::shard;
 
 /// After this long without a round, another machine may have been the controller.
 const HANDOVER: Duration = Duration::from_secs(3);
+
+/// The interval between two surveys of a store without work. A survey wakes all groups.
+const IDLE_INTERVAL: Duration = Duration::from_secs(4);
 
 /// A failure is reported once the rounds have been failing for this long.
 const PROBLEM_DELAY: Duration = Duration::from_secs(5);
@@ -37,6 +41,8 @@ struct Controller {
     /// The time of the last attempt to balance the slots, and its failure.
     balanced: Option<(Instant, Option<String>)>,
     failing_since: Option<Instant>,
+    /// The version of the placement and the time at which a round has last found nothing to do.
+    idle: Option<(u64, Instant)>,
 }
 
 /// Runs a round for each message.
@@ -66,9 +72,17 @@ impl Controller {
     fn round(&mut self, connection: &mut Connection) -> Result<bool, Error> {
         let mut stored = connection.read()?;
         let before = stored.required()?.clone();
+        if self
+            .idle
+            .is_some_and(|(version, at)| version == before.version && at.elapsed() < IDLE_INTERVAL)
+        {
+            return Ok(true);
+        }
         let (mut survey, root) = connection.survey(&before)?;
         self.time_outages(&before, &mut survey);
         let Plan { placement, mut steps } = plan(&before, &survey);
+        let is_idle = steps.is_empty() && is_healthy(&before, &survey, &root);
+        self.idle = is_idle.then(|| (before.version, Instant::now()));
         if !connection.replace(&mut stored, placement)? {
             return Ok(true);
         }
@@ -162,6 +176,22 @@ impl Controller {
         placement.groups.iter_mut().for_each(|group| group.is_new = false);
         Ok(())
     }
+}
+
+/// Whether all members have caught up, and the root knows them at their addresses.
+fn is_healthy(placement: &Placement, survey: &Survey, root: &Status) -> bool {
+    let is_current = |group: &Group| {
+        let report = survey.reports.get(&group.number);
+        group
+            .members
+            .iter()
+            .all(|member| report.is_some_and(|it| it.current.contains(&member.id())))
+    };
+    placement.is_formed()
+        && placement.groups.iter().all(is_current)
+        && root.uninformed.is_empty()
+        && survey.moving.is_empty()
+        && root.map.iter().all(is_complete)
 }
 
 /// Returns whether all groups are in the root's map and have its users.

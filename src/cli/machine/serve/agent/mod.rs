@@ -110,7 +110,7 @@ impl Agent {
         &self.layout.settings.base.data
     }
 
-    /// Takes over the stored placement. Returns false if it does not apply to this machine.
+    /// Takes over the stored placement. Returns whether to keep the connection.
     fn follow(&mut self, connection: &Connection, mut stored: Stored) -> Result<bool, Error> {
         // `update_members` reports an unreadable identity.
         let Ok(root) = directory::identity(self.data(), ROOT) else { return Ok(true) };
@@ -124,7 +124,11 @@ impl Agent {
         }
         let root = root.filter(|_| self.processes.is_ready(ROOT));
         if let Err(error) = self.register(connection, &mut stored, root) {
-            self.readiness.warn(format!("cannot register this machine: {error}"));
+            self.readiness.warn(format!(
+                "cannot register this machine yet: {error}; the leader must run with --groups and \
+                 the same secret"
+            ));
+            return Ok(false);
         }
         if root.is_some_and(|it| stored.members.leader == Some(it.node))
             && let Ok(options) = self.layout.access()
