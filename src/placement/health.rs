@@ -78,8 +78,8 @@ fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<St
     let mut strangers = report.strangers(group);
     if let Some(stranger) = strangers.find(|it| it.role == Role::Voter || group.number == ROOT) {
         return Some(format!(
-            "node {} belongs to no machine, which blocks the placement; start it with --groups, \
-             or run `kvorum member remove`",
+            "node {} has not registered as a machine, which blocks the placement; start it with \
+             --groups, or run `kvorum member remove` if it is lost for good",
             stranger.id
         ));
     }

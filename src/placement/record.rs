@@ -339,7 +339,8 @@ impl Machine {
     }
 
     /// Whether it has registered, and keeps its members.
-    pub(crate) fn is_in_service(&self) -> bool {
+    #[must_use]
+    pub fn is_in_service(&self) -> bool {
         self.directory.is_some() && !self.is_vacating()
     }
 }

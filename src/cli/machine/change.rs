@@ -151,9 +151,7 @@ fn result(
 /// Describes an active machine. The controller balances only while all machines are reachable.
 fn arrived(placement: &Placement, survey: &Survey, id: u32) -> String {
     let reachable = survey.reachable(placement);
-    let in_service = placement.machines.iter().filter(|it| {
-        it.directory.is_some() && matches!(it.state(), State::Active | State::Drained)
-    });
+    let in_service = placement.machines.iter().filter(|it| it.is_in_service());
     let down: Vec<u32> = in_service.map(|it| it.id).filter(|id| !reachable.contains(id)).collect();
     if down.is_empty() {
         return format!("machine {id} has its share of the members");

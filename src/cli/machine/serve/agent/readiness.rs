@@ -77,7 +77,9 @@ impl Readiness {
 
     fn log(&mut self, problem: String) {
         self.logged.retain(|_, at| at.elapsed() < REMINDER);
-        self.logged.entry(problem).or_insert_with_key(|problem| {
+        // The cause after the colon varies with the server that was tried last.
+        let subject = problem.split(": ").next().unwrap_or_default();
+        self.logged.entry(subject.to_owned()).or_insert_with(|| {
             log::warn!("{problem}");
             Instant::now()
         });
