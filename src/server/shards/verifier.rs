@@ -20,7 +20,7 @@ use kvorum_core::shards::{Rejection, StatusExtension, Trust};
 use kvorum_core::{self as core, Node};
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Group, Map, Message as _, Status};
+use kvorum_protocol::shards::{Group, Map, Message as _, ROOT, Status};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
 use mio::Waker;
 
@@ -272,12 +272,15 @@ impl Thread {
                 Ok((map, connection)) => (Finding::Answer(map), Some(connection)),
                 Err(finding) => (finding, None),
             };
+            let involves_root = [credentials.group, self.expected.group].contains(&ROOT);
             delay = match finding {
                 // Each failed login is an entry in the member's ACL LOG. Any other server may
                 // restart as an empty node, which must be found before it opens its cluster port.
                 Finding::Denial(..) => 2 * delay,
-                // The members of many groups check this address, so each can slow down.
-                Finding::Down if self.spacing.load(Relaxed) > 1 => delay + delay / 32,
+                // Among a machine's many checks, those from and to the root are enough for that.
+                Finding::Down if !involves_root && self.spacing.load(Relaxed) > 1 => {
+                    delay + delay / 32
+                }
                 _ => Duration::ZERO,
             }
             .clamp(RETRY_INTERVAL, PING_INTERVAL);
