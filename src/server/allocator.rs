@@ -272,7 +272,7 @@ fn maintain() {
             let pages = BOTTOM.load(Relaxed)..=TOP.load(Relaxed);
             let is_due = purges.quiet == 0 || purges.quiet % QUIET_PURGES_PER_PASS == 1;
             let goes_on =
-                is_due && collapser.as_mut().is_some_and(|collapser| collapser.step(pages));
+                collapser.as_mut().is_some_and(|it| (is_due || it.checked > 0) && it.step(pages));
             step_at = if goes_on { Instant::now() + COLLAPSE_PAUSE } else { purges.next_look() };
         }
         leave_core(CORE.load(Relaxed));
