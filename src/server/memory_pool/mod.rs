@@ -72,8 +72,8 @@ impl PoolMember {
         Ok(member)
     }
 
-    /// Sets the limit of the whole machine. An idle member applies it within a second, when the
-    /// store's controller requests its status.
+    /// Sets the limit of the whole machine. An idle member applies it within a few seconds, when
+    /// the store's controller requests its status.
     pub fn set_limit(&mut self, limit: Option<u64>) {
         self.table.set_limit(limit);
         self.read_at = Instant::default();
