@@ -20,14 +20,21 @@ pub struct Forecast {
 }
 
 impl Forecast {
-    /// Assumes that the unreachable machines stay so, and that the added machines start.
+    /// Assumes that the unreachable machines stay so, and that the added machines start with the
+    /// settings of the running ones.
     #[must_use]
     pub fn new(placement: &Placement, survey: &Survey) -> Forecast {
         let (mut placement, mut up) = (placement.clone(), survey.reachable(placement));
+        let running =
+            placement.machines.iter().find(|it| it.is_in_service() && up.contains(&it.id));
+        let policy = running.map(|it| it.policy.clone());
         let mut down_ms = BTreeMap::new();
         for machine in &mut placement.machines {
             if machine.directory.is_none() && !machine.is_vacating() {
                 machine.directory = Some(0);
+                if let Some(policy) = &policy {
+                    machine.policy.clone_from(policy);
+                }
                 up.insert(machine.id);
                 down_ms.insert(machine.id, 0);
             }

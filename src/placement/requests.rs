@@ -37,7 +37,7 @@ impl Request {
         before: &Placement,
         survey: &Survey,
     ) -> Result<(Placement, Forecast), String> {
-        let Some(policy) = &before.policy else {
+        let Some(policy) = self.policy(before, survey) else {
             let cause = warnings(before, survey).into_iter().next();
             let cause = cause.unwrap_or_else(|| "try again in a moment".to_owned());
             return Err(format!("the store is still forming: {cause}"));
@@ -101,6 +101,18 @@ impl Request {
             }
         }
         Ok((after, forecast))
+    }
+
+    /// Returns the policy for a new machine's record, or `None` if the request must wait. The first
+    /// policy needs all machines, so an unreachable one can be removed or replaced before it.
+    fn policy<'a>(&self, placement: &'a Placement, survey: &Survey) -> Option<&'a Policy> {
+        let is_down = |id: &u32| !survey.reachable(placement).contains(id);
+        let lowest = placement.machines.iter().map(|it| &it.policy).min_by_key(|it| it.groups);
+        placement.policy.as_ref().or_else(|| match self {
+            Request::Remove(ids) if ids.iter().all(is_down) => lowest,
+            Request::Replace(id, _) if is_down(id) => lowest,
+            _ => None,
+        })
     }
 }
 

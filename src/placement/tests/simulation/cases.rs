@@ -149,3 +149,23 @@ fn a_machine_with_an_invalid_id_is_refused() {
     let request = Request::Add(machine(0, 0, &policy(1, 3)));
     assert!(settled(&[0; 3], 1, 3).request(&request).is_err());
 }
+
+#[test]
+fn a_machine_that_dies_before_the_first_policy_can_be_replaced() {
+    let mut world = start(&[0; 3], 3, 3);
+    world.host(3).is_up = false;
+    world.settle();
+    assert!(world.request(&Request::Remove(vec![2])).unwrap_err().contains("still forming"));
+    world.request(&Request::Replace(3, Some(machine(4, 0, &policy(3, 3))))).unwrap();
+    world.settle();
+    assert!(world.store.placement.is_formed() && world.store.placement.machine(3).is_none());
+}
+
+#[test]
+fn an_added_machine_is_forecast_with_the_settings_of_the_running_ones() {
+    let (placement, survey) = settled(&[0; 3], 2, 3).observe();
+    let mut raised = (*placement).clone();
+    raised.machines.iter_mut().for_each(|it| it.policy.groups = 3);
+    let (_, forecast) = Request::Add(machine(4, 0, &policy(3, 3))).check(&raised, &survey).unwrap();
+    assert_eq!(forecast.placement.disagreement(), None);
+}
