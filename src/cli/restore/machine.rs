@@ -22,6 +22,7 @@ use super::{
 use crate::Error;
 use crate::machine::VOTERS_DEFAULT;
 use crate::machine::directory::{self, OWN_DIRECTORY, is_subdirectory};
+use crate::output::warn;
 use crate::snapshot_file::FileOfDisk;
 
 /// The copies of the groups in backups and stopped machines, or else their history.
@@ -87,14 +88,22 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
     }
     // Each machine checks for all groups, because none can serve without the others.
     others.iter().try_for_each(|group| sources.check(flags, group))?;
+    let is_known = |it: u32| it == ROOT || map.group(it).is_some() || map.removed.contains(&it);
+    for (group, path) in sources.stopped.iter().filter(|it| !is_known(it.0)) {
+        warn(format_args!(
+            "warning: skipped {}, because the copy of group 1 does not list group {group}; if that \
+             group has keys, restore again with a more recent source",
+            path.display()
+        ));
+    }
     restore(ROOT, machine.members.clone(), root)?;
     for (position, group) in others.iter().enumerate() {
         let members = voters(machine, position, group.number)?;
         if members.get(machine.id).is_some() {
             let contents = sources.read(flags, machine, group)?;
-            let is_known =
-                |it: &Group| map.group(it.number).is_some() || map.removed.contains(&it.number);
-            let fits = |own: &Map| own.store == map.store && own.groups.iter().all(is_known);
+            let fits = |own: &Map| {
+                own.store == map.store && own.groups.iter().all(|it| is_known(it.number))
+            };
             if !contents.map.as_ref().is_some_and(fits) {
                 return Err(mismatch(group.number));
             }
