@@ -252,8 +252,8 @@ groups:
           description: >-
             Its /readyz and its log give the cause and the remedy.
 
-      - alert: KvorumPlacementHeldUp
-        expr: max by (job) (kvorum_machine_placement_held_up) == 1
+      - alert: KvorumPlacementBlocked
+        expr: max by (job) (kvorum_machine_placement_blocked) == 1
         for: 15m
         labels: { severity: warning }
         annotations:

@@ -190,7 +190,7 @@ tests:
       - { series: 'kvorum_memory_bytes{job="kvorum", instance="a", group="2", kind="keys"}', values: 95x80 }
       - { series: 'kvorum_memory_max_bytes{job="kvorum", instance="a", group="2"}', values: 100x80 }
       - { series: 'kvorum_machine_state{job="kvorum", instance="a", machine="2", state="lost"}', values: 1x80 }
-      - { series: 'kvorum_machine_placement_held_up{job="kvorum", instance="a"}', values: 1x80 }
+      - { series: 'kvorum_machine_placement_blocked{job="kvorum", instance="a"}', values: 1x80 }
       - { series: 'kvorum_machine_waiting{job="kvorum", instance="a"}', values: 1x80 }
     promql_expr_test:
       - expr: count by (alertname, group) (ALERTS{alertstate="firing"})
@@ -202,4 +202,4 @@ tests:
           - { labels: '{alertname="KvorumMemoryAlmostFull"}', value: 1 }
           - { labels: '{alertname="KvorumMachineLost"}', value: 1 }
           - { labels: '{alertname="KvorumMachineWaits"}', value: 1 }
-          - { labels: '{alertname="KvorumPlacementHeldUp"}', value: 1 }
+          - { labels: '{alertname="KvorumPlacementBlocked"}', value: 1 }

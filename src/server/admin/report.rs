@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use kvorum_commands::VersionFacts;
+use kvorum_commands::{MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
@@ -35,8 +35,12 @@ pub struct Report {
     pub latencies: Latencies,
     /// Memory in bytes, by kind.
     pub memory: [(&'static str, u64); 6],
-    /// `--memory-max`.
+    /// `--memory-max`, or the part of it that a machine's member can use.
     pub memory_max: Option<u64>,
+    /// The memory of the whole machine; `None` without `--groups`.
+    pub machine: Option<MachineMemory>,
+    /// `--http-listen`.
+    pub http_listen: Option<String>,
     /// Whether keys are evicted at the memory limit.
     pub evicts: bool,
     /// Whether remote clients are served without authentication.
@@ -114,6 +118,8 @@ impl Report {
             latencies: server.latencies.clone(),
             memory: bytes.map(|(kind, bytes)| (kind, bytes as u64)),
             memory_max: server.config.memory_bytes_max,
+            machine: server.control.settings.machine_memory,
+            http_listen: server.config.http_listen.clone(),
             evicts: server.config.evict != crate::config::Evict::None,
             is_open: server.is_open(),
             watches: turn.watchers.len() as u64,

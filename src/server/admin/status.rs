@@ -68,6 +68,10 @@ fn node(status: &ReactorStatus, history: &History) -> Value {
         "log": status.snapshots.log_bytes,
         "snapshot_at": report.stats.snapshots.saved_at_s,
     });
+    if let Some(machine) = report.machine {
+        let (used, max, http) = (machine.used, machine.max, &report.http_listen);
+        node["machine"] = json!({ "memory": used, "memory_max": max, "http": http });
+    }
     if let Some(status @ Status { map: Some(map), .. }) = &report.shards {
         node["shards"] = shards(status, map);
     }

@@ -107,9 +107,10 @@ fn warn_about_node(status: &ReactorStatus, warn: &mut impl FnMut(String, &str)) 
         };
         warn(format!("A guarantee is relaxed: {description}"), remedy);
     }
-    if let Some(max) = report.memory_max
+    let own = (report.memory[0].1 + report.memory[1].1, report.memory_max);
+    if let (used, Some(max)) = report.machine.map_or(own, |it| (it.used, it.max))
         && !report.evicts
-        && report.memory[0].1 + report.memory[1].1 > max / 100 * USAGE_PERCENT_MAX
+        && used > max / 100 * USAGE_PERCENT_MAX
     {
         warn(
             format!("Memory use is near the --memory-max limit of {}", size(max)),
@@ -154,11 +155,14 @@ fn warn_about_members(status: &ReactorStatus, warn: &mut impl FnMut(String, &str
         let lag =
             member.copy.map_or(0, |replica| report.node.last.0.saturating_sub(replica.durable));
         if !member.is_reachable {
-            warn(
-                format!("Node {id} is unreachable"),
+            let remedy = if report.machine.is_some() {
+                "Find its machine with kvorum machine list. Restart it, or check the network \
+                 between the peer ports. To replace it, run kvorum machine replace."
+            } else {
                 "Restart the node, or check the network between the peer ports. To replace it, \
-                 run kvorum member remove and then kvorum member add.",
-            );
+                 run kvorum member remove and then kvorum member add."
+            };
+            warn(format!("Node {id} is unreachable"), remedy);
         } else if lag > LAG_ENTRIES_MAX {
             warn(
                 format!("Node {id} lags by {lag} entries"),

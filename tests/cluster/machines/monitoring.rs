@@ -45,6 +45,8 @@ fn one_endpoint_covers_members_that_run_hang_or_fail() {
     assert!(promtool.status().unwrap().success());
     assert_eq!(get(&http, "/status.json?group=x").status, 400);
     assert_eq!(get(&http, "/status.json?group=9").status, 503);
+    assert!(!expect(&http, "/readyz?group=1&verbose", 200, "group 1").contains("group 2"));
+    expect(&http, "/status.json", 200, &format!(r#""http":"{http}""#));
 
     let root = machines.member(1, 1).unwrap();
     kill_process(root, Signal::STOP).unwrap();
@@ -77,10 +79,10 @@ fn a_machine_is_ready_during_an_adoption_but_not_before_it_is_added() {
     });
     (1..=2).for_each(|id| machines.launch(id, ""));
     fill(&machines);
-    for (id, is_held_up) in [(1, 1), (2, 0)] {
+    for (id, is_blocked) in [(1, 1), (2, 0)] {
         machines.terminate(id);
         machines.launch(id, &flags[id - 1]);
-        expect(&http[0], "/metrics", 200, &format!("placement_held_up {is_held_up}"));
+        expect(&http[0], "/metrics", 200, &format!("placement_blocked {is_blocked}"));
         expect(&http[id - 1], "/readyz", 200, "ok");
     }
     machines.settle();

@@ -29,7 +29,7 @@ pub fn ready(machine: &Machine, replies: &Replies) -> Vec<Check> {
     } else if let Some(problem) = &machine.waits_for {
         Err(problem.clone())
     } else if machine.is_forming() {
-        let cause = machine.held_up().map(|cause| format!(": {cause}")).unwrap_or_default();
+        let cause = machine.blocked_by().map(|cause| format!(": {cause}")).unwrap_or_default();
         Err(format!("the store has not formed yet{cause}"))
     } else {
         Ok("the machine is in service".to_owned())

@@ -35,8 +35,8 @@ pub fn print(machine: &Machine, replies: &Replies) -> String {
     Samples::begin(out, "kvorum_machine_waiting", Gauge, help).one(u8::from(is_waiting));
 
     let help = "Whether a step of the placement keeps failing, or the machines' settings differ.";
-    let is_held_up = machine.held_up().is_some();
-    Samples::begin(out, "kvorum_machine_placement_held_up", Gauge, help).one(u8::from(is_held_up));
+    let is_blocked = machine.blocked_by().is_some();
+    Samples::begin(out, "kvorum_machine_placement_blocked", Gauge, help).one(u8::from(is_blocked));
     text
 }
 

@@ -124,7 +124,7 @@ impl Machine {
     }
 
     /// Returns the reason why the placement makes no progress.
-    fn held_up(&self) -> Option<String> {
+    fn blocked_by(&self) -> Option<String> {
         let placement = self.placement.as_ref();
         let problem = placement.and_then(|it| it.disagreement().or_else(|| it.problem.clone()));
         // No machine can register while the root's leader is a node without --groups.

@@ -43,7 +43,7 @@ pub fn status(machine: &Machine, replies: &Replies, group: u32) -> Response {
         "group": group,
         "members": Vec::from_iter(members),
         "machines": Vec::from_iter(machines),
-        "problem": machine.waits_for.clone().or_else(|| machine.held_up()),
+        "problem": machine.waits_for.clone().or_else(|| machine.blocked_by()),
     });
     Response::json(code, &status)
 }

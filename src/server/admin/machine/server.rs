@@ -56,11 +56,13 @@ impl MachineMonitor {
         arrived_at: Instant,
         cache: &mut Cache,
     ) -> Response {
-        let Ok(group) = parameter(request, "group").map_or(Ok(ROOT), str::parse) else {
+        let chosen = parameter(request, "group");
+        let Ok(group) = chosen.map_or(Ok(ROOT), str::parse) else {
             return Response::text("400 Bad Request", "expected a number, as in ?group=2\n");
         };
         let machine = self.lock().clone();
-        let groups = if path.ends_with(".json") { [ROOT, group].into() } else { machine.groups() };
+        let is_partial = path.ends_with(".json") || path == "/readyz" && chosen.is_some();
+        let groups = if is_partial { [ROOT, group].into() } else { machine.groups() };
         let queries = groups.into_iter().map(|group| {
             (group, if path == "/readyz" { health::ready_path(&machine, group) } else { path })
         });

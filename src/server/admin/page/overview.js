@@ -61,6 +61,9 @@ function showNode(status) {
   // The memory limit applies to keys and sessions. Without a limit, show the total.
   const kinds = node.memory_max ? ["keys", "sessions"] : Object.keys(node.memory);
   const memory = kinds.reduce((sum, kind) => sum + node.memory[kind], 0);
+  const [label, used, max] = node.machine?.memory_max
+    ? ["Machine memory", node.machine.memory, node.machine.memory_max]
+    : ["Memory", memory, node.memory_max];
   const requests = ["reads", "writes", "scripts", "others"].reduce(
     (sum, name) => sum + value(name),
     0,
@@ -70,7 +73,7 @@ function showNode(status) {
     figure("Write p99", value("writes") ? micros(value("write_p99")) : "–"),
     figure("Read p99", value("reads") ? micros(value("read_p99")) : "–"),
     figure("Keys", count(node.keys)),
-    figure(node.memory_max ? `Memory (max ${bytes(node.memory_max)})` : "Memory", bytes(memory)),
+    figure(max ? `${label} (max ${bytes(max)})` : label, bytes(used)),
     figure(disk ? `Disk free (of ${bytes(disk.all)})` : "Disk free", disk ? bytes(disk.free) : "–"),
     figure(`Connections (max ${count(node.connections_max)})`, count(node.connections)),
   );

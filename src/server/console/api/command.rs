@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use kvorum_commands::Observed;
-use kvorum_protocol::shards::CROSS_SLOT;
+use kvorum_protocol::shards::{CROSS_SLOT, parse_moved};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
@@ -110,6 +110,11 @@ impl Session {
         let mut node = self.store.connect(group)?;
         node.timeout = COMMAND_MAX;
         match node.call_within(words, budget) {
+            // The page asks the user to retry. The console does not, because a script can return
+            // this error after a write.
+            Err(Error::Reply(message)) if parse_moved(&message).is_some() => {
+                Err(Error::Reply(message))
+            }
             Err(Error::Reply(message)) => Ok(Reply::Error(message)),
             Err(_) => Err(Error::InDoubt(format!(
                 "the command was cancelled after {COMMAND_MAX:?}, or its connection has failed; \

@@ -25,9 +25,24 @@ const COUNT_POLLS = 5;
 
 const session = await openSession();
 
+/**
+ * Links to the machine's status page, because the console has only the status of group 1.
+ * @param {{node: {machine?: {http: string | null}} | null}} status
+ */
+function linkMachine({ node }) {
+  if (!node?.machine) return;
+  const address = node.machine.http?.replace(/^(0\.0\.0\.0|\[::\])/, location.hostname);
+  const page = address
+    ? make("a", { href: `http://${address}/` }, "status page")
+    : "status page (--http-listen)";
+  render($("machine"), [address], () =>
+    make("p.note", "The ", page, " shows the machines and the details of each group."),
+  );
+}
+
 const clusterView = {
   open: () => clusterView.update(),
-  update: () => updateOverview(call).catch(error => markStale(sentence(error))),
+  update: () => updateOverview(call).then(linkMachine, error => markStale(sentence(error))),
 };
 const views = new Map([
   ["keys", keysView(session)],
