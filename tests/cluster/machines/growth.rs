@@ -22,7 +22,7 @@ fn a_cluster_is_adopted_by_a_rolling_restart_and_split_once_its_clients_allow_it
             ask(&mut Resp::connect(&machines.address(1, 1)), "GET key:1");
         }
     }
-    machines.wait_for("the split is held up", |list| {
+    machines.wait_for("the split is blocked", |list| {
         list["warnings"].to_string().contains("would break these recent clients")
     });
     machines.run("shard balance --force");

@@ -51,7 +51,7 @@ fn retire(machines: &mut Machines, id: usize, name: impl AsRef<Path>) {
 fn assert_starts(machines: &mut Machines, count: usize, groups: u64, voters: usize) {
     (1..=count).for_each(|id| machines.launch(id, ""));
     machines.wait_for("the groups have their voters", |list| {
-        counts(list, "voters").iter().sum::<usize>() == groups as usize * voters
+        counts(list, "voters").iter().sum::<usize>() == usize::try_from(groups).unwrap() * voters
     });
     until("the groups have joined", || {
         machines.command("shard list").run().status.success().then_some(())

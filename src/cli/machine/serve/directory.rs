@@ -28,6 +28,7 @@ const STATE_NAME: &str = "state";
 const SECRET_NAME: &str = "secret";
 const RESTORING_NAME: &str = "restoring";
 const JOIN_NAME: &str = "join";
+const SEGMENT_PREFIX: &str = "segment-";
 const GROUP_PREFIX: &str = "group-";
 
 /// A node's files besides its identity, segments and snapshots. Each may have the suffix `.tmp`.
@@ -155,8 +156,13 @@ pub(super) fn generated_secret(data: &Path) -> PathBuf {
 pub(crate) fn groups(data: &Path) -> Vec<u32> {
     let names = FileDisk::open_read_only(data).list().unwrap_or_default();
     let numbers = names.iter().filter_map(|name| group_of(name));
-    let has_data =
-        |group: &u32| *group > ROOT && of_group(data, *group).join(IDENTITY_NAME).exists();
+    let has_data = |group: &u32| {
+        let path = of_group(data, *group);
+        let has_log = |names: Vec<String>| names.iter().any(|it| it.starts_with(SEGMENT_PREFIX));
+        *group > ROOT
+            && (path.join(IDENTITY_NAME).exists()
+                || FileDisk::open_read_only(&path).list().is_ok_and(has_log))
+    };
     numbers.map(u32::from).filter(has_data).collect()
 }
 
@@ -172,7 +178,7 @@ pub(super) fn delete(data: &Path, group: u32) -> Result<(), Error> {
     let path = of_group(data, group);
     let disk = FileDisk::open(&path, false).map_err(ServeError::Disk)?;
     let is_own = |name: &&String| {
-        name.starts_with("segment-")
+        name.starts_with(SEGMENT_PREFIX)
             || snapshot::is_named(name.trim_end_matches(".damaged"))
             || NODE_FILES.contains(&name.trim_end_matches(".tmp"))
     };

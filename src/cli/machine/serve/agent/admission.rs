@@ -3,7 +3,7 @@
 //! An id and an address can pass to another host or disk. So a machine stores its random token in
 //! its record before it runs any assigned member, and `kvorum machine replace` clears that token.
 
-use kvorum_placement::Machine;
+use kvorum_placement::{Machine, Policy};
 use kvorum_storage::wal::Identity;
 
 use crate::machine::connection::Stored;
@@ -57,19 +57,23 @@ pub(super) fn admit(
             "machine {id} is registered with a different data directory than {data}; check --id \
              and --data, or run `kvorum machine replace {id}` if that data is lost"
         )),
-        Some(record) => admit_new(layout, record),
+        Some(record) => admit_new(layout, record, placement.and_then(|it| it.policy.as_ref())),
     }
 }
 
 /// Checks the settings of a machine that the operator has added.
-fn admit_new(layout: &Layout, Machine { id, client, policy, .. }: &Machine) -> Admission {
-    let groups = layout.settings.policy.groups;
+fn admit_new(
+    layout: &Layout,
+    Machine { id, client, .. }: &Machine,
+    policy: Option<&Policy>,
+) -> Admission {
+    let (groups, needed) = (layout.settings.policy.groups, policy.map_or(1, |it| it.groups));
     match layout.first("advertise").filter(|own| own != client) {
         Some(own) => Admission::Exit(format!(
             "machine {id} was added at {client}, but its settings have {own}; correct --member or \
              --advertise, or run `kvorum machine replace {id} {id}=CLIENT/PEER`"
         )),
-        None if groups < policy.groups => Admission::Exit(lowered(groups, policy.groups)),
+        None if groups < needed => Admission::Exit(lowered(groups, needed)),
         None => Admission::Follow,
     }
 }

@@ -132,7 +132,7 @@ impl Agent {
 
     fn start(&mut self, number: u32, node: NodeId, origin: Origin) -> Result<(), Error> {
         let has_ports = number == ROOT || self.layout.first("advertise").is_some();
-        let is_other = self.started.get(&number).is_some_and(|started| *started != node);
+        let is_other = self.started.get(&number).is_some_and(|started| *started != Some(node));
         if !has_ports || is_other && !self.stop(number) || !self.processes.is_due(number) {
             return Ok(());
         }
@@ -151,13 +151,14 @@ impl Agent {
                 self.rebuild(number, node)
             ));
         }
-        self.started.insert(number, node);
+        self.started.insert(number, Some(node));
         self.processes.start(number, self.layout.flags(number, node, origin))
     }
 
     /// Returns whether the member has exited.
     fn stop(&mut self, number: u32) -> bool {
         let has_exited = self.processes.remove(number);
+        self.started.insert(number, None);
         self.started.retain(|group, _| !has_exited || *group != number);
         has_exited
     }
@@ -165,6 +166,9 @@ impl Agent {
     /// Returns the remedy for a member without usable data.
     fn rebuild(&self, number: u32, node: NodeId) -> String {
         match &self.layout.servers(number)[..] {
+            _ if self.layout.group(number).is_some_and(|it| it.cluster.is_none()) => {
+                "stop this machine for 20 s, so that the new group forms again".to_owned()
+            }
             [] | [_] => "restore the store from a backup".to_owned(),
             all => {
                 format!("rebuild it with `kvorum member remove {node} --servers {}`", all.join(","))

@@ -50,8 +50,8 @@ struct Agent {
     controller: SyncSender<ClientFlags>,
     /// Whether this start creates the root's member from `--member`.
     is_founding: bool,
-    /// The node that was last started for each group.
-    started: BTreeMap<u32, NodeId>,
+    /// The node that was last started for each group; `None` while it is being stopped.
+    started: BTreeMap<u32, Option<NodeId>>,
     changed_at: Instant,
 }
 
@@ -63,7 +63,8 @@ pub(super) fn run(
     controller: SyncSender<ClientFlags>,
 ) -> Result<(), Error> {
     let (layout, files, is_founding) = startup::open(settings, &processes)?;
-    let readiness = Readiness::new(manager, Arc::clone(&processes));
+    let is_new = layout.is_alone() && layout.placement().is_none() && !layout.state.is_adopted;
+    let readiness = Readiness::new(manager, Arc::clone(&processes), is_new);
     let (started, changed_at) = (BTreeMap::new(), Instant::now());
     Agent { layout, files, processes, readiness, controller, is_founding, started, changed_at }
         .run()
@@ -78,7 +79,7 @@ impl Agent {
             if !self.processes.wait(if is_busy { BUSY_INTERVAL } else { IDLE_INTERVAL }) {
                 return Ok(());
             }
-            self.readiness.announce(&self.layout, self.is_founding)?;
+            self.readiness.announce(&self.layout, connection.as_ref())?;
             if is_busy && self.readiness.is_starting() {
                 // A request to a root without a leader would delay the ready line.
                 continue;

@@ -5,9 +5,12 @@ use std::io::{self, Write as _};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use kvorum_core::shards::is_complete;
+use kvorum_protocol::shards::Status;
 use kvorum_server::ServiceManager;
 
 use crate::Error;
+use crate::machine::connection::Connection;
 use crate::machine::serve::layout::Layout;
 use crate::machine::serve::processes::{Processes, Startup};
 use crate::machine::serve::spawn;
@@ -19,13 +22,15 @@ pub(super) struct Readiness {
     manager: ServiceManager,
     processes: Arc<Processes>,
     has_announced: bool,
+    /// Whether this is a new or restored single machine whose groups do not serve yet.
+    is_forming: bool,
     /// When each recent problem was logged.
     logged: BTreeMap<String, Instant>,
 }
 
 impl Readiness {
-    pub fn new(manager: ServiceManager, processes: Arc<Processes>) -> Readiness {
-        Readiness { manager, processes, has_announced: false, logged: BTreeMap::new() }
+    pub fn new(manager: ServiceManager, processes: Arc<Processes>, is_forming: bool) -> Readiness {
+        Readiness { manager, processes, has_announced: false, is_forming, logged: BTreeMap::new() }
     }
 
     pub fn has_served(&self) -> bool {
@@ -39,11 +44,15 @@ impl Readiness {
 
     /// Prints the ready line once. It waits for the groups of a new single machine, but never for
     /// other machines.
-    pub fn announce(&mut self, layout: &Layout, is_founding: bool) -> Result<(), Error> {
-        let has_ended = layout.placement().is_some_and(|it| it.is_formed() || it.problem.is_some());
-        let is_forming = is_founding && layout.is_alone() && !has_ended && self.logged.is_empty();
+    pub fn announce(
+        &mut self,
+        layout: &Layout,
+        connection: Option<&Connection>,
+    ) -> Result<(), Error> {
+        self.is_forming =
+            self.is_forming && self.logged.is_empty() && !has_formed(layout, connection);
         if let (false, Startup::Ready(listen)) =
-            (self.has_announced || is_forming, self.processes.startup())
+            (self.has_announced || self.is_forming, self.processes.startup())
         {
             let id = layout.state.id;
             self.has_announced = true;
@@ -84,4 +93,12 @@ impl Readiness {
             Instant::now()
         });
     }
+}
+
+/// Whether all groups serve their slots, or the controller has reported why they do not.
+fn has_formed(layout: &Layout, connection: Option<&Connection>) -> bool {
+    let Some((placement, connection)) = layout.placement().zip(connection) else { return false };
+    let is_joined = |root: &Status| root.map.iter().all(is_complete) && root.uninformed.is_empty();
+    placement.problem.is_some()
+        || placement.is_formed() && connection.root.report().is_ok_and(|it| is_joined(&it.status))
 }
