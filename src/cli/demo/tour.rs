@@ -28,6 +28,9 @@ const WRITES_PER_STEP: u64 = 100;
 /// The timeout of each request, which covers an election on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The time limit for creating the groups.
+const FORMING_MAX: Duration = Duration::from_secs(120);
+
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The group whose leader is killed.
@@ -64,7 +67,7 @@ impl Tour {
     fn run(&self) -> Result<(), Error> {
         let options = Options { timeout: TIMEOUT, ..Options::default() };
         let client = Client::new(self.groups[0].split(','), options).map_err(ClientError::Call)?;
-        self.await_groups();
+        self.await_groups()?;
         self.announce("moving all slots to group 1, to show a rebalance afterwards");
         self.shard(&["move", "0-16383", "--to", "1", "--force"])?;
         self.announce(&format!("loading {} keys into group 1", PROFILES * FIELDS));
@@ -87,15 +90,22 @@ impl Tour {
     }
 
     /// Waits until the machines have created the groups and divided the slots.
-    fn await_groups(&self) {
+    fn await_groups(&self) -> Result<(), Error> {
         let root = self.groups[0].split(',').map(str::to_owned).collect();
         let flags = ClientFlags::new(root, Options::default());
+        let deadline = Instant::now() + FORMING_MAX;
         while !machine::is_formed(&flags) {
+            if Instant::now() >= deadline {
+                let cause = machine::warnings(&flags).into_iter().next();
+                let cause = cause.unwrap_or_else(|| "check that the host is not overloaded".into());
+                return Err(Error::Shard(format!("the groups have not formed: {cause}")));
+            }
             pause_until(Instant::now() + POLL_INTERVAL);
         }
         for (number, servers) in (2..).zip(&self.groups[1..]) {
             self.announce(&format!("added group {number} ({servers})"));
         }
+        Ok(())
     }
 
     fn rebalance_and_fail_over(&self) -> Result<(), Error> {
