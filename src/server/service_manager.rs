@@ -167,14 +167,6 @@ impl ServiceManager {
         is_of_member
     }
 
-    /// Reports a stop signal. A machine restarts such a member, but stops after a `SHUTDOWN`.
-    pub(crate) fn signalled(&self) {
-        if self.is_of_member() {
-            self.with(|connection| connection.send(&[NotifyState::Custom("X_SIGNAL=1")]));
-        }
-        self.stopping();
-    }
-
     /// Reports the start of the shutdown, once.
     pub fn stopping(&self) {
         self.with(|connection| {

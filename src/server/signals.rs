@@ -207,7 +207,7 @@ impl Signals {
             }
             let has_signal = self.stop.read(&mut signals).is_ok();
             if has_signal {
-                self.manager.signalled();
+                self.manager.stopping();
             }
             phase = self.next_phase(phase, has_signal, shutdown_delay);
         }

@@ -14,8 +14,7 @@ use kvorum_protocol::{Member, Role};
 use kvorum_server::config::is_wildcard;
 
 use crate::Error;
-use crate::output::JsonFlag;
-use crate::servers::ClientFlags;
+use crate::shard::Flags;
 
 pub(super) use list::{is_formed, warnings};
 pub(super) use serve::{
@@ -86,14 +85,6 @@ pub(super) enum MachineCommand {
         /// The id of the machine
         id: u32,
     },
-}
-
-#[derive(Debug, clap::Args)]
-pub(super) struct Flags {
-    #[command(flatten)]
-    json: JsonFlag,
-    #[command(flatten)]
-    client: ClientFlags,
 }
 
 #[derive(Debug, clap::Args)]

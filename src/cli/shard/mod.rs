@@ -113,9 +113,9 @@ pub(super) enum ShardCommand {
 #[derive(Debug, clap::Args)]
 pub(super) struct Flags {
     #[command(flatten)]
-    json: JsonFlag,
+    pub json: JsonFlag,
     #[command(flatten)]
-    client: ClientFlags,
+    pub client: ClientFlags,
 }
 
 #[derive(Debug, clap::Args)]

@@ -9,7 +9,7 @@ use kvorum_commands::{
 use kvorum_core::{Evict, Instant, Node, Now};
 use kvorum_replica::blocking::End;
 use log::LevelFilter;
-use signal_hook::consts::SIGTERM;
+use rustix::process::{Signal, getpid, getppid, kill_process};
 
 use super::context::ServerContext;
 use super::execute::ClientState;
@@ -135,7 +135,9 @@ pub fn apply_effect(
         }
         ServerEffect::Shutdown => {
             log::info!("{}: SHUTDOWN by user {}", client.peer, client.user());
-            if let Err(error) = signal_hook::low_level::raise(SIGTERM) {
+            let machine =
+                getppid().filter(|_| turn.server.shards.logins.machine_password.is_some());
+            if let Err(error) = kill_process(machine.unwrap_or_else(getpid), Signal::TERM) {
                 log::error!("cannot raise SIGTERM for SHUTDOWN: {error}; send the signal instead");
             }
             return Err(Pause::Close);

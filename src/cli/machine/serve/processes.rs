@@ -53,7 +53,6 @@ struct Process {
     removed_at: Option<Instant>,
     /// Whether it has reported readiness, which it also does while it waits to join its group.
     has_started: bool,
-    is_signalled: bool,
     /// Cleared before the process is reaped, so that a signal never reaches a reused id.
     pid: Option<Pid>,
     /// Whether it has installed its signal handlers.
@@ -186,7 +185,6 @@ impl Processes {
                     });
                     self.changed.notify_all();
                 }
-                "X_SIGNAL" => self.update(group, |process| process.is_signalled = true),
                 "STOPPING" => messages.set_read_timeout(None)?,
                 "kvorum ready id" => {
                     let listen = value.split_once("listen=").map(|(_, address)| address.to_owned());
@@ -213,25 +211,21 @@ impl Processes {
         let process = table.by_group.entry(group).or_default();
         let backoff = if uptime < BACKOFF_MAX { 2 * process.backoff } else { Duration::ZERO };
         let backoff = backoff.clamp(BACKOFF_MIN, BACKOFF_MAX);
-        let is_shutdown = process.has_started && !process.is_signalled;
         let exit = (!process.is_restarting && process.removed_at.is_none())
             .then(|| (Instant::now(), code));
         *process = Process { exit, backoff, ..Process::default() };
         self.monitor.on_exit(group, code == REMOVED);
-        let mut event = Event::Exit;
         match code {
             REMOVED => log::info!("group {group} has removed its member on this machine"),
             _ if table.is_stopping => table.has_failed_to_stop |= code != 0,
             _ if exit.is_none() => {}
-            // A client has sent SHUTDOWN.
-            0 if is_shutdown => event = Event::End(Ok(())),
             _ => {
                 let cause = status.map_or_else(|error| error.to_string(), |it| it.to_string());
                 log::error!("the member of group {group} has exited ({cause})");
             }
         }
         self.changed.notify_all();
-        _ = self.events.send(event);
+        _ = self.events.send(Event::Exit);
     }
 
     /// Ends and forgets the member of a group. Returns false if it has not exited yet.
