@@ -12,15 +12,19 @@ use crate::survey::{Report, Survey};
 /// The most numbers that a message lists.
 const LISTED_MAX: usize = 12;
 
-/// Returns the groups that are not known to keep a majority if a machine stops now.
+/// Returns the groups that are not known to keep a majority if a machine stops now. A drained
+/// machine may stop at any time, so it does not count.
 #[must_use]
 pub fn needs_machine(placement: &Placement, survey: &Survey, machine: u32) -> Vec<u32> {
     let needing = placement.members_on(machine).filter(|(group, member)| {
         let Some(report) = survey.reports.get(&group.number) else {
             return member.goal() != Goal::Learner;
         };
-        report.is_voter(member.id())
-            && report.current_voters_without(member.id()) <= report.members.voters().count() / 2
+        let is_drained =
+            |id| group.member(id).is_some_and(|it| placement.host(it).state() == State::Drained);
+        let others = report.members.voters().map(|it| it.id).filter(|id| *id != member.id());
+        let staying = others.filter(|id| report.current.contains(id) && !is_drained(*id));
+        report.is_voter(member.id()) && staying.count() <= report.members.voters().count() / 2
     });
     needing.map(|(group, _)| group.number).collect()
 }
@@ -67,11 +71,11 @@ fn of_unreachable(machine: &Machine) -> Option<String> {
     let id = machine.id;
     let finding = match machine.state() {
         State::Leaving => return None,
-        _ if machine.directory.is_none() => "has not started yet",
-        State::Lost => "is unreachable, so self-repair moves its members to other machines",
+        _ if machine.directory.is_none() => "has not joined yet",
+        State::Lost => "is unreachable, and self-repair has assigned its members to others",
         State::Active | State::Drained => "is unreachable",
     };
-    Some(format!("machine {id} {finding}; start it, or see `kvorum machine replace` and `remove`"))
+    Some(format!("machine {id} {finding}; start it and read its log, or replace or remove it"))
 }
 
 fn of_voters(placement: &Placement, group: &Group, report: &Report) -> Option<String> {

@@ -83,7 +83,8 @@ impl Request {
             if !needing.is_empty() {
                 let remedy = match placement.voters() {
                     2 => "raise --voters to 3",
-                    _ => "start the machines that are down, or add one",
+                    voters if placement.machines.len() < voters.max(2) => "add machines",
+                    _ => "start the machines that are down, and resume those that are drained",
                 };
                 return Err(format!(
                     "machine {id} is needed for a majority of {}; first {remedy}",
@@ -178,6 +179,14 @@ impl Placement {
         let id = new.id;
         if let Some(old) = self.machine(id) {
             return match ((&old.client, &old.peer) == (&new.client, &new.peer), old.state()) {
+                // This corrects a mistyped address.
+                (false, State::Active) if old.directory.or(old.token).is_none() => {
+                    let zone = new.zone.clone().or_else(|| old.zone.clone());
+                    self.groups
+                        .iter_mut()
+                        .for_each(|group| group.set_goal(id, Goal::Leaving, None));
+                    self.await_machine(new, zone, policy)
+                }
                 (false, _) => Err(format!(
                     "machine {id} already exists at {}; choose another id, or use `kvorum machine \
                      replace`",

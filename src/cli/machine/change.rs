@@ -6,7 +6,7 @@ use std::io::{self, Write as _};
 use std::time::{Duration, Instant};
 
 use kvorum_placement::{
-    Forecast, Machine, Placement, Request, State, Survey, listed, needs_machine,
+    Forecast, Goal, Machine, Placement, Request, State, Survey, listed, needs_machine,
 };
 use serde_json::json;
 
@@ -100,7 +100,7 @@ fn follow(flags: &PlanFlags, connection: &mut Connection, request: &Request) -> 
                 }
                 let count = list::changes(&placement, &survey, &forecast).len() as u64;
                 if std::mem::replace(&mut left, count) != count && count > 0 {
-                    writeln!(io::stderr(), "{} left", counted(count, "group", "groups"))?;
+                    writeln!(io::stderr(), "{} remaining", counted(count, "group", "groups"))?;
                 }
                 list::findings(&placement, &survey)
             }
@@ -140,6 +140,11 @@ fn result(
     if let Some(id) = leaving.iter().copied().find(stays).or(arriving.filter(|id| !stays(id))) {
         return Err(undone(id));
     }
+    if let Request::Resume(id) = request
+        && survey.reachable(placement).len() < placement.machines.len()
+    {
+        return Ok(Some(format!("machine {id} is active again")));
+    }
     let is_complete = leaving.iter().all(|id| placement.machine(*id).is_none())
         && arriving.is_none_or(|id| survey.reachable(placement).contains(&id))
         && (arriving.is_none() || list::is_settled(placement, survey, forecast));
@@ -153,6 +158,9 @@ fn arrived(placement: &Placement, survey: &Survey, id: u32) -> String {
     let reachable = survey.reachable(placement);
     let in_service = placement.machines.iter().filter(|it| it.is_in_service());
     let down: Vec<u32> = in_service.map(|it| it.id).filter(|id| !reachable.contains(id)).collect();
+    if down.is_empty() && placement.members_on(id).all(|(_, it)| it.goal() != Goal::Voter) {
+        return format!("machine {id} is a spare, since no move improves the balance or the zones");
+    }
     if down.is_empty() {
         return format!("machine {id} has its share of the members");
     }

@@ -141,8 +141,8 @@ impl Stored {
     /// Returns the placement, which a command needs.
     pub fn required(&self) -> Result<&Placement, Error> {
         self.placement.as_ref().ok_or_else(|| {
-            let message = "the cluster has no machines; start its nodes with --groups, or use \
-                           `kvorum member`";
+            let message = "the cluster has no machines yet; start all its nodes with --groups, or \
+                           use `kvorum member`";
             Error::Refused(message.to_owned())
         })
     }

@@ -35,7 +35,9 @@ pub(super) fn run(flags: &Flags) -> Result<(), Error> {
     if placement.policy.is_some() && !placement.is_formed() {
         text += "\nNew groups are waiting for their slots; see `kvorum shard list`.";
     }
-    let settled = is_settled(&placement, &survey, &forecast) && placement.is_formed();
+    let settled = is_settled(&placement, &survey, &forecast)
+        && placement.is_formed()
+        && placement.disagreement().is_none();
     let json = json!({
         "machines": machines, "changes": changes_json, "warnings": warnings, "settled": settled,
     });

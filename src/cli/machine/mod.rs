@@ -27,7 +27,7 @@ pub(super) enum MachineCommand {
     ///
     /// A machine can be stopped if every group keeps a majority without it. Problems are reported
     /// on standard error. --json prints an object with `machines`, `changes`, `warnings` and
-    /// `settled`, which is true if the store has no work left.
+    /// `settled`, which is true if the settings agree and the store has no work that it can do.
     List(Flags),
     /// Add a machine, and move its share of the members to it
     ///

@@ -120,10 +120,10 @@ pub(super) fn run(flags: &RestoreFlags, machine: &NewNode) -> Result<(), Error> 
     } else if count > 1 {
         writeln!(out, "the keys will be divided among {count} groups, for Redis Cluster clients")?;
     }
-    print_start(flags, machine, &mut out)?;
     if machine.members.members().len() > 1 {
         writeln!(out, "first restore all machines from the same sources, each with its own --id")?;
     }
+    print_start(flags, machine, &mut out)?;
     Ok(())
 }
 

@@ -289,6 +289,7 @@ impl Reactor {
             }
         }
         if has_new_secret {
+            log::info!("reloaded the secret of the machines; the previous one is no longer valid");
             self.clients.close_groups(&mut self.group.replica, None);
         }
     }

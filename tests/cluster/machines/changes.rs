@@ -15,10 +15,13 @@ fn a_machine_is_added_drained_and_removed() {
     assert!(machines.run(&format!("{add} --dry-run")).contains("machine 4"));
     assert_eq!(column(&machines.settle(), "id"), [1, 2, 3]);
 
-    // The store continues without the command.
-    let command = Process::start(&mut machines.command(&add));
-    machines.wait_for("the machine is recorded", |list| column(list, "id").len() == 4);
-    drop(command);
+    // The store continues without the command, whose repetition can correct the address.
+    for place in [5, 4] {
+        let entry = format!("4{}", &machines.entry(place)[1..]);
+        let _command = Process::start(&mut machines.command(&format!("machine add {entry}")));
+        let address = machines.address(place, 1);
+        machines.wait_for("the machine is recorded", |it| it["machines"][3]["client"] == address);
+    }
     machines.launch(4, "");
     assert_eq!(counts(&machines.settle(), "voters")[3], 1);
     assert!(machines.run(&add).contains("No voter moves"));

@@ -43,6 +43,9 @@ fn a_sharded_store_is_adopted_and_gets_more_groups() {
     second.terminate();
     machines.terminate(1);
 
+    machines.launch(1, &format!("--groups 2 {cluster_port}"));
+    machines.process(1).stderr.wait_for("is not running; move its data directory to");
+    machines.terminate(1);
     fs::rename(machines.data(2), machines.data(1).join("group-2")).unwrap();
     for groups in [2, 4] {
         machines.launch(1, &format!("--groups {groups} {cluster_port}"));

@@ -98,6 +98,9 @@ fn a_machine_that_is_needed_stays() {
     ] {
         assert_refused(&mut machines.command(line), 2, cause);
     }
+    machines.run("machine drain 1");
+    assert_refused(&mut machines.command("machine drain 2"), 2, "resume those that are drained");
+    machines.run("machine resume 1");
     machines.kill(3);
     assert_eq!(column(&machines.settle(), "can_stop"), [false, false, true]);
     assert_refused(&mut machines.command("machine drain 1"), 2, "needed for a majority");

@@ -229,8 +229,9 @@ impl Layout {
             "machines have no --learner; list all machines with --member, and set --voters".into()
         } else if secret_file.is_none() && (!self.is_alone() || self.first("peer_listen").is_some())
         {
-            "several machines need a shared secret; give them the same --cluster-secret-file or \
-             --machine-secret-file, such as from `head -c 32 /dev/urandom | base64`"
+            "machines with a peer address need a shared secret; give them the same \
+             --cluster-secret-file or --machine-secret-file, such as from `head -c 32 \
+             /dev/urandom | base64`"
                 .into()
         } else if RANGES.iter().filter_map(|key| self.first(key)).any(|it| it.ends_with(":0")) {
             "a machine needs fixed client, peer and cluster ports; replace port 0".into()

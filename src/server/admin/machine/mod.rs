@@ -129,7 +129,7 @@ impl Machine {
         let problem = placement.and_then(|it| it.disagreement().or_else(|| it.problem.clone()));
         // No machine can register while the root's leader is a node without --groups.
         let is_early = self.waits_for.is_none() && placement.is_none_or(|it| it.policy.is_none());
-        let cause = "waiting for all members of group 1 to run with --groups";
+        let cause = "waiting for all members of group 1 to run with --groups and the same secret";
         problem.or_else(|| is_early.then(|| cause.to_owned()))
     }
 }

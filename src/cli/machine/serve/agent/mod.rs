@@ -50,6 +50,8 @@ struct Agent {
     controller: SyncSender<ClientFlags>,
     /// Whether this start creates the root's member from `--member`.
     is_founding: bool,
+    /// Whether this start adopts a node, and may lack other members of its host.
+    is_adopting: bool,
     /// The node that was last started for each group; `None` while it is being stopped.
     started: BTreeMap<u32, Option<NodeId>>,
     changed_at: Instant,
@@ -65,9 +67,20 @@ pub(super) fn run(
     let (layout, files, is_founding) = startup::open(settings, &processes)?;
     let is_new = layout.is_alone() && layout.placement().is_none() && !layout.state.is_adopted;
     let readiness = Readiness::new(manager, Arc::clone(&processes), is_new);
+    let is_adopting = layout.state.is_adopted && layout.placement().is_none();
     let (started, changed_at) = (BTreeMap::new(), Instant::now());
-    Agent { layout, files, processes, readiness, controller, is_founding, started, changed_at }
-        .run()
+    Agent {
+        layout,
+        files,
+        processes,
+        readiness,
+        controller,
+        is_founding,
+        is_adopting,
+        started,
+        changed_at,
+    }
+    .run()
 }
 
 impl Agent {
@@ -99,8 +112,8 @@ impl Agent {
                     }
                     _ if read_at.elapsed() < OUTAGE_DELAY => {}
                     _ => self.readiness.warn(format!(
-                        "cannot read the placement: {error}; check that the other machines run, \
-                         with --groups and the same secret"
+                        "cannot read the placement until most machines run, with --groups and \
+                         the same secret: {error}"
                     )),
                 },
             }
@@ -121,13 +134,16 @@ impl Agent {
                 self.readiness.wait_for_operator(cause);
                 return Ok(false);
             }
-            Admission::Follow => self.readiness.end_wait(),
+            Admission::Follow => match self.forgotten_member(connection) {
+                Some(problem) => self.readiness.wait_for_operator(problem),
+                None => self.readiness.end_wait(),
+            },
         }
         let root = root.filter(|_| self.processes.is_ready(ROOT));
         if let Err(error) = self.register(connection, &mut stored, root) {
             self.readiness.warn(format!(
-                "cannot register this machine yet: {error}; the leader must run with --groups and \
-                 the same secret"
+                "cannot register this machine until the leader of group 1 runs with --groups and \
+                 the same secret: {error}"
             ));
             return Ok(false);
         }

@@ -51,8 +51,10 @@ impl Readiness {
     ) -> Result<(), Error> {
         self.is_forming =
             self.is_forming && self.logged.is_empty() && !has_formed(layout, connection);
+        let has_changed = layout.record().is_some_and(|it| it.policy != layout.settings.policy);
+        let is_unregistered = has_changed && layout.is_alone() && self.logged.is_empty();
         if let (false, Startup::Ready(listen)) =
-            (self.has_announced || self.is_forming, self.processes.startup())
+            (self.has_announced || self.is_forming || is_unregistered, self.processes.startup())
         {
             let id = layout.state.id;
             self.has_announced = true;

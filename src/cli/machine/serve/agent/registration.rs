@@ -1,5 +1,6 @@
 //! Records a machine's own facts in the placement.
 
+use kvorum_client::{Cause, Failure};
 use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{MembersLine, Role};
@@ -73,6 +74,35 @@ impl Agent {
             ..record.unwrap_or_default()
         });
         true
+    }
+
+    /// Describes a member that has run on this host before its adoption, and now runs nowhere.
+    pub(super) fn forgotten_member(&mut self, connection: &Connection) -> Option<String> {
+        let own = self.layout.first("advertise").filter(|_| self.is_adopting)?;
+        let (map, present) =
+            (connection.root.report_of(own).ok()?.status.map, directory::groups(self.data()));
+        let is_stopped = |address: &str| {
+            let is_closed =
+                |it: kvorum_client::Error| matches!(it.cause(), Cause::NoServer(Failure::Io(_)));
+            let is_local =
+                address.rsplit_once(':').map(|it| it.0) == own.rsplit_once(':').map(|it| it.0);
+            is_local && connection.root.report_of(address).is_err_and(is_closed)
+        };
+        let groups = map.iter().flat_map(|map| &map.groups);
+        let mut absent = groups.filter(|it| it.number != ROOT && !present.contains(&it.number));
+        let problem = absent.find_map(|group| {
+            let member = group.members.iter().find(|member| is_stopped(&member.client))?;
+            let path = directory::of_group(self.data(), group.number);
+            Some(format!(
+                "node {} of group {} at {} is not running; move its data directory to {}",
+                member.id,
+                group.number,
+                member.client,
+                path.display()
+            ))
+        });
+        self.is_adopting = problem.is_some();
+        problem
     }
 
     /// Assigns to this machine a member that the operator or a restore has put into its directory,
