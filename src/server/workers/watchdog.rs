@@ -102,7 +102,9 @@ impl Watchdog {
         heartbeat: Duration,
     ) -> io::Result<Watchdog> {
         let mut probe = ThreadProbe::current();
-        let interval = (heartbeat / 2).min(INTERVAL_MAX);
+        // Only keepalives need frequent samples, which are most of an idle node's work.
+        let interval =
+            if links.is_some() { (heartbeat / 2).min(INTERVAL_MAX) } else { INTERVAL_MAX };
         let (running, stopped) = channel();
         let watch = move || {
             let mut samples = Samples { turn: 0, since: Instant::now() };
