@@ -393,7 +393,7 @@ fn no_unfinished_work_remains() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 13] = [
+const WAITS_FOR_TIME: [&str; 12] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster/mod.rs",
@@ -406,7 +406,6 @@ const WAITS_FOR_TIME: [&str; 13] = [
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",
     "tests/support/lib.rs",
-    "tests/support/machines.rs",
 ];
 
 /// Benchmarks are exempt, because other servers do not report when they are ready.

@@ -11,8 +11,8 @@ text { font: 12px system-ui, sans-serif; fill: #24292f } .title { font-weight: 6
 """
 
 
-def print_row(*cells: str) -> None:
-    print(f"| {' | '.join(cells)} |", flush=True)
+def print_row(*cells: object) -> None:
+    print(f"| {' | '.join(map(str, cells))} |", flush=True)
 
 
 def panel(left, title, ratios):

@@ -10,6 +10,7 @@ use kvorum_client as client;
 use kvorum_client::greeting::Home;
 use kvorum_protocol::MembersLine;
 use kvorum_protocol::binary::PrefaceError;
+use kvorum_protocol::resp::{Token, Tokenizer};
 use kvorum_protocol::shards::{Map, Message as _};
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
@@ -296,7 +297,8 @@ pub(crate) fn shard_map(
     stream.write_all(b"*2\r\n$5\r\nSHARD\r\n$3\r\nMAP\r\n").ok()?;
     let (mut reader, mut head, mut map) = (BufReader::new(stream), String::new(), Vec::new());
     reader.read_line(&mut head).ok()?;
-    reader.take(head.strip_prefix('$')?.trim_end().parse().ok()?).read_to_end(&mut map).ok()?;
+    let Token::Bulk(length) = Tokenizer::new(head.as_bytes()).token()? else { return None };
+    reader.take(length as u64).read_to_end(&mut map).ok()?;
     Map::decode(map.as_slice()).ok().filter(Map::is_split)
 }
 

@@ -12,7 +12,7 @@ use super::workload::Workload;
 /// A group that owns none of this many first keys gets no connection.
 const SEARCHED_KEYS_MAX: u32 = 1 << 20;
 
-/// Further random keys of a group are dropped, so that a slow group holds up no other.
+/// Further random keys of a group are dropped, so that a slow group does not delay the others.
 const QUEUED_KEYS_MAX: usize = 4096;
 
 /// Sorts the keys of a workload by group.

@@ -67,7 +67,7 @@ pub struct Machine {
     /// The client address of its root member, where its range of client ports starts.
     #[prost(string, tag = 2)]
     pub client: String,
-    /// The same for its peer ports. Empty if no other machine can join it.
+    /// The start of its range of peer ports. Empty if no other machine can join it.
     #[prost(string, tag = 3)]
     pub peer: String,
     /// Its zone. The machines without one count as one zone.

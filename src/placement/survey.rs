@@ -119,6 +119,13 @@ impl Survey {
         placement.groups.iter().filter_map(|group| Some((group, self.reports.get(&group.number)?)))
     }
 
+    /// Whether every group that has members has a report.
+    #[must_use]
+    pub fn covers(&self, placement: &Placement) -> bool {
+        let mut groups = placement.groups.iter().filter(|group| !group.members.is_empty());
+        groups.all(|group| self.reports.contains_key(&group.number))
+    }
+
     /// Returns the machine of a group's leader.
     #[must_use]
     pub fn leader(&self, group: &Group) -> Option<u32> {

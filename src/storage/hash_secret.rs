@@ -33,9 +33,7 @@ pub fn keep(disk: &dyn Disk, secret: HashSecret) -> io::Result<()> {
     }
     let secret = secret.0.to_le_bytes();
     let bytes = [&secret[..], &crc32fast::hash(&secret).to_le_bytes()].concat();
-    disk.write_file(TMP_NAME, &bytes)?;
-    disk.rename(TMP_NAME, NAME)?;
-    disk.sync_dir()
+    disk.replace_file(TMP_NAME, NAME, &bytes)
 }
 
 #[cfg(test)]

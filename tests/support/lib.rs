@@ -58,14 +58,19 @@ pub fn deadline() -> Instant {
 }
 
 /// Polls until `look` returns a value. Panics with `what` after [`PATIENCE`].
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+pub fn until<T>(what: &str, look: impl FnMut() -> Option<T>) -> T {
+    poll(Duration::from_millis(2), what, look)
+}
+
+/// Like [`until`], with `interval` between the attempts.
+fn poll<T>(interval: Duration, what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let deadline = deadline();
     loop {
         if let Some(found) = look() {
             return found;
         }
         assert!(Instant::now() < deadline, "timed out waiting until {what}");
-        std::thread::sleep(Duration::from_millis(2));
+        std::thread::sleep(interval);
     }
 }
 

@@ -14,7 +14,7 @@ use tempfile::TempDir;
 use crate::ports::{RANGE_PORTS, free_ranges};
 use crate::process::{Process, Run as _, succeeds};
 use crate::server::kvorum;
-use crate::{PATIENCE, until};
+use crate::{PATIENCE, poll};
 
 /// The most machines, including those that a test adds.
 const MACHINES_MAX: usize = 5;
@@ -180,15 +180,12 @@ impl Machines {
     #[track_caller]
     pub fn wait_for(&self, what: &str, condition: impl Fn(&Json) -> bool) -> Json {
         let mut last = Vec::new();
-        until(what, || {
+        // Each attempt starts a process and queries all groups.
+        poll(Duration::from_millis(150), what, || {
             let output = self.command("machine list --json").run();
             let list = serde_json::from_slice(&output.stdout).ok().filter(&condition);
             if std::mem::replace(&mut last, output.stderr) != last {
                 eprint!("{}", String::from_utf8_lossy(&last));
-            }
-            if list.is_none() {
-                // Each attempt starts a process and queries all groups.
-                std::thread::sleep(Duration::from_millis(150));
             }
             list
         })

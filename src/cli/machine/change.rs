@@ -37,7 +37,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
             continue;
         }
         print_plan(flags, &placement, &survey, &forecast)?;
-        if flags.dry_run {
+        if flags.confirmation.dry_run {
             return Ok(());
         }
         let discards = |it: &Machine| {
@@ -47,7 +47,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         if let Some(Machine { id, .. }) = stored.required()?.machines.iter().find(|it| discards(it))
         {
             let effect = format!("this discards all data of machine {id}");
-            if !flags.yes && !can_ask() {
+            if !flags.confirmation.yes && !can_ask() {
                 return Err(Error::Refused(format!("{effect}; confirm with --yes")));
             }
             warn(format_args!(
@@ -55,7 +55,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
             ));
         }
         // The answer may take long, so the request is checked again afterwards.
-        confirm(flags.yes || placement == *stored.required()?)?;
+        confirm(flags.confirmation.yes || placement == *stored.required()?)?;
         is_confirmed = true;
     }
 }
@@ -87,13 +87,9 @@ fn follow(flags: &PlanFlags, connection: &mut Connection, request: &Request) -> 
     // Each finding has the time at which it is due, until it is printed.
     let (mut left, mut findings) = (0, BTreeMap::<String, Option<Instant>>::new());
     loop {
-        let observed = connection.read().and_then(|stored| {
-            let placement = stored.required()?.clone();
-            Ok((connection.survey(&placement)?.0, placement))
-        });
-        let current = match observed {
+        let current = match connection.observe() {
             Err(error) => vec![error.to_string()],
-            Ok((survey, placement)) => {
+            Ok((placement, survey)) => {
                 let forecast = Forecast::new(&placement, &survey);
                 if let Some(result) = result(request, &placement, &survey, &forecast)? {
                     return Ok(flags.common.json.print(&result, &json!({ "result": result }))?);

@@ -35,7 +35,7 @@ pub(super) struct Stored {
 impl Connection {
     /// Creates a connection to the root of these servers, without contacting them.
     pub fn new(servers: Vec<String>, options: Options) -> Result<Connection, Error> {
-        // Machines delete data because of the placement, so the default quorums must not apply.
+        // A stale placement could make a machine delete data, so weaker quorums must not apply.
         let majority = Some(Quorum::Majority);
         let options = Options { read_quorum: majority, write_quorum: majority, ..options };
         let root = Remote::with_options(options.clone(), &servers, format!("group {ROOT}"))?;
@@ -113,6 +113,13 @@ impl Connection {
         let moves = status.schedule.moves.iter().filter(|order| order.is_open());
         survey.moving = moves.flat_map(|order| [order.source, order.target]).collect();
         Ok((survey, status))
+    }
+
+    /// Reads the placement, and surveys its groups.
+    pub fn observe(&mut self) -> Result<(Placement, Survey), Error> {
+        let placement = self.read()?.required()?.clone();
+        let (survey, _) = self.survey(&placement)?;
+        Ok((placement, survey))
     }
 
     /// Returns the report of one group, over a new connection to these servers.

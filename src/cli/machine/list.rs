@@ -14,7 +14,6 @@ use crate::servers::ClientFlags;
 use crate::shard::{printable, size};
 
 /// The machines that gain and lose a voter of a group.
-#[derive(PartialEq)]
 pub(super) struct Change {
     group: u32,
     from: Vec<u32>,
@@ -60,10 +59,7 @@ pub(crate) fn is_formed(flags: &ClientFlags) -> bool {
 }
 
 fn observe(flags: &ClientFlags) -> Result<(Placement, Survey), Error> {
-    let mut connection = Connection::open(flags)?;
-    let placement = connection.read()?.required()?.clone();
-    let (survey, _) = connection.survey(&placement)?;
-    Ok((placement, survey))
+    Connection::open(flags)?.observe()
 }
 
 pub(super) fn findings(placement: &Placement, survey: &Survey) -> Vec<String> {
@@ -72,10 +68,7 @@ pub(super) fn findings(placement: &Placement, survey: &Survey) -> Vec<String> {
 
 /// Whether all groups have a leader, and the controller has no member or leader left to move.
 pub(super) fn is_settled(placement: &Placement, survey: &Survey, forecast: &Forecast) -> bool {
-    let mut groups = placement.groups.iter().filter(|group| !group.members.is_empty());
-    forecast.steps.is_empty()
-        && forecast.placement == *placement
-        && groups.all(|group| survey.reports.contains_key(&group.number))
+    forecast.steps.is_empty() && forecast.placement == *placement && survey.covers(placement)
 }
 
 /// Returns the differences between the present voters and the forecast ones.

@@ -14,7 +14,7 @@ use kvorum_protocol::{Member, Role};
 use kvorum_server::config::is_wildcard;
 
 use crate::Error;
-use crate::shard::Flags;
+use crate::shard::{ConfirmationFlags, Flags};
 
 pub(super) use list::{is_formed, warnings};
 pub(super) use serve::{
@@ -89,12 +89,8 @@ pub(super) enum MachineCommand {
 
 #[derive(Debug, clap::Args)]
 pub(super) struct PlanFlags {
-    /// Do not ask for confirmation
-    #[arg(short, long)]
-    yes: bool,
-    /// Print the plan, and change nothing
-    #[arg(long)]
-    dry_run: bool,
+    #[command(flatten)]
+    confirmation: ConfirmationFlags,
     /// Maximum time to wait for the result; the store continues afterwards [default: no limit]
     #[arg(long, value_name = "MS")]
     wait_ms: Option<u32>,

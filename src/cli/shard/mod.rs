@@ -119,13 +119,19 @@ pub(super) struct Flags {
 }
 
 #[derive(Debug, clap::Args)]
-pub(super) struct PlanFlags {
+pub(super) struct ConfirmationFlags {
     /// Do not ask for confirmation
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
     /// Print the plan, and change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct PlanFlags {
+    #[command(flatten)]
+    confirmation: ConfirmationFlags,
     /// Start the first move even if applications without cluster support use the client port, and
     /// move slots to a group whose cluster version their source does not accept
     #[arg(long)]

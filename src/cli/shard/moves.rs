@@ -68,11 +68,11 @@ pub(super) fn run(flags: &PlanFlags, goal: Goal<'_>) -> Result<(), Error> {
                 .to_owned(),
         ));
     }
-    if flags.dry_run {
+    if flags.confirmation.dry_run {
         return Ok(());
     }
     if moves.is_empty() && (!planned.is_empty() || matches!(goal, Goal::Remove(_))) {
-        confirm(flags.yes)?;
+        confirm(flags.confirmation.yes)?;
     }
     for group in stalled {
         store.extra_step(0, ExtraStep::Stall(group))?;
@@ -240,9 +240,8 @@ fn plan(store: &Store<'_>, goal: Goal<'_>, open: &[Move]) -> Result<(Layout, Rep
         layout.measure(&usage);
         reports.insert(group, status);
     }
-    let root = &store.status.group;
     if let Some(memory_max) = reports.values().filter_map(|it| it.memory_max).min()
-        && let Some(leader) = root.members.iter().find(|it| it.id == root.leader)
+        && let Some(leader) = store.status.group.leader()
         && is_run_by_machines(&store.root.client, &leader.client)
     {
         layout.fit_moves_into(memory_max);

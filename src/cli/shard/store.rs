@@ -57,7 +57,7 @@ pub(crate) fn suspension_of(client: &Client, server: &str) -> Option<String> {
 pub(crate) fn is_run_by_machines(client: &Client, server: &str) -> bool {
     let Ok(Status { group, map, .. }) = status_of(client, server) else { return false };
     let root = map.as_ref().filter(|map| map.own != ROOT).and_then(|map| map.group(ROOT));
-    let leader = root.and_then(|root| root.members.iter().find(|it| it.id == root.leader));
+    let leader = root.and_then(Group::leader);
     let reply = client.ask_server(leader.map_or(server, |it| &it.client), &["SHARD", "PLACEMENT"]);
     reply.and_then(|reply| decode(&reply)).is_ok_and(|Placement { policy, groups, .. }| {
         policy.is_some() && groups.iter().any(|it| it.cluster == Some(group.cluster))

@@ -135,8 +135,7 @@ pub fn apply_effect(
         }
         ServerEffect::Shutdown => {
             log::info!("{}: SHUTDOWN by user {}", client.peer, client.user());
-            let machine =
-                getppid().filter(|_| turn.server.shards.logins.machine_password.is_some());
+            let machine = getppid().filter(|_| turn.server.shards.logins.is_run_by_machine());
             if let Err(error) = kill_process(machine.unwrap_or_else(getpid), Signal::TERM) {
                 log::error!("cannot raise SIGTERM for SHUTDOWN: {error}; send the signal instead");
             }

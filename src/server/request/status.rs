@@ -127,7 +127,7 @@ fn line(turn: &Turn<'_>) -> String {
     if turn.node.state().store.slots.record().is_some() {
         line += &shard_fields(&turn.node.shard_status());
     }
-    if turn.server.shards.logins.machine_password.is_some() {
+    if turn.server.shards.logins.is_run_by_machine() {
         line += " machine=yes";
     }
     if turn.node.suspension().is_some() {

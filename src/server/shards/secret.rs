@@ -120,6 +120,11 @@ impl std::fmt::Debug for GroupLogins {
 }
 
 impl GroupLogins {
+    /// Whether a machine runs this node.
+    pub fn is_run_by_machine(&self) -> bool {
+        self.machine_password.is_some()
+    }
+
     /// Whether this is the password of the machines.
     pub fn is_machine(&self, password: &[u8]) -> bool {
         self.machine_password.as_ref().is_some_and(|it| is_same_secret(it.as_bytes(), password))

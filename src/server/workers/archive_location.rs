@@ -135,9 +135,7 @@ impl Location {
             let State { path, token, is_separate, gaps } = &self.state;
             let json =
                 json!({"path": path, "token": token, "is_separate": is_separate, "gaps": gaps});
-            self.local.write_file(STATE_TMP_NAME, json.to_string().as_bytes())?;
-            self.local.rename(STATE_TMP_NAME, STATE_NAME)?;
-            self.local.sync_dir()?;
+            self.local.replace_file(STATE_TMP_NAME, STATE_NAME, json.to_string().as_bytes())?;
             self.saved = Some(self.state.clone());
         }
         Ok(())

@@ -54,6 +54,16 @@ pub trait Disk: Send + Sync {
     /// Any I/O error. The file's contents are then undefined.
     fn write_file(&self, name: &str, bytes: &[u8]) -> io::Result<()>;
 
+    /// Creates or replaces a small file atomically and durably, by renaming the file `temporary`.
+    ///
+    /// # Errors
+    /// Any I/O error. The file then has either its old or its new contents.
+    fn replace_file(&self, temporary: &str, name: &str, bytes: &[u8]) -> io::Result<()> {
+        self.write_file(temporary, bytes)?;
+        self.rename(temporary, name)?;
+        self.sync_dir()
+    }
+
     /// Creates or replaces a file with `bytes` zeros, without syncing it. The zeros are written
     /// rather than only allocated, so overwriting them needs no metadata update. For a long file,
     /// callers create a short one and append the remaining zeros.

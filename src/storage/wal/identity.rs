@@ -78,20 +78,13 @@ pub(super) fn read(disk: &dyn Disk) -> io::Result<Option<Identity>> {
 
 /// Writes the file atomically and durably.
 pub(super) fn write(disk: &dyn Disk, identity: &Identity) -> io::Result<()> {
-    publish(disk, IDENTITY_TMP_NAME, IDENTITY_NAME, &identity.encode())
+    disk.replace_file(IDENTITY_TMP_NAME, IDENTITY_NAME, identity.encode().as_bytes())
 }
 
 /// Appends a checksum line to `text`.
 pub(super) fn with_checksum(text: String) -> String {
     let crc = crc32fast::hash(text.as_bytes());
     format!("{text}crc {crc:08x}\n")
-}
-
-/// Writes and syncs the temporary file `beside`, then durably renames it to `name`.
-pub(super) fn publish(disk: &dyn Disk, beside: &str, name: &str, text: &str) -> io::Result<()> {
-    disk.write_file(beside, text.as_bytes())?;
-    disk.rename(beside, name)?;
-    disk.sync_dir()
 }
 
 #[cfg(test)]

@@ -24,7 +24,7 @@ use kvorum_protocol::{LogIndex, Lsn, MemberList, NodeId, Op, Term, batch};
 
 use super::WalConfig;
 use super::error::{Fault, RecordDefect, WalError};
-use super::identity::{IDENTITY_NAME, Identity, publish, with_checksum};
+use super::identity::{IDENTITY_NAME, Identity, with_checksum};
 use super::layout::{HeaderBlock, SEGMENT_HEADER_BYTES, SegmentHeader, segment_name};
 use super::reader::{
     VisitError, Visitor, Whole, check_gaps, io_error, is_spare, list_files, read, read_identity,
@@ -105,7 +105,8 @@ impl Repair {
     /// # Errors
     /// The write failed. The plan may or may not be on disk.
     pub fn order(&self, disk: &dyn Disk) -> Result<(), WalError> {
-        let written = publish(disk, REPAIR_TMP_NAME, REPAIR_NAME, &self.plan.encode());
+        let written =
+            disk.replace_file(REPAIR_TMP_NAME, REPAIR_NAME, self.plan.encode().as_bytes());
         written.map_err(|source| io_error(disk, "write", REPAIR_NAME, source))
     }
 }

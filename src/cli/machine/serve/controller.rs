@@ -95,9 +95,9 @@ impl Controller {
         let results = ask_all(steps, |(group, step)| take(connection, *group, step));
         let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots.err());
         self.note_failure(&mut placement, failure);
-        let groups = placement.groups.iter().filter(|group| !group.members.is_empty()).count();
+        let have_responded = survey.covers(&placement);
         connection.replace(&mut stored, placement)?;
-        Ok(survey.reports.len() >= groups)
+        Ok(have_responded)
     }
 
     fn time_outages(&mut self, placement: &Placement, survey: &mut Survey) {

@@ -245,9 +245,8 @@ fn save(disk: &dyn Disk, state: &State) -> Result<(), Error> {
 }
 
 fn replace(disk: &dyn Disk, name: &str, bytes: &[u8]) -> Result<(), Error> {
-    let temporary = format!("{name}.tmp");
-    let written = disk.write_file(&temporary, bytes).and_then(|()| disk.rename(&temporary, name));
-    written.and_then(|()| disk.sync_dir()).map_err(failed("write", &disk.path(name)))
+    disk.replace_file(&format!("{name}.tmp"), name, bytes)
+        .map_err(failed("write", &disk.path(name)))
 }
 
 fn failed(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Error {

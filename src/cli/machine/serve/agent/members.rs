@@ -158,8 +158,11 @@ impl Agent {
     /// Returns whether the member has exited.
     fn stop(&mut self, number: u32) -> bool {
         let has_exited = self.processes.remove(number);
-        self.started.insert(number, None);
-        self.started.retain(|group, _| !has_exited || *group != number);
+        if has_exited {
+            self.started.remove(&number);
+        } else {
+            self.started.insert(number, None);
+        }
         has_exited
     }
 

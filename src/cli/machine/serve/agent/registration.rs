@@ -1,6 +1,7 @@
 //! Records a machine's own facts in the placement.
 
 use kvorum_client::{Cause, Failure};
+use kvorum_commands::host_and_port;
 use kvorum_placement::{Goal, Group, Machine, Member, Placement, Stage, address_in_range};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{MembersLine, Role};
@@ -84,8 +85,7 @@ impl Agent {
         let is_stopped = |address: &str| {
             let is_closed =
                 |it: kvorum_client::Error| matches!(it.cause(), Cause::NoServer(Failure::Io(_)));
-            let is_local =
-                address.rsplit_once(':').map(|it| it.0) == own.rsplit_once(':').map(|it| it.0);
+            let is_local = host_and_port(address).0 == host_and_port(own).0;
             is_local && connection.root.report_of(address).is_err_and(is_closed)
         };
         let groups = map.iter().flat_map(|map| &map.groups);
