@@ -11,7 +11,7 @@ mod serve;
 use clap::Subcommand;
 use kvorum_placement::{Machine, Request};
 use kvorum_protocol::{Member, Role};
-use kvorum_server::config::is_wildcard;
+use kvorum_server::config::{is_wildcard, parse_name};
 
 use crate::Error;
 use crate::shard::{ConfirmationFlags, Flags};
@@ -40,7 +40,7 @@ pub(super) enum MachineCommand {
         #[arg(value_name = "ID=CLIENT/PEER", value_parser = new_machine)]
         machine: Machine,
         /// The --zone of the new machine, for the plan
-        #[arg(long, value_name = "NAME")]
+        #[arg(long, value_name = "NAME", value_parser = zone)]
         zone: Option<String>,
     },
     /// Move the members of machines to the others, and remove the machines
@@ -96,6 +96,10 @@ pub(super) struct PlanFlags {
     wait_ms: Option<u32>,
     #[command(flatten)]
     common: Flags,
+}
+
+fn zone(text: &str) -> Result<String, String> {
+    parse_name(text).map_err(|expected| format!("expected {expected}"))
 }
 
 fn new_machine(text: &str) -> Result<Machine, String> {

@@ -28,7 +28,7 @@ pub use raw::RawConfig;
 pub use relaxed::Relaxed;
 pub use settings::{EtcdSettings, RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};
-pub use value::is_wildcard;
+pub use value::{is_wildcard, name as parse_name};
 
 use error::Conflict;
 

@@ -123,8 +123,12 @@ pub(super) fn file_mode(word: &str) -> Result<u32, String> {
     }
 }
 
-/// Tables and Sentinel's events separate their fields with spaces, and INFO with commas.
-pub(super) fn name(word: &str) -> Result<String, String> {
+/// Parses a name. Tables and Sentinel's events separate their fields with spaces, and INFO with
+/// commas.
+///
+/// # Errors
+/// Describes a valid name.
+pub fn name(word: &str) -> Result<String, String> {
     let is_allowed = |byte: u8| byte.is_ascii_graphic() && byte != b',';
     if (1..=255).contains(&word.len()) && word.bytes().all(is_allowed) {
         return Ok(word.to_owned());

@@ -95,6 +95,7 @@ fn a_machine_that_is_needed_stays() {
         ("machine remove 9", "the store has no machine 9"),
         ("machine replace 3", "machine 3 is running with data"),
         (&format!("machine add {reused}"), "is the address of machine 3"),
+        (&format!("machine add {} --zone a,b --dry-run", machines.entry(4)), "spaces and commas"),
     ] {
         assert_refused(&mut machines.command(line), 2, cause);
     }
