@@ -9,10 +9,11 @@
 //! certificate has the protocol `tls` and the command `auth`.
 //!
 //! The members of a machine share the file. They lock it for each write, because a long write to a
-//! pipe is not atomic, and they remove a partial line, which another member would continue.
+//! pipe is not atomic, and they remove a partial line, which another member would continue. If a
+//! frozen member holds the lock, the others write without it.
 
-use std::fs::{File, OpenOptions};
-use std::io::{self, ErrorKind, Write as _};
+use std::fs::{File, OpenOptions, TryLockError};
+use std::io::{self, ErrorKind, Seek as _, Write as _};
 use std::net::SocketAddr;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
@@ -23,6 +24,8 @@ use std::time::Duration;
 use jiff::Timestamp;
 use kvorum_commands::{AuditClass, Observed};
 use kvorum_protocol::text::Escaped;
+use rustix::event::{PollFd, PollFlags, Timespec, poll};
+use rustix::pipe::PIPE_BUF;
 use serde_json::json;
 
 use super::events::GROUP;
@@ -40,6 +43,10 @@ const TURN_BYTES_MAX: usize = 64 << 10;
 
 /// The time limit for flushing at exit.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(250);
+
+/// The attempts to lock the file, and the pause after each. They end well within `FLUSH_TIMEOUT`.
+const LOCK_ATTEMPTS: u32 = 50;
+const LOCK_PAUSE: Duration = Duration::from_millis(1);
 
 /// One audited command.
 pub struct Entry<'a> {
@@ -216,7 +223,8 @@ impl Writer {
                 }
             }
             if !lines.is_empty() {
-                let is_locked = GROUP.get().is_some() && self.file.lock().is_ok();
+                let is_locked = GROUP.get().is_some() && self.lock();
+                self.partial_bytes = 0;
                 self.write(&lines);
                 if is_locked {
                     self.remove_partial_line();
@@ -226,11 +234,28 @@ impl Writer {
         }
     }
 
+    /// Returns whether it has locked the file. It waits long only while a pipe is full.
+    fn lock(&self) -> bool {
+        let mut attempts = 0;
+        while attempts < LOCK_ATTEMPTS {
+            match self.file.try_lock() {
+                Err(TryLockError::WouldBlock) => thread::sleep(LOCK_PAUSE),
+                result => return result.is_ok(),
+            }
+            let output = &mut [PollFd::new(&self.file, PollFlags::OUT)];
+            let is_full = poll(output, Some(&Timespec::default())) == Ok(0);
+            attempts = if is_full { 0 } else { attempts + 1 };
+        }
+        false
+    }
+
     fn remove_partial_line(&mut self) {
-        let bytes = std::mem::take(&mut self.partial_bytes) as u64;
-        if bytes > 0 {
-            let length = self.file.metadata().map(|it| it.len().saturating_sub(bytes));
-            self.is_torn = length.and_then(|length| self.file.set_len(length)).is_err();
+        if self.partial_bytes > 0
+            && let Ok(end) = self.file.stream_position()
+            && self.file.metadata().is_ok_and(|it| it.len() == end)
+        {
+            let length = end.saturating_sub(self.partial_bytes as u64);
+            self.is_torn = self.file.set_len(length).is_err();
         }
     }
 
@@ -255,7 +280,13 @@ impl Writer {
     fn put(&mut self, bytes: &[u8]) -> Result<(), (usize, io::Error)> {
         let mut written = 0;
         while written < bytes.len() {
-            let error = match self.file.write(&bytes[written..]) {
+            // Atomic writes of whole lines leave no partial line in a pipe if the member freezes.
+            let rest = &bytes[written..];
+            let is_shared_pipe =
+                || GROUP.get().is_some() && (&self.file).stream_position().is_err();
+            let atomic = rest.get(..PIPE_BUF).filter(|_| is_shared_pipe());
+            let end = atomic.and_then(|it| memchr::memrchr(b'\n', it));
+            let error = match self.file.write(end.map_or(rest, |end| &rest[..=end])) {
                 Ok(0) => ErrorKind::WriteZero.into(),
                 Ok(count) => {
                     written += count;

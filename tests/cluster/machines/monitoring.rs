@@ -129,3 +129,17 @@ fn the_console_and_the_audit_log_cover_all_groups() {
         audit.lines().map(|it| serde_json::from_str::<Json>(it).unwrap()["group"].as_u64());
     assert_eq!(BTreeSet::from_iter(groups), [1, 2, 3].map(Some).into());
 }
+
+#[test]
+fn a_frozen_holder_of_the_audit_logs_lock_blocks_no_member() {
+    let mut machines = Machines::prepare(1, "--groups 2");
+    let audit = machines.data(1).with_extension("audit");
+    let holder = File::create(&audit).unwrap();
+    holder.lock().unwrap();
+    machines.run_machine(1, &format!("--audit-log-file {}", audit.display()));
+    fill(&machines);
+    until("the writes are logged", || {
+        let text = fs::read_to_string(&audit).unwrap();
+        (0..KEYS).all(|at| text.contains(&format!("\"key:{at}\""))).then_some(())
+    });
+}
