@@ -77,8 +77,7 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     }
     let totals = backup.as_ref().map(|it| it.totals(&union(&preview.lost))).transpose()?;
     print_plan(flags, &preview, target, backup.as_ref().zip(totals))?;
-    let status = first.statuses().find(|it| it.0 == target).expect("it is a remaining group").1;
-    let free = status.memory_max.map_or(u64::MAX, |max| max.saturating_sub(status.memory_bytes));
+    let free = free_memory(&store, &first, target);
     if let Some(Totals { bytes, .. }) = totals.filter(|totals| totals.bytes > free) {
         return Err(Error::Refused(format!(
             "group {target} does not have enough memory: the keys need at least {}, and {} is \
@@ -150,6 +149,21 @@ pub(super) fn run(flags: &AbandonFlags) -> Result<(), Error> {
     let text = format!("abandoned group {}", numbers.join(", "));
     let keys = totals.map_or(0, |totals| totals.keys);
     Ok(flags.common.json.print(text, &json!({ "abandoned": lost, "refilled_keys": keys }))?)
+}
+
+/// Returns the memory that a group has left, beside the remaining groups on each of its machines.
+fn free_memory(store: &Store<'_>, survey: &Survey<'_>, target: u32) -> u64 {
+    let status = |number| survey.statuses().find(|it| it.0 == number).map(|it| it.1);
+    let own = status(target).and_then(|it| Some(it.memory_max?.saturating_sub(it.memory_bytes)));
+    let placement = store.root.placement(store.status.group.cluster).ok().and_then(|it| it.1);
+    let placement = placement.unwrap_or_default();
+    let members = placement.group(target).into_iter().flat_map(|group| &group.members);
+    let shared = members.filter_map(|member| {
+        let groups = placement.members_on(member.machine).filter_map(|it| status(it.0.number));
+        let used = groups.map(|it| it.memory_bytes).sum();
+        Some(placement.machine(member.machine)?.capacity?.saturating_sub(used))
+    });
+    shared.chain(own).min().unwrap_or(u64::MAX)
 }
 
 /// Returns the groups to abandon in ascending order, after checking that none of them serves slots.
