@@ -1,20 +1,35 @@
 //! Divides a machine's memory limit among its members.
 
+use kvorum_core::Evict;
+
+/// A member's counted bytes: all, those of its keys, and those of its keys with a TTL. They do not
+/// depend on the policy, because an idle member applies a new one later than the others.
+pub(super) type Sizes = [u64; 3];
+
 /// The bytes of a member that count against the limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct Usage {
-    /// The part that eviction cannot free. It is 0 only if the member does not exist.
+    /// The part that eviction cannot free.
     pub fixed: u64,
     pub evictable: u64,
 }
 
 impl Usage {
+    pub fn new([total, keys, volatile]: Sizes, policy: Evict) -> Usage {
+        let evictable = match policy {
+            Evict::None => 0,
+            Evict::Lru | Evict::Lfu => keys,
+            Evict::Ttl => volatile,
+        };
+        Usage { fixed: total.saturating_sub(evictable), evictable }
+    }
+
     pub fn total(self) -> u64 {
         self.fixed + self.evictable
     }
 }
 
-/// The contents of a [`MemoryTable`](super::MemoryTable).
+/// The memory figures in a [`MemoryTable`](super::MemoryTable).
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Figures {
     pub limit: Option<u64>,
@@ -30,7 +45,7 @@ pub(super) struct Allowance {
     /// The part of the free memory that it reports. The ratio of used to available memory is then
     /// that of the machine, or lower for a member of less than the average size.
     pub free: u64,
-    /// Whether it has more than an even share, so that the growth of others makes it evict.
+    /// Whether it has more than an even share, so that the growth of others may make it evict.
     pub has_surplus: bool,
 }
 
@@ -47,7 +62,7 @@ impl Figures {
         let available = limit.saturating_sub(others.iter().map(|it| it.fixed).sum());
         let (fixed, count) = (own.fixed.min(available), others.len() as u64 + 1);
         let (mut rest, mut sharers) = (available - fixed, count);
-        let has_surplus = own.evictable > rest / count;
+        let has_surplus = own.evictable > rest / count || own.total() > limit / count;
         for other in &others {
             rest -= other.evictable.min(rest / sharers);
             sharers -= 1;

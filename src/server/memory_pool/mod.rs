@@ -1,27 +1,29 @@
-//! One memory limit for all members of a machine.
+//! One memory limit and one set of runtime `settings` for all members of a machine.
 //!
 //! Each member publishes its usage in the machine's `table`, computes its own limit from the usage
-//! of the others (`division`), and passes that to its core. Followers publish too, so a leader
-//! accounts for the groups whose leaders are on other machines.
+//! of the others (`division`), and passes that to its core. Only a leader can refuse writes or
+//! evict keys, so each follower sends it its limit, and the lowest one applies.
 //!
 //! The second copy of moving keys does not count. Otherwise a move between two members of a nearly
 //! full machine would evict keys or refuse writes, although it needs no memory in the end.
 
 mod division;
+mod settings;
 mod table;
 
 use std::io;
 use std::time::Duration;
 
-use kvorum_commands::MachineMemory;
-use kvorum_core::{Evict, Instant, MemoryPool, Node};
+use kvorum_commands::{MachineMemory, Setting};
+use kvorum_core::{Instant, MemoryPool, Node};
 use kvorum_protocol::LogIndex;
 use kvorum_protocol::limits::DATABASES;
 use kvorum_protocol::shards::SLOTS;
 use kvorum_state::store::SlotState;
 
 use crate::config::Supervised;
-use division::{Figures, Usage, scale};
+use crate::presence::Presence;
+use division::{Figures, Sizes, Usage, scale};
 
 pub use table::MemoryTable;
 
@@ -34,6 +36,14 @@ const SURPLUS_INTERVAL: Duration = Duration::from_millis(50);
 /// A change by this fraction of the even share is published at once.
 const URGENT_PART: u64 = 64;
 
+/// The result of a read of the table.
+pub enum Update {
+    /// The settings that other members have changed. They must be applied before the next read.
+    Settings(Vec<Setting>),
+    /// The limit that the node reports as its own, and the figures of the machine.
+    Memory(Option<u64>, MachineMemory),
+}
+
 /// A member's side of the shared limit.
 #[derive(Debug)]
 pub struct PoolMember {
@@ -41,9 +51,13 @@ pub struct PoolMember {
     group: u32,
     members: u64,
     figures: Figures,
-    usage: Usage,
-    /// The size of the state, the version of its slots and the policy at the last publication.
-    published: (u64, LogIndex, Evict),
+    settings: settings::Values,
+    sizes: Sizes,
+    /// The limit that the node sends as a follower, and the lowest that it has received as leader.
+    own_limit: Option<u64>,
+    followers_limit: Option<u64>,
+    /// The size of the state and the version of its slots at the last publication.
+    published: (u64, LogIndex),
     /// The change of the size that is published at once.
     urgent_bytes: u64,
     /// The earliest times of the next read and the next publication.
@@ -61,8 +75,11 @@ impl PoolMember {
             group: supervised.group,
             members: supervised.members.into(),
             figures: Figures::default(),
-            usage: Usage::default(),
-            published: (u64::MAX, LogIndex(0), Evict::None),
+            settings: settings::Values::default(),
+            sizes: Sizes::default(),
+            own_limit: None,
+            followers_limit: None,
+            published: (u64::MAX, LogIndex(0)),
             urgent_bytes: 0,
             read_at: Instant::default(),
             publish_at: Instant::default(),
@@ -72,17 +89,31 @@ impl PoolMember {
         Ok(member)
     }
 
-    /// Sets the limit of the whole machine. An idle member applies it within a few seconds, when
+    /// Passes a setting to the other members. An idle one applies it within a few seconds, when
     /// the store's controller requests its status.
-    pub fn set_limit(&mut self, limit: Option<u64>) {
-        self.table.set_limit(limit);
+    pub fn share(&mut self, setting: &Setting) {
+        if let Setting::MemoryMax(limit) = setting {
+            self.table.set_limit(*limit);
+        } else if let Some((position, value)) = settings::encode(setting) {
+            self.table.set(position, value);
+            self.settings[position] = Some(value);
+        }
         self.read_at = Instant::default();
+    }
+
+    /// Passes the node's limit to its leader, and takes those of its followers.
+    pub fn exchange_limits(&mut self, node: &Node, presence: &mut Presence) {
+        presence.set_memory_limit(node.leader(), self.own_limit);
+        let lowest = presence.memory_limits().min();
+        if std::mem::replace(&mut self.followers_limit, lowest) != lowest {
+            self.deadline = self.deadline.min(self.read_at);
+        }
     }
 
     /// Publishes the node's usage if it has changed, or sets the deadline for that.
     pub fn publish(&mut self, now: Instant, node: &Node) {
         let (bytes, slots) = (node.state().bytes() as u64, &node.state().store.slots);
-        let current = (bytes, slots.record_version(), node.config().evict);
+        let current = (bytes, slots.record_version());
         if current == self.published || node.machine().is_loading() {
             return;
         }
@@ -92,25 +123,28 @@ impl PoolMember {
             self.deadline = self.deadline.min(self.publish_at.max(self.read_at));
             return;
         }
-        (self.usage, self.published) = (measure(node), current);
+        (self.sizes, self.published) = (measure(node), current);
         self.publish_at = now.after(INTERVAL);
-        self.table.publish(self.group, self.usage);
+        self.table.publish(self.group, self.sizes);
     }
 
-    /// Updates the node's limit if a read is due. Returns the limit that the node reports as its
-    /// own, and the figures of the machine.
-    pub fn refresh(
-        &mut self,
-        now: Instant,
-        node: &mut Node,
-    ) -> Option<(Option<u64>, MachineMemory)> {
+    /// Updates the node's limit if a read is due.
+    pub fn refresh(&mut self, now: Instant, node: &mut Node) -> Option<Update> {
         if now < self.read_at {
             return None;
         }
         self.read_at = now.after(INTERVAL);
         self.deadline = self.read_at;
-        let figures = self.table.read()?;
-        let allowance = figures.allowance(self.group, self.usage);
+        let (figures, values) = self.table.read(node.config().evict)?;
+        let former = std::mem::replace(&mut self.settings, values);
+        if former != values {
+            self.read_at = now;
+            let changed = (0..values.len()).filter(|at| former[*at] != values[*at]);
+            let changed = changed.filter_map(|at| settings::decode(at, values[at]?));
+            return Some(Update::Settings(changed.collect()));
+        }
+        let usage = Usage::new(self.sizes, node.config().evict);
+        let allowance = figures.allowance(self.group, usage);
         if !allowance.as_ref().is_some_and(|it| it.has_surplus && node.is_ready()) {
             self.deadline = Instant::NEVER;
         } else if figures == self.figures {
@@ -123,21 +157,27 @@ impl PoolMember {
             let former = node.config().memory_pool.as_ref().filter(|it| it.total == total);
             let share = former.map_or(total / self.members, |it| it.share);
             // The usage table of LRU and LFU grows with a large group, but each change resets it.
-            let share = share.max(self.usage.total().min(total).next_power_of_two() / 4);
+            let share = share.max(usage.total().min(total).next_power_of_two() / 4);
             MemoryPool { total, share, groups: members.iter().map(|it| it.0).collect() }
         });
         let bytes = self.published.0;
-        let uncounted = bytes.saturating_sub(self.usage.total());
-        let own = allowance.as_ref().map(|it| it.limit.saturating_add(uncounted));
-        node.machine_mut().set_memory_pool(pool, own);
+        let uncounted = bytes.saturating_sub(usage.total());
+        let own = allowance.as_ref().map(|it| it.limit);
+        // Rounding saves a frame for each small write to another group.
+        self.own_limit =
+            own.and_then(|it| it.max(1).checked_next_multiple_of(self.urgent_bytes.max(1)));
+        let lowest = self.followers_limit.into_iter().chain(own).min();
+        let lowest = lowest.map(|it| it.saturating_add(uncounted));
+        node.machine_mut().set_memory_pool(pool, lowest);
         let used = members.iter().map(|it| it.1.total()).sum();
-        let reported = allowance.map(|it| bytes.saturating_add(it.free).max(1));
-        Some((reported, MachineMemory { used, max: limit }))
+        let free = allowance.map_or(u64::MAX, |it| it.free);
+        let reported = lowest.map(|it| it.clamp(bytes, bytes.saturating_add(free)).max(1));
+        Some(Update::Memory(reported, MachineMemory { used, max: limit }))
     }
 }
 
 /// Estimates the parts of a node's memory from their shares of its data.
-fn measure(node: &Node) -> Usage {
+fn measure(node: &Node) -> Sizes {
     let (state, store) = (node.state(), &node.state().store);
     let slots = &store.slots;
     let has_copies =
@@ -149,15 +189,8 @@ fn measure(node: &Node) -> Usage {
     let copied = if has_copies { slots.totals(copied).bytes } else { 0 };
     let memory_of = |data| scale(store.bytes() as u64, data, store.databases.data_bytes());
     let keys = memory_of(store.databases.key_bytes().saturating_sub(copied));
-    let evictable = match node.config().evict {
-        Evict::None => 0,
-        Evict::Lru | Evict::Lfu => keys,
-        Evict::Ttl => {
-            let counts = (0..DATABASES).map(|number| store.database(number).count_with_expired());
-            let (all, expiring) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
-            scale(keys, expiring as u64, all as u64)
-        }
-    };
-    let fixed = (state.bytes() as u64).saturating_sub(memory_of(copied) + evictable);
-    Usage { fixed: fixed.max(1), evictable }
+    let counts = (0..DATABASES).map(|number| store.database(number).count_with_expired());
+    let (all, expiring) = counts.fold((0, 0), |sum, it| (sum.0 + it.0, sum.1 + it.1));
+    let total = (state.bytes() as u64).saturating_sub(memory_of(copied));
+    [total.max(1), keys, scale(keys, expiring as u64, all as u64)]
 }

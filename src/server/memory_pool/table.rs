@@ -1,22 +1,25 @@
 //! The in-memory file through which a machine and its members exchange their memory figures.
 //!
-//! It is an array of records: the limit, the reserve, and the usage of each group. A record has two
-//! numbers and their XOR, because a read is not atomic with respect to a write.
+//! It is an array of records: the limit, the reserve, the settings, and the sizes of each group. A
+//! record has three numbers and their XOR, because a read is not atomic with respect to a write.
 
 use std::fs::File;
 use std::io;
 use std::os::fd::AsFd as _;
 use std::os::unix::fs::FileExt as _;
 
+use kvorum_core::Evict;
 use kvorum_protocol::shards::{GROUPS_MAX, ROOT};
 use rustix::fs::{MemfdFlags, fcntl_get_seals, memfd_create};
 
-use super::division::{Figures, Usage};
+use super::division::{Figures, Sizes, Usage};
+use super::settings::{self, Values};
 
-const LIMIT: u32 = 0;
-const RESERVE: u32 = 1;
-const FIRST_GROUP: u32 = 2;
-const RECORD_BYTES: usize = 24;
+const LIMIT: usize = 0;
+const RESERVE: usize = 1;
+const FIRST_SETTING: usize = 2;
+const FIRST_GROUP: usize = FIRST_SETTING + settings::COUNT;
+const RECORD_BYTES: usize = 32;
 
 /// A machine's memory limit, and the memory that each of its members uses.
 #[derive(Debug)]
@@ -51,50 +54,59 @@ impl MemoryTable {
     /// Returns the machine's limit, which `CONFIG SET` may have changed.
     #[must_use]
     pub fn limit(&self) -> Option<u64> {
-        self.read()?.limit
+        self.read(Evict::None)?.0.limit
     }
 
     pub(super) fn set_limit(&self, limit: Option<u64>) {
-        self.write(LIMIT, limit.unwrap_or(0), 0);
+        self.write(LIMIT, [limit.unwrap_or(0), 0, 0]);
+    }
+
+    pub(super) fn set(&self, position: usize, value: u64) {
+        self.write(FIRST_SETTING + position, [1, value, 0]);
     }
 
     /// Sets whether the members leave space for one more, because another machine has more members.
     pub fn set_reserve(&self, has_reserve: bool) {
-        self.write(RESERVE, has_reserve.into(), 0);
+        self.write(RESERVE, [has_reserve.into(), 0, 0]);
     }
 
     /// Releases the memory of a removed member. A member that only restarts keeps its memory.
     pub fn release(&self, group: u32) {
-        self.publish(group, Usage::default());
+        self.publish(group, Sizes::default());
     }
 
-    pub(super) fn publish(&self, group: u32, usage: Usage) {
-        self.write(FIRST_GROUP + group - ROOT, usage.fixed, usage.evictable);
+    pub(super) fn publish(&self, group: u32, sizes: Sizes) {
+        self.write(FIRST_GROUP + (group - ROOT) as usize, sizes);
     }
 
-    fn write(&self, record: u32, first: u64, second: u64) {
-        let words = [first, second, first ^ second].map(u64::to_ne_bytes);
-        let offset = u64::from(record) * RECORD_BYTES as u64;
+    fn write(&self, record: usize, [first, second, third]: [u64; 3]) {
+        let words = [first, second, third, first ^ second ^ third].map(u64::to_ne_bytes);
+        let offset = (record * RECORD_BYTES) as u64;
         if let Err(error) = self.0.write_all_at(words.as_flattened(), offset) {
             log::warn!("cannot update the machine's memory table: {error}");
         }
     }
 
     /// Returns `None` if the read has failed or has overlapped a write.
-    pub(super) fn read(&self) -> Option<Figures> {
-        let mut buffer = [0; (FIRST_GROUP as usize + GROUPS_MAX) * RECORD_BYTES];
+    pub(super) fn read(&self, policy: Evict) -> Option<(Figures, Values)> {
+        let mut buffer = [0; (FIRST_GROUP + GROUPS_MAX) * RECORD_BYTES];
         let length = self.0.read_at(&mut buffer, 0).ok()?;
         let (words, _) = buffer[..length].as_chunks::<8>();
-        let mut records = words.as_chunks::<3>().0.iter().map(|record| {
-            let [first, second, check] = record.map(u64::from_ne_bytes);
-            (first ^ second == check).then_some((first, second))
+        let mut records = words.as_chunks::<4>().0.iter().map(|record| {
+            let [first, second, third, check] = record.map(u64::from_ne_bytes);
+            (first ^ second ^ third == check).then_some([first, second, third])
         });
-        let limit = Some(records.next()??.0).filter(|limit| *limit > 0);
-        let (has_reserve, mut members) = (records.next()??.0 > 0, Vec::new());
-        for (group, record) in (ROOT..).zip(records) {
-            let (fixed, evictable) = record?;
-            members.extend((fixed > 0).then_some((group, Usage { fixed, evictable })));
+        let limit = Some(records.next()??[0]).filter(|limit| *limit > 0);
+        let has_reserve = records.next()??[0] > 0;
+        let (mut settings, mut members) = (Values::default(), Vec::new());
+        for (setting, record) in settings.iter_mut().zip(&mut records) {
+            let [is_set, value, _] = record?;
+            *setting = (is_set > 0).then_some(value);
         }
-        Some(Figures { limit, has_reserve, members })
+        for (group, record) in (ROOT..).zip(records) {
+            let sizes = record?;
+            members.extend((sizes[0] > 0).then(|| (group, Usage::new(sizes, policy))));
+        }
+        Some((Figures { limit, has_reserve, members }, settings))
     }
 }

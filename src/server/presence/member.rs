@@ -18,6 +18,9 @@ const ROW_OVERHEAD_BYTES: usize = 16;
 /// If the unsent changes outnumber the table's rows by this many, the table is sent instead.
 const SURPLUS_CHANGES_MAX: usize = 1 << 16;
 
+/// The topic of the memory limit. Its row is in no table, because it goes to only one member.
+const MEMORY_TOPIC: u32 = 5;
+
 /// The names of the queues whose tickets have changed.
 type ChangedQueues = Vec<Arc<[u8]>>;
 
@@ -32,6 +35,8 @@ pub(super) struct Member {
     /// The last round that the member has acknowledged, and the last one that it has missed.
     acknowledged: u64,
     missed: u64,
+    /// The memory limit that this node reports to the member, or 0.
+    pub(super) own_memory_limit: u64,
 }
 
 /// The state that ends with the connection from the member.
@@ -39,6 +44,7 @@ pub(super) struct Member {
 struct Incoming {
     link: Option<u64>,
     table: Table,
+    memory_limit: u64,
     clients: Vec<NamedClient>,
     /// When the last frame arrived; `None` while the member counts as silent.
     received_at: Option<Instant>,
@@ -58,6 +64,7 @@ struct Outgoing {
     /// Whether the last frame was cut short by its size.
     has_more: bool,
     sent_round: u64,
+    sent_memory_limit: u64,
     sent_at: Instant,
 }
 
@@ -65,6 +72,11 @@ impl Member {
     /// Returns the member's table, unless the member is silent.
     pub(super) fn table(&self) -> Option<&Table> {
         self.incoming.received_at.map(|_| &self.incoming.table)
+    }
+
+    /// Returns the member's memory limit, unless the member is silent.
+    pub(super) fn memory_limit(&self) -> Option<u64> {
+        self.incoming.received_at.map(|_| self.incoming.memory_limit).filter(|limit| *limit > 0)
     }
 
     /// Returns the member's named clients, unless it has failed to list them.
@@ -147,6 +159,9 @@ impl Member {
             incoming.table = Table::default();
         }
         for Row { topic, name, value } in frame.rows {
+            if topic == MEMORY_TOPIC {
+                incoming.memory_limit = value;
+            }
             let Some(&topic) = Topic::ALL.get(topic as usize) else { continue };
             let name = Arc::from(name);
             if incoming.table.set(topic, &name, value) && topic == Topic::Queue {
@@ -215,7 +230,12 @@ impl Member {
         if std::mem::take(&mut incoming.is_owed_clients) {
             frame.clients = Some(NamedClients { list: clients.to_vec() });
         }
-        let needs_keepalive = own.len() > 0 && now.since(outgoing.sent_at) >= interval;
+        let limit = self.own_memory_limit;
+        if std::mem::replace(&mut outgoing.sent_memory_limit, limit) != limit {
+            frame.rows.push(Row { topic: MEMORY_TOPIC, name: Vec::new(), value: limit });
+        }
+        let has_rows = own.len() > 0 || limit > 0;
+        let needs_keepalive = has_rows && now.since(outgoing.sent_at) >= interval;
         if frame == Frame::default() && !needs_keepalive {
             return None;
         }

@@ -172,6 +172,18 @@ impl Presence {
         self.members.get(&id).and_then(Member::table).is_some_and(|table| table.len() > 0)
     }
 
+    /// Sets the memory that this node's machine has for the group. Only the leader receives it.
+    pub fn set_memory_limit(&mut self, leader: Option<NodeId>, limit: Option<u64>) {
+        for (id, member) in &mut self.members {
+            member.own_memory_limit = limit.filter(|_| leader == Some(*id)).unwrap_or(0);
+        }
+    }
+
+    /// Returns the memory limits of this node's followers.
+    pub fn memory_limits(&self) -> impl Iterator<Item = u64> {
+        self.members.values().filter_map(Member::memory_limit)
+    }
+
     /// Returns the named clients that the other members have last listed.
     pub fn named_clients(&self) -> impl Iterator<Item = &NamedClient> {
         self.members.values().flat_map(Member::named_clients)

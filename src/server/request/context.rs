@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
-use kvorum_core::{Instant, Node};
+use kvorum_core::Instant;
 use kvorum_protocol::facts::SnapshotFacts;
 use kvorum_protocol::resp::Args;
 use kvorum_protocol::{ClusterId, Limits, NodeId};
@@ -124,17 +124,6 @@ impl ServerContext {
     pub fn begin_turn(&mut self, now: Instant, state_bytes: usize) {
         self.counters.sample(now, state_bytes + self.buffers.bytes());
         self.latencies.begin_turn(now, self.counters.requests);
-    }
-
-    /// Adapts the node's memory limit to the usage of the other members of its machine.
-    #[inline]
-    pub fn refresh_memory_limit(&mut self, now: Instant, node: &mut Node) {
-        if let Some(pool) = &mut self.memory_pool
-            && let Some((own, machine)) = pool.refresh(now, node)
-        {
-            self.config.memory_bytes_max = own;
-            self.control.settings.machine_memory = Some(machine);
-        }
     }
 
     /// Ends a turn's statistics.

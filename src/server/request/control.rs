@@ -14,6 +14,7 @@ use rustix::process::{Signal, getpid, getppid, kill_process};
 use super::context::ServerContext;
 use super::execute::ClientState;
 use super::turn::{Pause, Turn};
+use crate::memory_pool::Update;
 use crate::pubsub::PubSub;
 use crate::{config, logging};
 
@@ -144,6 +145,7 @@ pub fn apply_effect(
         ServerEffect::ResetLatency => turn.server.control.slow_log.latency.clear(),
         ServerEffect::Configure(settings) => {
             settings.into_iter().for_each(|setting| configure(turn, setting));
+            turn.server.refresh_memory_limit(turn.now.monotonic, turn.node);
         }
         ServerEffect::ResetStatistics => {
             let (server, status) = (&mut *turn.server, turn.node.status());
@@ -215,30 +217,53 @@ pub fn collect_script_calls(
     }
 }
 
+impl ServerContext {
+    /// Applies the memory limit and the settings that the node shares with its machine.
+    #[inline]
+    pub fn refresh_memory_limit(&mut self, now: Instant, node: &mut Node) {
+        while let Some(update) = self.memory_pool.as_mut().and_then(|it| it.refresh(now, node)) {
+            match update {
+                Update::Settings(all) => all.into_iter().for_each(|it| apply(self, node, it)),
+                Update::Memory(own, machine) => {
+                    self.config.memory_bytes_max = own;
+                    self.control.settings.machine_memory = Some(machine);
+                }
+            }
+        }
+    }
+}
+
 fn configure(turn: &mut Turn<'_>, setting: Setting) {
     let effect = match setting {
         Setting::Tuning(..) => "accepted, but without effect in kvorum",
+        _ if turn.server.memory_pool.is_some() => "in effect until this machine restarts",
         _ => "in effect until this node restarts",
     };
     let message = format!("CONFIG SET {setting}: {effect}");
-    let server = &mut *turn.server;
+    if let Some(pool) = &mut turn.server.memory_pool {
+        pool.share(&setting);
+    }
+    apply(turn.server, turn.node, setting);
+    log::info!("{message}");
+}
+
+fn apply(server: &mut ServerContext, node: &mut Node, setting: Setting) {
     match setting {
         Setting::ClientOutputMax(bytes) => server.buffers.output_max = bytes,
         Setting::MemoryMax(bytes) => {
-            if let Some(pool) = &mut server.memory_pool {
-                pool.set_limit(bytes);
-                server.refresh_memory_limit(turn.now.monotonic, turn.node);
-            } else {
+            if server.memory_pool.is_none() {
                 server.config.memory_bytes_max = bytes;
-                turn.node.machine_mut().set_memory_max(bytes);
+                node.machine_mut().set_memory_max(bytes);
             }
         }
-        Setting::Notices(notices) => turn.node.machine_mut().set_notices(notices),
+        Setting::Notices(notices) => node.machine_mut().set_notices(notices),
         Setting::ScriptStepsMax(_) => unreachable!("this setting changes only through the log"),
-        Setting::ConnectionsMax(count) => server.admission.connections_max = count,
+        Setting::ConnectionsMax(count) => {
+            server.admission.connections_max = count.min(server.admission.connections_ceiling());
+        }
         Setting::SlowerThan(threshold_us) => {
             server.control.slow_log.set_threshold(threshold_us);
-            turn.node.machine_mut().set_slow_threshold(server.control.slow_log.threshold());
+            node.machine_mut().set_slow_threshold(server.control.slow_log.threshold());
         }
         Setting::LatencyThreshold(ms) => server.control.slow_log.latency.threshold_ms = ms,
         Setting::TrackedKeysMax(count) => server.control.settings.tracked_keys_max = count,
@@ -251,7 +276,7 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
                 EvictionPolicy::Lru => (config::Evict::Lru, Evict::Lru),
                 EvictionPolicy::Lfu => (config::Evict::Lfu, Evict::Lfu),
             };
-            turn.node.set_eviction(in_core);
+            node.set_eviction(in_core);
         }
         Setting::LogLevel(level) => logging::set_level(match level {
             LogLevel::Debug => LevelFilter::Trace,
@@ -264,5 +289,4 @@ fn configure(turn: &mut Turn<'_>, setting: Setting) {
             server.control.slow_log.shorten();
         }
     }
-    log::info!("{message}");
 }

@@ -1,7 +1,10 @@
-//! The memory limit that the members of a machine share.
+//! The memory limit and the settings that the members of a machine share.
+
+use rustix::process::{Signal, kill_process};
 
 use super::counts;
 use crate::support::machines::Machines;
+use crate::support::process::Run as _;
 use crate::support::resp::{Resp, ask};
 use crate::support::until;
 
@@ -45,9 +48,7 @@ fn one_group_may_take_the_whole_limit_until_eviction_gives_each_its_share() {
     assert!(write(second, 10) <= 1);
 
     // The first group is idle while it evicts.
-    for member in [&mut *first, &mut *second] {
-        ask(member, "CONFIG SET maxmemory-policy allkeys-lru");
-    }
+    ask(second, "CONFIG SET maxmemory-policy allkeys-lru");
     until("the second group has space", || (write(second, 10) == 10).then_some(()));
     assert_eq!(write(second, 200), 200);
     for limit in [LIMIT, LIMIT / 2] {
@@ -92,4 +93,102 @@ fn a_nearly_full_node_and_a_full_cache_are_split() {
 
     ask(&mut members[0], "CONFIG SET maxmemory 0");
     until("the limit is lifted", || (info(&mut members[3], "maxmemory") == 0).then_some(()));
+}
+
+#[test]
+fn the_limit_of_a_machine_without_leaders_applies_while_it_runs() {
+    let mut machines = Machines::start(3, "--groups 2 --memory-max 16mb");
+    machines.run("machine drain 1");
+    let [follower] = &mut connect(&machines, [1]);
+    let limit = LIMIT / 4;
+    ask(follower, &format!("CONFIG SET maxmemory {limit}"));
+    let (client, value) = (machines.client(), "v".repeat(VALUE_BYTES));
+    let set = |at: usize| client.set(format!("key:{at}"), &value).is_ok();
+    let accepted = (0..200).take_while(|at| set(*at)).count();
+    assert!((50..200).contains(&accepted), "{accepted}");
+
+    let set_policy = |policy| {
+        for server in machines.servers() {
+            ask(&mut Resp::connect(&server), &format!("CONFIG SET maxmemory-policy {policy}"));
+        }
+    };
+    set_policy("allkeys-lru");
+    (0..100).for_each(|at| until("keys are evicted", || set(at).then_some(())));
+    until("the data fits", || {
+        (limit / 2..limit / 16 * 17).contains(&info(follower, "machine_used_memory")).then_some(())
+    });
+    set_policy("noeviction");
+    ask(follower, "CONFIG SET maxmemory 1");
+    until("writes are refused", || (!set(0)).then_some(()));
+    machines.run("machine resume 1");
+    machines.terminate(1);
+    (0..100).for_each(|at| until("the limit is lifted", || set(at).then_some(())));
+}
+
+#[test]
+fn config_set_reaches_all_members_and_outlasts_their_restarts() {
+    let mut machines = Machines::start(1, "--groups 2");
+    let settings = [
+        ("maxmemory-policy", "volatile-ttl"),
+        ("loglevel", "warning"),
+        ("client-output-max", "77000000"),
+        ("maxclients", "78"),
+        ("slowlog-log-slower-than", "-1"),
+        ("slowlog-max-len", "79"),
+        ("latency-monitor-threshold", "81"),
+        ("tracking-table-max-keys", "82"),
+    ];
+    let check = |machines: &Machines| {
+        let [second] = &mut connect(machines, [2]);
+        for (name, value) in settings {
+            until(name, || {
+                ask(second, &format!("CONFIG GET {name}")).contains(value).then_some(())
+            });
+        }
+    };
+    let [first] = &mut connect(&machines, [1]);
+    for (name, value) in settings {
+        ask(first, &format!("CONFIG SET {name} {value}"));
+    }
+    check(&machines);
+    let former = machines.member(1, 2).unwrap();
+    kill_process(former, Signal::KILL).unwrap();
+    until("the member restarts", || machines.member(1, 2).filter(|it| *it != former));
+    machines.settle();
+    check(&machines);
+}
+
+#[test]
+fn an_abandoned_group_is_refilled_within_the_limit_and_is_not_created_again() {
+    let mut machines = Machines::start(2, "--groups 3 --memory-max 4mb");
+    let (client, value) = (machines.client(), "v".repeat(VALUE_BYTES));
+    (0..54).for_each(|at| _ = client.set(format!("key:{at}"), &value).unwrap());
+    let backup = machines.data(1).with_extension("kv");
+    let save = || machines.command(&format!("backup {}", backup.display())).run();
+    until("no election interrupts the backup", || save().status.success().then_some(()));
+    machines.terminate(2);
+    std::fs::remove_dir_all(machines.data(2).join("group-3")).unwrap();
+    machines.set_flags("--groups 3");
+    machines.run_machine(2, "--memory-max 3mb");
+    let abandon = format!("shard abandon 3 --refill {} --yes", backup.display());
+    let preview = || machines.command(&format!("{abandon} --dry-run")).run();
+    until("the keys do not fit beside both other groups", || {
+        String::from_utf8_lossy(&preview().stderr).contains("enough memory").then_some(())
+    });
+    ask(&mut Resp::connect(&machines.address(2, 1)), "CONFIG SET maxmemory 4mb");
+    until("the keys fit", || preview().status.success().then_some(()));
+    // They need the memory of the group's last member, which machine 1 still runs.
+    machines.run(&abandon);
+    machines.wait_for("the group has no members", |list| counts(list, "voters") == [2, 2]);
+    machines.settle();
+
+    for id in 1..=2 {
+        machines.terminate(id);
+    }
+    machines.set_flags("--groups 4");
+    (1..=2).for_each(|id| machines.run_machine(id, ""));
+    machines.wait_for("a new group replaces it", |list| counts(list, "voters") == [3, 3]);
+    machines.settle();
+    assert!((1..=2).all(|id| machines.member(id, 3).is_none()));
+    assert!((0..54).all(|at| client.get(format!("key:{at}")).unwrap().is_some()));
 }

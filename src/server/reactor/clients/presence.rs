@@ -20,6 +20,9 @@ impl Clients {
             return;
         }
         presence.receive(now.monotonic, &group.replica.node, group.peers.as_mut());
+        if let Some(pool) = &mut self.server.memory_pool {
+            pool.exchange_limits(&group.replica.node, presence);
+        }
         group.replica.node.raft_mut().set_watching_members(|id| presence.has_waiting_clients(id));
         presence
             .take_changed_queues(|name, tickets| group.replica.waiters.set_rivals(name, tickets));

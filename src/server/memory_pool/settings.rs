@@ -1,0 +1,49 @@
+//! Encodes the settings that `CONFIG SET` changes for all members of a machine.
+
+use kvorum_commands::{EvictionPolicy, LogLevel, Setting};
+
+/// The number of such settings, besides the memory limit.
+pub(super) const COUNT: usize = 8;
+
+/// The value of each setting, if it has been set.
+pub(super) type Values = [Option<u64>; COUNT];
+
+const POLICIES: [EvictionPolicy; 4] =
+    [EvictionPolicy::None, EvictionPolicy::Ttl, EvictionPolicy::Lru, EvictionPolicy::Lfu];
+const LEVELS: [LogLevel; 4] =
+    [LogLevel::Debug, LogLevel::Verbose, LogLevel::Notice, LogLevel::Warning];
+
+/// Returns a setting's position in [`Values`], and its value.
+pub(super) fn encode(setting: &Setting) -> Option<(usize, u64)> {
+    Some(match *setting {
+        Setting::EvictionPolicy(policy) => {
+            (0, POLICIES.iter().position(|it| *it == policy)? as u64)
+        }
+        Setting::LogLevel(level) => (1, LEVELS.iter().position(|it| *it == level)? as u64),
+        Setting::ClientOutputMax(bytes) => (2, bytes as u64),
+        Setting::ConnectionsMax(count) => (3, count as u64),
+        Setting::SlowerThan(us) => (4, us.map_or(0, |us| us + 1)),
+        Setting::SlowLogLength(length) => (5, length as u64),
+        Setting::LatencyThreshold(ms) => (6, ms),
+        Setting::TrackedKeysMax(count) => (7, count as u64),
+        Setting::MemoryMax(_)
+        | Setting::Notices(_)
+        | Setting::ScriptStepsMax(_)
+        | Setting::Tuning(..) => return None,
+    })
+}
+
+pub(super) fn decode(position: usize, value: u64) -> Option<Setting> {
+    let number = usize::try_from(value).ok()?;
+    Some(match position {
+        0 => Setting::EvictionPolicy(*POLICIES.get(number)?),
+        1 => Setting::LogLevel(*LEVELS.get(number)?),
+        2 => Setting::ClientOutputMax(number),
+        3 => Setting::ConnectionsMax(number),
+        4 => Setting::SlowerThan(value.checked_sub(1)),
+        5 => Setting::SlowLogLength(number),
+        6 => Setting::LatencyThreshold(value),
+        7 => Setting::TrackedKeysMax(number),
+        _ => return None,
+    })
+}
