@@ -67,3 +67,25 @@ fn a_removed_group_is_stopped_and_not_created_again() {
     assert_eq!(machines.member(1, 2), None);
     assert_filled(&machines);
 }
+
+#[test]
+fn a_move_that_keeps_failing_is_reported_until_it_succeeds() {
+    let mut machines = Machines::start(1, "--groups 2");
+    // Group 3 cannot take both libraries, because their functions have the same name.
+    for group in 1..=2 {
+        let code = format!("#!lua name=lib{group}\nredis.register_function('f', function() end)");
+        let mut member = Resp::connect(&machines.address(1, group));
+        member.send(&["FUNCTION", "LOAD", &code]);
+        assert!(member.next().contains(&format!("lib{group}")));
+    }
+    machines.terminate(1);
+    machines.set_flags("--groups 3");
+    machines.launch(1, "");
+    machines.wait_for("the move is blocked", |list| {
+        list["warnings"].to_string().contains("cannot move: group 3: the function library")
+    });
+    for group in 1..=3 {
+        ask(&mut Resp::connect(&machines.address(1, group)), "FUNCTION FLUSH");
+    }
+    assert_eq!(machines.settle()["warnings"].to_string(), "[]");
+}

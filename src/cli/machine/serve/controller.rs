@@ -40,6 +40,10 @@ struct Controller {
     transfers: BTreeMap<u32, (u64, Instant, Duration)>,
     /// The time of the last attempt to balance the slots, and its failure.
     balanced: Option<(Instant, Option<String>)>,
+    /// The number of the first move that has failed in this division of the slots.
+    first_failed: Option<u64>,
+    /// The failure of a later attempt, which stays reported while the next one runs.
+    repeated_failure: Option<String>,
     failing_since: Option<Instant>,
     /// The version of the placement and the time at which a round has last found nothing to do.
     idle: Option<(u64, Instant)>,
@@ -93,7 +97,8 @@ impl Controller {
         });
         let slots = self.divide_slots(connection, &mut placement, &survey, &root);
         let results = ask_all(steps, |(group, step)| take(connection, *group, step));
-        let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots.err());
+        let slots = slots.err().or_else(|| self.repeated_failure.clone().map(Error::Shard));
+        let failure = results.into_iter().find_map(|(_, result)| result.err()).or(slots);
         self.note_failure(&mut placement, failure);
         let have_responded = survey.covers(&placement);
         connection.replace(&mut stored, placement)?;
@@ -160,11 +165,13 @@ impl Controller {
         let is_needed = new.any(|group| failed.is_some() || map.slots_of(group.number).is_empty())
             || placement.spares_root() && !map.slots_of(ROOT).is_empty();
         if is_needed {
+            self.repeated_failure = failed
+                .filter(|it| *self.first_failed.get_or_insert(it.number) != it.number)
+                .map(|it| format!("slots of group {} cannot move: {}", it.source, it.failure));
             if let Some((_, failure)) =
                 self.balanced.as_ref().filter(|it| it.0.elapsed() < BALANCE_INTERVAL)
             {
-                let failure = failure.clone().or_else(|| failed.map(|it| it.failure.clone()));
-                return failure.map_or(Ok(()), |failure| Err(Error::Shard(failure)));
+                return failure.clone().map_or(Ok(()), |failure| Err(Error::Shard(failure)));
             }
             let started = shard::start_balance(&connection.flags);
             self.balanced = Some((Instant::now(), started.as_ref().err().map(Error::to_string)));
@@ -173,6 +180,7 @@ impl Controller {
                 return Ok(());
             }
         }
+        (self.first_failed, self.repeated_failure) = (None, None);
         placement.groups.iter_mut().for_each(|group| group.is_new = false);
         Ok(())
     }
