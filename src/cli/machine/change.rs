@@ -24,17 +24,26 @@ const FINDING_DELAY: Duration = Duration::from_secs(3);
 
 pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
     let mut connection = Connection::open(&flags.common.client)?;
-    let mut is_confirmed = false;
+    let mut confirmed = None;
     loop {
         let mut stored = connection.read()?;
         let (survey, _) = connection.survey(stored.required()?)?;
         let checked = request.check(stored.required()?, &survey);
         let (placement, forecast) = checked.map_err(|cause| Error::Refused(printable(&cause)))?;
-        if is_confirmed {
+        // The moves are not compared: they follow from these and the sizes, which keep changing.
+        let basis = (
+            stored.required()?.machines.clone(),
+            survey.reachable(&placement),
+            list::findings(&forecast.placement, &forecast.survey),
+        );
+        if confirmed.as_ref() == Some(&basis) {
             if connection.replace(&mut stored, placement)? {
                 return follow(flags, &mut connection, request);
             }
             continue;
+        }
+        if confirmed.is_some() {
+            warn("the store has changed since that plan; this is the new one");
         }
         print_plan(flags, &placement, &survey, &forecast)?;
         if flags.confirmation.dry_run {
@@ -56,7 +65,7 @@ pub(super) fn run(flags: &PlanFlags, request: &Request) -> Result<(), Error> {
         }
         // The answer may take long, so the request is checked again afterwards.
         confirm(flags.confirmation.yes || placement == *stored.required()?)?;
-        is_confirmed = true;
+        confirmed = Some(basis);
     }
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 use super::{assert_filled, column, counts, fill};
 use crate::support::machines::Machines;
 use crate::support::process::{Process, Run as _};
+use crate::support::terminal::Terminal;
 use crate::support::until;
 
 #[test]
@@ -114,4 +115,18 @@ fn a_single_group_follows_the_zones() {
     let list = machines.settle();
     assert_eq!(counts(&list, "voters")[2..], [1, 1]);
     assert_eq!(list["warnings"].to_string(), "[]");
+}
+
+#[test]
+fn a_plan_that_changes_during_the_question_is_confirmed_again() {
+    let machines = Machines::start(3, "--groups 2 --voters 1");
+    let mut terminal = Terminal::start(&mut machines.command("machine remove 3"));
+    terminal.expect("Proceed? [y/N] ");
+    machines.run("machine drain 2");
+    machines.settle();
+    terminal.press("y\n");
+    assert!(terminal.expect("Proceed? [y/N] ").contains("the store has changed"));
+    assert_eq!(column(&machines.settle(), "state"), ["active", "drained", "active"]);
+    terminal.press("y\n");
+    assert_eq!(terminal.end().0, Some(0));
 }
