@@ -7,6 +7,7 @@ use kvorum_protocol::shards::ROOT;
 
 use crate::plan::is_changing;
 use crate::record::{Goal, Group, Machine, Placement, State};
+use crate::space::Space;
 use crate::survey::{Report, Survey};
 
 /// The most numbers that a message lists.
@@ -62,6 +63,21 @@ pub fn warnings(placement: &Placement, survey: &Survey) -> Vec<String> {
         && !placement.machines.iter().any(|machine| machine.zone.as_ref() == Some(zone))
     {
         lines.push(format!("no machine is in zone {zone}; correct --leader-zone or --zone"));
+    }
+    let space = Space::new(placement, survey);
+    for machine in placement.machines.iter().filter(|it| it.is_vacating()) {
+        let (id, stalled) = (machine.id, space.stalled(machine.id));
+        if !stalled.is_empty() {
+            let undo = match machine.state() {
+                State::Leaving => format!("run `kvorum machine resume {id}`"),
+                _ => format!("start machine {id}"),
+            };
+            lines.push(format!(
+                "{} cannot leave machine {id}, because the other machines have too little memory; \
+                 add one, raise --memory-max, delete keys, or {undo}",
+                listed("group", &stalled)
+            ));
+        }
     }
     lines.extend(placement.problem.clone());
     lines

@@ -29,6 +29,7 @@ mod health;
 mod plan;
 mod record;
 mod requests;
+mod space;
 mod survey;
 
 pub use forecast::Forecast;

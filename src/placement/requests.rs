@@ -9,6 +9,7 @@ use kvorum_protocol::limits::MEMBERS_MAX;
 use crate::forecast::Forecast;
 use crate::health::{listed, needs_machine, warnings};
 use crate::record::{Goal, Machine, Placement, Policy, Stage, State, overlap};
+use crate::space::Space;
 use crate::survey::Survey;
 
 /// A change of the machines. Of a new machine, only the id, the addresses and the zone are used.
@@ -76,6 +77,7 @@ impl Request {
         }
         if after != *before {
             check_removals(before, survey, &forecast)?;
+            self.check_space(before, &after, survey)?;
         }
         if let Request::Drain(id) = self {
             let Forecast { placement, survey, .. } = &forecast;
@@ -102,6 +104,27 @@ impl Request {
             }
         }
         Ok((after, forecast))
+    }
+
+    /// Fails if the request makes a removal depend on the order of its moves.
+    fn check_space(
+        &self,
+        before: &Placement,
+        after: &Placement,
+        survey: &Survey,
+    ) -> Result<(), String> {
+        let at_risk = |placement| Space::new(placement, survey).at_risk();
+        let group = match self {
+            Request::Remove(_) => at_risk(after),
+            Request::Drain(_) if at_risk(before).is_none() => at_risk(after),
+            _ => None,
+        };
+        group.map_or(Ok(()), |group| {
+            Err(format!(
+                "the other machines may have too little memory for group {group}, which would \
+                 stall the removal; add a machine, or raise --memory-max"
+            ))
+        })
     }
 
     /// Returns the policy for a new machine's record, or `None` if the request must wait. The first
@@ -158,7 +181,9 @@ fn obstacle(Forecast { placement, survey, .. }: &Forecast, id: u32) -> String {
     let stuck: Vec<u32> = stuck.map(|(group, _)| group.number).collect();
     let drained = remaining.into_iter().find(|it| it.state() == State::Drained);
     let drained = drained.map(|it| format!("machine {} is drained; resume it", it.id));
-    let cause = warnings(placement, survey).into_iter().next().or(drained).unwrap_or_else(|| {
+    let has_space = Space::new(placement, survey).stalled(id).is_empty();
+    let warning = warnings(placement, survey).into_iter().next().filter(|_| has_space);
+    let cause = drained.or(warning).unwrap_or_else(|| {
         "the other machines have too little memory; add one, or raise --memory-max".to_owned()
     });
     format!("machine {id} is needed for {}, because {cause}", listed("group", &stuck))

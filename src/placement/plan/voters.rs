@@ -160,7 +160,11 @@ impl<'a> Chooser<'a> {
                     idle.push((at, group, report));
                     may_improve = false;
                 }
-                Some(_) => moves_max = moves_max.saturating_sub(usize::from(!group.is_new)),
+                Some(_) => {
+                    moves_max = moves_max.saturating_sub(usize::from(!group.is_new));
+                    // Balancing must not take the space for the group's next move.
+                    may_improve &= !group.voters().any(|it| placement.host(it).is_vacating());
+                }
             }
         }
         if moves_max == 0 {

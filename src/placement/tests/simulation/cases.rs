@@ -1,11 +1,12 @@
 //! Situations that need a certain outcome, or that random histories rarely reach.
 
-use kvorum_placement::{Goal, Request, Stage, Step, plan};
+use kvorum_placement::{Goal, Request, Stage, Step, plan, warnings};
 use kvorum_protocol::Change;
+use rand::RngExt;
 use rand::seq::IteratorRandom;
 
 use crate::checks;
-use crate::world::{World, host_of, machine, policy};
+use crate::world::{GIB, World, host_of, machine, policy};
 
 fn start(zones: &[u32], groups: u32, voters: u32) -> World {
     let policy = policy(groups, voters);
@@ -168,4 +169,54 @@ fn an_added_machine_is_forecast_with_the_settings_of_the_running_ones() {
     raised.machines.iter_mut().for_each(|it| it.policy.groups = 3);
     let (_, forecast) = Request::Add(machine(4, 0, &policy(3, 3))).check(&raised, &survey).unwrap();
     assert_eq!(forecast.placement.disagreement(), None);
+}
+
+/// Gives each machine a capacity with a random number of free bytes.
+fn limit(world: &mut World, free: std::ops::Range<u64>) {
+    let (placement, survey) = world.observe();
+    for (id, host) in &mut world.store.hosts {
+        let used = checks::bytes_on(&placement, &survey, *id);
+        host.settings.capacity = Some(used + world.random.random_range(free.clone()));
+    }
+    world.settle();
+}
+
+#[test]
+fn a_removal_from_nearly_full_machines_is_refused_or_completes() {
+    let mut world = settled(&[0; 6], 12, 3);
+    let (store, mut accepted, mut has_risk) = (world.store.clone(), 0, false);
+    for round in 0..crate::seeds() {
+        (world.store, world.trouble) = (store.clone(), 0.0);
+        let ids = (1..=6).sample(&mut world.random, 1 + usize::from(round % 2 == 1));
+        limit(&mut world, GIB..3 * GIB * ids.len() as u64);
+        if let Err(refusal) = world.request(&Request::Remove(ids.clone())) {
+            assert!(refusal.contains("too little memory"), "{refusal}");
+            has_risk |= refusal.contains("would stall the removal");
+            continue;
+        }
+        (accepted, world.trouble) = (accepted + 1, 0.3);
+        world.settle();
+        assert_eq!(world.store.placement.removed.len(), ids.len(), "round {round} stalls");
+    }
+    assert!(has_risk, "no removal is refused for the order of its moves");
+    assert!(accepted > crate::seeds() / 5, "only {accepted} removals are accepted");
+}
+
+#[test]
+fn a_removal_that_the_data_outgrows_names_its_remedies() {
+    let mut world = settled(&[0; 4], 5, 3);
+    limit(&mut world, 4 * GIB..5 * GIB);
+    let shown = |world: &mut World| {
+        let (placement, survey) = world.observe();
+        warnings(&placement, &survey).concat()
+    };
+    world.request(&Request::Remove(vec![4])).unwrap();
+    assert!(!shown(&mut world).contains("memory"));
+    world.store.bytes.values_mut().for_each(|bytes| *bytes = 2 * GIB);
+    world.settle();
+    let text = shown(&mut world);
+    assert!(text.contains("too little memory") && text.contains("machine resume 4"), "{text}");
+    world.request(&Request::Add(machine(5, 0, &policy(5, 3)))).unwrap();
+    world.settle();
+    assert_eq!(world.store.placement.removed, [4]);
 }

@@ -157,8 +157,6 @@ impl History {
 
     /// Makes overlapping requests, sometimes with a dead machine. Steps still fail and are late.
     fn complete_requests(&mut self) {
-        // The order of the moves decides whether the members fit on nearly full machines.
-        self.world.store.hosts.values_mut().for_each(|it| it.settings.capacity = None);
         let id = self.any_machine();
         self.world.settle();
         self.world.host(id).is_up = self.random.random();
