@@ -4,7 +4,7 @@
 use std::cell::RefCell;
 use std::str::FromStr;
 
-use kvorum_protocol::command::Call;
+use kvorum_commands::first_key;
 use kvorum_protocol::resp::{self, split_inline};
 use rand::SeedableRng;
 use rand::rngs::SmallRng;
@@ -36,6 +36,8 @@ const DESTRUCTIVE: [&str; 4] = ["FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB"];
 #[derive(Clone, Debug)]
 pub struct CommandTemplate {
     words: Vec<Vec<u8>>,
+    /// The first key or shard channel.
+    key: Option<Vec<u8>>,
     /// The argument by which the request is routed. Its numbers are those of the request's key.
     routed_by: Option<Vec<u8>>,
 }
@@ -79,9 +81,11 @@ impl FromStr for CommandTemplate {
                 "unknown placeholder __{name}__; use __rand_int__, __key__ or __data__"
             ));
         }
+        let channel = words.get(1).filter(|_| is_named(&"SPUBLISH")).cloned();
+        let key = first_key(args.of(&[])).map(<[u8]>::to_vec).or(channel);
         match UNSUPPORTED.into_iter().find(is_named) {
             Some(name) => Err(format!("cannot measure {name}: each command needs one RESP2 reply")),
-            None => Ok(CommandTemplate { words, routed_by: None }),
+            None => Ok(CommandTemplate { words, key, routed_by: None }),
         }
     }
 }
@@ -115,7 +119,7 @@ struct Encoded {
 impl Encoded {
     fn new(templates: &[CommandTemplate], key: &[u8], value: &[u8]) -> Encoded {
         let mut request = Encoded::default();
-        for CommandTemplate { words, routed_by } in templates {
+        for CommandTemplate { words, routed_by, .. } in templates {
             request.bytes.extend(format!("*{}\r\n", words.len()).bytes());
             for word in words {
                 let is_routed = routed_by.as_ref() == Some(word);
@@ -163,11 +167,7 @@ impl KeyName {
     /// Makes the first key of `templates` depend only on the request's key, and returns its name.
     /// Without such a key, the name is that of GET and SET.
     pub(crate) fn bind(templates: &mut [CommandTemplate], keys: &KeyFormat) -> KeyName {
-        let word = templates.iter().find_map(|it| {
-            let mut call = Vec::new();
-            Call::encode(0, it.words.iter().map(Vec::as_slice), &mut call);
-            Call::trusted(&call).likely_key().map(<[u8]>::to_vec)
-        });
+        let word = templates.iter().find_map(|it| it.key.clone());
         templates.iter_mut().for_each(|it| it.routed_by.clone_from(&word));
         let word = Encoded::word(word.as_deref().unwrap_or(KEY), keys.zero(), b"");
         KeyName { word, keys: keys.clone() }

@@ -78,6 +78,14 @@ fn the_commands_cover_all_groups() {
         run(&format!("{bench} --preload --command INCR\t{key}"));
     }
     assert_eq!(run("incr n"), "201\n");
+    for command in [
+        "EVAL return(1) 1 s:__rand_int__",
+        "OBJECT ENCODING s:__rand_int__",
+        "XREAD COUNT 1 STREAMS s:__rand_int__ 0",
+        "SPUBLISH s:__rand_int__ news",
+    ] {
+        run(&format!("{bench} --command ECHO\tx --command {}", command.replace(' ', "\t")));
+    }
     assert_fails(try_run("bench --follow"), 1, "replied MOVED");
     let directory = tempfile::tempdir().unwrap();
     let [file, data] = ["backup", "data"].map(|name| directory.path().join(name));
