@@ -1,13 +1,16 @@
 //! Mistakes of the operator: each is refused with its cause, and changes nothing.
 
 use std::fs;
+use std::io::Read as _;
 use std::net::TcpListener;
 use std::process::Command;
 
 use super::{assert_filled, column, counts, fill};
+use crate::support::certificates::Certificates;
 use crate::support::machines::Machines;
 use crate::support::process::Run as _;
 use crate::support::server::kvorum;
+use crate::support::{PATIENCE, until};
 
 #[track_caller]
 fn assert_refused(command: &mut Command, code: i32, cause: &str) {
@@ -106,4 +109,24 @@ fn a_machine_that_is_needed_stays() {
     assert_eq!(column(&machines.settle(), "can_stop"), [false, false, true]);
     assert_refused(&mut machines.command("machine drain 1"), 2, "needed for a majority");
     assert_eq!(column(&machines.settle(), "state"), ["active"; 3]);
+}
+
+#[test]
+fn peer_tls_keeps_the_password_of_the_machines_encrypted() {
+    let certificates = Certificates::new();
+    let mut machines = Machines::prepare(2, "--groups 1 --peer-tls required");
+    machines.flags.extend(certificates.flags("node"));
+    assert_refused(kvorum().args(machines.arguments(1, "--tls off")), 2, "set --tls to optional");
+
+    let second = TcpListener::bind(machines.address(2, 1)).unwrap();
+    second.set_nonblocking(true).unwrap();
+    machines.launch(1, "");
+    // A failed handshake must not lead to plaintext.
+    for _ in 0..3 {
+        let (mut stream, _) = until("machine 1 connects", || second.accept().ok());
+        let mut head = [0; 2];
+        stream.set_read_timeout(Some(PATIENCE)).unwrap();
+        stream.read_exact(&mut head).unwrap();
+        assert_eq!(head, [0x16, 3], "expected a TLS handshake");
+    }
 }

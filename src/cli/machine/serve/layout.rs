@@ -7,7 +7,7 @@ use kvorum_client::Options;
 use kvorum_placement::{Group, Machine, Placement, address_in_range, overlap};
 use kvorum_protocol::shards::ROOT;
 use kvorum_protocol::{Member, NodeId, Quorum};
-use kvorum_server::config::{LISTEN_DEFAULT, MachineSettings, is_wildcard};
+use kvorum_server::config::{LISTEN_DEFAULT, MachineSettings, TlsMode, is_wildcard};
 use kvorum_server::{MachineMonitor, check_port};
 
 use super::directory::{self, State};
@@ -232,6 +232,10 @@ impl Layout {
             "machines with a peer address need a shared secret; give them the same \
              --cluster-secret-file or --machine-secret-file, such as from `head -c 32 \
              /dev/urandom | base64`"
+                .into()
+        } else if base.peer_tls == TlsMode::Required && base.client_tls == TlsMode::Off {
+            "machines send their password and moved keys to the client ports, which --peer-tls \
+             does not encrypt; set --tls to optional, which still accepts plaintext clients"
                 .into()
         } else if RANGES.iter().filter_map(|key| self.first(key)).any(|it| it.ends_with(":0")) {
             "a machine needs fixed client, peer and cluster ports; replace port 0".into()
