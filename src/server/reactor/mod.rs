@@ -199,8 +199,8 @@ impl Reactor {
                 self.group.replica.group_commit.deadline(),
             )?;
         }
-        self.group.activity.begin_turn();
         let now = clock::now();
+        self.group.activity.begin_turn(now.monotonic);
         self.clients.server.begin_turn(now.monotonic, self.group.replica.node.state().bytes());
         self.clients.server.refresh_memory_limit(now.monotonic, &mut self.group.replica.node);
         let is_idle = self.events.is_empty() && !has_log_status;

@@ -3,7 +3,8 @@
 //! A script or a command on a million keys can occupy the reactor for seconds. Clients wait, as
 //! they do with Redis, but the other members must not conclude that the node is dead. So the
 //! reactor marks the sections in which it executes commands ([`Activity`]), and a thread samples
-//! the mark twice per heartbeat interval. If one turn spans two samples, the thread sends
+//! the mark once per heartbeat interval, or twice during commands. If a turn has lasted for half
+//! an interval, and so at most one interval after a command has started, the thread sends
 //! [keepalives](kvorum_core::Keepalive) on the reactor's behalf. It never touches the state.
 //!
 //! The progress counter is the reactor's CPU time, which covers every command without its
@@ -20,18 +21,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use kvorum_core as core;
 use kvorum_protocol::limits::LONG_COMMAND_MAX;
 
+use crate::clock;
 use crate::peer::SharedLinks;
 use crate::stats::process::ThreadProbe;
 
 /// The reactor counts as busy for this long after the last sample that found it so.
 const BUSY_FOR: Duration = Duration::from_millis(500);
 
-/// The longest time between two samples. It must stay below [`BUSY_FOR`].
+/// The longest time between two samples during commands. It must stay below [`BUSY_FOR`].
 const INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-/// The lowest bit of [`Activity::mark`]. The other bits count turns.
+/// The lowest bit of [`Activity::mark`]. The other bits are the start of the turn.
 const IN_COMMANDS: u64 = 1;
 
 /// The reactor's activity, as other threads see it.
@@ -48,8 +51,8 @@ pub struct Activity {
 impl Activity {
     /// Marks the start of a turn.
     #[inline]
-    pub fn begin_turn(&self) {
-        self.set_mark(|mark| (mark | IN_COMMANDS) + 1);
+    pub fn begin_turn(&self, now: core::Instant) {
+        self.set_mark(|_| now.0 << 1);
     }
 
     /// Marks the start or the end of a section that executes commands.
@@ -61,6 +64,12 @@ impl Activity {
     #[inline]
     fn set_mark(&self, change: impl FnOnce(u64) -> u64) {
         self.mark.store(change(self.mark.load(Ordering::Relaxed)), Ordering::Relaxed);
+    }
+
+    /// Returns how long the turn has lasted, if the reactor is executing commands.
+    fn in_commands(&self, now: core::Instant) -> Option<Duration> {
+        let mark = self.mark.load(Ordering::Relaxed);
+        (mark & IN_COMMANDS != 0).then(|| now.since(core::Instant(mark >> 1)))
     }
 
     /// Whether the watchdog has found a long command since the last [`take_long`](Self::take_long).
@@ -107,10 +116,11 @@ impl Watchdog {
             if links.is_some() { (heartbeat / 2).min(INTERVAL_MAX) } else { INTERVAL_MAX };
         let (running, stopped) = channel();
         let watch = move || {
-            let mut samples = Samples { turn: 0, since: Instant::now() };
-            while stopped.recv_timeout(interval) == Err(RecvTimeoutError::Timeout) {
-                let (mark, now) = (activity.mark.load(Ordering::Relaxed), Instant::now());
-                let Some(took) = samples.long_command(mark, now) else { continue };
+            let mut pause = interval;
+            while stopped.recv_timeout(pause) == Err(RecvTimeoutError::Timeout) {
+                let (took, now) = (activity.in_commands(clock::monotonic()), Instant::now());
+                pause = if took.is_some() || activity.is_busy() { interval } else { 2 * interval };
+                let Some(took) = took.filter(|took| *took >= interval) else { continue };
                 activity.is_long.store(true, Ordering::Relaxed);
                 if took < LONG_COMMAND_MAX && probe.is_running() {
                     *activity.busy_at.lock().unwrap_or_else(PoisonError::into_inner) = Some(now);
@@ -123,45 +133,23 @@ impl Watchdog {
     }
 }
 
-/// The turn of the last sample, and the time of the first sample in that turn.
-struct Samples {
-    turn: u64,
-    since: Instant,
-}
-
-impl Samples {
-    /// Takes a sample. Returns how long the turn has lasted if the previous sample was in the same
-    /// turn, and the reactor is executing commands.
-    fn long_command(&mut self, mark: u64, now: Instant) -> Option<Duration> {
-        if mark >> 1 != self.turn {
-            *self = Samples { turn: mark >> 1, since: now };
-            return None;
-        }
-        (mark & IN_COMMANDS != 0).then(|| now - self.since)
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn only_commands_in_a_turn_that_spans_two_samples_are_long() {
-        let (activity, start) = (Activity::default(), Instant::now());
-        let mut samples = Samples { turn: 0, since: start };
-        let mut sample = |seconds| {
-            let now = start + Duration::from_secs(seconds);
-            let took = samples.long_command(activity.mark.load(Ordering::Relaxed), now);
-            took.map(|took| took.as_secs())
-        };
-        activity.begin_turn();
+    fn only_commands_are_timed_and_from_the_start_of_their_turn() {
+        let activity = Activity::default();
+        let at = |seconds| core::Instant::default().after(Duration::from_secs(seconds));
+        let sample = |seconds| activity.in_commands(at(seconds)).map(|took| took.as_secs());
+        activity.begin_turn(at(1));
         assert_eq!([sample(1), sample(2)], [None, None], "stuck outside of commands");
         activity.set_in_commands(true);
         assert_eq!([sample(3), sample(4)], [Some(2), Some(3)]);
         activity.set_in_commands(false);
         assert_eq!(sample(5), None);
-        activity.begin_turn();
+        activity.begin_turn(at(6));
         activity.set_in_commands(true);
-        assert_eq!([sample(6), sample(7)], [None, Some(1)]);
+        assert_eq!([sample(6), sample(7)], [Some(0), Some(1)]);
     }
 }
