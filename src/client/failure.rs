@@ -102,7 +102,9 @@ impl Failure {
 
     /// Picks the failure to report: the later one, unless only the earlier one is
     /// [permanent](Failure::is_lasting) and therefore more informative.
-    pub(super) fn or(self, later: Failure) -> Failure {
+    #[doc(hidden)]
+    #[must_use]
+    pub fn or(self, later: Failure) -> Failure {
         if self.is_lasting() && !later.is_lasting() { self } else { later }
     }
 }

@@ -145,6 +145,7 @@ mod lock;
 mod options;
 pub mod pipeline;
 pub mod pool;
+mod probe;
 mod reply;
 pub mod route;
 mod scan;
@@ -174,10 +175,14 @@ pub use list::{List, ListKeys};
 pub use lock::{Lock, LockOptions};
 pub use options::{CallOptions, Options, SetOptions};
 pub use pipeline::{Outcome, Pipeline, PipelineOptions, Ticket};
+#[doc(hidden)]
+pub use probe::Probe;
 pub use reply::Reply;
 pub use route::ReadFrom;
 pub use scan::Scan;
 pub use script::Script;
+#[doc(hidden)]
+pub use socket::part;
 pub use transaction::{Check, Command};
 pub use value::Value;
 pub use watch::{Watch, WatchEvent, WatchFrom, WatchStopper};

@@ -302,7 +302,8 @@ fn receive_now(stream: &TcpStream, into: &mut [u8]) -> io::Result<usize> {
 }
 
 /// Returns each address's share of the remaining time.
-pub(super) fn part(left: Duration, addresses: usize) -> Duration {
+#[must_use]
+pub fn part(left: Duration, addresses: usize) -> Duration {
     (left / u32::try_from(addresses).unwrap_or(u32::MAX)).max(ADDRESS_TIMEOUT_MIN)
 }
 

@@ -86,7 +86,7 @@ pub fn tls_of(config: &Config) -> Option<Tls> {
 }
 
 /// Connects as a group, with the first of the secrets that the server accepts.
-pub(super) fn log_in(
+fn log_in(
     address: &str,
     tls: Option<&Tls>,
     secrets: &[String],
@@ -96,7 +96,9 @@ pub(super) fn log_in(
     let login = Some(Login::new(GROUP_USER, &**secret));
     let options = Options { tls: tls.cloned(), login, ..Options::default() };
     match Connection::open_with(address, &options, deadline) {
-        Err(error) if denial_in(&error).is_some() && !others.is_empty() => {
+        Err(ConnectionError::Unreachable { reason, .. })
+            if denial_in(&reason).is_some() && !others.is_empty() =>
+        {
             log_in(address, tls, others, deadline)
         }
         result => result,

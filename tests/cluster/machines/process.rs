@@ -1,6 +1,7 @@
 //! A machine looks like one server.
 
 use std::fs;
+use std::net::TcpStream;
 use std::os::unix::net::UnixDatagram;
 use std::process::Command;
 
@@ -51,6 +52,33 @@ fn one_flag_gives_a_sharded_store_with_one_log_and_one_service() {
     let mut groups: Vec<u64> = reloads.map(|it| it["group"].as_u64().unwrap()).collect();
     groups.sort_unstable();
     assert_eq!(groups, [1, 2, 3]);
+}
+
+#[test]
+fn one_thread_checks_all_other_groups_although_one_is_silent() {
+    let mut machines = Machines::start(1, "--groups 4");
+    let [silent, member] = [2, 3].map(|group| machines.member(1, group).unwrap());
+    kill_process(silent, Signal::STOP).unwrap();
+    kill_process(member, Signal::KILL).unwrap();
+    let member =
+        until("the member runs again", || machines.member(1, 3).filter(|it| *it != member));
+    until("it listens", || TcpStream::connect(machines.address(1, 3)).ok());
+    let mut client = Resp::connect(&machines.address(1, 3));
+    until("it redirects", || ask(&mut client, "GET a").contains("MOVED").then_some(()));
+
+    let threads = fs::read_dir(format!("/proc/{}/task", member.as_raw_nonzero())).unwrap();
+    let names = threads.flatten().filter_map(|it| fs::read_to_string(it.path().join("comm")).ok());
+    assert_eq!(names.filter(|name| name == "kvorum-verifier\n").count(), 1);
+
+    // Without its directory, the owner of the key cannot start again.
+    let directory = machines.data(1).join("group-4");
+    fs::rename(&directory, machines.data(1).with_extension("moved")).unwrap();
+    fs::write(directory, "").unwrap();
+    kill_process(machines.member(1, 4).unwrap(), Signal::KILL).unwrap();
+    until("it finds the owner down", || {
+        (!ask(&mut client, "GET a").contains("MOVED")).then_some(())
+    });
+    kill_process(silent, Signal::CONT).unwrap();
 }
 
 #[test]

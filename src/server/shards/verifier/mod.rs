@@ -1,6 +1,6 @@
 //! Checks which server responds at the addresses of the other groups.
 //!
-//! One thread for each address logs in as a group, asks for the server's map, and holds the
+//! One task for each address logs in as a group, asks for the server's map, and holds the
 //! connection, whose end shows that the process has ended. The core learns which addresses it may
 //! name, and what the other groups know about this one.
 //!
@@ -8,25 +8,27 @@
 //! in the groups. Its members therefore ping less often, at random times: each sends and receives
 //! as many pings as in a store of two groups.
 
+mod tasks;
+
 use std::collections::HashMap;
+use std::io;
 use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::sync::{Arc, Mutex, PoisonError, Weak};
-use std::thread;
 use std::time::{Duration, Instant};
 
-use kvorum_client::{Connection, ConnectionError, Reason, Reply, Tls, Value};
+use kvorum_client::{Failure, Login, Probe, Reason, Reply, Tls, Value};
 use kvorum_core::shards::{Rejection, StatusExtension, Trust};
 use kvorum_core::{self as core, Node};
-use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
-use kvorum_protocol::shards::{Group, Map, Message as _, ROOT, Status};
+use kvorum_protocol::shards::{GROUP_USER, Group, Map, Message as _, ROOT, Status};
 use kvorum_protocol::{ErrorCode, LogIndex, Read, Request};
 use mio::Waker;
 
 use super::PublishedMap;
-use super::delivery::{CONNECT_MAX, STACK_BYTES, log_in};
+use super::delivery::CONNECT_MAX;
 use super::secret::{Credentials, parse_answer};
+use tasks::{Task, Tasks};
 
 /// The interval between two pings. They find a host that has vanished without closing anything.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
@@ -70,7 +72,7 @@ enum Finding {
     Silent,
 }
 
-/// The reactor's side of a thread, which ends once this is dropped.
+/// The reactor's side of a task, which ends once this is dropped.
 struct Check {
     credentials: Arc<Mutex<Credentials>>,
     has_answered: bool,
@@ -85,6 +87,8 @@ struct Check {
 /// The checks of all members of the other groups.
 pub struct Verifier {
     checks: HashMap<Expected, Check>,
+    /// Started with the first check.
+    tasks: Option<Tasks>,
     tls: Option<Tls>,
     waker: Arc<Waker>,
     sender: Sender<(Expected, Finding)>,
@@ -100,8 +104,8 @@ impl Verifier {
     /// Creates an empty table. `waker` interrupts the reactor's poll when there are findings.
     pub fn new(tls: Option<Tls>, waker: Arc<Waker>, published: Option<PublishedMap>) -> Verifier {
         let (sender, findings) = channel();
-        let (checks, spacing) = (HashMap::new(), Arc::default());
-        Verifier { checks, tls, waker, sender, findings, asking_until: None, published, spacing }
+        let (checks, tasks, asking_until, spacing) = (HashMap::new(), None, None, Arc::default());
+        Verifier { checks, tasks, tls, waker, sender, findings, asking_until, published, spacing }
     }
 
     /// Returns when [`receive`](Verifier::receive) has work without an event.
@@ -161,19 +165,22 @@ impl Verifier {
         published.set(map);
     }
 
-    fn start(&self, expected: &Expected, credentials: &Credentials) -> Option<Check> {
+    fn tasks(&mut self) -> io::Result<&Tasks> {
+        let tasks = self.tasks.take().map_or_else(|| Tasks::start(self.tls.clone()), Ok)?;
+        Ok(self.tasks.insert(tasks))
+    }
+
+    fn start(&mut self, expected: &Expected, credentials: &Credentials) -> Option<Check> {
         let credentials = Arc::new(Mutex::new(credentials.clone()));
-        let thread = Thread {
+        let checker = Checker {
             expected: expected.clone(),
             credentials: Arc::downgrade(&credentials),
-            tls: self.tls.clone(),
             sender: self.sender.clone(),
             waker: Arc::clone(&self.waker),
             spacing: Arc::clone(&self.spacing),
         };
-        let builder = thread::Builder::new().name("kvorum-verifier".into()).stack_size(STACK_BYTES);
-        let started = builder.spawn(move || thread.run());
-        started
+        self.tasks()
+            .and_then(|tasks| tasks.add(checker))
             .inspect_err(|error| log::error!("cannot check {}: {error}", expected.address))
             .ok()?;
         Some(Check {
@@ -249,26 +256,25 @@ fn note(
     node.set_trust(*group, address, trust);
 }
 
-/// The state of one thread.
-struct Thread {
+/// The state of one task.
+struct Checker {
     expected: Expected,
     credentials: Weak<Mutex<Credentials>>,
-    tls: Option<Tls>,
     sender: Sender<(Expected, Finding)>,
     waker: Arc<Waker>,
     spacing: Arc<AtomicU32>,
 }
 
-impl Thread {
+impl Checker {
     fn credentials(&self) -> Option<Credentials> {
         Some(self.credentials.upgrade()?.lock().unwrap_or_else(PoisonError::into_inner).clone())
     }
 
-    fn run(self) {
+    async fn run(self, task: Task<'_>) {
         let (mut delay, mut was_down) = (Duration::ZERO, false);
         while let Some(credentials) = self.credentials() {
             let began = Instant::now();
-            let (finding, connection) = match self.check(&credentials) {
+            let (finding, connection) = match self.check(&task, &credentials).await {
                 Ok((map, connection)) => (Finding::Answer(map), Some(connection)),
                 Err(finding) => (finding, None),
             };
@@ -290,30 +296,25 @@ impl Thread {
                 let _ = self.sender.send((self.expected.clone(), finding));
                 let _ = self.waker.wake();
             }
-            connection.into_iter().for_each(|connection| self.hold(connection));
-            thread::sleep(delay.saturating_sub(began.elapsed()));
+            if let Some(connection) = connection {
+                self.hold(&task, connection).await;
+            }
+            task.sleep_until(began + delay).await;
         }
     }
 
-    fn check(&self, credentials: &Credentials) -> Result<(Option<Sharded>, Connection), Finding> {
-        let address = &self.expected.address;
+    async fn check(
+        &self,
+        task: &Task<'_>,
+        credentials: &Credentials,
+    ) -> Result<(Option<Sharded>, Probe<'_>), Finding> {
         let deadline = Instant::now() + CONNECT_MAX;
-        let open = |secrets: &[String]| log_in(address, self.tls.as_ref(), secrets, deadline);
-        let mut connection = open(&credentials.secrets).map_err(|error| {
-            let Some(denial) = denial_in(&error) else { return finding_of(&error) };
-            let answer = open(&[credentials.query(self.expected.cluster)]).err();
-            match answer.as_ref().and_then(denial_in).and_then(parse_answer) {
-                Some(rejection) => Finding::Denial(rejection, credentials.version),
-                None => Finding::Foreign(format!(
-                    "the server there does not have the store's secret ({denial}); check its --data"
-                )),
-            }
-        })?;
+        let mut connection = self.log_in(task, credentials, deadline).await?;
         let mut call = Vec::new();
         Call::encode(0, [&b"SHARD"[..], b"STATUS"].into_iter(), &mut call);
         let request = Request::Read(Read::Call(Call::trusted(&call)));
-        let reply = connection.call(RequestHead::default(), &request, deadline);
-        let Reply::Value { value, .. } = reply.map_err(|error| finding_of(&error))? else {
+        let reply = ask(task, &mut connection, &request, deadline).await;
+        let Reply::Value { value, .. } = reply.map_err(|it| self.finding_of(&it.into()))? else {
             return Err(Finding::Silent);
         };
         let sharded = Value::decode(&value).and_then(|reply| {
@@ -325,43 +326,72 @@ impl Thread {
         Ok((sharded, connection))
     }
 
+    /// Connects with the first secret that the server accepts, or finds out why it accepts none.
+    async fn log_in(
+        &self,
+        task: &Task<'_>,
+        credentials: &Credentials,
+        deadline: Instant,
+    ) -> Result<Probe<'_>, Finding> {
+        let open = |secret: &str| {
+            task.open(&self.expected.address, Login::new(GROUP_USER, secret), deadline)
+        };
+        let mut denial = String::new();
+        for secret in &credentials.secrets {
+            let reason = match open(secret).await {
+                Ok(connection) => return Ok(connection),
+                Err(failure) => Reason::from(failure),
+            };
+            denial_in(&reason).ok_or_else(|| self.finding_of(&reason))?.clone_into(&mut denial);
+        }
+        let answer = open(&credentials.query(self.expected.cluster)).await.err().map(Reason::from);
+        Err(match answer.as_ref().and_then(denial_in).and_then(parse_answer) {
+            Some(rejection) => Finding::Denial(rejection, credentials.version),
+            None => Finding::Foreign(format!(
+                "the server there does not have the store's secret ({denial}); check its --data"
+            )),
+        })
+    }
+
     /// Returns when the connection or the check has ended.
-    fn hold(&self, mut connection: Connection) {
+    async fn hold(&self, task: &Task<'_>, mut connection: Probe<'_>) {
         let pause = || PING_INTERVAL * rand::random_range(1..2 * self.spacing.load(Relaxed));
-        while let Err(ConnectionError::Lost { reason: Reason::Deadline, .. }) =
-            connection.receive(Instant::now() + pause())
+        while let Err(Failure::Silent) =
+            task.until(Instant::now() + pause(), || connection.receive()).await
         {
             let deadline = Instant::now() + CONNECT_MAX;
             if self.credentials.strong_count() == 0
-                || connection.call(RequestHead::default(), &Request::Ping, deadline).is_err()
+                || ask(task, &mut connection, &Request::Ping, deadline).await.is_err()
             {
                 return;
             }
         }
     }
+
+    fn finding_of(&self, reason: &Reason) -> Finding {
+        match reason {
+            Reason::Io(_) | Reason::Closed => Finding::Down,
+            Reason::Deadline => Finding::Silent,
+            Reason::Refused(text) if text.starts_with(ErrorCode::Busy.word()) => Finding::Silent,
+            Reason::Preface(_) | Reason::Frame(_) | Reason::Refused(_) => {
+                Finding::Foreign(format!("{}: {reason}", self.expected.address))
+            }
+        }
+    }
+}
+
+async fn ask(
+    task: &Task<'_>,
+    connection: &mut Probe<'_>,
+    request: &Request<'_>,
+    deadline: Instant,
+) -> Result<Reply, Failure> {
+    connection.send(request)?;
+    task.until(deadline, || connection.receive()).await
 }
 
 /// Returns the message with which a server has refused a login.
-pub(super) fn denial_in(error: &ConnectionError) -> Option<&str> {
-    match error {
-        ConnectionError::Unreachable { reason: Reason::Refused(message), .. } => {
-            message.strip_prefix("DENIED ")
-        }
-        _ => None,
-    }
-}
-
-fn finding_of(error: &ConnectionError) -> Finding {
-    let (ConnectionError::Unreachable { reason, .. } | ConnectionError::Lost { reason, .. }) =
-        error
-    else {
-        return Finding::Silent;
-    };
-    match reason {
-        Reason::Io(_) | Reason::Closed => Finding::Down,
-        Reason::Preface(_) | Reason::Frame(_) => Finding::Foreign(error.to_string()),
-        Reason::Deadline => Finding::Silent,
-        Reason::Refused(message) if message.starts_with(ErrorCode::Busy.word()) => Finding::Silent,
-        Reason::Refused(_) => Finding::Foreign(error.to_string()),
-    }
+pub(super) fn denial_in(reason: &Reason) -> Option<&str> {
+    let Reason::Refused(message) = reason else { return None };
+    message.strip_prefix("DENIED ")
 }
