@@ -393,7 +393,7 @@ fn no_unfinished_work_remains() {
 }
 
 /// Files that may sleep, because they poll another process for a change that it does not announce.
-const WAITS_FOR_TIME: [&str; 13] = [
+const WAITS_FOR_TIME: [&str; 12] = [
     "src/bench/cluster.rs",
     "src/cli/servers.rs",
     "src/client/cluster/mod.rs",
@@ -403,7 +403,6 @@ const WAITS_FOR_TIME: [&str; 13] = [
     "src/client/watch/mod.rs",
     "src/client/watch/stream.rs",
     "src/server/logging/audit.rs",
-    "src/server/shards/verifier.rs",
     "src/server/startup/data/join.rs",
     "src/server/startup/ports.rs",
     "tests/support/lib.rs",

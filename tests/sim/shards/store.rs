@@ -208,7 +208,7 @@ impl World {
         Group { number, cluster, members, ..Group::default() }
     }
 
-    /// Does what `server/shards/verifier.rs` does.
+    /// Does what `server/shards/verifier/` does.
     fn verify(&mut self, life: Life) {
         let (own, mut answers) = (self.machines[life.0].group, Vec::new());
         for group in self.groups().filter(|group| *group != own) {
