@@ -11,7 +11,7 @@ use siphasher::sip::SipHasher13;
 
 /// Positions have this many bits, so that a cursor is exact as a Lua number. Cursors of `SCAN`
 /// outside scripts are larger, and restart the iteration here.
-const POSITION_BITS: u32 = 40;
+pub const POSITION_BITS: u32 = 40;
 
 /// `RANDOMKEY` picks among this many neighbours, which evens out the gaps between positions.
 const RANDOM_SAMPLE: usize = 16;

@@ -35,6 +35,11 @@ impl KeySet {
         self.bytes
     }
 
+    /// Adds or removes a key.
+    pub(super) fn set(&mut self, key: &[u8], exists: bool) {
+        if exists { self.insert(key) } else { self.remove(key) }
+    }
+
     /// Adds a key, if it is not there.
     pub(super) fn insert(&mut self, key: &[u8]) {
         if self.leaves.first_key_value().is_none_or(|(first, _)| **first > *key) {

@@ -73,7 +73,7 @@ impl Orders {
     #[inline]
     pub(super) fn insert(&mut self, item: &Item) {
         if !self.is_empty() {
-            self.change(item, KeySet::insert);
+            self.change(item, true);
         }
     }
 
@@ -81,16 +81,16 @@ impl Orders {
     #[inline]
     pub(super) fn remove(&mut self, item: &Item) {
         if !self.is_empty() {
-            self.change(item, KeySet::remove);
+            self.change(item, false);
         }
     }
 
     #[cold]
-    fn change(&mut self, item: &Item, change: fn(&mut KeySet, &[u8])) {
+    fn change(&mut self, item: &Item, exists: bool) {
         if let Some(index) = self.of(item.database()) {
-            change(&mut index.keys, item.key());
+            index.keys.set(item.key(), exists);
         }
-        if self.positions.get_mut().is_some_and(|positions| positions.change(item, change)) {
+        if self.positions.get_mut().is_some_and(|positions| positions.change(item, exists)) {
             self.drop_positions(item.database());
         }
     }
@@ -98,7 +98,7 @@ impl Orders {
     fn drop_positions(&mut self, database: u8) {
         let Some(positions) = self.positions.get_mut() else { return };
         self.flushed.extend(positions.take(database));
-        if positions.sets().next().is_none() {
+        if positions.sizes().next().is_none() {
             self.positions.take();
         }
     }
@@ -133,7 +133,7 @@ impl Orders {
     #[inline]
     pub(super) fn bytes(&self) -> usize {
         let sets = self.indexes.iter().map(|index| &index.keys).chain(&self.flushed);
-        let positions = self.positions.get().map_or(0, |it| it.sets().map(KeySet::bytes).sum());
+        let positions = self.positions.get().map_or(0, |it| it.sizes().sum());
         positions + sets.map(KeySet::bytes).sum::<usize>()
     }
 
