@@ -125,7 +125,7 @@ impl Cluster {
                 return Err(BenchError::NoLeader);
             }
             // The view is not updated more often than this.
-            thread::sleep(WATCH_INTERVAL);
+            pause();
         }
         Ok(cluster)
     }
@@ -179,7 +179,7 @@ fn watch(view: &Weak<Mutex<View>>, server: usize, address: &str, home: &Home) {
         let Some(view) = view.upgrade() else { return };
         lock(&view).servers[server] = received;
         drop(view);
-        thread::sleep(WATCH_INTERVAL);
+        pause();
     }
 }
 
@@ -207,6 +207,11 @@ fn leads_in(status: &str) -> Option<u64> {
 /// Locks the view, ignoring poisoning: a panic cannot leave it inconsistent.
 fn lock(view: &Mutex<View>) -> MutexGuard<'_, View> {
     view.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Waits before a server is asked again, because it does not announce a new leader.
+pub(crate) fn pause() {
+    thread::sleep(WATCH_INTERVAL);
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 use std::io::{self, BufRead as _, BufReader, Read, Write};
 use std::net::{SocketAddr, ToSocketAddrs as _};
 use std::ops::Range;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use kvorum_client as client;
 use kvorum_client::greeting::Home;
@@ -15,6 +15,7 @@ use kvorum_protocol::shards::{Map, Message as _};
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
+use super::cluster::pause;
 use super::in_flight::{InFlight, Sent};
 use super::replies::Failure;
 use super::requests::Requests;
@@ -293,10 +294,18 @@ pub(crate) fn shard_map(
     if protocol != Protocol::Resp {
         connect(server, home, protocol, timeout).ok().filter(|_| home.is_sharded())?;
     }
-    let (mut stream, _) = connect(server, home, Protocol::Resp, timeout).ok()?;
-    stream.write_all(b"*2\r\n$5\r\nSHARD\r\n$3\r\nMAP\r\n").ok()?;
+    let (stream, _) = connect(server, home, Protocol::Resp, timeout).ok()?;
     let (mut reader, mut head, mut map) = (BufReader::new(stream), String::new(), Vec::new());
-    reader.read_line(&mut head).ok()?;
+    let deadline = Instant::now() + timeout;
+    loop {
+        reader.get_mut().write_all(b"*2\r\n$5\r\nSHARD\r\n$3\r\nMAP\r\n").ok()?;
+        reader.read_line(&mut head).ok()?;
+        if !head.starts_with("-TRYAGAIN") || Instant::now() >= deadline {
+            break;
+        }
+        head.clear();
+        pause();
+    }
     let Token::Bulk(length) = Tokenizer::new(head.as_bytes()).token()? else { return None };
     reader.take(length as u64).read_to_end(&mut map).ok()?;
     Map::decode(map.as_slice()).ok().filter(Map::is_split)

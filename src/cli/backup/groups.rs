@@ -12,7 +12,7 @@ use kvorum_migrate::groups::Groups;
 use kvorum_protocol::binary::RequestHead;
 use kvorum_protocol::command::Call;
 use kvorum_protocol::shards::{Group, Map, Message as _};
-use kvorum_protocol::{Read, Request};
+use kvorum_protocol::{ErrorCode, Read, Request};
 use kvorum_storage::snapshot::{SnapshotError, Verified, encode_table};
 
 use super::{ATTEMPTS_MAX, BackupError, Source, first_of_servers, refusal, verify_file};
@@ -82,11 +82,8 @@ pub(crate) fn first_of_group<T>(
     members.sort_by_key(|member| !member.is_reachable);
     let servers: Vec<_> = members.iter().map(|member| member.client.clone()).collect();
     let begun = first_of_servers(flags, &servers, |mut connection| {
-        let value = refusal(ask(&mut connection, flags, "MAP")?, |reply| match reply {
-            Reply::Value { value, .. } => Some(value.clone()),
-            _ => None,
-        })?;
-        let map = decode_map(&value)?.filter(|map| (map.store, map.own) == (store, group.number));
+        let map = decode_map(ask(&mut connection, flags, "MAP")?)?;
+        let map = map.filter(|map| (map.store, map.own) == (store, group.number));
         let map = map.ok_or("another cluster responds at this address; check the node's --data")?;
         let reply = ask(&mut connection, flags, "AWARE")?;
         refusal(reply, |reply| matches!(reply, Reply::Value { .. } | Reply::Ok).then_some(()))?;
@@ -103,14 +100,22 @@ pub(crate) fn map_of_groups(
     connection: &mut Connection,
     flags: &ClientFlags,
 ) -> Result<Option<Map>, String> {
-    // Older servers refuse the command. A sharded one refuses a snapshot if this read has failed.
-    let Reply::Value { value, .. } = ask(connection, flags, "MAP")? else { return Ok(None) };
-    Ok(decode_map(&value)?.filter(|map| map.groups.len() > 1))
+    use ErrorCode::{BadRequest, Denied, UnknownCommand};
+    let map = match ask(connection, flags, "MAP")? {
+        // Older servers refuse the command.
+        Reply::Error { code: UnknownCommand | BadRequest | Denied, .. } => None,
+        reply => decode_map(reply)?,
+    };
+    Ok(map.filter(|map| map.groups.len() > 1))
 }
 
 /// Decodes the reply to `SHARD MAP`. A cluster that is not sharded has no map.
-fn decode_map(value: &[u8]) -> Result<Option<Map>, String> {
-    let Some(Value::Bytes(map)) = Value::decode(value) else { return Ok(None) };
+fn decode_map(reply: Reply) -> Result<Option<Map>, String> {
+    let value = refusal(reply, |reply| match reply {
+        Reply::Value { value, .. } => Value::decode(value),
+        _ => None,
+    })?;
+    let Value::Bytes(map) = value else { return Ok(None) };
     Ok(Some(Map::decode(&map[..]).ok().filter(Map::is_valid).ok_or("the slot map is invalid")?))
 }
 

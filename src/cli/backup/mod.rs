@@ -21,7 +21,7 @@ use kvorum_storage::snapshot::Verified;
 use crate::Error;
 use crate::backup::partial::{PartialFile, refuse_existing};
 use crate::output::{JsonFlag, Progress};
-use crate::servers::{ClientError, ClientFlags};
+use crate::servers::{ClientError, ClientFlags, pause};
 use crate::snapshot_file::{print_summary, verify_file};
 use crate::status::{RESTORE_ADVICE, has_lost_quorum};
 
@@ -33,6 +33,9 @@ const PARTS_IN_FLIGHT: usize = 4;
 
 /// The maximum number of download attempts.
 const ATTEMPTS_MAX: u32 = 5;
+
+/// The start of a server's error if the store has been split since its map was read.
+const SPLIT: &str = "BAD_REQUEST SHARDED";
 
 #[derive(Debug, clap::Args)]
 pub(super) struct BackupFlags {
@@ -125,7 +128,12 @@ pub(super) fn fetch(
         is_whole.then(|| Source::new(connection, flags)).transpose()
     })?;
     if let Some(source) = source {
-        source.append_to(file, what, || first_of_flags(flags, |it| Source::new(it, flags)))?;
+        match source.append_to(file, what, || first_of_flags(flags, |it| Source::new(it, flags))) {
+            Err(BackupError::Lost { what: cause, .. }) if cause.starts_with(SPLIT) => {
+                return groups::fetch(flags, file, what);
+            }
+            appended => appended?,
+        };
         let snapshots = verify_file(file.partial_path())?;
         // The store may have been split since the map was read.
         if !snapshots.iter().filter_map(|it| it.map.as_ref()).any(Map::is_split) {
@@ -147,24 +155,36 @@ pub(super) fn first_of_flags<T>(
 }
 
 /// Returns the first success of `begin`, which gets a connection to each server in turn. That
-/// server has applied every write that was acknowledged before this call.
+/// server has applied every write that was acknowledged before this call. Temporary errors, such as
+/// those of an election, are retried until the timeout.
 fn first_of_servers<T>(
     flags: &ClientFlags,
     servers: &[String],
     begin: impl Fn(Connection) -> Result<T, String>,
 ) -> Result<T, BackupError> {
-    let mut failures = Vec::new();
-    for server in servers {
-        match connect_caught_up(server, flags).and_then(&begin) {
-            Ok(begun) => return Ok(begun),
-            Err(what) if what.starts_with(&format!("{server}: ")) => failures.push(what),
-            Err(what) => failures.push(format!("{server}: {what}")),
+    use ErrorCode::{Busy, Denied, LeaderChanged, NoLeader, QuorumTimeout};
+    let temporary =
+        [NoLeader.word(), LeaderChanged.word(), QuorumTimeout.word(), Busy.word(), SPLIT];
+    let deadline = flags.deadline();
+    loop {
+        let mut failures = Vec::new();
+        for server in servers {
+            match connect_caught_up(server, flags).and_then(&begin) {
+                Ok(begun) => return Ok(begun),
+                Err(what) if what.starts_with(&format!("{server}: ")) => failures.push(what),
+                Err(what) => failures.push(format!("{server}: {what}")),
+            }
         }
-    }
-    let denied = format!(": {} ", ErrorCode::Denied.word());
-    match failures.iter().find_map(|failure| failure.split_once(&denied)) {
-        Some((_, message)) => Err(BackupError::Denied(message.to_owned())),
-        None => Err(BackupError::Servers(failures)),
+        let find = |code: &str| failures.iter().find_map(|it| it.split_once(&format!(": {code} ")));
+        if let Some((_, message)) = find(Denied.word()) {
+            return Err(BackupError::Denied(message.to_owned()));
+        }
+        // A suspended group uses one of these codes, but usually needs the operator.
+        let mut messages = temporary.into_iter().filter_map(find).map(|it| it.1);
+        if Instant::now() >= deadline || messages.all(|it| it.starts_with("CLUSTERDOWN ")) {
+            return Err(BackupError::Servers(failures));
+        }
+        pause();
     }
 }
 

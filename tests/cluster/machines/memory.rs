@@ -164,8 +164,7 @@ fn an_abandoned_group_is_refilled_within_the_limit_and_is_not_created_again() {
     let (client, value) = (machines.client(), "v".repeat(VALUE_BYTES));
     (0..54).for_each(|at| _ = client.set(format!("key:{at}"), &value).unwrap());
     let backup = machines.data(1).with_extension("kv");
-    let save = || machines.command(&format!("backup {}", backup.display())).run();
-    until("no election interrupts the backup", || save().status.success().then_some(()));
+    machines.run(&format!("backup {}", backup.display()));
     machines.terminate(2);
     std::fs::remove_dir_all(machines.data(2).join("group-3")).unwrap();
     machines.set_flags("--groups 3");

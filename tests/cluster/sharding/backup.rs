@@ -1,13 +1,18 @@
 //! Backup, restore, export and import of a store with several groups.
 
 use std::fs;
+use std::io::{self, Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::path::Path;
 use std::process::Command;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::SeqCst};
 use std::thread;
 
 use kvorum::client::{Client, Options, Value};
+use kvorum_protocol::binary::{decode_request, encode_response};
 use kvorum_protocol::shards::{Map, ROOT};
+use kvorum_protocol::{ErrorCode, Limits, LogIndex, Response};
 
 use crate::support::process::{Process, Run as _, succeeds};
 use crate::support::redis::Redis;
@@ -319,6 +324,65 @@ fn backup_and_export_skip_a_member_address_of_another_cluster() {
     [2, 3].into_iter().for_each(|id| store.group_mut(2).kill(id));
     fails(store.command(&["backup"]).arg(&backup), "another cluster responds");
     fails(&mut store.command(&["export", "-"]), "another cluster responds");
+}
+
+/// Starts a proxy that answers one `SHARD MAP` itself: in RESP with `TRYAGAIN`, or else after a
+/// backup's greeting and two reads. Returns its address, and whether it has answered.
+fn intercept_map(server: String, response: Response<'static>) -> (String, Arc<AtomicBool>) {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let has_answered = Arc::new(AtomicBool::new(false));
+    let result = (listener.local_addr().unwrap().to_string(), Arc::clone(&has_answered));
+    let relay = move |mut client: TcpStream| {
+        let mut server = TcpStream::connect(server)?;
+        let (mut from, mut to) = (server.try_clone()?, client.try_clone()?);
+        thread::spawn(move || io::copy(&mut from, &mut to));
+        let (mut buffer, mut requests) = ([0; 4096], 0);
+        while let Ok(count @ 1..) = client.read(&mut buffer) {
+            let (request, mut reply) = (&buffer[..count], Vec::new());
+            requests += 1;
+            let is_map = request.windows(3).any(|it| it == b"MAP");
+            if requests == 4 && is_map && !has_answered.swap(true, SeqCst) {
+                let (frame, _) = decode_request(request, &Limits::default()).unwrap().unwrap();
+                encode_response(&mut reply, frame.head.id, &response);
+                client.write_all(&reply)?;
+            } else if request[0] == b'*' && is_map && !has_answered.swap(true, SeqCst) {
+                client.write_all(b"-TRYAGAIN no leader is known\r\n")?;
+            } else {
+                server.write_all(request)?;
+            }
+        }
+        server.shutdown(Shutdown::Both)
+    };
+    thread::spawn(move || {
+        for client in listener.incoming() {
+            let relay = relay.clone();
+            thread::spawn(move || relay(client?));
+        }
+    });
+    result
+}
+
+#[test]
+fn the_tools_find_all_groups_despite_an_election_or_a_split() {
+    let (store, directory) = (Store::start(&[1, 1]), tempfile::tempdir().unwrap());
+    store.move_slots(UPPER_HALF, 2);
+    let (lines, backup) = (fill(&store, directory.path()), directory.path().join("backup"));
+    let backup = backup.to_str().unwrap();
+    let election = Response::Error { code: ErrorCode::NoLeader, message: "no leader is known" };
+    let not_yet_split = Response::Value { version: LogIndex(1), value: b"_\r\n" };
+    let run = |words: &[&str], response| {
+        let (proxy, has_answered) = intercept_map(store.root().address(1).into(), response);
+        let output = succeeds(kvorum().args(words).args(["--servers", &proxy]));
+        assert!(has_answered.load(SeqCst));
+        output
+    };
+    for response in [election, not_yet_split] {
+        run(&["backup", backup], response);
+        assert_eq!(sorted(&succeeds(kvorum().args(["export", "-", "--from", backup]))), lines);
+        assert_eq!(sorted(&run(&["export", "-"], response)), lines);
+        fs::remove_file(backup).unwrap();
+    }
+    run(&["bench", "--warmup-seconds=0", "--requests=50", "-c2"], election);
 }
 
 #[test]
