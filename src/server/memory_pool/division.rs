@@ -33,7 +33,6 @@ impl Usage {
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Figures {
     pub limit: Option<u64>,
-    pub has_reserve: bool,
     /// The members, by group.
     pub members: Vec<(u32, Usage)>,
 }
@@ -57,7 +56,7 @@ impl Figures {
     pub fn allowance(&self, group: u32, own: Usage) -> Option<Allowance> {
         let limit = self.limit?;
         let others = self.members.iter().filter(|it| it.0 != group).map(|it| it.1);
-        let mut others = Vec::from_iter(others.chain(self.reserve()));
+        let mut others = Vec::from_iter(others);
         others.sort_unstable_by_key(|it| it.evictable);
         let available = limit.saturating_sub(others.iter().map(|it| it.fixed).sum());
         let (fixed, count) = (own.fixed.min(available), others.len() as u64 + 1);
@@ -72,13 +71,6 @@ impl Figures {
         let free = scale(free, own.total(), used).max(free / count);
         Some(Allowance { limit: fixed + rest, free, has_surplus })
     }
-
-    /// Estimates the additional member of another machine as the median of the local ones.
-    fn reserve(&self) -> Option<Usage> {
-        let mut all = self.has_reserve.then(|| self.members.clone())?;
-        all.sort_unstable_by_key(|it| it.1.total());
-        Some(all[all.len().checked_sub(1)? / 2].1)
-    }
 }
 
 /// Returns the fraction `part / whole` of `bytes`, and at most `bytes`.
@@ -92,29 +84,22 @@ mod tests {
     use super::*;
 
     /// Returns the limits of members with these fixed and evictable bytes, out of 120.
-    fn limits<const N: usize>(has_reserve: bool, usage: [(u64, u64); N]) -> Vec<u64> {
+    fn limits<const N: usize>(usage: [(u64, u64); N]) -> Vec<u64> {
         let members = (1..).zip(usage.map(|(fixed, evictable)| Usage { fixed, evictable }));
-        let figures = Figures { limit: Some(120), has_reserve, members: members.collect() };
+        let figures = Figures { limit: Some(120), members: members.collect() };
         figures.members.iter().map(|it| figures.allowance(it.0, it.1).unwrap().limit).collect()
     }
 
     #[test]
     fn a_member_gets_the_memory_that_the_others_leave() {
-        assert_eq!(limits(false, [(100, 0), (5, 0), (1, 0)]), [114, 19, 15]);
-        assert_eq!(limits(false, [(200, 0), (5, 0)]), [115, 0]);
+        assert_eq!(limits([(100, 0), (5, 0), (1, 0)]), [114, 19, 15]);
+        assert_eq!(limits([(200, 0), (5, 0)]), [115, 0]);
     }
 
     #[test]
     fn the_members_with_the_most_evictable_data_evict() {
-        assert_eq!(limits(false, [(0, 100), (0, 30), (0, 0)]), [90, 60, 45]);
-        assert_eq!(limits(false, [(0, 500), (0, 300), (0, 200)]), [40, 40, 40]);
-        assert_eq!(limits(false, [(100, 0), (0, 30)]), [110, 20]);
-    }
-
-    #[test]
-    fn the_reserve_limits_even_groups_but_not_a_single_large_one() {
-        assert_eq!(limits(true, [(40, 0), (40, 0)]), [40, 40]);
-        assert_eq!(limits(true, [(0, 60), (0, 60)]), [40, 40]);
-        assert_eq!(limits(true, [(100, 0), (1, 0)]), [118, 19]);
+        assert_eq!(limits([(0, 100), (0, 30), (0, 0)]), [90, 60, 45]);
+        assert_eq!(limits([(0, 500), (0, 300), (0, 200)]), [40, 40, 40]);
+        assert_eq!(limits([(100, 0), (0, 30)]), [110, 20]);
     }
 }

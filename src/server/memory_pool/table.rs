@@ -1,7 +1,7 @@
 //! The in-memory file through which a machine and its members exchange their memory figures.
 //!
-//! It is an array of records: the limit, the reserve, the settings, and the sizes of each group. A
-//! record has three numbers and their XOR, because a read is not atomic with respect to a write.
+//! It is an array of records: the limit, the settings, and the sizes of each group. A record has
+//! three numbers and their XOR, because a read is not atomic with respect to a write.
 
 use std::fs::File;
 use std::io;
@@ -16,8 +16,7 @@ use super::division::{Figures, Sizes, Usage};
 use super::settings::{self, Values};
 
 const LIMIT: usize = 0;
-const RESERVE: usize = 1;
-const FIRST_SETTING: usize = 2;
+const FIRST_SETTING: usize = 1;
 const FIRST_GROUP: usize = FIRST_SETTING + settings::COUNT;
 const RECORD_BYTES: usize = 32;
 
@@ -33,7 +32,6 @@ impl MemoryTable {
     pub fn create(limit: Option<u64>) -> io::Result<MemoryTable> {
         let table = MemoryTable(memfd_create(c"kvorum-memory", MemfdFlags::CLOEXEC)?.into());
         table.set_limit(limit);
-        table.set_reserve(false);
         Ok(table)
     }
 
@@ -65,11 +63,6 @@ impl MemoryTable {
         self.write(FIRST_SETTING + position, [1, value, 0]);
     }
 
-    /// Sets whether the members leave space for one more, because another machine has more members.
-    pub fn set_reserve(&self, has_reserve: bool) {
-        self.write(RESERVE, [has_reserve.into(), 0, 0]);
-    }
-
     /// Releases the memory of a removed member. A member that only restarts keeps its memory.
     pub fn release(&self, group: u32) {
         self.publish(group, Sizes::default());
@@ -97,7 +90,6 @@ impl MemoryTable {
             (first ^ second ^ third == check).then_some([first, second, third])
         });
         let limit = Some(records.next()??[0]).filter(|limit| *limit > 0);
-        let has_reserve = records.next()??[0] > 0;
         let (mut settings, mut members) = (Values::default(), Vec::new());
         for (setting, record) in settings.iter_mut().zip(&mut records) {
             let [is_set, value, _] = record?;
@@ -107,6 +99,6 @@ impl MemoryTable {
             let sizes = record?;
             members.extend((sizes[0] > 0).then(|| (group, Usage::new(sizes, policy))));
         }
-        Some((Figures { limit, has_reserve, members }, settings))
+        Some((Figures { limit, members }, settings))
     }
 }

@@ -98,19 +98,6 @@ impl Layout {
         self.is_founder() && self.settings.listed.len() <= 1
     }
 
-    /// Whether a machine with which this one shares a group has more members. The leaders here
-    /// must then leave memory unused, or they would overfill that machine.
-    pub fn needs_memory_reserve(&self) -> bool {
-        let Some(placement) = self.placement() else { return false };
-        let groups = |id| {
-            placement.members_on(id).map(|it| it.0).filter(|it| it.cluster.is_some() && !it.is_new)
-        };
-        let own = groups(self.state.id).count();
-        let mut peers = groups(self.state.id).flat_map(|group| &group.members);
-        // A machine with far fewer members is new, and its members are no sample of the others.
-        peers.any(|peer| (own + 1..=2 * own).contains(&groups(peer.machine).count()))
-    }
-
     fn secret_file(&self) -> PathBuf {
         let MachineSettings { secret_file, base, .. } = &self.settings;
         secret_file.clone().unwrap_or_else(|| directory::generated_secret(&base.data))

@@ -172,7 +172,7 @@ impl Agent {
             self.files.save(&state)?;
             let had_port = self.layout.first("cluster_listen").is_some();
             (self.layout.state, self.changed_at) = (state, Instant::now());
-            publish(&self.layout, &self.processes);
+            self.layout.publish(&self.processes.monitor);
             // A restored machine that is not in its --member learns its address only now.
             if !had_port && self.layout.first("cluster_listen").is_some() {
                 self.processes.restart(ROOT);
@@ -180,10 +180,4 @@ impl Agent {
         }
         Ok(())
     }
-}
-
-/// Passes the state to the monitoring endpoint and to the members.
-fn publish(layout: &Layout, processes: &Processes) {
-    layout.publish(&processes.monitor);
-    processes.memory.set_reserve(layout.needs_memory_reserve());
 }

@@ -8,7 +8,6 @@ use kvorum_placement::{SPARE_IDS_START, listed};
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::config::MachineSettings;
 
-use super::publish;
 use crate::Error;
 use crate::machine::connection::Connection;
 use crate::machine::serve::directory::{self, OwnFiles, State};
@@ -51,7 +50,7 @@ pub(super) fn open(
     if layout.settings.secret_file.is_some() {
         layout.access()?;
     }
-    publish(&layout, processes);
+    layout.publish(&processes.monitor);
     if let Some(address) = &layout.settings.base.http_listen {
         layout.settings.values.insert("http_listen", vec![processes.monitor.open(address)?]);
     }
