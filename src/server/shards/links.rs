@@ -27,6 +27,10 @@ const DELIVERY_MAX: Duration = Duration::from_secs(10);
 /// A link ends after this long without a write.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
+/// The interval at which idle links end. It is also the idle time of a working link for the map,
+/// which rarely changes but goes to every group.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(3);
+
 /// The kind of the writes on a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Traffic {
@@ -149,7 +153,7 @@ impl Links {
         };
         (link.in_flight, link.used_at) = (link.in_flight + 1, now);
         link.latest_leader.set(&group);
-        self.sweep_at = self.sweep_at.min(now.after(IDLE_MAX));
+        self.sweep_at = self.sweep_at.min(now.after(SWEEP_INTERVAL));
         let deadline = std::time::Instant::now() + DELIVERY_MAX;
         let request =
             LinkRequest { call, delegation, group, secrets: credentials.secrets, deadline };
@@ -190,9 +194,14 @@ impl Links {
         }
         if now.monotonic >= self.sweep_at {
             let now = now.monotonic;
-            self.links.retain(|_, link| link.in_flight > 0 || now.since(link.used_at) < IDLE_MAX);
+            self.links.retain(|(_, traffic), link| {
+                let is_done =
+                    *traffic == Traffic::Steps(Lane::Announce) && link.failed_at.is_none();
+                let idle_max = if is_done { SWEEP_INTERVAL } else { IDLE_MAX };
+                link.in_flight > 0 || now.since(link.used_at) < idle_max
+            });
             self.sweep_at =
-                if self.links.is_empty() { Instant::NEVER } else { now.after(IDLE_MAX) };
+                if self.links.is_empty() { Instant::NEVER } else { now.after(SWEEP_INTERVAL) };
         }
         user_changes
     }
