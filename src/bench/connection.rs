@@ -15,7 +15,6 @@ use kvorum_protocol::shards::{Map, Message as _};
 use kvorum_tls::Stream;
 use mio::net::TcpStream;
 
-use super::cluster::pause;
 use super::in_flight::{InFlight, Sent};
 use super::replies::Failure;
 use super::requests::Requests;
@@ -284,12 +283,13 @@ pub(crate) fn members(server: SocketAddr, home: &Home, timeout: Duration) -> Opt
     MembersLine::parse(&line?).ok()
 }
 
-/// Returns the map of a server's store, if another group owns a slot.
+/// Returns the map of a server's store, if another group owns a slot. Retries during an election.
 pub(crate) fn shard_map(
     server: SocketAddr,
     home: &Home,
     protocol: Protocol,
     timeout: Duration,
+    pause: fn(),
 ) -> Option<Map> {
     if protocol != Protocol::Resp {
         connect(server, home, protocol, timeout).ok().filter(|_| home.is_sharded())?;

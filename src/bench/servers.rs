@@ -7,7 +7,7 @@ use std::time::Duration;
 use kvorum_client::greeting::Home;
 use kvorum_protocol::shards::{Group, Map};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, pause};
 use super::connection::{self, Assignment, Connection};
 use super::groups::Router;
 use super::workload::{Mix, Part};
@@ -36,8 +36,8 @@ pub(crate) fn connect(
     let home = Home::new(&args.access).map_err(BenchError::Access)?;
     let servers = resolve(&args.servers, &home)?;
     let first = servers.first().filter(|_| !args.follow);
-    if let Some(map) =
-        first.and_then(|it| connection::shard_map(*it, &home, args.protocol, CONNECT_TIMEOUT))
+    if let Some(map) = first
+        .and_then(|it| connection::shard_map(*it, &home, args.protocol, CONNECT_TIMEOUT, pause))
     {
         return connect_to_groups(args, map.store, route(&map), &home);
     }
