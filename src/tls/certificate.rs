@@ -34,8 +34,10 @@ pub enum Concern {
 
 /// The side of a connection on which a certificate is used.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Role {
+pub enum Role {
+    /// The side that accepts the connection.
     Server,
+    /// The side that connects.
     Client,
 }
 

@@ -8,17 +8,17 @@ use std::path::Path;
 use std::sync::Arc;
 
 use rustls::client::Resumption;
-use rustls::pki_types::{CertificateDer, UnixTime};
+use rustls::pki_types::UnixTime;
 use rustls::server::NoServerSessionStorage;
 use rustls::sign::SingleCertAndKey;
-use rustls::{CertificateError, ClientConfig, Error, ServerConfig};
+use rustls::{ClientConfig, ServerConfig};
 
 use super::certificate::Role;
 use super::config::Identity;
 use super::failure::Failure;
 use super::files::{Fault, FileError};
 use super::session::Session;
-use super::trust::{Trust, provider};
+use super::trust::{Trust, ignore_dates, provider};
 use super::verifier::{Remote, Verifier};
 
 /// The TLS configurations for inbound and outbound peer connections.
@@ -37,7 +37,7 @@ impl MemberConfigs {
         let provider = provider();
         let verifier = Arc::new(Verifier { trust: Trust::load(ca_file)?, remote: Remote::Peer });
         let (certified, _) = identity.load(Role::Server)?;
-        check_own(&verifier, &certified.cert)
+        ignore_dates(verifier.check(&certified.cert[0], &certified.cert[1..], UnixTime::now()))
             .map_err(|error| Fault::Refused(error.into()).at(&identity.certificate))?;
         let certified = Arc::new(SingleCertAndKey::from(certified));
         let builder = ServerConfig::builder_with_provider(Arc::clone(&provider));
@@ -73,16 +73,5 @@ impl MemberConfigs {
     pub fn dial(&self) -> Result<Session, Failure> {
         // rustls requires a server name, which is neither sent nor verified here.
         Session::client(&self.dialing, "node")
-    }
-}
-
-/// Checks that the other nodes will accept this chain. Expiry is reported separately.
-fn check_own(verifier: &Verifier, chain: &[CertificateDer<'_>]) -> Result<(), Error> {
-    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
-    match verifier.check(&chain[0], &chain[1..], UnixTime::now()) {
-        Err(Error::InvalidCertificate(
-            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
-        )) => Ok(()),
-        checked => checked,
     }
 }

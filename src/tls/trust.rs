@@ -54,6 +54,11 @@ impl Trust {
         Ok(Trust { listed: Vec::new(), ..Trust::load(path)? })
     }
 
+    /// Removes all CAs of servers.
+    pub(super) fn no_servers(self) -> Trust {
+        Trust { roots: Arc::new(RootCertStore::empty()), listed: Vec::new(), ..self }
+    }
+
     /// The names of the CAs, from which a client chooses its certificate.
     pub(super) fn subjects(&self) -> &[DistinguishedName] {
         self.clients.root_hint_subjects()
@@ -180,6 +185,17 @@ impl Trust {
             }
             _ => Err(Defect::NoHostName.of(Role::Server)),
         }
+    }
+}
+
+/// Accepts a node's own certificate outside its validity period, which is reported separately.
+pub(super) fn ignore_dates(checked: Result<(), Error>) -> Result<(), Error> {
+    use CertificateError::{Expired, ExpiredContext, NotValidYet, NotValidYetContext};
+    match checked {
+        Err(Error::InvalidCertificate(
+            Expired | ExpiredContext { .. } | NotValidYet | NotValidYetContext { .. },
+        )) => Ok(()),
+        checked => checked,
     }
 }
 

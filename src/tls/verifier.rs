@@ -12,10 +12,10 @@ use super::defect::Defect;
 use super::trust::{Trust, is_signed};
 
 /// The role of the other side.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(super) enum Remote {
-    /// A server, whose certificate must match the host name.
-    Server,
+    /// A server, whose certificate must match the host name, unless it is `pinned`.
+    Server { pinned: Option<CertificateDer<'static>> },
     /// A client, which may connect without a certificate unless one is required.
     Client { requires_certificate: bool },
     /// Another node, in either direction.
@@ -38,7 +38,7 @@ impl Verifier {
     ) -> Result<(), Error> {
         let role = match self.remote {
             Remote::Client { .. } => Role::Client,
-            Remote::Server | Remote::Peer => Role::Server,
+            Remote::Server { .. } | Remote::Peer => Role::Server,
         };
         // Many user certificates have no extended key usage, and must not pass for a node's. A
         // listed certificate is exempt: its key could sign a node's certificate anyway.
@@ -119,6 +119,10 @@ impl ServerCertVerifier for Verifier {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
+        if matches!(&self.remote, Remote::Server { pinned: Some(it) } if it[..] == certificate[..])
+        {
+            return Ok(ServerCertVerified::assertion());
+        }
         self.check(certificate, intermediates, now)?;
         if self.remote != Remote::Peer {
             self.trust.check_name(certificate, name)?;

@@ -5,7 +5,7 @@ use std::io::Read as _;
 use std::net::TcpListener;
 use std::process::Command;
 
-use super::{assert_filled, column, counts, fill};
+use super::{assert_divided, assert_filled, column, counts, fill};
 use crate::support::certificates::Certificates;
 use crate::support::machines::Machines;
 use crate::support::process::Run as _;
@@ -128,5 +128,37 @@ fn peer_tls_keeps_the_password_of_the_machines_encrypted() {
         stream.set_read_timeout(Some(PATIENCE)).unwrap();
         stream.read_exact(&mut head).unwrap();
         assert_eq!(head, [0x16, 3], "expected a TLS handshake");
+    }
+}
+
+#[test]
+fn a_single_machine_works_with_a_certificate_that_it_cannot_verify() {
+    let (own, other) = (Certificates::new(), Certificates::new());
+    // This certificate does not name 127.0.0.1 either.
+    own.expire_node();
+    let trusting = |it: &Certificates| format!("--tls-ca-cert-file {}", it.word("ca.crt"));
+    for authority in [String::new(), trusting(&own), trusting(&other)] {
+        let mut machines = Machines::prepare(1, "--groups 2");
+        machines.flags.extend(own.flags("node").into_iter().take(4));
+        machines.run_machine(1, &authority);
+        assert_divided(&machines, 2);
+        fill(&machines);
+    }
+}
+
+#[test]
+fn a_certificate_that_other_machines_would_reject_is_refused() {
+    let (own, other) = (Certificates::new(), Certificates::new());
+    own.renew_until("node", kvorum_tls::days_from_now(90).end);
+    let trusting = |it: &Certificates| format!("--tls-ca-cert-file {}", it.word("ca.crt"));
+    let mut machines = Machines::prepare(2, "--groups 2");
+    machines.flags.extend(own.flags("node").into_iter().take(4));
+    for (flags, cause) in [
+        (String::new(), "to --tls-ca-cert-file"),
+        (trusting(&own), "is not valid for 127.0.0.1"),
+        (trusting(&other) + " --tls-require-client-cert", "also applies to this machine"),
+    ] {
+        assert_refused(kvorum().args(machines.arguments(1, &flags)), 2, cause);
+        assert!(!machines.data(1).exists(), "{flags}");
     }
 }

@@ -31,6 +31,7 @@ use kvorum_server::config::{Config, MachineSettings, Supervised};
 use kvorum_server::{
     MemoryTable, ServeError, ServiceManager, machine_password, set_log_group, tls_of,
 };
+use kvorum_tls::trust_own_certificate;
 use rustix::process::{Signal, set_parent_process_death_signal};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -60,6 +61,7 @@ enum Event {
 
 /// Runs a machine until a signal stops it.
 pub(crate) fn serve(settings: MachineSettings) -> Result<(), Error> {
+    trust_own_certificate();
     let (manager, (sender, events)) = (ServiceManager::from_environment(), channel());
     settings.memory_plan().inspect(|(level, plan)| log::log!(*level, "{plan}"));
     let memory = MemoryTable::create(settings.base.memory_bytes_max);
@@ -114,6 +116,7 @@ fn stop(processes: &Processes, events: &Receiver<Event>, delay: Duration) -> Res
 
 /// Ties this process to the machine that has started it. Returns its options for joining a group.
 pub(crate) fn become_member(config: &Config, supervised: &Supervised) -> Result<Options, Error> {
+    trust_own_certificate();
     set_log_group(supervised.group);
     // The name would otherwise be that of /proc/self/exe.
     _ = rustix::thread::set_name(c"kvorum");

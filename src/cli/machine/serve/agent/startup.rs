@@ -7,6 +7,8 @@ use std::time::{Duration, Instant};
 use kvorum_placement::{SPARE_IDS_START, listed};
 use kvorum_protocol::shards::ROOT;
 use kvorum_server::config::MachineSettings;
+use kvorum_server::tls_of;
+use kvorum_tls::Role;
 
 use crate::Error;
 use crate::machine::connection::Connection;
@@ -46,6 +48,7 @@ pub(super) fn open(
     }
     let mut layout = Layout { settings, state };
     layout.refusal(is_blank).map_or(Ok(()), |cause| Err(Error::Refused(cause)))?;
+    check_certificate(&layout).map_err(Error::Refused)?;
     layout.check_ports()?;
     if layout.settings.secret_file.is_some() {
         layout.access()?;
@@ -66,6 +69,32 @@ pub(super) fn open(
         files.save(&layout.state)?;
     }
     Ok((layout, files, is_founding))
+}
+
+/// Fails if the groups could not connect to each other's client ports.
+fn check_certificate(layout: &Layout) -> Result<(), String> {
+    let base = &layout.settings.base;
+    let Some(identity) = tls_of(base).and_then(|tls| tls.identity) else { return Ok(()) };
+    let check = |role, reason: &str| {
+        let checked = identity.check(role, base.tls_ca_cert_file.as_deref());
+        checked.map_err(|error| format!("{reason}: {error}"))
+    };
+    if base.tls_require_client_cert {
+        check(Role::Client, "--tls-require-client-cert also applies to this machine")?;
+    }
+    if layout.is_alone() && layout.placement().is_none_or(|it| it.machines.len() <= 1) {
+        return Ok(());
+    }
+    check(Role::Server, "machines verify each other's certificates")?;
+    match layout.first("advertise").and_then(|address| address.rsplit_once(':')) {
+        Some((host, _)) if matches!(identity.is_valid_for(host), Ok(false)) => Err(format!(
+            "{}: the certificate is not valid for {host}, so the other machines would reject it; \
+             create one with `kvorum certificates new --host {host}`, or use one of its hosts in \
+             this machine's address",
+            identity.certificate.display()
+        )),
+        _ => Ok(()),
+    }
 }
 
 /// Returns false if the other machines have a store that does not wait for this one's first start.

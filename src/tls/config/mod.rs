@@ -1,5 +1,7 @@
 //! Builds rustls configurations from PEM files.
 
+mod machine;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -17,6 +19,9 @@ use super::defect::Defect;
 use super::files::{self, Fault, FileError};
 use super::trust::{Trust, provider};
 use super::verifier::{Remote, Verifier};
+use machine::trusts_own;
+
+pub use machine::trust_own_certificate;
 
 /// The locations of system CA bundles, most common first: Debian and Alpine, Red Hat, SUSE, the
 /// BSDs and macOS.
@@ -116,14 +121,17 @@ impl ClientFiles {
         let builder = ClientConfig::builder_with_provider(provider());
         let builder =
             builder.with_safe_default_protocol_versions().expect("ring supports TLS 1.2 and 1.3");
-        let trust = match &self.authority {
-            Some(authority) => Trust::load(authority)?,
-            None => system_cas()?,
+        let authority = self.authority.as_deref();
+        let own = self.identity.as_ref().filter(|_| trusts_own());
+        let (trust, pinned) = match own {
+            Some(own) => (own.trust(authority)?, own.load(Role::Server)?.0.cert.into_iter().next()),
+            None => (authority.map_or_else(system_cas, Trust::load)?, None),
         };
-        let verifier = Arc::new(Verifier { trust, remote: Remote::Server });
+        let is_rejected = own.zip(authority).is_some_and(|(own, cas)| own.is_rejected_by(cas));
+        let verifier = Arc::new(Verifier { trust, remote: Remote::Server { pinned } });
         let builder = builder.dangerous().with_custom_certificate_verifier(verifier);
         let mut config = match &self.identity {
-            Some(identity) if identity.is_for_clients()? => {
+            Some(identity) if !is_rejected && identity.is_for_clients()? => {
                 let certified = SingleCertAndKey::from(identity.load(Role::Client)?.0);
                 builder.with_client_cert_resolver(Arc::new(certified))
             }
