@@ -8,7 +8,7 @@ use std::process::Command;
 use super::{assert_divided, assert_filled, column, counts, fill};
 use crate::support::certificates::Certificates;
 use crate::support::machines::Machines;
-use crate::support::process::Run as _;
+use crate::support::process::{Process, Run as _};
 use crate::support::server::kvorum;
 use crate::support::{PATIENCE, until};
 
@@ -161,4 +161,12 @@ fn a_certificate_that_other_machines_would_reject_is_refused() {
         assert_refused(kvorum().args(machines.arguments(1, &flags)), 2, cause);
         assert!(!machines.data(1).exists(), "{flags}");
     }
+}
+
+#[test]
+fn a_single_machine_may_listen_on_a_host_name() {
+    let places = Machines::prepare(1, "");
+    let listen = places.address(1, 1).replace("127.0.0.1", "localhost");
+    let flags = ["--groups", "2", "--listen", listen.as_str(), "--data"];
+    Process::start(kvorum().args(flags).arg(places.data(1))).stdout.wait_for("kvorum ready");
 }

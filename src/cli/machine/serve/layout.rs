@@ -1,5 +1,6 @@
 //! Derives the addresses and the flags of a machine's members, and checks them before the start.
 
+use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
@@ -158,8 +159,14 @@ impl Layout {
         set("spread_leaders", false.to_string());
         // The root's member takes its addresses from its log, and the machine registers those.
         let is_cluster_mode = self.first("cluster_listen") == self.first("listen");
+        // A root without peers would register its IP address, while the others advertise the name.
+        let is_named = policy.groups > 1
+            && self.first("peer_listen").is_none()
+            && self.first("listen").is_some_and(|it| it.parse::<SocketAddr>().is_err());
         let is_derived = |key: &&str| {
-            group != ROOT || is_cluster_mode && ["listen", "cluster_listen"].contains(key)
+            group != ROOT
+                || is_cluster_mode && ["listen", "cluster_listen"].contains(key)
+                || is_named && *key == "advertise"
         };
         for key in RANGES.into_iter().filter(is_derived) {
             self.first(key).map(|first| set(key, address_in_range(first, group)));
