@@ -23,9 +23,9 @@ pub mod cli {
 pub mod config {
     pub use kvorum_server::config::{
         CgroupLimits, Config, ConfigError, EtcdSettings, Evict, FollowerWrites, Fsync,
-        LISTEN_DEFAULT, LogFormat, Origin, PortAddresses, RawConfig, RedisSettings, Relaxed,
-        ServeFlags, SettingFlags, Settings, ShareLimits, TlsMode, closest_name, is_wildcard,
-        redacted, setting_of_redis,
+        LISTEN_DEFAULT, LogFormat, MemcachedSettings, Origin, PortAddresses, RawConfig,
+        RedisSettings, Relaxed, ServeFlags, SettingFlags, Settings, ShareLimits, TlsMode,
+        closest_name, is_wildcard, redacted, setting_of_redis,
     };
 }
 

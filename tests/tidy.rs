@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories without I/O, clocks, threads or global randomness: time and seeds are arguments.
-const PURE: [&str; 11] = [
+const PURE: [&str; 12] = [
     "src/collections/",
     "protocol/src/",
     "src/client/pipeline/plan/",
@@ -17,6 +17,7 @@ const PURE: [&str; 11] = [
     "src/state/",
     "src/replica/",
     "src/placement/",
+    "src/memcached/",
     "src/scripting/",
 ];
 

@@ -220,6 +220,15 @@ pub const RESP_INLINE_BYTES_MAX: usize = 64 << 10;
 /// The longest name that a RESP client may give itself or its library; a node keeps them.
 pub const RESP_NAME_BYTES_MAX: usize = 256;
 
+/// Longest key of a Memcached client.
+pub const MEMCACHED_KEY_BYTES_MAX: usize = 250;
+
+/// Longest incomplete line of a Memcached client, unless it lists keys.
+pub const MEMCACHED_LINE_BYTES_MAX: usize = 2048;
+
+/// Longest line of Memcached's `get` and `gat`. Each key takes at least two bytes.
+pub const MEMCACHED_GET_LINE_BYTES_MAX: usize = 2 * KEYS_PER_READ_MAX;
+
 /// The memory limit for all subscriptions on a node, in bytes: several million channels, or 65,000
 /// patterns.
 pub const SUBSCRIPTION_BYTES_MAX: usize = 512 << 20;

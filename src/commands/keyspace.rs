@@ -193,6 +193,19 @@ impl<'a> Found<'a> {
     }
 }
 
+/// The metadata that Memcached's clients keep with a string. The default takes no memory.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Attributes {
+    /// The client's flags, which describe the value.
+    pub flags: u64,
+    /// The cas token, if it is older than the key's version.
+    pub token: Option<LogIndex>,
+    /// The value was invalidated.
+    pub is_stale: bool,
+    /// A client was selected to compute the next value.
+    pub has_winner: bool,
+}
+
 /// Returns the string at `key`, or `None` if the key is absent.
 #[inline]
 pub(crate) fn find_string<'k>(
@@ -270,6 +283,11 @@ pub trait Keyspace {
 
     /// A key, if it exists.
     fn find(&self, key: &[u8]) -> Option<Found<'_>>;
+
+    /// Like [`find`](Keyspace::find), with the key's attributes.
+    fn find_with_attributes(&self, key: &[u8]) -> Option<(Found<'_>, Attributes)> {
+        self.find(key).map(|found| (found, Attributes::default()))
+    }
 
     /// Returns the string at `key` in constant time, if it is long enough to be shared.
     fn share(&self, key: &[u8]) -> Option<SharedString> {
@@ -406,6 +424,29 @@ pub trait Keyspace {
 pub trait KeyspaceMut: Keyspace {
     /// Stores a value with an optional expiry time.
     fn set(&mut self, key: &[u8], value: &[u8], deadline: Option<LogTimeMs>);
+
+    /// Like [`set`](Self::set), which clears the attributes.
+    fn set_with_attributes(
+        &mut self,
+        key: &[u8],
+        value: &[u8],
+        deadline: Option<LogTimeMs>,
+        attributes: Attributes,
+    ) {
+        let _ = attributes;
+        self.set(key, value, deadline);
+    }
+
+    /// Replaces the expiry time and the attributes of a string that exists.
+    fn set_metadata(&mut self, key: &[u8], deadline: Option<LogTimeMs>, attributes: Attributes) {
+        let _ = attributes;
+        self.set_deadline(key, deadline);
+    }
+
+    /// Sets or cancels the later time at which the selected database is flushed.
+    fn schedule_flush(&mut self, time: Option<LogTimeMs>) {
+        let _ = time;
+    }
 
     /// Like [`set`](Self::set), without copying the value.
     fn set_shared(&mut self, key: &[u8], value: &SharedString, deadline: Option<LogTimeMs>) {

@@ -78,6 +78,7 @@ pub use data::functions::moves::{
 pub use data::hyperloglog::hyperloglog_registers;
 pub use data::import::{HELD_HASH_SUFFIX, IMPORT_FAILED, IMPORT_RECORD, remove_expired_import};
 pub use data::keys::delete_one;
+pub use data::memcached;
 pub use data::range::lists_keys;
 pub use data::scripts::cached_scripts;
 pub use data::shards::load_command;

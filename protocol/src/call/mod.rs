@@ -28,6 +28,53 @@ pub struct Call<'a> {
     bytes: &'a [u8],
 }
 
+/// Encodes a call whose number of arguments is not known in advance.
+#[derive(Debug)]
+pub struct CallBuilder<'a> {
+    out: &'a mut Vec<u8>,
+    count: u32,
+}
+
+impl<'a> CallBuilder<'a> {
+    /// Replaces the contents of `out` with the start of a call.
+    #[inline]
+    pub fn new(database: u8, name: &[u8], out: &'a mut Vec<u8>) -> CallBuilder<'a> {
+        out.clear();
+        Call::encode(database, std::iter::once(name), out);
+        CallBuilder { out, count: 1 }
+    }
+
+    /// Appends an argument.
+    #[inline]
+    pub fn push(&mut self, argument: &[u8]) {
+        put_argument(self.out, argument);
+        self.count += 1;
+    }
+
+    /// Returns the call.
+    ///
+    /// # Panics
+    /// If it has more than [`RESP_ARGS_MAX`] arguments.
+    #[inline]
+    #[must_use]
+    pub fn finish(self) -> Call<'a> {
+        assert!(self.count as usize <= RESP_ARGS_MAX);
+        self.out[1..HEAD_BYTES].copy_from_slice(&self.count.to_le_bytes());
+        Call::trusted(self.out)
+    }
+}
+
+#[inline(always)]
+fn length_bytes(length: usize) -> [u8; LENGTH_BYTES] {
+    u32::try_from(length).expect("requests are bounded").to_le_bytes()
+}
+
+#[inline(always)]
+fn put_argument(out: &mut Vec<u8>, argument: &[u8]) {
+    out.extend_from_slice(&length_bytes(argument.len()));
+    out.extend_from_slice(argument);
+}
+
 impl<'a> Call<'a> {
     /// Checks that `bytes` is exactly one call.
     ///
@@ -75,14 +122,12 @@ impl<'a> Call<'a> {
         arguments: impl ExactSizeIterator<Item = &'b [u8]>,
         out: &mut Vec<u8>,
     ) -> usize {
-        let length = |length: usize| u32::try_from(length).expect("requests are bounded");
         assert!(arguments.len() > 0 && database < DATABASES);
         let start = out.len();
-        let [c0, c1, c2, c3] = length(arguments.len()).to_le_bytes();
+        let [c0, c1, c2, c3] = length_bytes(arguments.len());
         out.extend_from_slice(&[database, c0, c1, c2, c3]);
         for argument in arguments {
-            out.extend_from_slice(&length(argument.len()).to_le_bytes());
-            out.extend_from_slice(argument);
+            put_argument(out, argument);
         }
         start
     }

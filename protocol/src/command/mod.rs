@@ -30,7 +30,7 @@ mod lists;
 mod removal;
 
 pub use crate::call::{
-    Call, Check, Expected, Transaction, TransactionBuilder, check_key, check_value,
+    Call, CallBuilder, Check, Expected, Transaction, TransactionBuilder, check_key, check_value,
 };
 pub use lists::{KeyList, PairList};
 pub use removal::{Reason, Removal, Removed};

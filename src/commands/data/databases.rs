@@ -25,7 +25,7 @@ pub(crate) const READ_SLOW: About = About {
     ..READ
 };
 
-const FLUSH: About = About {
+pub(super) const FLUSH: About = About {
     reach: Reach::Also(Target::Flush),
     flags: &[Flag::Write],
     categories: &["@keyspace", "@write", "@slow", "@dangerous"],

@@ -18,6 +18,7 @@ pub(crate) mod keys;
 pub(crate) mod leases;
 pub(crate) mod list;
 pub(crate) mod listing;
+pub mod memcached;
 pub(crate) mod object;
 pub(crate) mod pop;
 pub(crate) mod range;

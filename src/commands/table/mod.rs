@@ -72,6 +72,7 @@ const FAMILIES: &[&[CommandSpec]] = &[
     admin::cluster::ROWS,
     admin::sentinel::ROWS,
     data::import::ROWS,
+    data::memcached::ROWS,
     data::changes::ROWS,
     data::shards::ROWS,
     data::array::ROWS,

@@ -22,6 +22,14 @@ pub struct SettingFlags {
     #[arg(long, value_name = "actual|master", help_heading = "Network")]
     pub report_role: Option<String>,
 
+    /// Port for Memcached clients, usually 11211 [default: none]
+    #[arg(long, value_name = "HOST:PORT", help_heading = "Network")]
+    pub memcached_listen: Option<String>,
+
+    /// Database of Memcached's items, which flush_all empties; the same on all nodes [default: 15]
+    #[arg(long, value_name = "N", help_heading = "Network")]
+    pub memcached_database: Option<String>,
+
     /// Let clients of --sentinel-listen find the leader without authentication [default: false]
     #[arg(long, value_name = "true|false", num_args = 0..=1, require_equals = true,
           default_missing_value = "true", help_heading = "Security")]
@@ -110,7 +118,7 @@ impl SettingFlags {
         let own = fields! { self, SettingFlags without base:
             hold_cluster_version report_role sentinel_anonymous transaction_bytes_max
             etcd_request_bytes_max etcd_txn_ops_max groups voters zone leader_zone repair_after
-            machine_secret_file machine_group machine_members
+            machine_secret_file machine_group machine_members memcached_listen memcached_database
         };
         base.into_iter().chain(own).collect()
     }

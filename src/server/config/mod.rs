@@ -26,7 +26,7 @@ pub use kvorum_storage::Fsync;
 pub use machine::{MachineSettings, Supervised};
 pub use raw::RawConfig;
 pub use relaxed::Relaxed;
-pub use settings::{EtcdSettings, RedisSettings, Settings};
+pub use settings::{EtcdSettings, MemcachedSettings, RedisSettings, Settings};
 pub use suggest::{closest_name, setting_of_redis};
 pub use value::{is_wildcard, name as parse_name};
 
@@ -464,6 +464,7 @@ impl Config {
     fn check_additional_ports(&self, listen: &str, raw: &RawConfig) -> Result<(), ConfigError> {
         let [cluster, sentinel, etcd] = [&self.cluster_port, &self.sentinel_port, &self.etcd_port]
             .map(|port| port.as_ref().map(|port| port.listen.as_str()));
+        let memcached = given(raw, "memcached_listen", value::address)?;
         let mut used = vec![Some(listen), self.peer_listen.as_deref()];
         for (key, purpose, address) in [
             ("resp_listen", "RESP", self.resp_listen.as_deref()),
@@ -471,6 +472,7 @@ impl Config {
             ("console_listen", "the console", self.console_listen.as_deref()),
             ("sentinel_listen", "Sentinel clients", sentinel),
             ("etcd_listen", "etcd clients", etcd),
+            ("memcached_listen", "Memcached clients", memcached.as_deref()),
             ("cluster_listen", "cluster clients", cluster.filter(|cluster| *cluster != listen)),
         ] {
             if let Some(address) = address.filter(|address| !address.ends_with(":0"))

@@ -1,7 +1,7 @@
 //! All settings of a node: the released [`Config`], and the settings added since.
 
 use kvorum_etcd::limits::Limits;
-use kvorum_protocol::limits::{TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
+use kvorum_protocol::limits::{DATABASES, TRANSACTION_BYTES_DEFAULT, TRANSACTION_BYTES_MAX};
 
 use super::{
     CgroupLimits, Config, ConfigError, FollowerWrites, RawConfig, Supervised, given, number, size,
@@ -20,6 +20,8 @@ pub struct Settings {
     pub redis: RedisSettings,
     /// The settings for etcd clients.
     pub etcd: EtcdSettings,
+    /// The settings of the Memcached port, if there is one.
+    pub memcached: Option<MemcachedSettings>,
     /// Whether a single node keeps less than [`Config::history_bytes`] until its first watch or
     /// `LIST`.
     pub reduces_history: bool,
@@ -58,6 +60,29 @@ impl EtcdSettings {
     /// Returns them in the form that the keyspace checks.
     pub(crate) fn limits(self) -> Limits {
         Limits { request_bytes: self.request_bytes_max, txn_ops: self.txn_ops_max }
+    }
+}
+
+/// The settings of the Memcached port.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemcachedSettings {
+    /// Its address.
+    pub listen: String,
+    /// The database of the items.
+    pub database: u8,
+}
+
+impl MemcachedSettings {
+    fn new(raw: &RawConfig) -> Result<Option<MemcachedSettings>, ConfigError> {
+        let last = DATABASES - 1;
+        let parse = |word: &str| {
+            word.parse().ok().filter(|it| *it <= last).ok_or(format!("a number from 0 to {last}"))
+        };
+        // `flush_all` empties the database, so the default is far from those of Redis clients.
+        let database = given(raw, "memcached_database", parse)?.unwrap_or(last);
+        let listen = given(raw, "memcached_listen", value::address)?;
+        Ok(listen.map(|listen| MemcachedSettings { listen, database }))
     }
 }
 
@@ -117,6 +142,7 @@ impl Settings {
         Ok(Settings {
             redis: RedisSettings::new(raw, &base)?,
             etcd: EtcdSettings::new(raw)?,
+            memcached: MemcachedSettings::new(raw)?,
             supervised,
             reduces_history: raw.get("history_bytes").is_none(),
             base,
@@ -134,6 +160,7 @@ impl From<Config> for Settings {
             hold_cluster_version: None,
             redis,
             etcd,
+            memcached: None,
             reduces_history: false,
             supervised: None,
         }

@@ -407,6 +407,9 @@ impl Connection {
         if self.frontend.is_settled() {
             self.client.waiting_bytes = 0;
         }
+        if self.frontend.has_failed() {
+            self.close_without_replies();
+        }
     }
 
     /// Records a write that was submitted for the client while it was blocked.
@@ -539,11 +542,7 @@ impl Connection {
 
     /// Describes the connection for the requests of other clients.
     pub fn view(&self) -> ClientView<'_> {
-        let addresses = match &self.frontend {
-            Frontend::Resp(resp) => Some([resp.peer_address(), resp.local_address()]),
-            Frontend::Service(it) => Some(it.endpoint.addresses.each_ref().map(String::as_str)),
-            _ => None,
-        };
+        let addresses = self.frontend.addresses();
         let (resp, socket) = (self.frontend.resp().map(|resp| resp.state()), self.socket_facts());
         ClientView { client: &self.client, is_open: self.is_open(), resp, addresses, socket }
     }

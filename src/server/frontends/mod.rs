@@ -1,10 +1,11 @@
 //! The client protocols. A frontend only decodes requests and encodes replies: `request` executes
-//! them. [`binary`] replies in completion order, [`text`] and [`resp`] in request order. [`etcd`]
-//! is a [service](crate::service), which is the interface for further protocols.
+//! them. [`binary`] replies in completion order, [`text`], [`resp`] and [`memcached`] in request
+//! order. [`etcd`] is a [service](crate::service), because its connections share their state.
 
 mod binary;
 mod detect;
 pub mod etcd;
+pub mod memcached;
 mod piped;
 mod reply_queue;
 mod resp;
@@ -25,6 +26,7 @@ use crate::request::{ClientState, Served, ServerContext, Turn};
 use crate::service::{Client, Endpoint, Host, Service, ServiceHandle};
 use crate::shards::Routing;
 use binary::BinaryFrontend;
+use memcached::{MemcachedFrontend, MemcachedPort};
 use resp::RespFrontend;
 use text::TextFrontend;
 
@@ -44,6 +46,7 @@ pub enum Frontend {
     Binary(BinaryFrontend),
     Text(TextFrontend),
     Resp(Box<RespFrontend>),
+    Memcached(Box<MemcachedFrontend>),
     Service(Box<ServiceFrontend>),
     /// The connection is abandoned, and gets no more replies.
     Abandoned,
@@ -57,6 +60,7 @@ macro_rules! dispatch {
             Frontend::Binary($it) => $call,
             Frontend::Text($it) => $call,
             Frontend::Resp($it) => $call,
+            Frontend::Memcached($it) => $call,
             Frontend::Service($it) => $call,
             Frontend::Undetected { .. } | Frontend::Abandoned => $otherwise,
         }
@@ -94,6 +98,11 @@ pub trait Protocol {
 
     /// Whether every request is answered.
     fn is_settled(&self) -> bool;
+
+    /// Whether a request has failed in a way that only closing the connection can report.
+    fn has_failed(&self) -> bool {
+        false
+    }
 
     /// Encodes an error that concerns the whole connection, which then closes.
     fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>);
@@ -189,6 +198,11 @@ impl Protocol for Frontend {
         dispatch!(self, it => it.is_settled(), true)
     }
 
+    #[inline]
+    fn has_failed(&self) -> bool {
+        dispatch!(self, it => it.has_failed(), false)
+    }
+
     fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
         dispatch!(self, it => it.encode_fatal(error, out), ());
     }
@@ -246,6 +260,10 @@ impl Frontend {
                 let endpoint = Endpoint { addresses, is_secure: false, certified: None };
                 Frontend::Service(Box::new(ServiceFrontend { handle, endpoint, has_begun: false }))
             }
+            Port::Memcached(port) => Frontend::Memcached(Box::new(MemcachedFrontend::new(
+                port,
+                addresses_of(socket, peer),
+            ))),
             Port::Main | Port::Local => {
                 Frontend::Undetected { pinged: false, mode: Mode::Standalone, lines: None }
             }
@@ -260,7 +278,7 @@ impl Frontend {
     pub fn routing(&self) -> Routing {
         match self {
             Frontend::Binary(_) => Routing::Binary,
-            Frontend::Text(_) => Routing::Text,
+            Frontend::Text(_) | Frontend::Memcached(_) => Routing::Text,
             Frontend::Resp(resp) if resp.state().mode() == Mode::Cluster => Routing::Cluster,
             _ => Routing::Resp,
         }
@@ -284,6 +302,9 @@ impl Frontend {
         if let Some(service) = self.service() {
             return service.borrow().rejection(first, code, reason);
         }
+        if let Frontend::Memcached(_) = self {
+            return memcached::rejection(first, code, reason);
+        }
         let is_resp = self.resp().is_some() || detect::looks_like_resp(first);
         detect::rejection(is_resp, code, reason).into()
     }
@@ -298,6 +319,24 @@ impl Frontend {
     #[inline]
     pub fn take_held(&mut self) -> Option<Vec<u8>> {
         if let Frontend::Resp(resp) = self { resp.take_held() } else { None }
+    }
+
+    /// Returns the remote and the local address, if `CLIENT LIST` shows the connection.
+    pub fn addresses(&self) -> Option<[&str; 2]> {
+        match self {
+            Frontend::Resp(resp) => Some([resp.peer_address(), resp.local_address()]),
+            Frontend::Memcached(it) => Some(it.addresses.each_ref().map(String::as_str)),
+            Frontend::Service(it) => Some(it.endpoint.addresses.each_ref().map(String::as_str)),
+            _ => None,
+        }
+    }
+
+    /// Returns the client's address and name.
+    pub fn slow_log_names(&self) -> [&str; 2] {
+        [
+            self.addresses().map_or("", |[peer, _]| peer),
+            self.resp().map_or("", |resp| resp.state().name()),
+        ]
     }
 
     /// Returns the RESP state, for `CLIENT LIST`.
@@ -318,6 +357,8 @@ pub enum Port {
     MainInClusterMode,
     /// `--resp-listen`, `--cluster-listen` or `--sentinel-listen`.
     Resp(Mode),
+    /// `--memcached-listen`.
+    Memcached(MemcachedPort),
     /// `--unix-socket` and the console. Like `Main`, but never with TLS.
     Local,
     /// The port of a service, such as `--etcd-listen`.
@@ -336,6 +377,9 @@ impl Port {
     pub fn rejection(self, first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
         if let Port::Service(handle) | Port::LocalService(handle) = self {
             return handle.service.borrow().rejection(first, code, reason);
+        }
+        if let Port::Memcached(_) = self {
+            return memcached::rejection(first, code, reason);
         }
         let is_resp =
             matches!(self, Port::Resp(_)) && first.is_empty() || detect::looks_like_resp(first);

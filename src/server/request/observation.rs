@@ -1,11 +1,30 @@
 //! Translates binary and text requests to their RESP commands, for the observers.
 
-use kvorum_commands::{AuditClass, Observed, Spelled};
-use kvorum_protocol::resp::Args;
+use kvorum_commands::{AuditClass, CommandNumber, Observed, SlowCommand, Spelled, Work};
+use kvorum_core::Instant;
+use kvorum_protocol::resp::{Args, Arguments};
 use kvorum_protocol::{ErrorCode, Request};
 
 use crate::request::{ClientState, Turn};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
+
+/// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
+pub fn note_duration(
+    turn: &mut Turn<'_>,
+    command: CommandNumber,
+    began: Instant,
+    args: Arguments<'_>,
+    names: [&str; 2],
+) {
+    let took = crate::clock::monotonic().since(began);
+    turn.server.observers.commands.time(command, Work::Serve, took);
+    turn.server.control.slow_log.note(
+        took,
+        turn.now.wall_ms / 1000,
+        || Some(SlowCommand::of(args)),
+        names,
+    );
+}
 
 /// Reports an executed request to the observers.
 #[cold]

@@ -27,6 +27,7 @@ use crate::clock;
 use crate::config::{self, Config, Settings, TlsMode};
 use crate::frontends::Port;
 use crate::frontends::etcd::Etcd;
+use crate::frontends::memcached::MemcachedPort;
 use crate::logging::{AuditFile, AuditLog};
 use crate::memory_pool::PoolMember;
 use crate::peer::{PeersConfig, load_known, read_password, read_secret};
@@ -141,6 +142,13 @@ impl Prepared {
         }
         listeners.extend(ports.cluster.map(|listener| (Port::Resp(Mode::Cluster), listener)));
         listeners.extend(ports.sentinel.map(|listener| (Port::Resp(Mode::Sentinel), listener)));
+        if let Some((listener, memcached)) = ports.memcached.zip(settings.memcached) {
+            let local =
+                listener.local_addr().map_err(ServeError::system("read the Memcached port"))?;
+            log::info!("Memcached protocols at {local}, with database {}", memcached.database);
+            let port = MemcachedPort { database: memcached.database, statistics: Rc::default() };
+            listeners.push((Port::Memcached(port), listener));
+        }
         let mut services: Vec<(Rc<RefCell<dyn Service>>, _, _)> = Vec::new();
         if let Some(listener) = ports.etcd {
             let local = console.as_mut().and_then(|console| console.etcd.take());

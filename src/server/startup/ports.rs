@@ -1,4 +1,4 @@
-//! A node's ports: client, RESP-only, cluster, Sentinel, etcd, HTTP and peer, and its Unix socket.
+//! A node's ports for clients, HTTP and peers, and its Unix socket.
 
 use std::io::{self, Write as _};
 use std::net::{Ipv4Addr, SocketAddr};
@@ -30,6 +30,7 @@ pub struct EarlyPorts {
     resp: Option<Listener>,
     sentinel: Option<Listener>,
     etcd: Option<Listener>,
+    memcached: Option<Listener>,
     http: Option<HttpPorts>,
 }
 
@@ -45,6 +46,8 @@ pub struct Ports {
     pub sentinel: Option<Listener>,
     /// The port for etcd clients.
     pub etcd: Option<Listener>,
+    /// The port for Memcached clients.
+    pub memcached: Option<Listener>,
     /// The Unix socket.
     pub unix: Option<Listener>,
     /// The monitoring endpoint and the console.
@@ -65,11 +68,13 @@ impl EarlyPorts {
         let config = &settings.base;
         let sentinel = config.sentinel_port.as_ref().map(|port| port.listen.as_str());
         let etcd = config.etcd_port.as_ref().map(|port| port.listen.as_str());
+        let memcached = settings.memcached.as_ref().map(|port| port.listen.as_str());
         Ok(EarlyPorts {
             clients: bind_clients_early(config).transpose()?,
             resp: config.resp_listen.as_deref().map(|at| bind("--resp-listen", at)).transpose()?,
             sentinel: sentinel.map(|at| bind("--sentinel-listen", at)).transpose()?,
             etcd: etcd.map(|at| bind("--etcd-listen", at)).transpose()?,
+            memcached: memcached.map(|at| bind("--memcached-listen", at)).transpose()?,
             http: HttpPorts::open(settings, certificates)?,
         })
     }
@@ -79,7 +84,7 @@ impl EarlyPorts {
     /// # Errors
     /// An address cannot be bound, or would expose an unauthenticated peer port.
     pub fn complete(self, config: &Config, addresses: &Addresses) -> Result<Ports, ServeError> {
-        let EarlyPorts { clients, resp, sentinel, etcd, http } = self;
+        let EarlyPorts { clients, resp, sentinel, etcd, memcached, http } = self;
         let clients = match clients {
             Some(listener) => listener,
             None => bind("--listen", &addresses.listen.client)?,
@@ -102,7 +107,8 @@ impl EarlyPorts {
                 ServeError::Listen { flag: "--unix-socket", address, source }
             })
         });
-        Ok(Ports { clients, resp, cluster, sentinel, etcd, unix: unix.transpose()?, http, peers })
+        let unix = unix.transpose()?;
+        Ok(Ports { clients, resp, cluster, sentinel, etcd, memcached, unix, http, peers })
     }
 }
 
@@ -147,8 +153,8 @@ impl Ports {
 
     /// Whether a client port is reachable from other machines.
     pub fn are_exposed(&self) -> bool {
-        let others = [&self.resp, &self.cluster, &self.sentinel, &self.etcd].into_iter().flatten();
-        let listeners = std::iter::once(&self.clients).chain(others);
+        let others = [&self.resp, &self.cluster, &self.sentinel, &self.etcd, &self.memcached];
+        let listeners = std::iter::once(&self.clients).chain(others.into_iter().flatten());
         let mut addresses = listeners.flat_map(|one| one.local_addrs().unwrap_or_default());
         addresses.any(|address| !address.ip().to_canonical().is_loopback())
     }

@@ -20,8 +20,14 @@ const RANGES: [&str; 6] =
     ["listen", "peer_listen", "cluster_listen", "advertise", "peer_advertise", "cluster_advertise"];
 
 /// The ports of which a machine has one. The root's member serves all but the HTTP port.
-const SINGLE_PORTS: [&str; 5] =
-    ["resp_listen", "sentinel_listen", "etcd_listen", "console_listen", "http_listen"];
+const SINGLE_PORTS: [&str; 6] = [
+    "resp_listen",
+    "sentinel_listen",
+    "etcd_listen",
+    "memcached_listen",
+    "console_listen",
+    "http_listen",
+];
 
 /// The further settings that only the root's member gets.
 const ROOT_ONLY: [&str; 5] = [

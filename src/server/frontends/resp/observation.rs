@@ -1,14 +1,13 @@
 //! Reports RESP commands to the statistics, the slow log, the other observers and the tracking
 //! table.
 
-use kvorum_commands::{CommandNumber, Observed, SlowCommand, Work, each_read_key, is_rejection};
+use kvorum_commands::{CommandNumber, Observed, each_read_key, is_rejection};
 use kvorum_core::Instant;
 use kvorum_protocol::resp::Arguments;
 use kvorum_protocol::{LogIndex, Request};
 
 use super::RespFrontend;
-use crate::clock;
-use crate::request::{ClientState, Turn};
+use crate::request::{ClientState, Turn, note_duration};
 use crate::stats::observers::{ACCEPTED, DONE, Executed};
 
 impl RespFrontend {
@@ -65,7 +64,7 @@ impl RespFrontend {
         );
     }
 
-    /// Records a command's duration in the statistics, and in `SLOWLOG` if it was slow.
+    /// Records a command's duration under the client's address and name.
     pub(super) fn note_duration(
         &self,
         turn: &mut Turn<'_>,
@@ -73,15 +72,7 @@ impl RespFrontend {
         began: Instant,
         args: Arguments<'_>,
     ) {
-        let took = clock::monotonic().since(began);
-        turn.server.observers.commands.time(command, Work::Serve, took);
-        let (names, slow) = (self.slow_log_names(), || Some(SlowCommand::of(args)));
-        turn.server.control.slow_log.note(took, turn.now.wall_ms / 1000, slow, names);
-    }
-
-    /// Returns the client's address and name.
-    pub fn slow_log_names(&self) -> [&str; 2] {
-        [self.peer_address(), self.state.name()]
+        note_duration(turn, command, began, args, [self.peer_address(), self.state.name()]);
     }
 
     /// Tracks the keys of a request before it reads them, so that every later change invalidates

@@ -487,8 +487,7 @@ impl Clients {
             self.server.observers.commands.time(command, Work::Apply, took);
             let id = sender.map(|to| replica.waiters.connection_of(to));
             let connection = id.and_then(|id| self.connections.get_mut(id));
-            let resp = connection.and_then(|connection| connection.frontend().resp());
-            let names = resp.map_or(["", ""], |resp| resp.slow_log_names());
+            let names = connection.map_or(["", ""], |it| it.frontend().slow_log_names());
             self.server.control.slow_log.note(took, now.wall_ms / 1000, || slow, names);
         }
     }

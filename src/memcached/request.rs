@@ -1,0 +1,224 @@
+//! A request, independent of its protocol.
+
+use kvorum_commands::memcached::{Mode, Options};
+use kvorum_protocol::command::{Call, CallBuilder};
+
+use crate::outcome::Outcome;
+
+/// The state of a connection that decoding depends on.
+#[derive(Clone, Copy, Debug)]
+pub struct Context {
+    /// A larger value is skipped.
+    pub value_bytes_max: usize,
+    /// The client must authenticate first.
+    pub needs_login: bool,
+}
+
+/// The start of the input.
+#[derive(Debug)]
+pub enum Decoded<'a> {
+    /// A complete request.
+    Request(Request<'a>),
+    /// An incomplete request of at least this many bytes.
+    NeedMore(usize),
+    /// Input of another protocol, or a line without an end. The connection closes.
+    Foreign,
+}
+
+/// A request.
+#[derive(Debug)]
+pub struct Request<'a> {
+    /// The work for the server.
+    pub action: Action<'a>,
+    /// The form of the reply.
+    pub style: Style,
+    /// The part of the input that the encoder needs.
+    pub echo: &'a [u8],
+    /// Its length. This may exceed the input if its value is skipped.
+    pub length: usize,
+}
+
+/// The work that a request needs.
+#[derive(Debug)]
+pub enum Action<'a> {
+    /// Reads or changes items.
+    Operate(Operation<'a>),
+    /// Only replies.
+    Reply(Outcome<'static>),
+    /// Replies, and closes the connection.
+    Close(Outcome<'static>),
+    /// Lists the statistics of this group.
+    Stats(&'a [u8]),
+    /// Authenticates with this user name and password.
+    LogIn(&'a [u8], &'a [u8]),
+}
+
+/// The form of a reply.
+#[derive(Clone, Copy, Debug)]
+pub struct Style {
+    pub(crate) form: Form,
+    /// The usual reply is omitted; in the text protocol, any reply.
+    pub(crate) is_quiet: bool,
+    /// The request is a `set` with an oversized value, which deletes the item instead.
+    pub(crate) is_oversized: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Form {
+    /// `VALUE` lines, optionally with tokens.
+    Values { has_tokens: bool },
+    /// The value of a counter.
+    Counter,
+    /// One word, which is this one on success.
+    Word(&'static str),
+    /// The reply to the meta command with this second letter.
+    Meta(u8),
+    /// A packet.
+    Binary { opcode: u8, opaque: [u8; 4] },
+}
+
+impl Style {
+    pub(crate) const fn new(form: Form) -> Style {
+        Style { form, is_quiet: false, is_oversized: false }
+    }
+
+    /// Whether the request has `noreply`, so that only closing the connection can report an error.
+    #[inline]
+    #[must_use]
+    pub fn hides_errors(&self) -> bool {
+        self.is_quiet && !matches!(self.form, Form::Meta(_) | Form::Binary { .. })
+    }
+}
+
+/// The kind of an operation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Verb {
+    /// Reads items.
+    Get,
+    /// Reads items and changes their TTLs.
+    GetAndTouch,
+    /// Reads one item, and may change it.
+    Fetch,
+    /// Stores an item.
+    Set,
+    /// Deletes or invalidates an item.
+    Delete,
+    /// Changes a counter.
+    Count,
+    /// Deletes all items.
+    Flush,
+}
+
+/// The keys of an operation.
+#[derive(Clone, Copy, Debug)]
+pub enum Keys<'a> {
+    /// A key of any bytes.
+    One(&'a [u8]),
+    /// Words that are separated by spaces.
+    Words(&'a [u8]),
+}
+
+impl<'a> Iterator for Keys<'a> {
+    type Item = &'a [u8];
+
+    #[inline]
+    fn next(&mut self) -> Option<&'a [u8]> {
+        let (key, rest) = match *self {
+            Keys::One(key) => (key, &[][..]),
+            Keys::Words(words) => first_word(words)?,
+        };
+        *self = Keys::Words(rest);
+        Some(key)
+    }
+}
+
+/// Splits a line after its first word.
+#[inline]
+pub(crate) fn first_word(line: &[u8]) -> Option<(&[u8], &[u8])> {
+    let line = &line[line.iter().position(|byte| *byte != b' ')?..];
+    Some(line.split_at(memchr::memchr(b' ', line).unwrap_or(line.len())))
+}
+
+/// A request for data.
+#[derive(Clone, Copy, Debug)]
+pub struct Operation<'a> {
+    /// Its kind.
+    pub verb: Verb,
+    /// Its keys.
+    pub keys: Keys<'a>,
+    /// The value to store.
+    pub value: &'a [u8],
+    /// Its further arguments.
+    pub options: Options,
+}
+
+impl<'a> Action<'a> {
+    /// Returns an operation without a value.
+    #[inline]
+    pub(crate) fn on(verb: Verb, keys: Keys<'a>, options: Options) -> Action<'a> {
+        Action::Operate(Operation { verb, keys, value: b"", options })
+    }
+
+    /// Returns the operation that stores a value.
+    #[inline]
+    pub(crate) fn store(
+        key: &'a [u8],
+        value: &'a [u8],
+        mut options: Options,
+        context: Context,
+    ) -> Action<'a> {
+        if matches!(options.mode, Mode::Append | Mode::Prepend) {
+            options.length_max = Some(context.value_bytes_max as u64);
+            options.token.take_if(|token| *token == 0);
+        }
+        if options.expiry().is_some_and(|expiry| expiry.0 == 0) {
+            options.steps = Default::default();
+        }
+        Action::Operate(Operation { verb: Verb::Set, keys: Keys::One(key), value, options })
+    }
+
+    /// Returns the action for an oversized value. An unconditional `set` deletes the old value, so
+    /// that no client reads an outdated one.
+    pub(crate) fn refuse_value(key: &'a [u8], options: &Options, style: &mut Style) -> Action<'a> {
+        style.is_oversized = true;
+        match (options.mode, options.token) {
+            (Mode::Set, None) => Action::on(Verb::Delete, Keys::One(key), Options::default()),
+            _ => Action::Reply(Outcome::NotStored),
+        }
+    }
+}
+
+impl<'a> Operation<'a> {
+    /// Returns the operation that only reads the same keys.
+    #[must_use]
+    pub fn as_read(&self) -> Operation<'a> {
+        Operation { verb: Verb::Get, options: Options::default(), ..*self }
+    }
+
+    /// Encodes its call in `scratch`.
+    #[inline]
+    pub fn call<'s>(&self, database: u8, scratch: &'s mut Vec<u8>) -> Call<'s> {
+        let name = match self.verb {
+            Verb::Get => "MCGET",
+            Verb::GetAndTouch => "MCGAT",
+            Verb::Fetch if self.options.creates() => "MCGETADD",
+            Verb::Fetch => "MCGETEX",
+            Verb::Set => "MCSET",
+            Verb::Delete => "MCDEL",
+            Verb::Count => "MCINCR",
+            Verb::Flush => "MCFLUSH",
+        };
+        let mut call = CallBuilder::new(database, name.as_bytes(), scratch);
+        if let (Verb::GetAndTouch, Some(expiry)) = (self.verb, self.options.expiry()) {
+            call.push(itoa::Buffer::new().format(expiry.0).as_bytes());
+        }
+        self.keys.for_each(|key| call.push(key));
+        if self.verb == Verb::Set {
+            call.push(self.value);
+        }
+        if !matches!(self.verb, Verb::Get | Verb::GetAndTouch) {
+            self.options.write(|word| call.push(word));
+        }
+        call.finish()
+    }
+}

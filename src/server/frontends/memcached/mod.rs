@@ -1,0 +1,350 @@
+//! Serves Memcached's protocols, which [`kvorum_memcached`] decodes and encodes.
+//!
+//! An operation is a call of the command table, so it is authorized, forwarded and observed like a
+//! Redis command. `reads` answers most reads without a call, and `stats` describes the node.
+
+mod reads;
+mod stats;
+
+use std::rc::Rc;
+
+use kvorum_commands::{CommandNumber, command_of};
+use kvorum_memcached::{
+    Action, Context, Decoded, Decoder, Encoder, Failure, Kind, Operation, Outcome, Statistics,
+    Style, Verb,
+};
+use kvorum_protocol::catalog::check_call;
+use kvorum_protocol::command::{Command, Op};
+use kvorum_protocol::request::{Password, Read};
+use kvorum_protocol::{ErrorCode, LogIndex, Request, Response};
+use kvorum_state::store::Item;
+use slab::Slab;
+
+use super::reply_queue::ReplyQueue;
+use super::{KEPT_LIST_BYTES, Protocol};
+use crate::output::Replies;
+use crate::request::{self, ClientState, Pause, RequestOptions, Served, Turn, observe_request};
+use reads::Barrier;
+
+/// The name of the protocol in the audit log.
+const PROTOCOL: &str = "memcached";
+const SPLIT: &str = "the keys are divided among several groups, and Memcached clients cannot \
+    follow redirects; give them independent clusters instead";
+
+/// The state that the connections of the port share.
+#[derive(Clone, Debug)]
+pub struct MemcachedPort {
+    /// The database of the items.
+    pub database: u8,
+    pub statistics: Rc<Statistics>,
+}
+
+/// The Memcached state of a connection.
+#[derive(Debug)]
+pub struct MemcachedFrontend {
+    port: MemcachedPort,
+    /// The remote and the local address.
+    pub addresses: [String; 2],
+    decoder: Decoder,
+    /// `None` stands for the barrier.
+    replies: ReplyQueue<Option<Pending>>,
+    /// The echoes of the pending requests, and their total length.
+    echoes: Slab<Box<[u8]>>,
+    echo_bytes: usize,
+    /// The input bytes of the last request that are not consumed yet. An oversized value is skipped
+    /// as it arrives.
+    unconsumed: usize,
+    barrier: Barrier,
+    /// A write with `noreply` has failed.
+    has_failed: bool,
+}
+
+/// The data that the reply to a call needs.
+#[derive(Clone, Copy, Debug)]
+struct Pending {
+    style: Style,
+    kind: Kind,
+    keys: usize,
+    echo: Option<usize>,
+}
+
+impl Pending {
+    /// Encodes and counts the reply. Returns false if the connection must close to report an error.
+    #[inline]
+    fn answer(
+        self,
+        response: &Response<'_>,
+        echo: &[u8],
+        statistics: &Statistics,
+        out: &mut Vec<u8>,
+    ) -> bool {
+        let mut encoder = Encoder { style: self.style, echo, out };
+        let outcome = Outcome::of(response, |item| encoder.item(item, statistics));
+        statistics.count(self.kind, self.keys, outcome);
+        encoder.finish(outcome);
+        !(outcome.is_refused() && self.style.hides_errors())
+    }
+}
+
+/// One request with its surroundings.
+struct Exchange<'a, 't> {
+    client: &'a mut ClientState,
+    turn: &'a mut Turn<'t>,
+    out: &'a mut Vec<u8>,
+    style: Style,
+    echo: &'a [u8],
+    length: usize,
+    /// The length of the input, from this request on.
+    input_bytes: usize,
+}
+
+impl Exchange<'_, '_> {
+    /// Counts an executed request, and reports it to the observers.
+    #[inline]
+    fn observe(&mut self, command: CommandNumber, request: &Request<'_>, waits: bool) {
+        if self.turn.server.count_request(command) {
+            observe_request(self.turn, self.client, PROTOCOL, request, waits);
+        }
+    }
+}
+
+impl Protocol for MemcachedFrontend {
+    fn serve(
+        &mut self,
+        client: &mut ClientState,
+        turn: &mut Turn<'_>,
+        input: &[u8],
+        out: &mut Replies<'_>,
+    ) -> Served {
+        // These clients cannot follow a redirect.
+        client.forwards = true;
+        let uptime = turn.now.monotonic.since(kvorum_core::Instant::default());
+        self.port.statistics.uptime_s.set(uptime.as_secs().try_into().unwrap_or(u32::MAX));
+        let mut scratch = std::mem::take(&mut turn.server.scratch.lists);
+        let (mut consumed, mut key) = (0, Vec::new());
+        let pause = loop {
+            let length = self.unconsumed.min(input.len() - consumed);
+            (self.unconsumed, consumed) = (self.unconsumed - length, consumed + length);
+            let held_bytes = self.replies.ready_bytes() + self.echo_bytes;
+            if let Some(pause) = client.must_pause(turn, out, self.replies.len(), held_bytes) {
+                break pause;
+            }
+            let value_bytes_max = turn.server.limits().value_bytes_max;
+            let context = Context { value_bytes_max, needs_login: client.access.needs_login() };
+            let request = match &self.decoder.decode(&input[consumed..], context, &mut key) {
+                Decoded::Request(request) => {
+                    let (style, echo, input_bytes) =
+                        (request.style, request.echo, input.len() - consumed);
+                    let mut exchange = Exchange {
+                        client,
+                        turn,
+                        out,
+                        style,
+                        echo,
+                        length: request.length,
+                        input_bytes,
+                    };
+                    self.act(&mut exchange, &request.action, &mut scratch).map(|()| request.length)
+                }
+                Decoded::NeedMore(at_least) => Err(Pause::NeedMore { at_least: *at_least }),
+                Decoded::Foreign => Err(Pause::Close),
+            };
+            match request {
+                Ok(length) => self.unconsumed = length,
+                Err(pause) => break pause,
+            }
+            self.barrier.advance(self.unconsumed);
+        };
+        scratch.clear();
+        scratch.shrink_to(KEPT_LIST_BYTES);
+        turn.server.scratch.lists = scratch;
+        Served { consumed: if pause == Pause::Close { input.len() } else { consumed }, pause }
+    }
+
+    fn complete(
+        &mut self,
+        tag: u32,
+        response: &Response<'_>,
+        _: Option<&Item>,
+        _: LogIndex,
+        out: &mut Replies<'_>,
+    ) {
+        let start = out.len();
+        self.replies.complete(tag, out, |pending, out| {
+            let Some(pending) = pending else { return self.barrier.complete(response) };
+            let echo = pending.echo.map(|at| self.echoes.remove(at)).unwrap_or_default();
+            self.echo_bytes -= echo.len();
+            self.has_failed |= !pending.answer(response, &echo, &self.port.statistics, out);
+        });
+        if self.has_failed {
+            // A client takes any later reply as the acknowledgement of its earlier writes.
+            out.truncate(start);
+        }
+    }
+
+    fn is_settled(&self) -> bool {
+        self.replies.is_empty()
+    }
+
+    fn has_failed(&self) -> bool {
+        self.has_failed
+    }
+
+    fn encode_fatal(&self, error: &Response<'_>, out: &mut Vec<u8>) {
+        if let Response::Error { code, message } = error {
+            self.decoder.encode_fatal(out, b"", *code, message);
+        }
+    }
+
+    fn encode_unauthenticated(&self, out: &mut Vec<u8>) {
+        self.decoder.encode_fatal(out, b"", ErrorCode::Denied, "unauthenticated");
+    }
+}
+
+impl MemcachedFrontend {
+    /// Creates the state of a new connection.
+    pub fn new(port: MemcachedPort, addresses: [String; 2]) -> MemcachedFrontend {
+        port.statistics.connections.update(|count| count + 1);
+        port.statistics.total_connections.update(|count| count + 1);
+        MemcachedFrontend {
+            port,
+            addresses,
+            decoder: Decoder::default(),
+            replies: ReplyQueue::new(),
+            echoes: Slab::new(),
+            echo_bytes: 0,
+            unconsumed: 0,
+            barrier: Barrier::default(),
+            has_failed: false,
+        }
+    }
+
+    /// Executes a request, or returns why it must wait. Encodes its call in `scratch`.
+    #[inline]
+    fn act(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        action: &Action<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        match action {
+            Action::Operate(_) if exchange.turn.server.shards.is_split() => {
+                self.refuse(exchange, ErrorCode::BadRequest, SPLIT)
+            }
+            Action::Operate(operation) => match self.read(exchange, operation, scratch)? {
+                true => Ok(()),
+                false => self.call(exchange, operation, scratch),
+            },
+            Action::Reply(outcome) | Action::Close(outcome) => {
+                self.reply(exchange, *outcome);
+                if matches!(action, Action::Close(_)) { Err(Pause::Close) } else { Ok(()) }
+            }
+            // These depend on the effects of all earlier requests.
+            Action::Stats(_) | Action::LogIn(..) if !self.replies.is_empty() => Err(Pause::Replies),
+            Action::Stats(group) => self.stats(exchange, group, scratch),
+            Action::LogIn(user, password) => log_in(exchange, user, password),
+        }
+    }
+
+    /// Answers a request that needs no call.
+    fn reply(&mut self, exchange: &mut Exchange<'_, '_>, outcome: Outcome<'_>) {
+        let (server, style, echo) = (&mut *exchange.turn.server, exchange.style, exchange.echo);
+        server.counters.requests += 1;
+        if let Outcome::Failed(failure) = outcome {
+            server.latencies.refuse_with(match failure {
+                Failure::Refused(code, _) => code,
+                Failure::UnknownCommand => ErrorCode::UnknownCommand,
+                Failure::Unauthenticated => ErrorCode::LoginRequired,
+                _ => ErrorCode::BadRequest,
+            });
+        }
+        self.replies.reply(exchange.out, |out| Encoder { style, echo, out }.finish(outcome));
+    }
+
+    #[cold]
+    fn refuse(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        code: ErrorCode,
+        message: &str,
+    ) -> Result<(), Pause> {
+        self.reply(exchange, Outcome::Failed(Failure::Refused(code, message)));
+        if exchange.style.hides_errors() { Err(Pause::Close) } else { Ok(()) }
+    }
+
+    /// Submits the call of an operation.
+    fn call(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        operation: &Operation<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let call = operation.call(self.port.database, scratch);
+        if let Err(error) = check_call(call, &exchange.turn.server.limits()) {
+            return self.refuse(exchange, ErrorCode::TooLarge, &error.to_string());
+        }
+        let request = match operation.verb {
+            Verb::Get => Request::Read(Read::Call(call)),
+            _ => Request::Write(Command::new(Op::Call(call))),
+        };
+        let Exchange { client, turn, out, style, echo, .. } = exchange;
+        let (kind, keys) = (Kind::of(operation), operation.keys.count());
+        let mut pending = Pending { style: *style, kind, keys, echo: None };
+        let (tag, command, last_write) =
+            (self.replies.next_tag(), command_of(&request), client.last_write);
+        let is_timed = turn.server.control.slow_log.times(command, call.len());
+        let began = (is_timed && operation.verb == Verb::Get).then(crate::clock::monotonic);
+        let (statistics, mut stays_open) = (&self.port.statistics, true);
+        let outcome =
+            client.execute(turn, tag, &request, &RequestOptions::default(), |response, _| {
+                self.replies
+                    .reply(out, |out| stays_open = pending.answer(response, echo, statistics, out));
+            });
+        let waits = outcome == request::Outcome::Waiting;
+        if waits && !echo.is_empty() {
+            pending.echo = Some(self.echoes.insert((*echo).into()));
+            self.echo_bytes += echo.len();
+        }
+        self.replies.settle(outcome, Some(pending))?;
+        if is_timed && client.last_write != last_write {
+            turn.node.machine_mut().time_entry(client.last_write);
+        }
+        began.inspect(|began| self.note_duration(turn, *began, call));
+        exchange.observe(command, &request, waits);
+        if stays_open { Ok(()) } else { Err(Pause::Close) }
+    }
+}
+
+impl Drop for MemcachedFrontend {
+    fn drop(&mut self) {
+        self.port.statistics.connections.update(|count| count - 1);
+    }
+}
+
+/// Authenticates a client that has no pending request.
+fn log_in(exchange: &mut Exchange<'_, '_>, user: &[u8], password: &[u8]) -> Result<(), Pause> {
+    let request = Request::Auth { user, password: Password(password) };
+    let encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
+    let emit = |response: &Response<'_>, _: Option<&Item>| {
+        encoder.finish(match response {
+            Response::Error { code: ErrorCode::Denied, .. } => {
+                Outcome::Failed(Failure::WrongPassword)
+            }
+            _ => Outcome::of(response, |_| {}),
+        });
+    };
+    let outcome =
+        exchange.client.execute(exchange.turn, 0, &request, &RequestOptions::default(), emit);
+    if outcome == request::Outcome::Password {
+        return Err(Pause::Password);
+    }
+    exchange.observe(command_of(&request), &request, false);
+    Ok(())
+}
+
+/// Encodes the error for a connection that is rejected before its first request.
+pub(super) fn rejection(first: &[u8], code: ErrorCode, reason: &str) -> Vec<u8> {
+    let mut out = Vec::new();
+    Decoder::default().encode_fatal(&mut out, first, code, reason);
+    out
+}

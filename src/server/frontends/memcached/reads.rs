@@ -1,0 +1,187 @@
+//! Reads items from the state, without a call.
+//!
+//! For `get`, this only saves work. `mg` depends on it, because only the item shows whether the
+//! request is a write: it is one if its client may become the winner. So `mg` first waits for a
+//! *barrier*, which is an ordinary read of its key. Any later state is recent enough for all
+//! requests that had arrived before the barrier began, so a pipeline needs only one.
+
+use kvorum_commands::CommandNumber;
+use kvorum_commands::keyspace::Keyspace;
+use kvorum_commands::memcached::Stored;
+use kvorum_core::Instant;
+use kvorum_memcached::{Encoder, Failure, Keys, Kind, Operation, Outcome, Verb};
+use kvorum_protocol::command::{Call, CallBuilder};
+use kvorum_protocol::limits::REPLY_BYTES_MAX;
+use kvorum_protocol::request::Read;
+use kvorum_protocol::resp::Args;
+use kvorum_protocol::{ErrorCode, Request, Response};
+use kvorum_replica::slots::is_fenced;
+
+use super::{Exchange, MemcachedFrontend, PROTOCOL};
+use crate::clock;
+use crate::request::{Pause, RequestOptions, Turn, note_duration, observe_request};
+use crate::stats::latencies::Group;
+
+const MCGET: CommandNumber = CommandNumber::of("mcget");
+
+/// The last barrier of a connection. It is complete unless a reply is pending.
+#[derive(Debug, Default)]
+pub(super) struct Barrier {
+    /// The input that it covers, from the current request on.
+    covered_bytes: usize,
+    /// Whether the current request has started it.
+    is_own: bool,
+    refusal: Option<(ErrorCode, String)>,
+}
+
+impl Barrier {
+    /// Moves on to the next request.
+    #[inline]
+    pub fn advance(&mut self, bytes: usize) {
+        (self.covered_bytes, self.is_own) = (self.covered_bytes.saturating_sub(bytes), false);
+    }
+
+    pub fn complete(&mut self, response: &Response<'_>) {
+        if let Outcome::Failed(Failure::Refused(code, message)) = Outcome::of(response, |_| {}) {
+            self.refusal = Some((code, message.into()));
+        }
+    }
+}
+
+impl MemcachedFrontend {
+    /// Answers an operation that changes nothing. Returns false if it needs its call.
+    #[inline]
+    pub(super) fn read(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        operation: &Operation<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> Result<bool, Pause> {
+        match (operation.verb, operation.keys) {
+            (Verb::Get, _) => Ok(self.replies.is_empty()
+                && exchange.client.may_read_now(exchange.turn, None, None)
+                && self.permits(exchange, operation, scratch)
+                && self.answer(exchange, operation, scratch)),
+            (Verb::Fetch, Keys::One(key)) if operation.options.expiry().is_none() => {
+                self.fetch(exchange, key, operation, scratch)
+            }
+            _ => Ok(false),
+        }
+    }
+
+    #[inline]
+    fn permits(
+        &self,
+        exchange: &mut Exchange<'_, '_>,
+        operation: &Operation<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let (client, args) = (&*exchange.client, &mut exchange.turn.server.scratch.args);
+        !client.access.is_restricted
+            || client.refusal_of(args.load(operation.call(self.port.database, scratch))).is_none()
+    }
+
+    /// Like `read`, for `mg`.
+    fn fetch(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        key: &[u8],
+        operation: &Operation<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> Result<bool, Pause> {
+        let read = operation.as_read();
+        if !self.permits(exchange, &read, scratch) {
+            return self.call(exchange, &read, scratch).map(|()| true);
+        }
+        let machine = exchange.turn.node.machine();
+        if machine.is_loading() || machine.is_midway() {
+            return Err(Pause::Backlog);
+        }
+        let view = exchange.turn.node.state().view(self.port.database);
+        let (found, now, options) = (Stored::find(&view, key), view.time(), &operation.options);
+        // Only a barrier for this key makes the log time pass its expiry time.
+        let is_expiring = found.and_then(|it| it.deadline).is_some_and(|it| it <= now);
+        let may_win = found.map_or(options.creates(), |mut it| it.advance(options, now, false));
+        // The entry decides, so an outdated state only costs a write. A reader never wins.
+        if may_win && self.permits(exchange, operation, scratch) {
+            return Ok(false);
+        }
+        if !self.replies.is_empty() {
+            return Err(Pause::Replies);
+        }
+        let is_covered = self.barrier.is_own
+            || self.barrier.covered_bytes >= exchange.length
+                && !is_expiring
+                && !is_fenced(exchange.turn.node);
+        if !is_covered {
+            self.start_barrier(exchange, key, scratch)?;
+        }
+        match self.barrier.refusal.clone() {
+            Some((code, message)) => self.refuse(exchange, code, &message).map(|()| true),
+            None => Ok(self.answer(exchange, &read, scratch)),
+        }
+    }
+
+    /// Starts a barrier, and returns a pause unless it is complete at once.
+    fn start_barrier(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        key: &[u8],
+        scratch: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let Exchange { client, turn, input_bytes, .. } = exchange;
+        self.barrier = Barrier::default();
+        if !client.may_read_now(turn, None, None) {
+            let mut call = CallBuilder::new(self.port.database, b"EXISTS", scratch);
+            call.push(key);
+            let (tag, request) =
+                (self.replies.next_tag(), Request::Read(Read::Call(call.finish())));
+            let options = RequestOptions { is_authorized: true, ..RequestOptions::default() };
+            let outcome =
+                client.execute(turn, tag, &request, &options, |it, _| self.barrier.complete(it));
+            self.replies.settle(outcome, None)?;
+        }
+        (self.barrier.covered_bytes, self.barrier.is_own) = (*input_bytes, true);
+        if self.replies.is_empty() { Ok(()) } else { Err(Pause::Replies) }
+    }
+
+    /// Appends the reply to a read. Returns false, and appends nothing, if it is too large.
+    #[inline]
+    fn answer(
+        &self,
+        exchange: &mut Exchange<'_, '_>,
+        read: &Operation<'_>,
+        scratch: &mut Vec<u8>,
+    ) -> bool {
+        let Exchange { client, turn, out, style, echo, .. } = exchange;
+        let (database, statistics) = (self.port.database, &*self.port.statistics);
+        let keys = read.keys.count();
+        let began = turn.server.control.slow_log.times(MCGET, 1 + keys).then(clock::monotonic);
+        let (view, start, mut hits) = (turn.node.state().view(database), out.len(), 0);
+        let mut encoder = Encoder { style: *style, echo, out };
+        for found in read.keys.filter_map(|key| Stored::find(&view, key)) {
+            if encoder.out.len() - start + found.item.value.len() > REPLY_BYTES_MAX {
+                encoder.out.truncate(start);
+                return false;
+            }
+            encoder.item(&found.item, statistics);
+            hits += 1;
+        }
+        encoder.finish(Outcome::Found(hits));
+        statistics.count(Kind::Get, keys, Outcome::Found(hits));
+        client.admission_deadline = None;
+        turn.server.latencies.answer(Group::Read);
+        began.inspect(|began| self.note_duration(turn, *began, read.call(database, scratch)));
+        if turn.server.count_request(MCGET) {
+            let request = Request::Read(Read::Call(read.call(database, scratch)));
+            observe_request(turn, client, PROTOCOL, &request, false);
+        }
+        true
+    }
+
+    /// Records the duration of a read.
+    #[cold]
+    pub(super) fn note_duration(&self, turn: &mut Turn<'_>, began: Instant, call: Call<'_>) {
+        note_duration(turn, MCGET, began, Args::new().load(call), [&self.addresses[0], ""]);
+    }
+}

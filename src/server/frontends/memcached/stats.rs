@@ -1,0 +1,70 @@
+//! The `stats` command, which describes this node under memcached's names.
+
+use kvorum_commands::keyspace::Keyspace;
+use kvorum_memcached::{Encoder, Failure, Outcome, VERSION};
+use kvorum_protocol::command::CallBuilder;
+use kvorum_protocol::request::Read;
+use kvorum_protocol::{ErrorCode, Request};
+
+use super::{Exchange, MemcachedFrontend};
+use crate::request::{Pause, Turn, refusal_response};
+
+impl MemcachedFrontend {
+    /// Lists a group of statistics, which needs the permission for `INFO`. No request is pending.
+    #[cold]
+    pub(super) fn stats(
+        &mut self,
+        exchange: &mut Exchange<'_, '_>,
+        group: &[u8],
+        scratch: &mut Vec<u8>,
+    ) -> Result<(), Pause> {
+        let info = Request::Read(Read::Call(CallBuilder::new(0, b"INFO", scratch).finish()));
+        let mut message = String::new();
+        let (turn, client) = (&mut *exchange.turn, &*exchange.client);
+        if let Some(denial) =
+            client.access.is_restricted.then(|| client.authorize_request(turn, &info)).flatten()
+        {
+            refusal_response(&denial, &mut message);
+            return self.refuse(exchange, ErrorCode::Denied, &message);
+        }
+        let mut encoder = Encoder { style: exchange.style, echo: b"", out: exchange.out };
+        let mut outcome = Outcome::Done(0);
+        match group {
+            b"" => self.describe_node(turn, &mut encoder),
+            b"settings" => {
+                encoder.statistic("maxbytes", memory_max(turn));
+                encoder.statistic("maxconns", turn.server.config.connections_max);
+                encoder.statistic("item_size_max", turn.server.limits().value_bytes_max);
+                encoder.statistic("cas_enabled", "yes");
+            }
+            b"reset" => self.port.statistics.reset(),
+            b"items" | b"slabs" | b"sizes" | b"conns" | b"extstore" | b"detail" | b"cachedump" => {}
+            _ => outcome = Outcome::Failed(Failure::UnknownCommand),
+        }
+        self.reply(exchange, outcome);
+        Ok(())
+    }
+
+    fn describe_node(&self, turn: &Turn<'_>, encoder: &mut Encoder<'_>) {
+        let (status, database) = (turn.node.status(), self.port.database);
+        encoder.statistic("pid", std::process::id());
+        encoder.statistic("uptime", self.port.statistics.uptime_s.get());
+        encoder.statistic("time", turn.now.wall_ms / 1000);
+        encoder.statistic("version", VERSION);
+        encoder.statistic("kvorum_version", env!("CARGO_PKG_VERSION"));
+        encoder.statistic("pointer_size", usize::BITS);
+        encoder.statistic("threads", 1);
+        encoder.statistic("max_connections", turn.server.config.connections_max);
+        self.port.statistics.list(|name, count| encoder.statistic(name, count));
+        encoder.statistic("bytes_read", turn.server.counters.input_bytes);
+        encoder.statistic("bytes_written", turn.server.counters.output_bytes);
+        encoder.statistic("limit_maxbytes", memory_max(turn));
+        encoder.statistic("bytes", status.memory_bytes);
+        encoder.statistic("curr_items", turn.node.state().view(database).count(database).keys);
+        encoder.statistic("evictions", status.evicted);
+    }
+}
+
+fn memory_max(turn: &Turn<'_>) -> u64 {
+    turn.node.config().memory_total().unwrap_or_default()
+}
