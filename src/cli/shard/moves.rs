@@ -387,9 +387,14 @@ fn check_applications(store: &Store<'_>) -> Result<(), Error> {
     if clients.is_empty() {
         return Ok(());
     }
+    let remedy = if clients.iter().any(|it| it.ends_with("kind=memcached")) {
+        "give the Memcached clients a cluster of their own and switch any others"
+    } else {
+        "switch them"
+    };
     Err(Error::Refused(format!(
-        "the first move would break these recent clients of the client port: {}; switch them to \
-         a cluster client on the cluster port, or run the `kvorum shard` command with --force",
+        "the first move would break these recent clients: {}; {remedy} to a cluster client on \
+         the cluster port, or run the `kvorum shard` command with --force",
         enumerate(&clients)
     )))
 }

@@ -26,7 +26,7 @@ use crate::output::{JsonFlag, warn};
 const KEYS_SHOWN_MAX: usize = 8;
 
 /// The commands that change keys without naming them.
-const KEYLESS: [&str; 3] = ["flushall", "flushdb", "swapdb"];
+const KEYLESS: [&str; 4] = ["flushall", "flushdb", "mcflush", "swapdb"];
 
 /// The actions that are not in the command table.
 const OTHER_ACTIONS: [&str; 9] = [

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use kvorum_commands::{MachineMemory, VersionFacts};
 use kvorum_core::NodeStatus;
+use kvorum_memcached::Kind;
 use kvorum_protocol::facts::StatsFacts;
 use kvorum_protocol::{NodeId, Role, shards};
 
@@ -55,12 +56,23 @@ pub struct Report {
     pub throttled_time: Duration,
     /// The numbers of the services.
     pub services: ServiceReport,
+    /// The counters of the Memcached port, if any.
+    pub memcached: Option<MemcachedReport>,
     /// The archive's status; `None` without `--archive-dir`.
     pub archive: Option<ArchiveStatus>,
     /// The groups and moves; `None` if the cluster is not sharded.
     pub shards: Option<shards::Status>,
     /// The error with which the node refuses all slots, if it does.
     pub suspension: Option<&'static str>,
+}
+
+/// The counters of the Memcached port.
+#[derive(Clone, Copy, Debug)]
+pub struct MemcachedReport {
+    /// The open connections.
+    pub connections: u64,
+    /// The hits, misses and token conflicts, by command.
+    pub operations: [(&'static str, [u64; 3]); Kind::ALL.len()],
 }
 
 /// This node's view of a member.
@@ -127,6 +139,10 @@ impl Report {
             slowed_total: server.counters.rate_limit_pauses,
             throttled_time: turn.node.raft().throttle().closed_total(),
             services,
+            memcached: server.memcached.as_ref().map(|statistics| MemcachedReport {
+                connections: statistics.connections.get(),
+                operations: Kind::ALL.map(|(kind, name)| (name, statistics.counts(kind))),
+            }),
             archive: turn.group.archive,
             shards: state.store.slots.record().map(|_| node.shard_status()),
             suspension: node.suspension(),

@@ -68,9 +68,17 @@ impl MachineSettings {
             raw.remove("member");
         }
         let base = Settings::new(&raw, limits)?.base;
+        let groups = count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1);
+        given(&raw, "memcached_listen", |_| match groups {
+            1 => Ok(()),
+            _ => Err(format!(
+                "possible with --groups {groups}, because Memcached clients cannot follow \
+                 redirects; use --groups 1, and scale with independent clusters"
+            )),
+        })?;
         let repair_after = given(&raw, "repair_after", value::retention)?;
         let policy = Policy {
-            groups: count(&raw, "groups", GROUPS_MAX as u64)?.unwrap_or(1),
+            groups,
             voters: count(&raw, "voters", VOTERS_MAX.into())?,
             leader_zone: given(&raw, "leader_zone", value::name)?,
             repair_after_ms: repair_after.and_then(|it| it.as_millis().try_into().ok()),

@@ -493,3 +493,18 @@ fn a_setting_for_redis_clients_that_cannot_work_is_refused() {
         assert!(line.contains(environment[0].0) && line.ends_with(end), "{line}");
     }
 }
+
+#[test]
+fn the_memcached_port_has_its_own_address_and_a_database() {
+    let database = |environment: &[(&str, &str)]| {
+        let raw = raw(&[("listen", "a:1")], environment).unwrap();
+        let settings = Settings::new(&raw, CgroupLimits::default());
+        settings.map(|it| it.memcached.map(|port| port.database)).map_err(|it| it.to_string())
+    };
+    let (port, name) = (("KVORUM_MEMCACHED_LISTEN", "a:2"), "KVORUM_MEMCACHED_DATABASE");
+    assert_eq!(database(&[]), Ok(None));
+    assert_eq!(database(&[port]), Ok(Some(15)));
+    assert_eq!(database(&[port, (name, "0")]), Ok(Some(0)));
+    assert!(database(&[port, (name, "16")]).unwrap_err().ends_with("a number from 0 to 15"));
+    assert!(database(&[(port.0, "a:1")]).unwrap_err().contains("a:1 is already used"));
+}

@@ -544,7 +544,9 @@ impl Connection {
     pub fn view(&self) -> ClientView<'_> {
         let addresses = self.frontend.addresses();
         let (resp, socket) = (self.frontend.resp().map(|resp| resp.state()), self.socket_facts());
-        ClientView { client: &self.client, is_open: self.is_open(), resp, addresses, socket }
+        let (client, is_memcached) =
+            (&self.client, matches!(self.frontend, Frontend::Memcached(_)));
+        ClientView { client, is_open: self.is_open(), resp, is_memcached, addresses, socket }
     }
 
     /// Returns the bytes that the client had not read at the last update, with those of its calls.

@@ -17,7 +17,7 @@ use super::store::Network;
 use crate::admin::MonitorHandle;
 use crate::admin::files::{self, page_files};
 use crate::auth::PublishedUsers;
-use crate::config::Config;
+use crate::config::Settings;
 use crate::listener::Listener;
 use crate::shards::{PublishedMap, tls_of};
 
@@ -87,15 +87,17 @@ pub struct Console {
 pub fn open(
     listener: Listener,
     guard: Guard,
-    config: &Config,
+    settings: &Settings,
     monitor: MonitorHandle,
 ) -> io::Result<Console> {
+    let config = &settings.base;
     let (clients, to_clients) = Listener::local()?;
     let (etcd, to_etcd) = config.etcd_port.is_some().then(Listener::local).transpose()?.unzip();
     let (users, map) = (PublishedUsers::default(), PublishedMap::default());
     let network = Arc::new(Network {
         clients: to_clients,
         etcd: to_etcd,
+        memcached_database: settings.memcached.as_ref().map(|port| port.database),
         map: map.clone(),
         tls: tls_of(config)
             .map(|it| ClientFiles { authority: it.authority, identity: it.identity }),

@@ -39,6 +39,8 @@ pub struct Network {
     pub clients: LocalConnector,
     /// Opens connections to this node's etcd port, if it has one.
     pub etcd: Option<LocalConnector>,
+    /// The database of this node's Memcached port, if it has one.
+    pub memcached_database: Option<u8>,
     /// The groups.
     pub map: PublishedMap,
     /// The TLS settings for other groups.

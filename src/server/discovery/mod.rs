@@ -55,6 +55,8 @@ pub struct Discovery {
     executed_change: LogIndex,
     /// The key for tokens that this process stores if the member has none.
     token_key: Option<u128>,
+    /// The member and the database in the last warning about `--memcached-database`.
+    other_memcached_database: Option<(NodeId, u8)>,
 }
 
 impl Discovery {
@@ -127,6 +129,7 @@ pub fn check(recorder: &mut Recorder<'_>) -> Vec<Event> {
     discovery.leaderless_since = None;
     let previous = discovery.last_leader.replace(leader);
     records::advertise(recorder);
+    records::compare_memcached_databases(recorder);
     records::execute_transfer(recorder);
     member_changes::execute(recorder);
     collect_events(recorder, previous)

@@ -29,6 +29,8 @@ pub struct Addresses<S = String> {
     pub sentinel: Option<S>,
     /// The etcd port.
     pub etcd: Option<S>,
+    /// The database of the Memcached port.
+    pub memcached_database: Option<u8>,
     /// Whether the member has stepped down because of its disk since it started.
     pub has_stalled: bool,
     /// Whether the member has an etcd port, and is at its memory limit.
@@ -46,6 +48,7 @@ impl<'a> Addresses<&'a str> {
             cluster: cluster.as_deref(),
             sentinel: sentinel.as_deref(),
             etcd: etcd.as_deref(),
+            memcached_database: directory.discovery.own.memcached_database,
             has_stalled: *has_stalled,
             is_full: etcd.is_some() && directory.node.machine().is_out_of_memory(),
         }
@@ -58,16 +61,19 @@ impl<'a> Addresses<&'a str> {
             cluster: find("cluster="),
             sentinel: find("sentinel="),
             etcd: find("etcd="),
+            memcached_database: find("memcached_database=").and_then(|it| it.parse().ok()),
             has_stalled: find("stalled").is_some(),
             is_full: find("full").is_some(),
         }
     }
 
     fn encode(self) -> String {
+        let database = self.memcached_database.map(|it| it.to_string());
         let fields = [
             ("cluster=", self.cluster),
             ("sentinel=", self.sentinel),
             ("etcd=", self.etcd),
+            ("memcached_database=", database.as_deref()),
             ("stalled", self.has_stalled.then_some("")),
             ("full", self.is_full.then_some("")),
         ];
@@ -86,6 +92,23 @@ pub(super) fn advertise(recorder: &mut Recorder<'_>) {
         let text = own.encode();
         recorder.discovery.next_write = now.after(RETRY_INTERVAL);
         write(recorder, Record::Addresses(id), &text, None);
+    }
+}
+
+/// Warns when another member starts to serve Memcached clients from another database.
+pub(super) fn compare_memcached_databases(recorder: &mut Recorder<'_>) {
+    let Some(own) = recorder.discovery.own.memcached_database else { return };
+    let other = recorder.node.members().members().iter().find_map(|member| {
+        let database = Addresses::of(recorder.directory(), member.id).memcached_database?;
+        (database != own).then_some((member.id, database))
+    });
+    if std::mem::replace(&mut recorder.discovery.other_memcached_database, other) != other
+        && let Some((id, database)) = other
+    {
+        log::warn!(
+            "node {id} has --memcached-database {database} and this node has {own}, so their \
+             clients see different items; use the same value on all nodes"
+        );
     }
 }
 

@@ -2,6 +2,7 @@
 //! [`GroupContext`] for one Raft group.
 
 use std::collections::BTreeMap;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use kvorum_commands::CommandNumber;
@@ -45,6 +46,8 @@ pub struct ServerContext {
     pub is_reachable: bool,
     /// The RESP-only port, if any.
     pub resp_port: Option<u16>,
+    /// The counters of the Memcached port, if any.
+    pub memcached: Option<Rc<kvorum_memcached::Statistics>>,
     /// The state for Sentinel clients and cluster clients.
     pub discovery: Discovery,
     /// The state about the other groups of a sharded store.
@@ -95,6 +98,7 @@ impl ServerContext {
             redis: RedisSettings::default(),
             is_reachable: false,
             resp_port: None,
+            memcached: None,
             discovery: Discovery::default(),
             sync_times: Arc::default(),
             closed_clients: ClosedClients::default(),

@@ -56,6 +56,7 @@ pub struct ClientView<'a> {
     pub is_open: bool,
     /// Its state, if it uses RESP.
     pub resp: Option<&'a ConnectionState>,
+    pub is_memcached: bool,
     /// Its remote and its local address, if `CLIENT LIST` shows it.
     pub addresses: Option<[&'a str; 2]>,
     pub socket: SocketFacts,

@@ -27,6 +27,7 @@ struct Client {
     address: IpAddr,
     name: String,
     routing: Routing,
+    is_memcached: bool,
 }
 
 impl Client {
@@ -38,11 +39,13 @@ impl Client {
             address: client.peer.ip().to_canonical(),
             name: name.to_owned(),
             routing: client.routing,
+            is_memcached: connection.is_memcached,
         })
     }
 
     fn describe(&self) -> String {
         let kind = match self.routing {
+            _ if self.is_memcached => "memcached",
             Routing::Resp | Routing::Cluster => "resp",
             Routing::Text => "text",
             Routing::Binary | Routing::Aware => "binary",

@@ -147,6 +147,8 @@ impl Prepared {
                 listener.local_addr().map_err(ServeError::system("read the Memcached port"))?;
             log::info!("Memcached protocols at {local}, with database {}", memcached.database);
             let port = MemcachedPort { database: memcached.database, statistics: Rc::default() };
+            server.memcached = Some(Rc::clone(&port.statistics));
+            server.discovery.own.memcached_database = Some(port.database);
             listeners.push((Port::Memcached(port), listener));
         }
         let mut services: Vec<(Rc<RefCell<dyn Service>>, _, _)> = Vec::new();

@@ -245,7 +245,7 @@ impl HttpPorts {
         let (responder, monitor) =
             admin::open(listener, config, expiry_s).map_err(ServeError::system("serve HTTP"))?;
         let console = config.console_listen.as_deref();
-        let console = console.map(|address| open_console(address, config, certificates, monitor));
+        let console = console.map(|address| open_console(address, settings, certificates, monitor));
         Ok(Some(HttpPorts { responder, monitoring, console: console.transpose()? }))
     }
 
@@ -288,11 +288,11 @@ fn bind_member_http(machine: &str) -> Result<(Listener, SocketAddr), ServeError>
 
 fn open_console(
     address: &str,
-    config: &Config,
+    settings: &Settings,
     certificates: Option<&Certificates>,
     monitor: MonitorHandle,
 ) -> Result<Console, ServeError> {
-    let flag = "--console-listen";
+    let (flag, config) = ("--console-listen", &settings.base);
     let listener = bind(flag, address)?;
     let local = listener.local_addrs().map_err(ServeError::system("read the console port"))?;
     let tls = certificates.and_then(|certificates| certificates.console.clone());
@@ -302,5 +302,6 @@ fn open_console(
         source: io::Error::other(cause),
     })?;
     log::info!("console at {}://{}/", guard.scheme(), local[0]);
-    console::open(listener, guard, config, monitor).map_err(ServeError::system("serve the console"))
+    console::open(listener, guard, settings, monitor)
+        .map_err(ServeError::system("serve the console"))
 }

@@ -61,8 +61,8 @@ fn of_service(source: &Source<'_>, out: &mut Samples<'_>) {
 }
 
 /// All metrics, by topic.
-pub const METRICS: [&[Metric]; 8] =
-    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
+pub const METRICS: [&[Metric]; 9] =
+    [&CLUSTER, &SHARDS, &REQUESTS, &ETCD, &MEMCACHED, &MEMORY, &DISK, &ARCHIVE, &PROCESS];
 
 const ETCD: [Metric; 7] = [
     counter(
@@ -76,6 +76,24 @@ const ETCD: [Metric; 7] = [
     gauge("kvorum_etcd_keys", "Keys in the etcd keyspace.", of_service),
     gauge("kvorum_etcd_leases", "Leases in the etcd keyspace.", of_service),
     gauge("kvorum_etcd_bytes", "Memory of the etcd keyspace, with its history.", of_service),
+];
+
+const MEMCACHED: [Metric; 2] = [
+    gauge("kvorum_memcached_connections", "Open Memcached connections.", |source, out| {
+        source.report().filter_map(|it| it.memcached).for_each(|it| out.one(it.connections));
+    }),
+    counter(
+        "kvorum_memcached_operations_total",
+        "Memcached operations, one per key, by command and result: hit, miss or conflict.",
+        |source, out| {
+            let port = source.report().filter_map(|report| report.memcached);
+            for (command, counts) in port.flat_map(|port| port.operations) {
+                for (result, count) in ["hit", "miss", "conflict"].into_iter().zip(counts) {
+                    out.with_labels(format_args!("command={command:?},result={result:?}"), count);
+                }
+            }
+        },
+    ),
 ];
 
 const CLUSTER: [Metric; 20] = [

@@ -1,5 +1,5 @@
 //! Changes of a key. Each is a transaction that succeeds only if the key has the stamp that the
-//! page has shown, and that leaves everything else as it is: TTLs, the lease and the other bytes.
+//! page has shown, and that leaves everything else as it is: TTLs, flags, lease and other bytes.
 
 use kvorum_protocol::shards::hash_slot;
 use serde::Deserialize;
@@ -195,9 +195,9 @@ impl Session {
             return Err(Error::Conflict);
         }
         let mut commands = vec![match &edit.change {
-            Change::SetString { value, range: None } => command(&[b"SET", key, value, b"KEEPTTL"]),
+            Change::SetString { value, range: None } => return self.set_string(key, value),
             Change::SetString { value, range: Some(range) } => {
-                command(&[b"SET", key, &self.splice(key, *range, value)?, b"KEEPTTL"])
+                return self.splice(key, *range, value).and_then(|it| self.set_string(key, &it));
             }
             Change::AddField { name, value } => command(&[b"HSETNX", key, name, value]),
             Change::SetField { name, value } => {
@@ -228,9 +228,29 @@ impl Session {
             Change::Rename { to, replaces } => return self.rename(key, to, *replaces),
             Change::Delete => command(&[b"DEL", key]),
         }];
-        if matches!(edit.change, Change::SetString { .. } | Change::Expire { .. }) {
+        if matches!(edit.change, Change::Expire { .. }) {
             commands.extend(self.reattach(key, key)?);
         }
+        Ok(commands)
+    }
+
+    /// `SET` clears the flags that Memcached clients need to decode a value, and `MCSET` the TTL.
+    fn set_string(&mut self, key: &[u8], value: &[u8]) -> Result<Vec<Command>, Error> {
+        let is_item = self.store.network.memcached_database == Some(self.store.database());
+        if is_item && !self.permits(&[b"MCGET", key]) {
+            let message = "NOPERM the edit would clear the Memcached flags; give this user +mcget \
+                           +mcset +pexpiretime +pexpireat";
+            return Err(Error::Forbidden(message.into()));
+        }
+        let mut commands = Vec::new();
+        if let Some(flags) = self.flags(key)? {
+            let expiry = self.store.call(&[b"PEXPIRETIME", key])?.number();
+            commands.push(command(&[b"MCSET", key, value, b"FLAGS", &decimal(&flags)]));
+            commands.extend(expiry.map(|at| command(&[b"PEXPIREAT", key, &decimal(&at)])));
+        } else {
+            commands.push(command(&[b"SET", key, value, b"KEEPTTL"]));
+        }
+        commands.extend(self.reattach(key, key)?);
         Ok(commands)
     }
 

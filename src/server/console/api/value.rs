@@ -17,6 +17,9 @@ use crate::console::reply::{Reply, STRING_BYTES_MAX};
 const PAGE_ELEMENTS_MAX: u64 = 100;
 const PAGE_BYTES: u64 = 1 << 20;
 
+/// The longest string whose flags are shown, because reading them copies the whole value.
+const FLAGS_VALUE_BYTES_MAX: u64 = 4 << 20;
+
 /// The most names and values shown of one stream entry.
 const ENTRY_WORDS_MAX: usize = 128;
 
@@ -70,6 +73,8 @@ impl Session {
         let size = self.call_if_permitted(&[b"MEMORY", b"USAGE", key])?.number();
         let ttl_ms = self.call_if_permitted(&[b"PTTL", key])?.number();
         let lease = self.call_if_permitted(&[b"LEASE", b"OF", key])?;
+        let is_item = kind == "string" && length <= FLAGS_VALUE_BYTES_MAX;
+        let flags = if is_item { self.flags(key)? } else { None };
         let average = size.unwrap_or_default().checked_div(length).unwrap_or_default();
         let count = (PAGE_BYTES / average.max(1)).clamp(1, PAGE_ELEMENTS_MAX);
         let (rows, next) = match kind.as_str() {
@@ -89,6 +94,7 @@ impl Session {
             "length": length,
             "size": size,
             "ttl_ms": ttl_ms,
+            "flags": flags,
             "lease": lease.at(0).number(),
             "is_lock": is_lock(&lease),
             "in_group": self.store.owner(key),
@@ -101,6 +107,15 @@ impl Session {
                 "delete": may(&[b"DEL", key]),
             },
         }))
+    }
+
+    /// Returns the Memcached flags of a string, unless they are 0 or the user may not read them.
+    pub(super) fn flags(&mut self, key: &[u8]) -> Result<Option<u64>, Error> {
+        match self.call_if_permitted(&[b"MCGET", key]) {
+            // Another group may run a release that has no flags.
+            Err(Error::Reply(cause)) if cause.starts_with("ERR unknown command") => Ok(None),
+            reply => Ok(reply?.at(0).at(2).number().filter(|flags| *flags != 0)),
+        }
     }
 
     fn string_page(&mut self, view: &View, length: u64) -> Result<Page, Error> {

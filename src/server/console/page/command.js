@@ -20,8 +20,8 @@ const HISTORY_LINE_MAX = 10000;
  */
 const DESTRUCTIVE = [
   [/^FLUSHALL /, "deletes all keys of all databases"],
-  [/^FLUSHDB /, "deletes all keys of the selected database"],
-  [/^(DEL|DELEX|DELIFEQ|UNLINK|IMPORT (FLUSHSLOTS|PRUNE)) /, "deletes keys"],
+  [/^(FLUSHDB|MCFLUSH) /, "deletes all keys of the selected database"],
+  [/^(DEL|DELEX|DELIFEQ|MCDEL|UNLINK|IMPORT (FLUSHSLOTS|PRUNE)) /, "deletes keys"],
   [/^(LTRIM|XTRIM|ARDELRANGE|ZREMRANGEBY\w+) /, "can delete any number of elements"],
   [/^SWAPDB /, "exchanges the keys of two databases for all clients"],
   [/^XGROUP (DESTROY|DELCONSUMER) /, "discards pending entries"],

@@ -57,6 +57,12 @@ impl Clients {
         let changes = self.server.shards.refresh(now.monotonic, node);
         node.store().slots.record().into_iter().for_each(|record| self.links.note_map(&record.map));
         if changes.has_split {
+            if self.server.memcached.is_some() {
+                log::error!(
+                    "--memcached-listen refuses all operations, because the keys are divided among \
+                     several groups; give Memcached clients independent clusters instead"
+                );
+            }
             self.connections.enqueue_if(|connection| {
                 connection.check_requests();
                 false
