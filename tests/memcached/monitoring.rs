@@ -53,6 +53,8 @@ fn every_observer_reports_the_clients() {
     let list = admin("CLIENT LIST");
     let line = list.lines().find(|line| line.contains(&peer)).expect(&list);
     assert_has(line, &format!("laddr={address}"));
+    assert!(line.contains(" db=15 ") && line.contains(" lib-name=memcached "), "{line}");
+    assert_has(&admin("INFO server"), "memcached_database:15");
     assert_eq!(admin(&format!("CLIENT KILL LADDR {address}")), ":1");
     assert_eq!(client.line(), None);
     server.terminate();

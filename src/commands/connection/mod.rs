@@ -73,6 +73,14 @@ impl ConnectionState {
         ConnectionState { mode, ..ConnectionState::default() }
     }
 
+    /// Creates the state that `CLIENT LIST` shows for a client of another protocol.
+    #[must_use]
+    pub fn of_protocol(name: &str, database: u8) -> ConnectionState {
+        let mut state = ConnectionState { database, ..ConnectionState::default() };
+        state.set_name(Name::Library, name);
+        state
+    }
+
     /// Returns the mode of the connection's port.
     #[inline]
     #[must_use]

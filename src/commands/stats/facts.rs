@@ -187,7 +187,7 @@ pub struct MachineMemory {
     pub max: Option<u64>,
 }
 
-/// The settings of a node that only `CONFIG SET` changes.
+/// The settings of a node that `ServerFacts` does not have.
 #[derive(Debug)]
 pub struct LocalSettings {
     /// `tracking-table-max-keys`. 0 means no limit.
@@ -196,12 +196,19 @@ pub struct LocalSettings {
     pub tuning: BTreeMap<&'static str, String>,
     /// `maxmemory` and its use, if the node shares it with the other members of a machine.
     pub machine_memory: Option<MachineMemory>,
+    /// The database of the Memcached port, if there is one.
+    pub memcached_database: Option<u8>,
 }
 
 impl Default for LocalSettings {
     /// Redis's defaults.
     fn default() -> LocalSettings {
-        LocalSettings { tracked_keys_max: 1_000_000, tuning: BTreeMap::new(), machine_memory: None }
+        LocalSettings {
+            tracked_keys_max: 1_000_000,
+            tuning: BTreeMap::new(),
+            machine_memory: None,
+            memcached_database: None,
+        }
     }
 }
 

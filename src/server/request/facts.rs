@@ -32,10 +32,13 @@ pub fn with_facts<R>(
     visit: impl FnOnce(&Facts<'_>) -> R,
 ) -> R {
     let others = |visit: &mut dyn FnMut(ClientFacts<'_>, &ConnectionState)| {
+        let database = turn.server.control.settings.memcached_database;
+        let memcached = database.map(|it| ConnectionState::of_protocol("memcached", it));
         for other in turn.clients.others().filter(|other| other.is_open) {
             let Some(addresses) = other.addresses else { continue };
             let facts = client_facts(other.client, addresses, other.socket, turn);
-            visit(facts, other.resp.unwrap_or(&ConnectionState::default()));
+            let state = if other.is_memcached { memcached.as_ref() } else { other.resp };
+            visit(facts, state.unwrap_or(&ConnectionState::default()));
         }
     };
     let process = if wants_process { ProcessUse::read() } else { ProcessUse::default() };

@@ -148,6 +148,7 @@ impl Prepared {
             log::info!("Memcached protocols at {local}, with database {}", memcached.database);
             let port = MemcachedPort { database: memcached.database, statistics: Rc::default() };
             server.memcached = Some(Rc::clone(&port.statistics));
+            server.control.settings.memcached_database = Some(port.database);
             server.discovery.own.memcached_database = Some(port.database);
             listeners.push((Port::Memcached(port), listener));
         }
