@@ -125,7 +125,9 @@ fn a_split_is_refused_and_a_forced_one_is_logged() {
     store.join(second);
     assert_eq!(ask(&mut Raw::connect(&address), "mg a v"), "EN");
     let refusal = store.try_shard(&["move", "0", "--to", "2", "--yes"]).stderr;
-    assert_has(&String::from_utf8_lossy(&refusal), "kind=memcached; give the Memcached clients");
+    for part in ["addr=127.0.0.1 name= kind=memcached", "give the Memcached clients a cluster"] {
+        assert_has(&String::from_utf8_lossy(&refusal), part);
+    }
     store.move_slots("0", second);
     let (root, error) = (store.group_mut(1), "--memcached-listen refuses all operations");
     assert_has(&root.terminate(1).stderr, error);
