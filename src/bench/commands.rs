@@ -30,7 +30,7 @@ const UNSUPPORTED: [&str; 9] = [
 ];
 
 /// These commands discard the data of the server or stop it.
-const DESTRUCTIVE: [&str; 4] = ["FLUSHALL", "FLUSHDB", "SHUTDOWN", "SWAPDB"];
+const DESTRUCTIVE: [&str; 5] = ["FLUSHALL", "FLUSHDB", "MCFLUSH", "SHUTDOWN", "SWAPDB"];
 
 /// A Redis command with placeholders, in the syntax of `kvorum bench --command`.
 #[derive(Clone, Debug)]
