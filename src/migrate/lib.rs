@@ -1,13 +1,14 @@
-//! Internal crate, no stable API. Copies data between kvorum and Redis or etcd.
+//! Internal crate, no stable API. Copies data between kvorum and Redis, etcd or memcached.
 //!
 //! [`files`] reads and writes their formats, and [`target`] writes to the [`groups`] of a store.
-//! [`redis`], [`file_import`] and [`etcd`] each connect one kind of source to kvorum.
+//! [`redis`], [`file_import`], [`etcd`] and [`memcached`] each connect one kind of source.
 
 pub mod config;
 pub mod etcd;
 pub mod file_import;
 pub mod files;
 pub mod groups;
+pub mod memcached;
 pub mod redis;
 mod stop;
 pub mod target;

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use clap::error::ErrorKind;
 use kvorum_migrate::files::Opened;
 use kvorum_migrate::target::{Counts, Mode};
+use kvorum_protocol::limits::DATABASES;
 
 use super::import_redis::{self, Meter, kept};
 use super::{json, refuse_url};
@@ -30,6 +31,9 @@ use crate::servers::{ClientFlags, invalid};
 ///
 /// From a running etcd, or from an uncompressed file of `etcdctl snapshot save`, it copies the keys
 /// and leases at one revision into an empty etcd keyspace.
+///
+/// From a running memcached, it copies the items with their flags and TTLs. It keeps existing keys,
+/// so the servers of a pool can be imported one after another.
 #[derive(Debug, clap::Args)]
 pub(crate) struct ImportFlags {
     #[command(flatten)]
@@ -38,7 +42,7 @@ pub(crate) struct ImportFlags {
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Delete all keys and function libraries of the target before importing an AOF or a running
-    /// Redis
+    /// Redis; for memcached, delete only the keys of its database
     #[arg(long)]
     pub(crate) replace: bool,
     /// Add only missing keys and function libraries, and keep those that exist
@@ -57,10 +61,14 @@ pub(crate) struct ImportFlags {
     /// input
     #[arg(required_unless_present_any = ["from", "finish"], conflicts_with = "RemoteFlags")]
     file: Option<PathBuf>,
-    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], or etcd[s]://
-    /// with one or more comma-separated hosts
+    /// Import from a running server: redis[s]://[USER:PASSWORD@]HOST[:PORT], memcached[s]://, or
+    /// etcd[s]:// with one or more comma-separated hosts
     #[arg(long, value_name = "URL", conflicts_with_all = ["file", "allow_truncated"])]
     from: Option<String>,
+    /// Database for the items of a memcached [default: that of kvorum's Memcached port, or 15]
+    #[arg(long, value_name = "N")]
+    #[arg(value_parser = clap::value_parser!(u8).range(..i64::from(DATABASES)))]
+    pub(crate) memcached_database: Option<u8>,
     #[command(flatten)]
     pub(crate) redis: RedisFlags,
     #[command(flatten)]
@@ -78,7 +86,7 @@ impl ImportFlags {
         }
     }
 
-    /// Returns the last line of a copy from a running Redis.
+    /// Returns the last line of a copy from a running Redis or memcached.
     pub(crate) fn describe(&self, counts: Counts) -> String {
         let verb = if self.dry_run { "would import" } else { "imported" };
         format!("{verb} {}{}", counted(counts.keys - counts.kept_keys, "key", "keys"), kept(counts))
@@ -89,6 +97,11 @@ pub(crate) fn import(flags: &ImportFlags) -> Result<(), Error> {
     if flags.keep_existing && flags.replace {
         let reason = "--replace deletes all existing keys; choose one of the two";
         return Err(Error::Usage(invalid("--keep-existing", reason)));
+    }
+    if flags.memcached_database.is_some()
+        && !flags.from.as_deref().is_some_and(live::memcached::is_url)
+    {
+        return Err(Error::Usage(invalid("--memcached-database", "it needs --from memcached://")));
     }
     let path = match (&flags.file, &flags.from) {
         (Some(path), _) => path,

@@ -47,7 +47,7 @@ const TRANSIENT_CODES: [&str; 8] = [
     "READONLY",
 ];
 
-/// A Redis, and the credentials for it and for the other nodes of its cluster.
+/// A server, and the credentials for it and for the other nodes of its cluster.
 #[derive(Clone, Debug)]
 pub struct Endpoint {
     /// `HOST:PORT`.
@@ -111,7 +111,7 @@ impl Endpoint {
         Ok(connection)
     }
 
-    fn open(&self, address: &str) -> io::Result<Stream<TcpStream>> {
+    pub(crate) fn open(&self, address: &str) -> io::Result<Stream<TcpStream>> {
         let mut connected = Err(io::Error::other("the host has no address"));
         for address in address.to_socket_addrs()? {
             connected =

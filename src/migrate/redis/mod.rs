@@ -77,7 +77,7 @@ pub struct Error {
 }
 
 impl Error {
-    fn fatal(message: impl Into<String>) -> Error {
+    pub(crate) fn fatal(message: impl Into<String>) -> Error {
         Error { message: message.into(), is_transient: false }
     }
 

@@ -1,6 +1,7 @@
 //! Commands that are sent as one transaction, and so become one entry of the log.
 
 use kvorum_client::{CallOptions, Cause, Client, Value};
+use kvorum_commands::memcached::NOT_STORED;
 use kvorum_protocol::command::{Check, Transaction, TransactionBuilder};
 
 use super::TargetError;
@@ -87,6 +88,7 @@ impl Batch {
                 // After a guard, every command that succeeds replies with a null.
                 Value::Null if has_keys && self.guards == 0 => kept += 1,
                 Value::Error(message) if has_keys && message.starts_with("BUSYKEY") => kept += 1,
+                Value::Status(status) if has_keys && status == NOT_STORED => kept += 1,
                 Value::Error(message) => return Err(self.error(at, message, has_keys)),
                 _ => {}
             }

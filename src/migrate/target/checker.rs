@@ -174,7 +174,7 @@ const TTL_BYTES: u64 = 28;
 
 /// Estimates the memory of a key whose value takes `value_bytes`, as `--memory-max` counts it.
 /// The figures follow the store's items and `Large::heap_bytes`. A test checks them.
-fn key_memory(name: &[u8], has_ttl: bool, value_bytes: u64) -> u64 {
+pub(crate) fn key_memory(name: &[u8], has_ttl: bool, value_bytes: u64) -> u64 {
     let allocated = name.len() as u64 + value_bytes;
     // The allocator rounds up to at most a page.
     let rounding = (allocated / 10).min(2048);

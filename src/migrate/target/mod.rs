@@ -42,7 +42,7 @@ use keys::{expire, single_command, single_size, split};
 
 pub use batch::Batch;
 pub use capacity::{Capacity, Memory, Usage};
-pub(crate) use checker::Checker;
+pub(crate) use checker::{Checker, key_memory};
 pub use error::{Error, TargetError, with_remedy};
 pub use keys::commands_of;
 pub(crate) use parts::{Part, Parts};
@@ -258,14 +258,50 @@ impl Target {
         let Some((bytes, inflated_bytes)) = single_size(&key, limits) else {
             return self.upload(key);
         };
+        Ok(self.queue(&key.name, bytes, |batch| {
+            single_command(&key, keeps, &mut |words| batch.command(offset, database, words));
+            batch.inflated_bytes += inflated_bytes;
+        })?)
+    }
+
+    /// Stores a key with a command that can be repeated, and whose first argument is the key.
+    ///
+    /// # Errors
+    /// An earlier write failed, or this one would be denied.
+    pub fn key_command(&mut self, database: u8, words: &[&[u8]]) -> Result<(), TargetError> {
+        self.counts.keys += 1;
+        if matches!(self.mode, Mode::DryRun { .. }) {
+            return self.command(database, words);
+        }
+        let bytes = words.iter().map(|word| word.len()).sum();
+        self.queue(words[1], bytes, |batch| batch.command(0, database, words))
+    }
+
+    /// Sends a command to the groups that own slots. A dry run checks only its permission.
+    pub(crate) fn command(&mut self, database: u8, words: &[&[u8]]) -> Result<(), TargetError> {
+        if matches!(self.mode, Mode::DryRun { .. }) {
+            return self.checker.as_mut().map_or(Ok(()), |checker| checker.require(words));
+        }
+        let mut batch = self.batch();
+        batch.command(0, database, words);
+        let mut owners = (0..self.writers.len()).filter(|at| self.groups.has_slots(*at));
+        owners.try_for_each(|at| self.writers[at].submit(batch.clone()))
+    }
+
+    /// Adds a command of this size to the next batch of a key's group.
+    fn queue(
+        &mut self,
+        key: &[u8],
+        bytes: usize,
+        add: impl FnOnce(&mut Batch),
+    ) -> Result<(), TargetError> {
         let bytes_max = self.request_bytes_max();
-        let writer = &mut self.writers[self.groups.position(&key.name)];
+        let writer = &mut self.writers[self.groups.position(key)];
         if !writer.keys.is_empty() && writer.keys.bytes() + bytes > bytes_max {
             writer.send_keys()?;
         }
-        single_command(&key, keeps, &mut |words| writer.keys.command(offset, database, words));
-        writer.keys.inflated_bytes += inflated_bytes;
-        Ok(if writer.keys.is_full() { writer.send_keys() } else { Ok(()) }?)
+        add(&mut writer.keys);
+        if writer.keys.is_full() { writer.send_keys() } else { Ok(()) }
     }
 
     /// Stores the value in a payload of `DUMP`, whatever its size.

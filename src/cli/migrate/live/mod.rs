@@ -1,7 +1,8 @@
-//! The commands that work with a running Redis or etcd, or with an etcd snapshot.
+//! The commands that work with a running Redis, etcd or memcached, or with an etcd snapshot.
 
 pub(super) mod etcd;
 pub(super) mod export;
+pub(super) mod memcached;
 pub(super) mod redis;
 pub(super) mod remote;
 pub(crate) mod verify;
@@ -11,6 +12,9 @@ use crate::migrate::ImportFlags;
 
 /// Runs `kvorum import --from URL`.
 pub(super) fn import_from(flags: &ImportFlags, url: &str) -> Result<(), Error> {
+    if memcached::is_url(url) {
+        return memcached::import(flags, url);
+    }
     let is_etcd = url.to_ascii_lowercase().starts_with(etcd::SCHEME.0);
     if is_etcd { etcd::import_running(flags, url) } else { redis::import(flags, url) }
 }

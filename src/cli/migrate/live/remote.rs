@@ -1,4 +1,4 @@
-//! The URL, credentials and TLS files of the Redis or etcd that a command works with.
+//! The URL, credentials and TLS files of the other server that a command works with.
 
 use std::path::PathBuf;
 use std::sync::Arc;

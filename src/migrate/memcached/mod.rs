@@ -1,0 +1,248 @@
+//! Copies the items of a running memcached, with their flags and TTLs.
+//!
+//! The keys are first listed into a temporary file. A slow target thus cannot stall the source's
+//! crawler, which also frees expired items, and nothing is written unless the list is complete.
+
+mod source;
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader, BufWriter, Seek as _, Write as _};
+use std::str::FromStr;
+use std::time::{Duration, Instant};
+
+use kvorum_client::Client;
+use kvorum_protocol::cluster_version::{RELEASE_0_1_3, Rules};
+use kvorum_protocol::limits::DATABASES;
+
+use crate::files::{Bytes, Name};
+use crate::groups::Groups;
+use crate::redis::{Endpoint, Error};
+use crate::target::{Counts, Mode, Target, key_memory};
+use crate::{Notify, unix_time_ms};
+use source::{Fetched, Listed, Source};
+
+/// The limits of the items that are read in one round trip.
+const PAGE_ITEMS: usize = 128;
+const PAGE_BYTES: usize = 1 << 20;
+
+/// The memory for the flags of an item. The dump does not show which items have any.
+const FLAGS_BYTES: u64 = 32;
+
+/// The options of [`copy`].
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// The database, if the user has chosen one.
+    pub database: Option<u8>,
+    /// Reads and checks the items without writing them.
+    pub is_dry_run: bool,
+    /// Empties the database first. Otherwise, its keys are kept.
+    pub replaces: bool,
+    /// Imports although the target may run out of memory or evict keys.
+    pub ignores_memory_max: bool,
+}
+
+/// The result of a copy. Each listed item is in one of the counts.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Summary {
+    /// The items that the target has received.
+    pub counts: Counts,
+    /// The items that expired, or were deleted or evicted, before they were read.
+    pub gone: u64,
+    /// The items that a client has to compute again.
+    pub stale: u64,
+    /// The items that cannot be read or stored. Each was reported.
+    pub unsupported: u64,
+}
+
+/// Copies all items. `progress` receives the number of items so far, and their total.
+///
+/// # Errors
+/// Either side failed, or the target cannot take the items. The copy can be repeated.
+pub fn copy(
+    endpoint: &Endpoint,
+    client: &Client,
+    options: Options,
+    notify: Notify<'_>,
+    progress: &mut dyn FnMut(u64, u64),
+) -> Result<Summary, Error> {
+    let mut source = Source::connect(endpoint)?;
+    let writes = source.writes()?;
+    let mut target = connect(client, options)?;
+    let database = choose_database(client, options.database, notify)?;
+    let (list, total) = list(&mut source, &target, options, notify)?;
+    if options.replaces {
+        target.command(database, &[b"MCFLUSH"])?;
+    }
+    let stored =
+        store(list, &mut source, &mut target, database, notify, &mut |at| progress(at, total));
+    let summary =
+        stored.map_err(|error| Error::fatal(format!("the import is incomplete: {error}")))?;
+    target
+        .capacity()
+        .check_evictions(target.groups(), options.ignores_memory_max, |it| notify(&it))?;
+    if source.writes()? != writes {
+        notify(
+            "the source took writes during the copy, which may be missing; for an exact copy, \
+             stop its clients and import again, with --replace for the first server of the pool",
+        );
+    }
+    Ok(summary)
+}
+
+/// Checks that the target can serve Memcached's clients.
+fn connect(client: &Client, options: Options) -> Result<Target, Error> {
+    let groups = Groups::of(client)?;
+    if groups.map().is_some_and(|map| map.is_split()) {
+        return Err(Error::fatal(
+            "the target's keys are divided among several groups, so it cannot serve Memcached \
+             clients; import into an independent cluster",
+        ));
+    }
+    let mut target = Target::connect(groups)?;
+    let version = target.cluster_version();
+    if !Rules::of(version).includes(RELEASE_0_1_3) {
+        return Err(Error::fatal(format!(
+            "Memcached items need cluster version {RELEASE_0_1_3}, and the target has {version}; \
+             upgrade all members, and remove --hold-cluster-version"
+        )));
+    }
+    target.check_writable()?;
+    if options.is_dry_run {
+        target = target.with_mode(Mode::DryRun { keeps_existing: true });
+        target.rehearse(false)?;
+    }
+    Ok(target)
+}
+
+/// Returns the database that the Memcached ports serve. Any of the members may have one.
+fn choose_database(client: &Client, chosen: Option<u8>, notify: Notify<'_>) -> Result<u8, Error> {
+    let served = |server| server_info(client, server, "memcached_database:");
+    let members = client.members()?.members;
+    let all: BTreeSet<u8> = members.members().iter().filter_map(|it| served(&it.client)).collect();
+    match (chosen, all.first()) {
+        (Some(database), _) if all.is_empty() || all.contains(&database) => Ok(database),
+        (None, Some(&database)) if all.len() == 1 => Ok(database),
+        (None, None) => {
+            let database = DATABASES - 1;
+            notify(&format!(
+                "no member reports a Memcached port in INFO; using database {database}, the \
+                 default of --memcached-database"
+            ));
+            Ok(database)
+        }
+        _ => Err(Error::fatal(format!(
+            "the target's Memcached ports serve database {}; set --memcached-database accordingly",
+            all.iter().map(u8::to_string).collect::<Vec<_>>().join(" and ")
+        ))),
+    }
+}
+
+/// Returns the source's dump and the number of its items. Checks that they fit in the target.
+fn list(
+    source: &mut Source,
+    target: &Target,
+    options: Options,
+    notify: Notify<'_>,
+) -> Result<(File, u64), Error> {
+    let mut file = BufWriter::new(tempfile::tempfile().map_err(spool_error)?);
+    let (mut items, mut needed) = (0, 0);
+    source.dump(notify, |line, Listed { key, has_ttl, value_bytes }| {
+        items += 1;
+        if value_bytes <= target.limits().value_bytes_max {
+            needed += key_memory(&key, has_ttl, value_bytes as u64) + FLAGS_BYTES;
+        }
+        writeln!(file, "{line}").map_err(spool_error)
+    })?;
+    if target.capacity().memory.is_none() {
+        notify("cannot check --memory-max, because the user may not run INFO");
+    }
+    for memory in target.capacity().limited() {
+        let free = memory.max.saturating_sub(memory.used);
+        if needed > free && !options.ignores_memory_max {
+            let (needed, free) = (Bytes(needed), Bytes(free));
+            return Err(Error::fatal(format!(
+                "the items may need {needed}, but only {free} of --memory-max are free; raise \
+                 it, or use --ignore-memory-max if the target already has most of them"
+            )));
+        }
+    }
+    // Seeking flushes the buffer.
+    file.rewind().map_err(spool_error)?;
+    Ok((file.into_parts().0, items))
+}
+
+fn store(
+    list: File,
+    source: &mut Source,
+    target: &mut Target,
+    database: u8,
+    notify: Notify<'_>,
+    progress: &mut dyn FnMut(u64),
+) -> Result<Summary, Error> {
+    // The source reports TTLs, and the target expires keys, so only the target's clock matters.
+    let (time, start) = (time_of(&target.groups().clients()[0])?, Instant::now());
+    let (mut lines, limits) = (BufReader::new(list).lines().peekable(), target.limits());
+    let (mut summary, mut done) = (Summary::default(), 0);
+    while lines.peek().is_some() {
+        let (page, now) = (next_page(&mut lines)?, (time + start.elapsed()).as_secs());
+        let fetched = source.fetch(&page, limits.value_bytes_max)?;
+        for (Listed { key, .. }, fetched) in page.iter().zip(fetched) {
+            let mut skip = |cause: &str| {
+                summary.unsupported += 1;
+                notify(&format!("skipped: key {}: {cause}", Name(key)));
+            };
+            match fetched {
+                Fetched::Gone => summary.gone += 1,
+                Fetched::Stale => summary.stale += 1,
+                Fetched::Unsupported(cause) => skip(&cause),
+                Fetched::Item { .. } if key.len() > limits.key_bytes_max => {
+                    skip("it exceeds the target's --key-bytes-max");
+                }
+                Fetched::Item { value, flags, ttl } => {
+                    let expiry = ttl.map_or(0, |ttl| now + ttl);
+                    let [flags, expiry] =
+                        [flags.into(), expiry].map(|it| it.to_string().into_bytes());
+                    target.key_command(
+                        database,
+                        &[b"MCSET", key, &value, b"FLAGS", &flags, b"EXPIRY", &expiry, b"ADD"],
+                    )?;
+                }
+            }
+        }
+        done += page.len() as u64;
+        progress(done);
+    }
+    target.flush()?;
+    Ok(Summary { counts: target.counts(), ..summary })
+}
+
+fn next_page(lines: impl Iterator<Item = io::Result<String>>) -> Result<Vec<Listed>, Error> {
+    let (mut page, mut bytes) = (Vec::new(), 0_usize);
+    for line in lines.take(PAGE_ITEMS) {
+        let listed = Listed::parse(&line.map_err(spool_error)?).expect("it was parsed before");
+        bytes = bytes.saturating_add(listed.value_bytes);
+        page.push(listed);
+        if bytes >= PAGE_BYTES {
+            break;
+        }
+    }
+    Ok(page)
+}
+
+/// Returns the Unix time of the leader, or that of this machine if it is not available.
+fn time_of(client: &Client) -> Result<Duration, Error> {
+    let time = client.leader()?.and_then(|it| server_info(client, &it, "server_time_usec:"));
+    Ok(Duration::from_micros(time.unwrap_or_else(|| 1000 * unix_time_ms())))
+}
+
+/// Returns a field of `INFO server`, unless the member is unreachable or denies the command.
+fn server_info<T: FromStr>(client: &Client, server: &str, prefix: &str) -> Option<T> {
+    let info = client.ask_server(server, &["INFO", "server"]).ok()?;
+    let mut lines = str::from_utf8(info.as_bytes()?).ok()?.lines();
+    lines.find_map(|line| line.strip_prefix(prefix)?.parse().ok())
+}
+
+fn spool_error(error: io::Error) -> Error {
+    Error::fatal(format!("cannot keep the list of keys in a temporary file: {error}; check TMPDIR"))
+}
