@@ -116,7 +116,7 @@ pub(crate) fn decode(input: &[u8], context: Context) -> Decoded<'_> {
     };
     let is_open = matches!(command, Command::Mechanisms | Command::Authenticate | Command::Version);
     let refusal = match end.checked_sub(value_at) {
-        None => Some(Action::Close(Outcome::Failed(Failure::UnknownCommand))),
+        None => Some(Action::Close(Outcome::Failed(Failure::ShortBody))),
         _ if context.needs_login && !is_open => {
             Some(Action::Close(Outcome::Failed(Failure::Unauthenticated)))
         }
@@ -260,7 +260,7 @@ fn status_of(failure: Failure<'_>) -> (u8, &str) {
         Failure::NotANumber => (0x06, "Non-numeric server-side value for incr or decr"),
         Failure::Unauthenticated | Failure::WrongPassword => (0x20, "Auth failure."),
         Failure::Refused(ErrorCode::Denied, message) => (0x20, message),
-        Failure::UnknownCommand => (0x81, "Unknown command"),
+        Failure::UnknownCommand | Failure::ShortBody => (0x81, "Unknown command"),
         Failure::Refused(ErrorCode::MemoryLimit, message) => (0x82, message),
         // A temporary failure.
         Failure::Refused(_, message) => (0x86, message),

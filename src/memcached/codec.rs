@@ -23,8 +23,8 @@ pub struct Decoder {
 }
 
 impl Decoder {
-    /// Decodes the request at the start of `input`, which may be repeated. `scratch` receives a
-    /// base64 key.
+    /// Decodes the request at the start of `input`. `scratch` receives a base64 key. A request may
+    /// be decoded again. After [`Decoded::NeedMore`], the next input must begin with this one.
     #[inline]
     pub fn decode<'a>(
         &mut self,

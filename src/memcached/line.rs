@@ -106,7 +106,7 @@ pub(crate) fn put_number(out: &mut Vec<u8>, prefix: &[u8], number: impl itoa::In
 #[cold]
 pub(crate) fn put_failure(out: &mut Vec<u8>, failure: Failure<'_>) {
     let (prefix, message) = match failure {
-        Failure::UnknownCommand => ("ERROR", ""),
+        Failure::UnknownCommand | Failure::ShortBody => ("ERROR", ""),
         Failure::Invalid(message) => ("CLIENT_ERROR ", message),
         Failure::NotANumber => ("CLIENT_ERROR ", "cannot increment or decrement non-numeric value"),
         Failure::TooLarge => ("SERVER_ERROR ", "object too large for cache"),

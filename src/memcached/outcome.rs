@@ -29,6 +29,8 @@ pub enum Outcome<'a> {
 pub enum Failure<'a> {
     /// The command does not exist, or has too few or too many words.
     UnknownCommand,
+    /// The body of a packet is shorter than its extras and its key.
+    ShortBody,
     /// The request is malformed, for this reason.
     Invalid(&'static str),
     /// The value is not a counter.

@@ -169,8 +169,10 @@ impl<'a> Action<'a> {
     ) -> Action<'a> {
         if matches!(options.mode, Mode::Append | Mode::Prepend) {
             options.length_max = Some(context.value_bytes_max as u64);
+            // Only these modes take the token 0 as no condition.
             options.token.take_if(|token| *token == 0);
         }
+        // The default needs no bytes in the log.
         if options.expiry().is_some_and(|expiry| expiry.0 == 0) {
             options.steps = Default::default();
         }

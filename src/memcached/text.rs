@@ -108,7 +108,7 @@ fn storage<'a>(
     [key, flags, expiry, size, token, ..]: &[&'a [u8]; WORDS_MAX],
 ) -> Result<Action<'a>, Stop> {
     let mut options = Options::expiring(Expiry(number(expiry).ok_or(BAD_FORMAT)?));
-    options.flags = number(flags).ok_or(BAD_FORMAT)?;
+    let flags: u64 = number(flags).ok_or(BAD_FORMAT)?;
     match name {
         b"add" => options.mode = Mode::Add,
         b"replace" => options.mode = Mode::Replace,
@@ -118,6 +118,8 @@ fn storage<'a>(
         _ => {}
     }
     let (key, size) = (checked_key(key)?, line.announce(size)?);
+    // memcached accepts wider flags, so their data block must not be read as commands.
+    options.flags = flags.try_into().map_err(|_| BAD_FORMAT)?;
     line.store(key, size, options)
 }
 

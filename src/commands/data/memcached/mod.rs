@@ -198,6 +198,9 @@ fn fetch(
     reply: &mut Reply<'_>,
 ) -> Checked {
     let options = Options::parse(args, 2, known)?;
+    if !options.omits_value {
+        check_capacity(Stored::find(keys, args.get(1)), reply)?;
+    }
     reply.array(1);
     fetch_one(keys, args.get(1), &options, reply);
     Ok(())
@@ -315,10 +318,13 @@ fn increment(args: Arguments<'_>, keys: &mut dyn KeyspaceMut, reply: &mut Reply<
 
 /// Returns the next value of a counter, which is the first word of the old value.
 fn count(old: &Stored<'_>, options: &Options) -> Result<u64, &'static str> {
+    // As in memcached, an empty value is `NOT_A_NUMBER` with any token.
     if !old.item.value.is_empty() {
         check_token(old, options)?;
     }
-    let word = old.item.value.trim_ascii_start().split(u8::is_ascii_whitespace).next();
+    // A C program may store a string with its terminator.
+    let is_end = |byte: &u8| *byte == 0 || byte.is_ascii_whitespace();
+    let word = old.item.value.trim_ascii_start().split(is_end).next();
     let (counter, delta) = (word.and_then(number).ok_or(NOT_A_NUMBER)?, options.delta.unwrap_or(1));
     Ok(if options.decrements { counter.saturating_sub(delta) } else { counter.wrapping_add(delta) })
 }
