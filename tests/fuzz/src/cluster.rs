@@ -111,6 +111,15 @@ impl Cluster {
         self.apply(Op::Call(call));
     }
 
+    /// Executes a read or a write, and returns its reply.
+    pub fn ask(&mut self, database: u8, command: &Words) -> Vec<u8> {
+        if is_read(Call::written(&encoded(database, command))) {
+            return self.read(database, command);
+        }
+        self.call(database, command);
+        self.replicas[0].reply.clone()
+    }
+
     pub fn transact(&mut self, database: u8, commands: &[Words]) {
         let (mut builder, mut bytes) = (TransactionBuilder::default(), Vec::new());
         for command in commands {
